@@ -8,6 +8,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["protos"])?;
     // Hold secrets: `src/masked.rs` says what may be shown of them.
     let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin"];
-    tonic_prost_build::configure().skip_debug(masked).compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .skip_debug(masked)
+        .boxed(".d7y.local.v1.Response.kind.file_progress")
+        .compile_fds(descriptors)?;
     Ok(())
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 /// As the peer has it.
 const LEAST_STORE_BYTES: u64 = 1 << 20;
+const LEAST_RATE_BYTES: u64 = 1 << 20;
 const LEAST_SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_VALUE_CHARS: usize = 1024;
 
@@ -16,6 +17,9 @@ type Setting = (&'static str, fn(&str) -> Result<(), String>);
 
 const PEER: &[Setting] = &[
     ("log.level", log_level),
+    ("rates.backToSource", rate),
+    ("rates.download", rate),
+    ("rates.upload", rate),
     ("store.limit", store_limit),
     ("store.scrub.rate", scrub_rate),
     ("store.scrub.interval", scrub_interval),
@@ -89,6 +93,13 @@ fn store_limit(text: &str) -> Result<(), String> {
     }
 }
 
+fn rate(text: &str) -> Result<(), String> {
+    match text.parse::<ByteSize>()?.as_u64() {
+        1..LEAST_RATE_BYTES => Err("must be at least 1MiB, or 0 for no limit".to_owned()),
+        _ => Ok(()),
+    }
+}
+
 fn scrub_rate(text: &str) -> Result<(), String> {
     text.parse::<ByteSize>().map(drop)
 }
@@ -117,10 +128,16 @@ mod tests {
             (Of::Peer, json!({ "store.limit": "much" }), Err("store.limit: ")),
             (Of::Peer, json!({ "store.limit": true }), Err("is text, a number, or null")),
             (Of::Peer, json!({ "store.scrub.rate": 0, "store.scrub.interval": "2days" }), Ok(2)),
+            (Of::Peer, json!({ "rates.upload": 0, "rates.download": "1GiB" }), Ok(2)),
+            (Of::Peer, json!({ "rates.backToSource": 100 }), Err("at least 1MiB")),
             (Of::Peer, json!({ "store.scrub.interval": "0s" }), Err("at least 1s")),
             (Of::Peer, json!({ "log.level": "d7y=loud" }), Err("log filter")),
             (Of::Peer, json!({ "log.level": "" }), Err("is empty")),
-            (Of::Peer, json!({ "store.directory": "/" }), Err("what can is log.level, store.limit")),
+            (
+                Of::Peer,
+                json!({ "store.directory": "/" }),
+                Err("what can is log.level, rates.backToSource, rates.download, rates.upload, store.limit"),
+            ),
             (Of::Scheduler, json!({ "log.level": "warn" }), Ok(1)),
             (Of::Scheduler, json!({ "store.limit": "1GiB" }), Err("what can is log.level")),
         ];

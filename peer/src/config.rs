@@ -1,3 +1,7 @@
+mod proxy;
+
+pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -61,8 +65,31 @@ pub struct Config {
     pub seeds: Vec<String>,
     pub origin: OriginConfig,
     pub mirror: MirrorConfig,
+    pub proxy: ProxyConfig,
+    pub hub: HubConfig,
     pub index_trust: IndexTrustConfig,
     pub fetch: FetchConfig,
+    pub rates: RatesConfig,
+}
+
+/// Most bytes per second of this peer, over all layers and files: 0 for no limit, else at least 1MiB. They act as a slower link does, on the reads of
+/// containers too.
+#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct RatesConfig {
+    /// Bytes per second to other peers; 0 for no limit.
+    pub upload: ByteSize,
+    /// Bytes per second from other peers; 0 for no limit.
+    pub download: ByteSize,
+    /// Bytes per second from registries and other origins; 0 for no limit. What the proxy only passes on is not counted.
+    pub back_to_source: ByteSize,
+}
+
+impl Default for RatesConfig {
+    fn default() -> Self {
+        let none = ByteSize::bytes(0);
+        Self { upload: none, download: none, back_to_source: none }
+    }
 }
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
@@ -257,7 +284,15 @@ impl DaemonConfig for Config {
     }
 
     fn reloadable() -> Vec<&'static str> {
-        vec!["log.level", "store.limit", "store.scrub.rate", "store.scrub.interval"]
+        vec![
+            "log.level",
+            "rates.backToSource",
+            "rates.download",
+            "rates.upload",
+            "store.limit",
+            "store.scrub.rate",
+            "store.scrub.interval",
+        ]
     }
 
     fn kept_settings(&self) -> Option<PathBuf> {
@@ -266,6 +301,16 @@ impl DaemonConfig for Config {
 }
 
 impl Config {
+    /// The keys under `origin`, with the addresses at which this peer would only find itself.
+    pub fn origins(&self) -> OriginConfig {
+        OriginConfig { own_mirror: self.mirror.listen, own_proxy: self.proxy.listen, ..self.origin.clone() }
+    }
+
+    /// Holds the certificate that clients of the proxy have to trust.
+    pub fn proxy_ca_file(&self) -> PathBuf {
+        self.proxy.ca_file.clone().unwrap_or_else(|| self.store.directory.join("proxy-ca.crt"))
+    }
+
     /// Holds the manager's last answer.
     pub fn discovered_file(&self) -> PathBuf {
         self.store.directory.join("discovered.json")
@@ -288,6 +333,9 @@ impl Validate for Config {
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
         faults.extend(origin_faults(&self.origin.faults()));
         faults.extend(self.manager.validate().into_iter().map(|fault| fault.within("manager")));
+        faults.extend(self.proxy.validate().into_iter().map(|fault| fault.within("proxy")));
+        faults.extend(self.hub.validate().into_iter().map(|fault| fault.within("hub")));
+        faults.extend(self.rates.validate().into_iter().map(|fault| fault.within("rates")));
         let addresses = [
             ("scheduler.address", &self.scheduler.address),
             ("transfer.advertise", &self.transfer.advertise),
@@ -336,6 +384,21 @@ impl Validate for Config {
                 .push(Fault::new("store.scrub.interval", "must be at least 1s; store.scrub.rate: 0 is off"));
         }
         faults
+    }
+}
+
+impl Validate for RatesConfig {
+    fn validate(&self) -> Vec<Fault> {
+        let rates =
+            [("upload", self.upload), ("download", self.download), ("backToSource", self.back_to_source)];
+        let low = rates.into_iter().filter(|(_, rate)| (1..1 << 20).contains(&rate.as_u64()));
+        low.map(|(key, _)| {
+            Fault::new(
+                key,
+                "must be at least 1MiB, or 0 for no limit: a peer would be taken for one that hangs",
+            )
+        })
+        .collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use d7y_types::Sha256Digest;
 
 use crate::engine::traces::{MAX_TRACE_CHUNKS, chunks, decode};
-use crate::front::mirror;
+use crate::front::{mirror, proxy};
 
 /// An access trace of an image that has these layers, each with so many chunks.
 pub fn trace(body: &[u8], layers: &HashMap<Sha256Digest, u32>) {
@@ -18,4 +18,15 @@ pub fn trace(body: &[u8], layers: &HashMap<Sha256Digest, u32>) {
 pub fn asked_of_mirror(text: &str) {
     let (path, range) = text.split_once('\n').unwrap_or((text, ""));
     mirror::exercise(path, range);
+}
+
+/// A request's target, and in each further line a header.
+pub fn asked_of_proxy(text: &str) {
+    let mut lines = text.lines();
+    let Some(uri) = lines.next().and_then(|line| line.parse().ok()) else { return };
+    let headers = lines.take(100).filter_map(|line| line.split_once(": "));
+    proxy::exercise(
+        &uri,
+        headers.filter_map(|(name, value)| name.parse().ok().zip(value.parse().ok())).collect(),
+    );
 }

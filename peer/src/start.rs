@@ -14,7 +14,7 @@ use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_fuse::inherited;
 use d7y_identity::{Component, Identity};
 use d7y_manager_client::Discovered;
-use d7y_origin::{Origin, OriginConfig};
+use d7y_origin::Origin;
 use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions};
 use d7y_transfer::ServerLimits;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -24,19 +24,20 @@ use tokio::sync::watch;
 use crate::care::scrub::Scrubber;
 use crate::care::written;
 use crate::cluster::control::Control;
-use crate::config::{Config, FileTrust, IndexTrustConfig, Role, ScrubConfig, origin_faults};
+use crate::config::{Config, FileTrust, IndexTrustConfig, RatesConfig, Role, ScrubConfig, origin_faults};
 use crate::daemon::DAEMON;
 use crate::engine::failure::chain;
 use crate::engine::images::Images;
 use crate::engine::layers::{Layers, LayersConfig, LayersParts};
 use crate::engine::logins::Logins;
 use crate::engine::metrics::Metrics;
+use crate::engine::rates::Rates;
 use crate::engine::seeds::Seeds;
 use crate::engine::traces::Traces;
 use crate::engine::trust::{Trust, TrustConfig, TrustSetupError};
+use crate::front::doors::Listeners;
 use crate::front::fd_store::FdStore;
 use crate::front::local::LocalService;
-use crate::front::mirror::Mirror;
 use crate::front::pieces::{Promised, Uploads};
 use crate::front::status;
 use crate::jobs::preheat::Preheater;
@@ -55,9 +56,12 @@ pub struct Running {
     pub transfer: SocketAddr,
     pub observability: Vec<SocketAddr>,
     pub mirror: Option<SocketAddr>,
+    pub proxy: Option<SocketAddr>,
+    pub hub: Option<SocketAddr>,
     /// The key that this peer signs its indexes with, in hex: what others put under indexTrust.publicKeys.
     pub public_key: String,
     store: Arc<Store>,
+    rates: Arc<Rates>,
     scrub: watch::Sender<ScrubConfig>,
     discovered: Option<watch::Receiver<Discovered>>,
     seeds: Arc<Seeds>,
@@ -77,9 +81,11 @@ impl Running {
             supervise(tasks, "managed settings", settings);
         }
         let (store, scrub, is_node) = (self.store.clone(), self.scrub.clone(), self.is_node);
+        let rates = self.rates.clone();
         supervise(tasks, "reloads", async move {
             while reloads.changed().await.is_ok() {
-                let read = reloads.borrow_and_update().store.clone();
+                let Config { store: read, rates: wanted, .. } = Config::clone(&reloads.borrow_and_update());
+                set_rates(&rates, &wanted);
                 let (limited, asked) = (store.clone(), read.clone());
                 // The file system may take its time to say how large it is.
                 let set = tokio::task::spawn_blocking(move || {
@@ -98,7 +104,7 @@ impl Running {
 /// Binds every socket, then spawns the peer's tasks.
 pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     raise_descriptor_limit();
-    let Sockets { transfer, local, observability, mirror } = bind(&config).await?;
+    let Sockets { transfer, local, observability, doors } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
     let peer_id: Arc<str> = peer_id(&config)?.into();
     let (registry, peer_metrics, spans) = observed(&config, &peer_id, &tasks)?;
@@ -111,14 +117,18 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     let running = Running {
         transfer: address,
         observability: addresses,
-        mirror: mirror.as_ref().and_then(|listener| listener.local_addr().ok()),
+        mirror: doors.bound(config.mirror.listen),
+        proxy: doors.bound(config.proxy.listen),
+        hub: doors.bound(config.hub.listen),
         public_key: trust.public_key_hex(),
         store: store.clone(),
+        rates: Arc::default(),
         scrub: watch::Sender::new(config.store.scrub.clone()),
         discovered: control.discovered(),
         seeds: cluster.seeds().clone(),
         is_node: config.role == Role::Node,
     };
+    set_rates(&running.rates, &config.rates);
     tracing::info!(peer = %peer_id, transfer = %running.transfer, public_key = running.public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
@@ -130,8 +140,10 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
         origin: origin.clone(),
         cluster: cluster.clone(),
         metrics: peer_metrics.clone(),
+        rates: running.rates.clone(),
         tasks: tasks.clone(),
     });
+    let doors = doors.open(&config, &layers)?;
     let views = status::views(&config, &peer_id, &layers);
     // Before anything is counted towards the limit: what images have is not.
     let images = Images::of(&layers);
@@ -146,10 +158,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     supervise(&tasks, "written", written::watch(layers.clone()));
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, uploads(&peer_id, &layers, &spans));
-    if let Some(listener) = mirror {
-        let mirror = Arc::new(Mirror::new(layers.clone(), config.mirror.clone()));
-        supervise(&tasks, "mirror", mirror.serve(listener));
-    }
+    doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
     let tasks_of_node = tasks.clone();
     let service =
@@ -162,8 +171,13 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
 
 /// What the check has not found yet, such as a file that has gone since, is a fault of the configuration too.
 fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
-    let origin = OriginConfig { own_mirror: config.mirror.listen, ..config.origin.clone() };
-    Origin::new(origin).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))
+    Origin::new(config.origins()).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))
+}
+
+fn set_rates(rates: &Rates, config: &RatesConfig) {
+    rates.upload.set(config.upload.as_u64());
+    rates.download.set(config.download.as_u64());
+    rates.back_to_source.set(config.back_to_source.as_u64());
 }
 
 fn uploads(peer_id: &Arc<str>, layers: &Arc<Layers>, spans: &Spans) -> Uploads {
@@ -197,7 +211,7 @@ struct Sockets {
     transfer: TcpListener,
     local: UnixListener,
     observability: Vec<TcpListener>,
-    mirror: Option<TcpListener>,
+    doors: Listeners,
 }
 
 async fn bind(config: &Config) -> anyhow::Result<Sockets> {
@@ -208,11 +222,8 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
     for address in &config.observability.listen {
         observability.push(listen::bind(*address, "observability.listen").await?);
     }
-    let mirror = match config.mirror.listen {
-        Some(address) => Some(listen::bind(address, "mirror.listen").await?),
-        None => None,
-    };
-    Ok(Sockets { transfer, local, observability, mirror })
+    let doors = Listeners::bind(config).await?;
+    Ok(Sockets { transfer, local, observability, doors })
 }
 
 fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads: Uploads) {
@@ -222,7 +233,8 @@ fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads
         stopping: shutdown.stopping(),
         under_way: Arc::new(shutdown.drain_guard()),
     };
-    let serving = d7y_transfer::serve(listener, identity, Arc::new(uploads), ServerLimits::default(), stop);
+    let limits = ServerLimits { upload: uploads.layers.rates.upload.clone(), ..ServerLimits::default() };
+    let serving = d7y_transfer::serve(listener, identity, Arc::new(uploads), limits, stop);
     run(tasks, "transfer server", serving);
 }
 

@@ -63,6 +63,7 @@ pub fn file_to_wire(file: &FileRef) -> local::File {
         url: file.url.clone(),
         ignored_parameters: file.ignored_parameters.clone(),
         tag: file.tag.clone(),
+        title: file.title.clone(),
         application: file.application.clone(),
         digest: file.digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
         version: Some(local::FileVersion { entity_tag, modified, bytes, step }),
@@ -80,12 +81,12 @@ pub fn file_from_wire(file: local::File) -> Result<FileRef, ConvertError> {
     ignored_parameters.sort();
     ignored_parameters.dedup();
     Ok(FileRef {
-        url: file.url,
         ignored_parameters,
         tag: file.tag,
+        title: file.title,
         application: file.application,
-        version: FileVersion { entity_tag, modified, bytes, step },
         digest,
+        ..FileRef::new(file.url, FileVersion { entity_tag, modified, bytes, step })
     })
 }
 
@@ -132,6 +133,9 @@ mod tests {
     fn files_survive_the_wire() {
         let version = FileVersion { entity_tag: "\"1\"".into(), bytes: Some(0), ..FileVersion::default() };
         let file = FileRef {
+            is_private: false,
+            is_proxied: false,
+            title: "hf://org/model/a".into(),
             url: "https://files.example/a?b=1".into(),
             ignored_parameters: vec!["a".into(), "b".into()],
             tag: "t".into(),

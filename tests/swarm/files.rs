@@ -3,6 +3,8 @@
 use std::io::Read;
 use std::time::{Duration, Instant};
 
+use d7y_chassis::HumanDuration;
+use d7y_chassis::config::ByteSize;
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
@@ -20,7 +22,7 @@ const WAIT: Duration = Duration::from_millis(200);
 const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 
 /// Bytes that repeat nowhere near.
-fn content(bytes: usize) -> Vec<u8> {
+pub fn content(bytes: usize) -> Vec<u8> {
     let mut state = bytes as u64 | 1;
     let next = || {
         state ^= state << 13;
@@ -300,4 +302,32 @@ async fn a_file_comes_no_faster_than_it_may() {
         assert!(peer.file(&slowly).await.unwrap() == content);
         assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
     }
+}
+
+/// Two files at once: a rate is that of the host.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_rate_of_a_host_holds_all_its_files_back() {
+    let with = async |rate: fn(&mut Config) -> &mut ByteSize, is_seeded: bool| {
+        let (origin, cluster) = (FakeRegistry::start().await, Cluster::new());
+        let files = [1 << 20, (1 << 20) + 8].map(|bytes| wanted(&origin.add_blob("files", content(bytes))));
+        let limited = |role| {
+            move |config: &mut Config| {
+                with_origin(role)(config);
+                config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+                *rate(config) = ByteSize::mib(1);
+            }
+        };
+        let seed = cluster.start_with("seed", &[], limited(Role::Seed)).await;
+        let node = cluster.start_with("node", &[&seed], limited(Role::Node)).await;
+        join_all(files.iter().filter(|_| is_seeded).map(|file| seed.file(file))).await;
+        let began = Instant::now();
+        assert!(join_all(files.iter().map(|file| node.file(file))).await.iter().all(Result::is_ok));
+        assert!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
+    };
+    tokio::join!(
+        with(|config| &mut config.rates.back_to_source, false),
+        with(|config| &mut config.rates.upload, false),
+        with(|config| &mut config.rates.download, false),
+        with(|config| &mut config.rates.download, true),
+    );
 }

@@ -3,6 +3,7 @@
 
 mod builders;
 mod disk;
+mod doors;
 mod drain;
 mod files;
 mod keys;

@@ -253,7 +253,7 @@ impl LocalClient {
             self.exchange(Request { kind: Some(kind) }, None, deadline.max(wait + ANSWER_GRACE)).await?;
         match response.kind {
             Some(response::Kind::FileProgress(progress)) if progress.done == descriptor.is_some() => {
-                Ok((progress, descriptor.map(File::from)))
+                Ok((*progress, descriptor.map(File::from)))
             }
             _ => Err(ClientError::Malformed),
         }
@@ -269,6 +269,24 @@ impl LocalClient {
             response::Kind::Status(status) => Ok(status),
             _ => Err(ClientError::Malformed),
         }
+    }
+
+    /// All files and layers in the store.
+    pub async fn tasks(&self, deadline: Duration) -> Result<Vec<local::Task>, ClientError> {
+        match self.kind(request::Kind::ListTasks(local::ListTasks {}), deadline).await? {
+            response::Kind::Tasks(all) => Ok(all.tasks),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    pub async fn change_task(
+        &self,
+        task: &local::Task,
+        change: local::Change,
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        let change = local::ChangeTask { id: task.id.clone(), change: change.into() };
+        self.done(request::Kind::ChangeTask(change), deadline).await
     }
 
     /// Parks a duplicate of the descriptor with the peer.

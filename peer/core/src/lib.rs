@@ -14,6 +14,7 @@
 mod back_to_source;
 mod bits;
 mod bulk;
+mod delivery;
 mod hedge;
 mod layer;
 mod layers;
@@ -31,6 +32,7 @@ mod turn;
 
 pub use back_to_source::{Act, BackToSource, End, Holders, Reason, act, is_alone};
 pub use bits::Bits;
+pub use delivery::{Await, Delivery, Stall};
 pub use links::Links;
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;

@@ -13,6 +13,11 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// The wait for the swarm of a program that downloads through this peer. By default 5 s: huggingface_hub gives up after 10, pip after 15.
+    pub fn patience_of_programs(self) -> Duration {
+        self.patience / 2
+    }
+
     /// The same where a scheduler says who reads, and that is somebody else: it needs the time to notice a holder that hangs.
     pub fn patience_with_a_lease(self) -> Duration {
         self.patience * 4
@@ -208,3 +213,20 @@ pub(crate) const GIVEN_UP: Duration = Duration::from_secs(1);
 /// Until then one byte in so many may be asked for twice, and as many as the second one before anything has come.
 pub(crate) const TWICE: u64 = 20;
 pub(crate) const TWICE_FIRST: u64 = 1 << 20;
+
+/// A fault of one download counts for the next ones for this long: each of apt's hundred files is not to wait for the same dead seed.
+pub const DELIVERY_FAULT_STANDS: Duration = Duration::from_secs(30);
+/// Nobody waits for a range that lies further than this beyond where a file is being read for the first time.
+pub const FAR_AHEAD_BYTES: u64 = 16 << 20;
+/// A shorter range of a file that is longer than that opens no task: it is a header or a footer, and the rest may never be read.
+pub const GLANCE_BYTES: u64 = 1 << 20;
+/// From the origin each time that a program's patience with a swarm at work ends.
+pub(crate) const MEANWHILE_BYTES: u64 = 1 << 20;
+/// A download ends when the origin has failed so often in a row, with the patience between: longer than a lease takes to change hands.
+pub(crate) const ORIGIN_FAILURES: u32 = 12;
+/// The same without a swarm, and without a pause: the program has retries of its own.
+pub(crate) const ORIGIN_FAILURES_ALONE: u32 = 2;
+/// A file whose opening has failed for a passing reason is opened anew so often for one reader.
+pub const REOPENINGS: u32 = 3;
+/// A piece of a file is signed when it comes this long after the last signature: programs on other nodes get only what is signed.
+pub const SEAL_AFTER: Duration = Duration::from_millis(100);

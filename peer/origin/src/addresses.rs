@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,6 +18,7 @@ use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower::Service;
+use url::{Host, Url};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type Answer<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
@@ -41,6 +42,8 @@ pub(crate) enum Reach {
     Anybody,
     /// Not what only this machine or this link has, except the hosts that the configuration names.
     Guarded { named: Arc<BTreeSet<String>> },
+    /// The same, and not this machine under any other address either: a firewall may close its ports to the one who asks.
+    Elsewhere { named: Arc<BTreeSet<String>> },
 }
 
 /// A host that may not be reached.
@@ -56,13 +59,34 @@ impl Reach {
         Self::Guarded { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
     }
 
+    pub fn elsewhere<'a>(named: impl Iterator<Item = &'a String>) -> Self {
+        Self::Elsewhere { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
+    }
+
     /// Whether `uri` leads to a host that the configuration names: with this port, or without one.
     fn is_free(&self, uri: &Uri) -> bool {
-        let Self::Guarded { named } = self else { return true };
+        let (Self::Guarded { named } | Self::Elsewhere { named }) = self else { return true };
         let host = uri.host().unwrap_or_default().to_ascii_lowercase();
         let with_port = uri.port_u16().map(|port| format!("{host}:{port}"));
         named.contains(&host) || with_port.is_some_and(|host| named.contains(&host))
     }
+}
+
+/// True when a URL leads to what this process listens at.
+pub(crate) fn leads_to(url: &Url, own: SocketAddr) -> bool {
+    let is_own = |host: IpAddr| {
+        // Only an address of this machine can be bound.
+        host.is_loopback()
+            || own.ip() == host
+            || (own.ip().is_unspecified() && UdpSocket::bind((host, 0)).is_ok())
+    };
+    url.port_or_known_default() == Some(own.port())
+        && match url.host() {
+            Some(Host::Ipv4(host)) => is_own(host.into()),
+            Some(Host::Ipv6(host)) => is_own(host.into()),
+            Some(Host::Domain(name)) => name == "localhost",
+            None => false,
+        }
 }
 
 /// Whether an address is refused to whoever is not named.
@@ -158,7 +182,16 @@ impl Service<Uri> for Connector {
             return Box::pin(async move { Err(refused.into()) });
         }
         let connecting = self.guarded.call(uri);
-        Box::pin(async move { Ok(connecting.await?) })
+        let spares_machine = matches!(self.reach, Reach::Elsewhere { .. });
+        Box::pin(async move {
+            let stream = connecting.await?;
+            let address = stream.inner().peer_addr()?.ip();
+            // The kernel connects to an address of its own from that address.
+            if spares_machine && address == stream.inner().local_addr()?.ip() {
+                return Err(Refused { address }.into());
+            }
+            Ok(stream)
+        })
     }
 }
 

@@ -42,6 +42,10 @@ pub struct OriginConfig {
     #[serde(skip)]
     #[schemars(skip)]
     pub own_mirror: Option<SocketAddr>,
+    /// The same as a proxy, whatever the environment says.
+    #[serde(skip)]
+    #[schemars(skip)]
+    pub own_proxy: Option<SocketAddr>,
 }
 
 impl Default for OriginConfig {
@@ -56,6 +60,7 @@ impl Default for OriginConfig {
             retry: RetryConfig::default(),
             max_connections_per_host: NonZeroU32::new(16).expect("16 is not zero"),
             own_mirror: None,
+            own_proxy: None,
         }
     }
 }

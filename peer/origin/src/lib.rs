@@ -7,7 +7,8 @@
 //! through a proxy, `refusal` explains an error status,
 //! `blob` resumes what broke off, `answer` is the table of what each answer calls for, `pace` is how fast a
 //! host is, and `patience` says when to stop trying. `grant` is what is
-//! passed on to others instead of a credential. [`image`] lists the layers of an image. `file` reads any other URL.
+//! passed on to others instead of a credential. [`image`] lists the layers of an image. `file` reads any other URL,
+//! `hub` finds those of models, and `forward` sends what other programs ask.
 //!
 //! Credentials go to the registry that they belong to and to the token service that it names, never to where it
 //! redirects. Bytes are given out unverified: their digest is for the reader to check.
@@ -23,10 +24,12 @@ mod credentials;
 mod error;
 mod fetch;
 mod file;
+mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grant;
 mod helper;
+mod hub;
 pub mod image;
 mod origin;
 mod pace;
@@ -50,9 +53,11 @@ pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryCo
 pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, Wait};
 pub use fetch::Question;
-pub use file::{FileAccess, FileStream, HeaderError, file_url};
+pub use file::{FileAccess, FileStream, HeaderError, file_url, version_of};
+pub use forward::{Forwarder, StreamedBody};
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
+pub use hub::{HUGGING_FACE, Hub, HubFile, Resolved};
 pub use origin::Origin;
 pub use pace::READ_DEADLINE;
 pub use passing::PassedOn;

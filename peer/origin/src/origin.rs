@@ -29,6 +29,8 @@ pub struct Origin {
     pub(crate) config: Arc<OriginConfig>,
     /// For URLs that other peers name; made when the first does.
     pub(crate) strangers: Arc<OnceLock<Option<Arc<Registries>>>>,
+    /// The same for clients of the proxy, with connections of its own: no layer waits for theirs.
+    pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
 }
 
 impl Origin {
@@ -62,7 +64,8 @@ impl Origin {
         if !faults.is_empty() {
             return Err(ConfigError(faults));
         }
-        let proxies = Arc::new(Proxies::new(config.proxy.as_deref(), variable).within(reach));
+        let proxies =
+            Arc::new(Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach));
         let registries = Registries::new(&config, &proxies).map_err(ConfigError)?;
         let kept = Arc::new(config.clone());
         let helpers = Helpers::from_env(config.timeouts.credential_helper, &config.credential_helper_env);
@@ -78,7 +81,22 @@ impl Origin {
         let fetcher =
             Arc::new(Fetcher { transport: transport.clone(), tokens: Tokens::new(transport, store) });
         let (registries, retry) = (Arc::new(registries), config.retry);
-        Ok(Self { fetcher, registries, retry, config: kept, strangers: Arc::default() })
+        Ok(Self {
+            fetcher,
+            registries,
+            retry,
+            config: kept,
+            strangers: Arc::default(),
+            proxied: Arc::default(),
+        })
+    }
+
+    pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
+        let make = || {
+            Self::within(Reach::elsewhere(self.config.hosts()), (*self.config).clone(), &own_variable).ok()
+        };
+        let gone = || OriginError::Url("a certificate file under origin.registries is gone".into());
+        self.proxied.get_or_init(make).as_ref().ok_or_else(gone)
     }
 
     /// Starts to read the blob of `layer` at byte `offset`. An offset at the end gives an empty stream, without asking

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,13 +18,13 @@ use tokio::net::TcpStream;
 use tower::Service;
 use url::Url;
 
-use crate::addresses::{Connector, Reach};
+use crate::addresses::{Connector, Reach, leads_to};
 
 /// A proxy's answer to CONNECT has some hundred bytes.
 const MAX_HEAD_BYTES: usize = 8 << 10;
 
 /// What the configuration and the environment say.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Proxies {
     https: Option<Proxy>,
     http: Option<Proxy>,
@@ -84,6 +84,15 @@ impl Proxies {
             http: of("HTTP_PROXY", "http_proxy"),
             exempt: exempt.split(',').filter_map(Exempt::parse).collect(),
         }
+    }
+
+    /// Without this very process, which the environment of a whole machine may name.
+    pub fn but(self, own: Option<SocketAddr>) -> Self {
+        let is_other = |proxy: &Proxy| {
+            let url = Url::parse(&proxy.base.to_string()).ok();
+            !url.zip(own).is_some_and(|(url, own)| leads_to(&url, own))
+        };
+        Self { https: self.https.filter(is_other), http: self.http.filter(is_other), ..self }
     }
 
     pub fn within(self, reach: Reach) -> Self {
@@ -213,6 +222,12 @@ pub(crate) struct ProxyConnector {
 pub(crate) struct Stream {
     io: TokioIo<TcpStream>,
     absolute_form: bool,
+}
+
+impl Stream {
+    pub fn into_tcp(self) -> TcpStream {
+        self.io.into_inner()
+    }
 }
 
 impl Service<Uri> for ProxyConnector {

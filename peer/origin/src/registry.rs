@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use url::{Host, Url};
 
+use crate::addresses::leads_to;
 use crate::certs::{self, Capabilities};
 use crate::certs_directory::{CertsDirectory, LOOK_WITHIN, Listed, Listing};
 use crate::config::{ConfigFault, OriginConfig, RegistryConfig, Scheme, Timeouts};
@@ -195,14 +196,7 @@ impl Registries {
 
     /// Whether a host of certs.d is this process: containerd is to ask it, and it the next one.
     fn is_own(&self, listed: &Listed<HttpClient>) -> bool {
-        let (Some(own), Some(url)) = (self.own_mirror, &listed.host.url) else { return false };
-        let is_here = match url.host() {
-            Some(Host::Ipv4(host)) => host.is_loopback() || own.ip() == host,
-            Some(Host::Ipv6(host)) => host.is_loopback() || own.ip() == host,
-            Some(Host::Domain(name)) => name == "localhost",
-            None => false,
-        };
-        is_here && url.port_or_known_default() == Some(own.port())
+        listed.host.url.as_ref().zip(self.own_mirror).is_some_and(|(url, own)| leads_to(url, own))
     }
 
     /// A host of certs.d, for a registry.

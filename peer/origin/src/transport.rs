@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 use tokio::sync::OwnedSemaphorePermit;
@@ -32,7 +32,7 @@ const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 8;
 /// After a 429 that does not say for how long.
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
+pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
 
 pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, Full<Bytes>>;
 type Unsent = hyper_util::client::legacy::Error;
@@ -40,18 +40,22 @@ type Unsent = hyper_util::client::legacy::Error;
 /// HTTP/1.1 only: each blob has a TCP connection and a window of its own, dropping it cancels it, and the limit of
 /// connections is a limit of requests.
 pub(crate) fn http_client(tls: ClientConfig, timeouts: &Timeouts, proxies: &Arc<Proxies>) -> HttpClient {
-    let reach = proxies.reach.clone();
-    let tcp = Connector::new(reach, |tcp: &mut dyn Tcp| tcp.set(TCP_KEEPALIVE, timeouts.connect));
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_or_http()
-        .enable_http1()
-        .wrap_connector(ProxyConnector { tcp, proxies: proxies.clone() });
-    Client::builder(TokioExecutor::new())
-        .pool_timer(TokioTimer::new())
+    let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+    pool().build(https.enable_http1().wrap_connector(connector(timeouts, proxies)))
+}
+
+pub(crate) fn connector(timeouts: &Timeouts, proxies: &Arc<Proxies>) -> ProxyConnector {
+    let tcp =
+        Connector::new(proxies.reach.clone(), |tcp: &mut dyn Tcp| tcp.set(TCP_KEEPALIVE, timeouts.connect));
+    ProxyConnector { tcp, proxies: proxies.clone() }
+}
+
+pub(crate) fn pool() -> Builder {
+    let mut pool = Client::builder(TokioExecutor::new());
+    pool.pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_CONNECTION)
-        .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS_PER_HOST)
-        .build(connector)
+        .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS_PER_HOST);
+    pool
 }
 
 /// Sends single requests: counted, within the connection limit of the host, within the time limits.
@@ -328,7 +332,7 @@ pub(crate) fn host_and_port(url: &Url) -> String {
     url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 
-fn unreachable_host(host: &str, error: Unsent) -> OriginError {
+pub(crate) fn unreachable_host(host: &str, error: Unsent) -> OriginError {
     let host = host.to_owned();
     if let Some(address) = addresses::refused(&error) {
         return OriginError::Address { host, address };

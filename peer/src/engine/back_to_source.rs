@@ -249,10 +249,10 @@ impl Layers {
 
     async fn refill(&self, layer: &Arc<Layer>, reason: Reason) -> Result<End, OpenFailure> {
         let (registry, repository) = (layer.reference().host(), layer.reference().repository());
-        let _slot = match self.slots.refills.try_acquire(registry, repository) {
+        let _slot = match self.slots.refills(layer.reference()).try_acquire(registry, repository) {
             Some(slot) => slot,
             None => {
-                let slot = self.slots.refills.acquire(registry, repository).await;
+                let slot = self.slots.refills(layer.reference()).acquire(registry, repository).await;
                 // Meanwhile somebody may have come back who has it all.
                 if self.is_whole(layer) {
                     return Ok(End::Whole);

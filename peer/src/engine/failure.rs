@@ -24,6 +24,8 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         OriginError::Unauthorized { .. } | OriginError::Credentials { .. } | OriginError::NoAccess { .. } => {
             FailureCode::Unauthorized
         }
+        // This peer may not read it for others; the one who asks may for himself, and need not wait to find out.
+        OriginError::Address { .. } => FailureCode::Unauthorized,
         // A name that is none here says nothing about the layer.
         OriginError::NotFound { .. }
         | OriginError::NoFile { .. }

@@ -69,7 +69,7 @@ impl FetchLoop {
     fn new(context: FetchContext, commands: mpsc::Sender<Command>) -> Self {
         let me = NameHash::of(context.identity.name());
         Self {
-            parents: Parents::new(context.identity.clone(), commands.clone()),
+            parents: Parents::new(&context, commands.clone()),
             context,
             planner: Planner::new(Limits::default(), me),
             layers: HashMap::new(),

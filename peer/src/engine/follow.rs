@@ -142,6 +142,7 @@ impl Upstream {
                     return Err(gives_up("it sends pieces that another peer was to send"));
                 }
                 Opened::Staged { number, record, frame } => {
+                    self.rates.download.pay(frame.len()).await;
                     self.rates.pay(staged.staging.reference().task(), frame.len() as u64).await;
                     let sign = staged.push(number, &record, frame).await?;
                     if opening.sign(parent, sign, clock::now()) {
@@ -201,6 +202,7 @@ impl Upstream {
         while let Some(Ok(said)) = enough.run_until_cancelled(stream.next(IDLE_TIMEOUT)).await {
             let goes_on = match said {
                 Opened::Staged { number, record, frame } => {
+                    self.rates.download.pay(frame.len()).await;
                     staged.push(number, &record, frame).await.is_ok() && !staged.is_full()
                 }
                 Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) => false,

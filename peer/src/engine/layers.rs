@@ -7,19 +7,18 @@ use std::time::{Duration, Instant};
 use d7y_chassis::DrainGuard;
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_identity::Identity;
-use d7y_origin::{FileAccess, Origin, PullAccess, PullToken};
+use d7y_origin::{FileAccess, Origin};
 use d7y_peer_core::{BackToSource, Opening, Parent, Policy, Refusal, Step};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
-use d7y_transfer::Grant;
 use d7y_types::FailureCode;
-use d7y_types::{ByteRange, Content, Role, Sha256Digest};
+use d7y_types::{Content, Role, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::engine::clock;
 use crate::engine::cluster::Cluster;
-use crate::engine::content::{OriginReads, blob_of};
+use crate::engine::content::OriginReads;
 use crate::engine::decoding::Decoding;
 use crate::engine::dedup::Dedup;
 use crate::engine::failure::OpenFailure;
@@ -90,15 +89,17 @@ pub struct LayersParts {
     pub origin: Arc<Origin>,
     pub cluster: Arc<Cluster>,
     pub metrics: Arc<Metrics>,
+    pub rates: Arc<Rates>,
     pub tasks: Tasks,
 }
 
 impl Layers {
     /// With the loop that fetches single chunks, for a task of its own.
     pub fn new(parts: LayersParts) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let LayersParts { config, identity, store, trust, origin, cluster, metrics, tasks } = parts;
-        let (haves, rates, engaged): (Arc<Haves>, Arc<Rates>, Arc<Engaged>) = Default::default();
+        let LayersParts { config, identity, store, trust, origin, cluster, metrics, rates, tasks } = parts;
+        let (haves, engaged): (Arc<Haves>, Arc<Engaged>) = Default::default();
         let (fetcher, fetch_loop) = fetch::start(FetchContext {
+            download: rates.download.clone(),
             identity: identity.clone(),
             store: store.clone(),
             metrics: metrics.clone(),
@@ -135,15 +136,7 @@ impl Layers {
             background: config.background,
             turn: Arc::new(Semaphore::new(1)),
         };
-        let dedup = Dedup {
-            store: store.clone(),
-            fetcher: fetcher.clone(),
-            haves: haves.clone(),
-            tasks: tasks.clone(),
-            background: config.background,
-            looking: Arc::default(),
-            turn: Arc::default(),
-        };
+        let dedup = dedup_beside(&rechecker);
         let this = Self {
             cases: Mutex::new(BackToSource::new(config.policy()).of(upstream.identity.name())),
             config,
@@ -198,7 +191,7 @@ impl Layers {
         let task = content.task();
         // An image can name any blob, and a client of the mirror any registry.
         let has_to_show =
-            asker == Asker::Peer || matches!(content, Content::File(file) if file.blob().is_some());
+            asker == Asker::Peer || matches!(content, Content::File(file) if file.digest.is_some());
         self.names.note(content, None);
         if let Some(known) = self.known(task).await {
             if !content.accepts(known.content_digest()) {
@@ -419,30 +412,6 @@ impl Layers {
         }
     }
 
-    /// What a seed lacks that is not logged in where this node is: a token that opens the layer's repository and nothing else.
-    /// Where this node gets in without one, the seed is to try again: it was refused once, or as a host.
-    async fn grant_for(&self, parent: &Parent, content: &Content) -> Option<Grant> {
-        let blob = blob_of(content).filter(|_| parent.seed && !self.upstream.identity.is_open())?;
-        match self.origin_reads.origin.pull_access_to(&blob).await {
-            Ok(PullAccess::Token(token)) => Grant::new(token.expose(), token.life().as_secs()),
-            Ok(PullAccess::Own) => {
-                let first = ByteRange::new(0, blob.size.min(1));
-                self.origin_reads.origin.read_part(&blob, first).await.ok()?;
-                Grant::new("", 0)
-            }
-            Ok(PullAccess::Password) | Err(_) => None,
-        }
-    }
-
-    /// Another peer brings a token for a repository that this seed is to read for it.
-    pub fn take_grant(&self, content: &Content, grant: &Grant) {
-        let Some(blob) = blob_of(content).filter(|_| self.config.seed) else { return };
-        if let Some(token) = PullToken::new(&grant.authorization, Duration::from_secs(grant.seconds)) {
-            self.origin_reads.origin.grant_if_none(&blob.registry, &blob.repository, token);
-        }
-        self.openings.forget_denial(content.task());
-    }
-
     async fn read_origin(
         self: &Arc<Self>,
         content: &Content,
@@ -460,7 +429,7 @@ impl Layers {
                 return Ok(ready);
             }
             let work = async {
-                let _slot = self.slots.openings.acquire(name.content.host(), name.content.repository()).await;
+                let _slot = self.slots.opening(&name.content).await;
                 let _under_way = self.under_way();
                 self.origin_reads.read(&name, reporter, replies).await
             };
@@ -489,6 +458,12 @@ impl Layers {
         let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
         bits.is_full()
     }
+}
+
+/// Both look at the same disk for the same loop.
+fn dedup_beside(rechecker: &Rechecker) -> Dedup {
+    let Rechecker { store, fetcher, haves, tasks, background, .. } = rechecker.clone();
+    Dedup { store, fetcher, haves, tasks, background, looking: Arc::default(), turn: Arc::default() }
 }
 
 /// What the cluster is told about a layer here.

@@ -53,6 +53,31 @@ impl Labels for ByHost {
     }
 }
 
+/// The fate of a request to the proxy or the hub's endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+#[expect(non_camel_case_types, reason = "label values are lower case")]
+pub enum Way {
+    hit,
+    swarm,
+    passed,
+    tunnelled,
+    refused,
+    failed,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByWay {
+    pub way: Way,
+}
+
+impl Labels for ByWay {
+    fn sets() -> Vec<Self> {
+        [Way::hit, Way::swarm, Way::passed, Way::tunnelled, Way::refused, Way::failed]
+            .map(|way| Self { way })
+            .into()
+    }
+}
+
 /// How the index of a layer became known, or did not.
 pub mod opened {
     pub const FAILED: &str = "failed";
@@ -73,6 +98,8 @@ pub struct Metrics {
     pub uploaded_bytes: Counter,
     pub rejected_chunks: Family<BySource, Counter>,
     pub hedged_chunks: Counter,
+    pub hedged_downloads: Counter,
+    pub proxied_requests: Family<ByWay, Counter>,
     pub reused_bytes: Counter,
     pub damaged_chunks: Counter,
     pub scrubbed_bytes: Counter,
@@ -161,6 +188,16 @@ impl Metrics {
     }
 
     fn register_origins(&self, registry: &mut Registry) {
+        registry.register_family(
+            "proxied_requests",
+            "Requests to the proxy and the hub's endpoint, by what became of them",
+            &self.proxied_requests,
+        );
+        registry.register(
+            "hedged_downloads",
+            "Times that the origin was asked for the rest of a proxied file, because the swarm stalled, failed or was far behind",
+            self.hedged_downloads.clone(),
+        );
         registry.register(
             "origin_refills",
             "Layers read again from the origin for want of parents",

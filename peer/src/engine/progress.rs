@@ -1,5 +1,6 @@
 //! How far an opening is, for those who wait for it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -37,8 +38,10 @@ pub struct Progress {
     pub head: Ahead,
     /// Who passes the task on to whom.
     pub relay: Arc<Mutex<Relay>>,
-    /// Of a file: how many of them are proven, and by whose word.
-    pub seal: Option<(u32, Seal)>,
+    /// Of a file: by whose word its first so many pieces are proven. All of them, for who follows far behind.
+    pub seals: Arc<Mutex<BTreeMap<u32, Seal>>>,
+    /// Nothing more is staged: the store has no room.
+    pub is_full: bool,
     /// Whether bytes of the layer have come: from the origin, or from a peer to which they come from there.
     pub supplied: bool,
     /// How often a peer that reads the origin for others has said that it cannot, and what it said last.

@@ -1,6 +1,7 @@
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
+use d7y_transfer::Throttle;
 use d7y_types::TaskId;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -9,9 +10,14 @@ use tokio::time::Instant;
 /// Tasks with a limit; of more, the one that was slowed down longest ago has none any more.
 const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
-/// How fast single tasks may be received, where somebody has said so.
+/// The rates of this host, and those of single tasks for which somebody has named one.
 #[derive(Debug)]
-pub struct Rates(Mutex<LruCache<TaskId, Rate>>);
+pub struct Rates {
+    pub upload: Throttle,
+    pub download: Throttle,
+    pub back_to_source: Throttle,
+    tasks: Mutex<LruCache<TaskId, Rate>>,
+}
 
 #[derive(Debug)]
 struct Rate {
@@ -22,14 +28,15 @@ struct Rate {
 
 impl Default for Rates {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_TASKS)))
+        let [upload, download, back_to_source] = Default::default();
+        Self { upload, download, back_to_source, tasks: Mutex::new(LruCache::new(MAX_TASKS)) }
     }
 }
 
 impl Rates {
     /// From now on; nothing for no limit.
     pub fn set(&self, task: TaskId, bytes_per_second: Option<NonZeroU64>) {
-        let mut rates = self.0.lock();
+        let mut rates = self.tasks.lock();
         match bytes_per_second {
             None => drop(rates.pop(&task)),
             Some(rate) => {
@@ -41,7 +48,7 @@ impl Rates {
 
     /// Waits until so many bytes may have been received.
     pub async fn pay(&self, task: TaskId, bytes: u64) {
-        let paid = self.0.lock().get_mut(&task).map(|rate| {
+        let paid = self.tasks.lock().get_mut(&task).map(|rate| {
             let time = Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second.get() as f64);
             rate.paid = rate.paid.max(Instant::now()) + time;
             rate.paid
@@ -53,7 +60,7 @@ impl Rates {
 
     /// How many bytes to ask for at a time; nothing for all.
     pub fn portion(&self, task: TaskId) -> Option<u64> {
-        let rates = self.0.lock();
+        let rates = self.tasks.lock();
         rates.peek(&task).map(|rate| (rate.bytes_per_second.get() / 4).max(1))
     }
 }

@@ -81,7 +81,7 @@ impl Reporter {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
-            progress.seal = None;
+            (progress.seals, progress.is_full) = Default::default();
         });
     }
 
@@ -93,7 +93,13 @@ impl Reporter {
     }
 
     pub fn sealed(&self, pieces: u32, seal: Seal) {
-        self.progress.send_modify(|progress| progress.seal = Some((pieces, seal)));
+        self.progress.send_modify(|progress| {
+            progress.seals.lock().insert(pieces, seal);
+        });
+    }
+
+    pub fn lacks_room(&self) {
+        self.progress.send_modify(|progress| progress.is_full = true);
     }
 
     pub fn working(&self) {

@@ -1,6 +1,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use d7y_types::Content;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -18,19 +19,45 @@ const FIRSTS: usize = 16;
 const IMAGES: usize = 16;
 /// Of one registry.
 const IMAGES_OF_ONE: usize = 8;
+const SMALL_FILE_BYTES: u64 = 16 << 20;
 
 /// How many layers are read at a time.
 #[derive(Debug)]
 pub struct ReadSlots {
-    pub openings: Slots,
-    pub refills: Slots,
+    openings: Slots,
+    files: Slots,
+    small_files: Slots,
+    refills: Slots,
     pub shared: Slots,
 }
 
 impl Default for ReadSlots {
     fn default() -> Self {
         let [openings, refills, shared] = [OPENINGS, REFILLS, SHARED].map(Slots::new);
-        Self { openings, refills, shared }
+        Self { openings, files: Slots::new(OPENINGS), small_files: Slots::new(OPENINGS), refills, shared }
+    }
+}
+
+impl ReadSlots {
+    /// Those for reading a task again.
+    pub fn refills(&self, content: &Content) -> &Slots {
+        match content {
+            Content::File(file) if file.blob().is_none() => &self.files,
+            _ => &self.refills,
+        }
+    }
+
+    /// One for the first read of a task. No layer waits behind files, and no package behind weights; the shards of a model count as
+    /// images do, so that 14 of one host are read at once.
+    pub async fn opening(&self, content: &Content) -> Slot {
+        match content {
+            Content::File(file) if file.blob().is_none() => {
+                let is_small = file.version.bytes.is_some_and(|bytes| bytes < SMALL_FILE_BYTES);
+                let slots = if is_small { &self.small_files } else { &self.files };
+                slots.acquire(file.host(), &file.task().to_hex()).await
+            }
+            _ => self.openings.acquire(content.host(), content.repository()).await,
+        }
     }
 }
 

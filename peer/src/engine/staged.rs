@@ -62,7 +62,7 @@ impl Staged {
         let proven = tokio::task::spawn_blocking(move || {
             let is_all = pieces <= staging.len();
             is_all
-                && trust.proves(staging.reference().task(), &staging.records(pieces), &seal)
+                && trust.proves(staging.reference().task(), &staging.hash_of_records(pieces), &seal)
                 && staging.prove(pieces).is_ok()
         });
         if proven.await.unwrap_or(false) {
@@ -104,7 +104,10 @@ impl Staged {
         });
         match kept.await.unwrap_or(Err(None)) {
             Ok(staged) => staged.into_iter().for_each(|last| self.reporter.staged(last + 1)),
-            Err(Some(StoreError::Full(_))) => self.taking = false,
+            Err(Some(StoreError::Full(_))) => {
+                self.taking = false;
+                self.reporter.lacks_room();
+            }
             Err(Some(error)) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
             Err(None) => {
                 self.metrics.rejected(self.source);

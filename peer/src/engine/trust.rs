@@ -110,12 +110,12 @@ impl Trust {
     }
 
     /// Signs that a task's first pieces, by their records, are what its origin has.
-    pub fn seal_pieces(&self, task: TaskId, records: &[u8]) -> Seal {
+    pub fn seal_pieces(&self, task: TaskId, records: &blake3::Hasher) -> Seal {
         self.signer.sign(&statement(task, records))
     }
 
     /// Whether somebody who is believed has signed that.
-    pub fn proves(&self, task: TaskId, records: &[u8], seal: &Seal) -> bool {
+    pub fn proves(&self, task: TaskId, records: &blake3::Hasher, seal: &Seal) -> bool {
         let statement = statement(task, records);
         if self.files_of_anybody {
             is_signed(&statement, seal)
@@ -190,9 +190,9 @@ impl Trust {
     }
 }
 
-fn statement(task: TaskId, records: &[u8]) -> Vec<u8> {
-    let length = (records.len() as u64).to_le_bytes();
-    [&b"d7y pieces 1"[..], &task.0, &length, blake3::hash(records).as_bytes()].concat()
+fn statement(task: TaskId, records: &blake3::Hasher) -> Vec<u8> {
+    let length = records.count().to_le_bytes();
+    [&b"d7y pieces 1"[..], &task.0, &length, records.finalize().as_bytes()].concat()
 }
 
 /// The cluster's key, where somebody has put it on this host.

@@ -31,10 +31,15 @@ pub async fn get(layers: &Arc<Layers>, wanted: GetFile) -> Answer {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
+    if file.version.bytes > Some(layers.store.usage().limit_bytes)
+        && layers.store.layer(file.task()).is_none()
+    {
+        return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
+    }
     let content = Content::File(file);
     layers.rates.set(content.task(), rate);
     match tokio::time::timeout(deadline, whole(layers, &content, (access, lane))).await {
-        Err(_) => Answer::of(response::Kind::FileProgress(progress(layers, &content, stale))),
+        Err(_) => Answer::of(response::Kind::FileProgress(progress(layers, &content, stale).into())),
         Ok(Err(failure)) => refuse(&failure),
         Ok(Ok(task)) => match File::open(task.paths().device) {
             Ok(device) => {
@@ -45,7 +50,7 @@ pub async fn get(layers: &Arc<Layers>, wanted: GetFile) -> Answer {
                     digest: task.content_digest().0.to_vec(),
                     ..progress(layers, &content, stale)
                 };
-                let answer = Answer::of(response::Kind::FileProgress(done));
+                let answer = Answer::of(response::Kind::FileProgress(done.into()));
                 Answer { descriptor: Some(device.into()), ..answer }
             }
             Err(error) => refuse(&OpenFailure::internal(&error)),
@@ -60,11 +65,13 @@ async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAcces
     let mut file =
         file_from_wire(wanted.file.unwrap_or_default()).map_err(|error| invalid(error.to_string()))?;
     let (url, login) = file_url(&file.url).map_err(|error| of_origin(&error))?;
+    file.ignored_parameters = FileRef::ignorable(&url, &file.ignored_parameters);
     file.url = url;
     let login = login.as_deref().map(|login| ("Authorization", login));
     let headers = wanted.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
     let access = FileAccess::with_headers(login.into_iter().chain(headers));
     let access = access.map_err(|error| invalid(error.to_string()))?;
+    file.is_private = access.has_headers();
     if is_known {
         return Ok((file, access, false));
     }
@@ -98,9 +105,8 @@ fn lane(priority: Priority) -> Lane {
 
 /// Who says nothing of his versions is asked again after a while, and for a fresh copy at once.
 fn with_step(version: FileVersion, fresh: bool) -> FileVersion {
-    let is_named = !version.entity_tag.is_empty() || !version.modified.is_empty();
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let step = match (fresh, is_named) {
+    let step = match (fresh, version.is_named()) {
         (true, _) => Some(now.as_micros() as u64),
         (false, true) => None,
         (false, false) => Some(now.as_secs() / FileVersion::STEP_SECONDS),

@@ -22,11 +22,11 @@ use crate::engine::images::Images;
 use crate::engine::layers::{Layers, Open};
 use crate::engine::logins::Logins;
 use crate::engine::openings::{self, Asker, Outcome, Supply};
-use crate::engine::stream::assemble;
+use crate::engine::reader::assemble;
 use crate::engine::traces::{Traces, chunks};
 use crate::front::blob;
 use crate::front::fd_store::FdStore;
-use crate::front::get;
+use crate::front::{get, tasks};
 
 /// One read of the kernel is at most 1 MiB.
 const MAX_RANGE_BYTES: u64 = 4 << 20;
@@ -64,6 +64,8 @@ impl Handler for LocalService {
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
             Some(request::Kind::GetFile(wanted)) => get::get(&self.layers, wanted).await,
+            Some(request::Kind::ListTasks(_)) => tasks::list(&self.layers),
+            Some(request::Kind::ChangeTask(change)) => tasks::change(&self.layers, change).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),
         }
     }

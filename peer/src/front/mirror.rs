@@ -5,47 +5,25 @@
 //! login or none: a client gets what the registry gives it, and nothing by what this peer is logged in with. Clients go to the
 //! registry themselves when this fails.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use d7y_chassis::tasks::OnEnd;
 use d7y_origin::{PassedOn, Question};
-use d7y_types::{ByteRange, Content, FailureCode, FileRef, LayerRef, Sha256Digest};
-use futures_util::StreamExt;
+use d7y_types::{Content, FailureCode, FileRef, LayerRef, Sha256Digest};
+use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
-    ACCEPT, ACCEPT_RANGES, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderName,
-    HeaderValue, RANGE, WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use nix::sys::socket::{setsockopt, sockopt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use http::{HeaderMap, Method, Request, StatusCode};
+use hyper::body::Incoming;
 
 use self::admission::{Admissions, Client};
-use self::paths::{Asked, parse, part_of};
+use self::paths::{Asked, parse};
 use crate::config::MirrorConfig;
 use crate::engine::failure::{OpenFailure, of_origin};
 use crate::engine::layers::Layers;
-use crate::engine::stream;
+use crate::engine::reader;
+use crate::front::web::{self, Answer, value, whole};
 
-/// A node's clients pull some layers of some images at once.
-const MAX_CONNECTIONS: usize = 512;
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// When descriptors or memory ran out others have to give them back.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// A client that takes nothing for this long is cut off: others wait for its place.
-const STALLED_MS: u32 = 120_000;
-/// Parts of a blob that wait for the client, of 1 MiB at most.
-const AHEAD: usize = 4;
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 /// What a client may want to know of an answer that was passed on.
 const PASSED: [HeaderName; 7] = [
@@ -58,8 +36,6 @@ const PASSED: [HeaderName; 7] = [
     HeaderName::from_static("oci-filters-applied"),
 ];
 
-type Body = UnsyncBoxBody<Bytes, std::io::Error>;
-
 pub struct Mirror {
     layers: Arc<Layers>,
     config: MirrorConfig,
@@ -71,41 +47,7 @@ impl Mirror {
         Self { layers, config, admissions: Admissions::new() }
     }
 
-    /// Serves until the peer stops.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
-        let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        while let Ok(slot) = slots.clone().acquire_owned().await {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
-            };
-            let (this, tasks) = (self.clone(), &self.layers.tasks);
-            let stopping = tasks.shutdown().stopping();
-            tasks.spawn("mirror connection", OnEnd::Expected, async move {
-                stopping.run_until_cancelled(this.connection(stream)).await;
-                drop(slot);
-                Ok::<_, Infallible>(())
-            });
-        }
-    }
-
-    async fn connection(self: Arc<Self>, stream: TcpStream) {
-        let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &STALLED_MS);
-        let service = service_fn(|request| {
-            let this = self.clone();
-            async move { Ok::<_, Infallible>(this.answer(&request).await) }
-        });
-        let served = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .serve_connection(TokioIo::new(stream), service)
-            .await;
-        if let Err(error) = served {
-            tracing::debug!(%error, "a connection to the mirror ended");
-        }
-    }
-
-    async fn answer(self: &Arc<Self>, request: &Request<Incoming>) -> Response<Body> {
+    pub async fn answer(&self, request: &Request<Incoming>) -> Answer {
         let Some((client, asked)) = self.parse(request) else {
             return refuse(
                 StatusCode::NOT_FOUND,
@@ -146,7 +88,7 @@ impl Mirror {
         client: &Client,
         path: String,
         request: &Request<Incoming>,
-    ) -> Result<Response<Body>, OpenFailure> {
+    ) -> Result<Answer, OpenFailure> {
         let is_manifest = path.starts_with("manifests/");
         let question = Question {
             path,
@@ -172,7 +114,7 @@ impl Mirror {
     }
 
     /// How long a blob is that the registry gives to this client; else what it says to him.
-    async fn size(&self, client: &Client, digest: Sha256Digest) -> Result<u64, Response<Body>> {
+    async fn size(&self, client: &Client, digest: Sha256Digest) -> Result<u64, Answer> {
         if let Some(size) = self.admissions.size(client, digest) {
             return Ok(size);
         }
@@ -204,34 +146,18 @@ impl Mirror {
     }
 
     async fn blob(
-        self: &Arc<Self>,
+        &self,
         client: &Client,
         digest: Sha256Digest,
         request: &Request<Incoming>,
-    ) -> Result<Response<Body>, Response<Body>> {
+    ) -> Result<Answer, Answer> {
         let size = self.size(client, digest).await?;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers.insert(CONTENT_DIGEST, value(digest));
-        let wanted = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
-        let (status, range) = match wanted.map(|wanted| part_of(wanted, size)) {
-            Some(Some(part)) => {
-                let last = part.end().saturating_sub(1);
-                headers.insert(CONTENT_RANGE, value(format!("bytes {}-{last}/{size}", part.offset)));
-                (StatusCode::PARTIAL_CONTENT, part)
-            }
-            Some(None)
-                if wanted.is_some_and(|wanted| wanted.starts_with("bytes=") && !wanted.contains(',')) =>
-            {
-                headers.insert(CONTENT_RANGE, value(format!("bytes */{size}")));
-                return Ok(whole(StatusCode::RANGE_NOT_SATISFIABLE, headers, Bytes::new()));
-            }
-            _ => (StatusCode::OK, ByteRange::new(0, size)),
-        };
-        headers.insert(CONTENT_LENGTH, value(range.length));
+        let (head, range) = web::ranged(request.headers(), headers, size);
         if request.method() == Method::HEAD {
-            return Ok(whole(status, headers, Bytes::new()));
+            return Ok(head);
         }
         let blob = LayerRef {
             registry: client.registry.clone(),
@@ -241,43 +167,19 @@ impl Mirror {
             size,
             compression: d7y_types::Compression::None,
         };
-        let (send, mut receive) = mpsc::channel(AHEAD);
-        let (layers, stopping) = (self.layers.clone(), self.layers.tasks.shutdown().stopping());
-        self.layers.tasks.spawn("give a blob", OnEnd::Expected, async move {
-            let content = Content::File(FileRef::of_blob(&blob));
-            let sending = stream::send(&layers, &content, range, &send);
-            if let Some(Err(failure)) = stopping.run_until_cancelled(sending).await {
-                tracing::warn!(%digest, error = failure.message, "a blob was not given to its end");
-                let _ = send.send(Err(std::io::Error::other(failure.message))).await;
-            }
-            Ok::<_, Infallible>(())
-        });
+        let parts = reader::bytes(self.layers.clone(), Content::File(FileRef::of_blob(&blob)), range);
+        let parts = parts
+            .inspect_err(move |error| tracing::warn!(%digest, %error, "a blob was not given to its end"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
-        let first = match receive.recv().await {
-            Some(Err(error)) => return Err(refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string())),
-            first => first,
-        };
-        let parts = futures_util::stream::iter(first).chain(ReceiverStream::new(receive));
-        let body = StreamBody::new(parts.map(|part| part.map(Frame::data)));
-        let mut response = Response::new(BodyExt::boxed_unsync(body));
-        (*response.status_mut(), *response.headers_mut()) = (status, headers);
-        Ok(response)
+        match web::begun(parts.boxed()).await {
+            Ok(body) => Ok(head.map(|_| body)),
+            Err(error) => Err(refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string())),
+        }
     }
 }
 
-fn value(of: impl ToString) -> HeaderValue {
-    HeaderValue::from_str(&of.to_string()).expect("digits and digests fit in a header")
-}
-
-fn whole(status: StatusCode, headers: HeaderMap, body: impl Into<Bytes>) -> Response<Body> {
-    let body = Full::new(body.into()).map_err(|never: Infallible| match never {});
-    let mut response = Response::new(BodyExt::boxed_unsync(body));
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    response
-}
-
 /// As the distribution specification has errors ("Error codes").
-fn refuse(status: StatusCode, code: &str, message: &str) -> Response<Body> {
+fn refuse(status: StatusCode, code: &str, message: &str) -> Answer {
     let text = serde_json::json!({ "errors": [{ "code": code, "message": message }] }).to_string();
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     whole(status, headers, text)
@@ -289,7 +191,7 @@ fn without_registry(query: &str) -> Option<String> {
     Some(rest.join("&")).filter(|rest| !rest.is_empty())
 }
 
-fn refuse_for(failure: &OpenFailure) -> Response<Body> {
+fn refuse_for(failure: &OpenFailure) -> Answer {
     let (status, code) = match failure.code {
         FailureCode::Unauthorized => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
         FailureCode::NotFound => (StatusCode::NOT_FOUND, "BLOB_UNKNOWN"),
@@ -306,6 +208,8 @@ mod paths;
 pub(crate) fn exercise(path: &str, range: &str) {
     let _ = parse(path, None, "docker.io");
     for size in [0, 1, 100, u64::MAX] {
-        assert!(part_of(range, size).is_none_or(|part| part.length > 0 && part.length <= size - part.offset));
+        assert!(
+            web::part_of(range, size).is_none_or(|part| part.length > 0 && part.length <= size - part.offset)
+        );
     }
 }

@@ -1,9 +1,15 @@
 //! Whom this peer serves: the node's own snapshotter and tools, other peers, and people who look at it.
 
 mod blob;
+pub mod doors;
 pub mod fd_store;
+mod gateway;
 mod get;
+mod hub;
 pub mod local;
 pub mod mirror;
 pub mod pieces;
+pub mod proxy;
 pub mod status;
+mod tasks;
+mod web;

@@ -234,8 +234,8 @@ impl<'a> Follower<'a> {
     }
 
     fn next_staged(&mut self, now: &Progress) -> Option<Opening> {
-        if let Some((pieces, seal)) =
-            now.seal.filter(|(pieces, _)| (self.sealed + 1..=self.sent).contains(pieces))
+        if let Some((&pieces, &seal)) = now.seals.lock().range(..=self.sent).next_back()
+            && pieces > self.sealed
         {
             self.sealed = pieces;
             return Some(Opening::Seal { pieces, seal });

@@ -23,6 +23,7 @@ use crate::written::Written;
 
 /// Chunks of one layer that may be written at once.
 const WRITERS: usize = 16;
+pub(crate) const RETAINED: &str = "retained";
 
 #[derive(Debug, Clone)]
 pub struct LayerPaths {
@@ -45,6 +46,7 @@ pub struct Layer {
     /// A file has none: its pieces travel as they lie on the device.
     pack: Option<Form>,
     is_confirmed: AtomicBool,
+    pub(crate) retained: AtomicBool,
     /// Of the index as it lay there at the opening.
     sealed_hash: blake3::Hash,
     /// Whether that was found at the opening; what the bits lost is among the claims.
@@ -89,6 +91,7 @@ impl Layer {
             device,
             pack,
             is_confirmed: AtomicBool::new(false),
+            retained: at(RETAINED).exists().into(),
             table: Table::new(index.chunks),
             kept: Kept::default(),
             last_use: LastUse::default(),

@@ -35,6 +35,7 @@ mod form;
 mod health;
 mod layer;
 mod reference;
+mod retained;
 mod room;
 mod scrub;
 mod staging;

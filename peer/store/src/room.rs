@@ -30,6 +30,8 @@ pub(crate) struct Idle {
     pub unused_for: Duration,
     /// Also those that `OfImages` spares.
     pub of_images: bool,
+    /// Larger ones stay.
+    pub most_bytes: u64,
 }
 
 /// A disk that others have filled takes no layer away that was used so lately: the layers of an image that is being started
@@ -52,8 +54,8 @@ impl Default for Short {
 impl Short {
     pub fn lets_go(&self, shortage: Shortage) -> Idle {
         match shortage {
-            Shortage::Limit => Idle { unused_for: Duration::ZERO, of_images: false },
-            Shortage::Disk => Idle { unused_for: *self.spared.lock(), of_images: true },
+            Shortage::Limit => Idle { unused_for: Duration::ZERO, of_images: false, most_bytes: u64::MAX },
+            Shortage::Disk => Idle { unused_for: *self.spared.lock(), of_images: true, most_bytes: u64::MAX },
         }
     }
 }

@@ -48,6 +48,8 @@ struct Pieces {
     chunks: Vec<Chunk>,
     /// So many of them are what the origin has: this peer read them there, or whoever did has signed them.
     proven: usize,
+    /// Over the records of the first ones.
+    hashed: blake3::Hasher,
 }
 
 /// Which forms are kept: nodes mount layers, seeds only pass frames on.
@@ -130,7 +132,7 @@ impl Staging {
         let there = device.metadata()?.len();
         chunks.truncate(chunks.partition_point(|chunk| chunk.device_range().end() <= there));
         let bytes = chunks.iter().map(|chunk| u64::from(chunk.frame_bytes)).sum();
-        let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks });
+        let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks, ..Pieces::default() });
         let staging = Self {
             reference,
             directory: directory.to_owned(),
@@ -216,6 +218,7 @@ impl Staging {
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
+        pieces.hashed.reset();
         if let Some(proven) = self.proven.as_ref().filter(|_| pieces.proven > count) {
             let kept = proven.set_len((count * CHUNK_RECORD_BYTES) as u64);
             kept.map_err(StoreError::io(self.directory.join(PROVEN)))?;
@@ -290,9 +293,26 @@ impl Staging {
         Some((chunk, FrameLocation { file: file.clone(), offset, length: chunk.frame_bytes }))
     }
 
-    /// The records of the first so many pieces, one after the other.
-    pub fn records(&self, count: u32) -> Vec<u8> {
-        self.pieces.lock().chunks.iter().take(count as usize).flat_map(Chunk::encode).collect()
+    /// The piece that holds this byte of a file, if it is proven.
+    pub fn proven_at(&self, byte: u64) -> Option<(Chunk, FrameLocation)> {
+        let pieces = self.pieces.lock();
+        let proven = pieces.chunks.get(..pieces.proven)?;
+        let chunk = *proven.get(proven.partition_point(|chunk| chunk.device_range().end() <= byte))?;
+        let (file, offset) = (self.device.clone()?, chunk.device_range().offset);
+        Some((chunk, FrameLocation { file, offset, length: chunk.frame_bytes }))
+    }
+
+    /// The hash over the records of the first so many pieces. Goes on from the last one: a large file has thousands of seals.
+    pub fn hash_of_records(&self, count: u32) -> blake3::Hasher {
+        let Pieces { chunks, hashed, .. } = &mut *self.pieces.lock();
+        let done = |hashed: &blake3::Hasher| hashed.count() as usize / CHUNK_RECORD_BYTES;
+        if done(hashed) > count as usize {
+            hashed.reset();
+        }
+        for chunk in chunks.iter().take(count as usize).skip(done(hashed)) {
+            hashed.update(&chunk.encode());
+        }
+        hashed.clone()
     }
 
     /// Writes the index and the bits of the staged chunks that it confirms. What lies behind the first that it does not

@@ -187,10 +187,12 @@ impl Store {
         let content = content.into();
         self.make_directories()?;
         let task = content.task();
-        if let Content::File(file) = &content {
+        if let Content::File(_) = &content {
             // What another registry has sent as this blob may be anything.
-            let is_blob = file.blob().is_some();
-            self.unfinished.keep_if(task, |begun| !is_blob || begun.host() == content.host());
+            let is_blob = |it: &Content| matches!(it, Content::File(file) if file.blob().is_some());
+            self.unfinished.keep_if(task, |begun| {
+                !(is_blob(begun) || is_blob(&content)) || begun.host() == content.host()
+            });
             return self.noted(self.unfinished.stage(task, || {
                 let directory = self.options.directory.join("staging").join(Unfinished::name(task));
                 Staging::create(directory, content, Keep::Device, self.staged_bytes.clone())

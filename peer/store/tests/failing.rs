@@ -222,14 +222,7 @@ fn a_start_counts_and_evicts_nothing() {
 #[test]
 fn a_file_is_gone_on_with_from_the_pieces_that_are_still_as_they_were() {
     let (directory, data) = (tempfile::tempdir().unwrap(), vec![7; CHUNK_BYTES]);
-    let file = Content::File(FileRef {
-        url: "http://files.example/a".into(),
-        ignored_parameters: Vec::new(),
-        tag: String::new(),
-        application: String::new(),
-        version: FileVersion::default(),
-        digest: None,
-    });
+    let file = Content::File(FileRef::new("http://files.example/a".into(), FileVersion::default()));
     let store = open(directory.path(), 1 << 30);
     let staging = store.stage(file.clone()).unwrap();
     for number in 0..4 {
@@ -247,4 +240,20 @@ fn a_file_is_gone_on_with_from_the_pieces_that_are_still_as_they_were() {
     assert_eq!(staging.len(), 4);
     staging.keep_sound().unwrap();
     assert_eq!(staging.len(), 2);
+}
+
+#[test]
+fn a_flood_of_small_tasks_leaves_large_and_retained_ones_also_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), 1 << 30);
+    commit(&store, &fixture::layer_of(1, vec![vec![1; CHUNK_BYTES]; 20], 3), 20);
+    commit(&store, &fixture(2), 0).retain().unwrap();
+    drop(store);
+    let store = open(directory.path(), 1 << 30);
+    store.set_most_tasks(3);
+    store.spare_for(std::time::Duration::ZERO);
+    (3..9).for_each(|name| drop(commit(&store, &fixture(name), 0)));
+    let mut left: Vec<_> = store.layers().iter().map(|task| task.digest().0[0]).collect();
+    left.sort_unstable();
+    assert_eq!(left, [1, 2, 8]);
 }

@@ -16,6 +16,7 @@ use crate::codec::{
 use crate::connection::{Hello, prepare_client, read_hello, send, send_hello};
 use crate::provider::Opened;
 use crate::request::Open;
+use crate::throttle::Throttle;
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
@@ -60,6 +61,7 @@ pub struct Connection {
     questions: Arc<Mutex<Questions>>,
     reader: BufReader<ReadHalf<Stream>>,
     writer: WriteHalf<Stream>,
+    download: Throttle,
 }
 
 impl Client {
@@ -73,7 +75,8 @@ impl Client {
         let peer_id = hello.name();
         let (send, queue) = mpsc::channel(SEND_QUEUE);
         let questions = Arc::<Mutex<Questions>>::default();
-        let connection = Connection { queue, questions: questions.clone(), reader, writer };
+        let connection =
+            Connection { queue, questions: questions.clone(), reader, writer, download: Throttle::default() };
         Ok((Self { send, questions, peer_id }, connection))
     }
 
@@ -130,10 +133,15 @@ impl Client {
 }
 
 impl Connection {
+    /// Takes frames no faster than this allows; TCP holds the parent back.
+    pub fn within(self, download: Throttle) -> Self {
+        Self { download, ..self }
+    }
+
     /// Sends what the client asks and passes on what the parent says, until the client or the receiver of the events
     /// is gone, or with an error when the connection is.
     pub async fn run<T>(self, events: &mpsc::Sender<T>, wrap: impl Fn(Event) -> T) -> Result<(), WireError> {
-        let Self { mut queue, questions, mut reader, mut writer } = self;
+        let Self { mut queue, questions, mut reader, mut writer, download } = self;
         let sending = async {
             while let Some(bytes) = queue.recv().await {
                 send(&mut writer, &bytes).await?;
@@ -143,6 +151,7 @@ impl Connection {
         let receiving = async {
             loop {
                 let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
+                download.pay(payload.len()).await;
                 let event = lock(&questions).answer(header, payload)?;
                 if let Some(event) = event
                     && events.send(wrap(event)).await.is_err()

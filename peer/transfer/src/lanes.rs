@@ -13,6 +13,7 @@ use crate::cancelled::Cancelled;
 use crate::codec::{HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
 use crate::provider::{Provider, Region, UnderWay};
 use crate::serving::Serving;
+use crate::throttle::Throttle;
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
 const QUEUE_FRAMES: usize = 4096;
@@ -117,6 +118,7 @@ pub(crate) async fn write_lanes(
     mut socket: impl AsyncWrite + Unpin,
     provider: Arc<impl Provider>,
     stall: Duration,
+    upload: Throttle,
 ) -> Result<(), WireError> {
     while let Some((lane, first)) = lanes.next().await {
         let mut bytes = first.size();
@@ -136,7 +138,10 @@ pub(crate) async fn write_lanes(
                 filling.await.map_err(std::io::Error::from)?
             }
         };
-        write_all(&mut socket, &filled.buffer, stall).await?;
+        for portion in filled.buffer.chunks(upload.portion()) {
+            upload.pay(portion.len()).await;
+            write_all(&mut socket, portion, stall).await?;
+        }
         drop(filled.marks);
         provider.uploaded(filled.stored_bytes);
         for (serving, frame_bytes) in filled.servings {

@@ -65,6 +65,7 @@ mod provider;
 mod request;
 mod server;
 mod serving;
+mod throttle;
 
 pub use answers::Event;
 pub use client::{Address, Client, ClientError, Connection, OpenStream, identify};
@@ -74,3 +75,4 @@ pub use provider::{Asker, Holding, Opened, Opening, Provider, Region, SEAL_BYTES
 pub use request::{Grant, Open};
 pub use server::{ServerLimits, Stop, serve};
 pub use serving::Served;
+pub use throttle::Throttle;

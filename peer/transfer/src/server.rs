@@ -21,6 +21,7 @@ use crate::lanes::{Lanes, Stored, lanes, write_lanes};
 use crate::provider::{Asker, Opening, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
+use crate::throttle::Throttle;
 
 /// The end of a server, in two steps.
 #[derive(Clone)]
@@ -45,6 +46,7 @@ pub struct ServerLimits {
     pub hello: Duration,
     /// A client that takes no byte of what it asked for for this long is cut off.
     pub stall: Duration,
+    pub upload: Throttle,
 }
 
 impl Default for ServerLimits {
@@ -55,6 +57,7 @@ impl Default for ServerLimits {
             first_request: Duration::from_secs(30),
             hello: Duration::from_secs(5),
             stall: Duration::from_secs(60),
+            upload: Throttle::default(),
         }
     }
 }
@@ -149,7 +152,8 @@ impl<P: Provider> Server<P> {
         let (mut reader, writer, hello) = greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
         let Self { provider, limits, stop: Stop { closing, stopping, under_way }, .. } = self;
         let (lanes, receivers) = lanes();
-        let mut sending = std::pin::pin!(write_lanes(receivers, writer, provider.clone(), limits.stall));
+        let mut sending =
+            std::pin::pin!(write_lanes(receivers, writer, provider.clone(), limits.stall, limits.upload));
         let connection = Connection {
             provider,
             asker: hello.name(),

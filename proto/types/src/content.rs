@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -34,6 +36,16 @@ pub struct FileRef {
     /// What its bytes must hash to, if the caller knows.
     #[serde(default)]
     pub digest: Option<Sha256Digest>,
+    /// It is read with the caller's headers, and so may be another file than the one that anybody gets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_private: bool,
+    /// A client of the proxy has named it. Whoever reads it follows no redirect, reaches no address of his own machine, and takes no
+    /// answer that does not name the version. No part of the task's name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_proxied: bool,
+    /// Its name for people where that is not its URL, such as `hf://org/model/config.json`. No part of the task's name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub title: String,
 }
 
 /// What an origin says of a file without sending it; empty where it does not say.
@@ -116,6 +128,11 @@ impl FileVersion {
     /// Long enough for the nodes of a rollout, short enough that nobody is given yesterday's file.
     pub const STEP_SECONDS: u64 = 600;
 
+    /// True when the origin tells its versions apart.
+    pub fn is_named(&self) -> bool {
+        !self.entity_tag.is_empty() || !self.modified.is_empty()
+    }
+
     /// Whether an answer is of this version, as far as both say.
     pub fn may_be(&self, other: &Self) -> bool {
         let same = |one: &str, other: &str| one.is_empty() || other.is_empty() || one == other;
@@ -124,20 +141,58 @@ impl FileVersion {
     }
 }
 
+/// The query parameters of signed URLs. A URL is signed in one of these ways when it has the first two.
+const SIGNATURES: [&str; 8] = [
+    "X-Amz-Signature X-Amz-Credential X-Amz-Algorithm X-Amz-Date X-Amz-Expires X-Amz-Security-Token X-Amz-SignedHeaders",
+    "X-Goog-Signature X-Goog-Credential X-Goog-Algorithm X-Goog-Date X-Goog-Expires X-Goog-SignedHeaders",
+    // The older way of S3, Google, Alibaba and Huawei.
+    "Signature Expires AWSAccessKeyId GoogleAccessId OSSAccessKeyId AccessKeyId security-token x-amz-security-token x-obs-security-token",
+    // CloudFront.
+    "Signature Key-Pair-Id Expires Policy",
+    // Azure.
+    "sig sv se st sp spr sr srt ss sip si skoid sktid skt ske sks skv",
+    "x-oss-signature x-oss-credential x-oss-signature-version x-oss-date x-oss-expires x-oss-security-token",
+    // Tencent.
+    "q-signature q-ak q-sign-algorithm q-sign-time q-key-time q-header-list q-url-param-list x-cos-security-token",
+    // OpenStack Swift.
+    "temp_url_sig temp_url_expires",
+];
+
 /// How the URL of a blob in a registry begins.
 const BLOB: &str = "oci://";
 
 impl FileRef {
+    pub fn new(url: String, version: FileVersion) -> Self {
+        let (ignored_parameters, tag, application, title) = Default::default();
+        Self {
+            url,
+            ignored_parameters,
+            tag,
+            application,
+            version,
+            digest: None,
+            is_private: false,
+            is_proxied: false,
+            title,
+        }
+    }
+
+    /// The names in a URL's query that say nothing of the content, sorted: these, and those of a signature.
+    pub fn ignorable(url: &str, named: &[String]) -> Vec<String> {
+        let pairs = url.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
+        let keys: BTreeSet<&str> = pairs.filter_map(|pair| pair.split('=').next()).collect();
+        let signatures = SIGNATURES.iter().map(|names| names.split(' '));
+        let found = signatures.filter(|names| names.clone().take(2).all(|name| keys.contains(name)));
+        let names = found.flatten().collect::<Vec<_>>();
+        let ignored = keys.iter().filter(|key| names.contains(key) || named.iter().any(|name| name == *key));
+        ignored.map(|key| (*key).to_owned()).collect()
+    }
+
     /// A blob of a registry as it is: `oci://registry.example/team/app@sha256:…`.
     pub fn of_blob(blob: &LayerRef) -> Self {
-        Self {
-            url: format!("{BLOB}{}/{}@{}", blob.registry, blob.repository, blob.digest),
-            ignored_parameters: Vec::new(),
-            tag: String::new(),
-            application: String::new(),
-            version: FileVersion { bytes: Some(blob.size), ..FileVersion::default() },
-            digest: Some(blob.digest),
-        }
+        let url = format!("{BLOB}{}/{}@{}", blob.registry, blob.repository, blob.digest);
+        let version = FileVersion { bytes: Some(blob.size), ..FileVersion::default() };
+        Self { digest: Some(blob.digest), ..Self::new(url, version) }
     }
 
     /// The blob that it is, where it is one.
@@ -150,7 +205,7 @@ impl FileRef {
         Some(LayerRef { registry, repository, digest, diff_id: digest, size, compression })
     }
 
-    fn task(&self) -> TaskId {
+    pub fn task(&self) -> TaskId {
         let mut hash = Sha256::new();
         for field in self.description() {
             hash.update((field.len() as u64).to_le_bytes());
@@ -163,11 +218,12 @@ impl FileRef {
     fn description(&self) -> Vec<String> {
         let of = "d7y file 1".to_owned();
         if let Some(digest) = self.digest {
-            return vec![of, digest.to_string()];
+            let tag = Some(self.tag.clone()).filter(|tag| !tag.is_empty());
+            return [of, digest.to_string()].into_iter().chain(tag).collect();
         }
         let number = |number: Option<u64>| number.map_or_else(String::new, |number| number.to_string());
         let FileVersion { entity_tag, modified, bytes, step } = &self.version;
-        vec![
+        let fields = [
             of,
             self.name(),
             self.ignored_parameters.join("&"),
@@ -177,7 +233,8 @@ impl FileRef {
             modified.clone(),
             number(*bytes),
             number(*step),
-        ]
+        ];
+        fields.into_iter().chain(self.is_private.then(|| "private".to_owned())).collect()
     }
 
     /// The URL without what says nothing of the content.
@@ -191,7 +248,8 @@ impl FileRef {
         if told.is_empty() { path.to_owned() } else { format!("{path}?{}", told.join("&")) }
     }
 
-    fn host(&self) -> &str {
+    /// With the port where the URL has one.
+    pub fn host(&self) -> &str {
         let rest = self.url.split_once("://").map_or(self.url.as_str(), |(_, rest)| rest);
         rest.split(['/', '?']).next().unwrap_or_default()
     }
@@ -229,14 +287,7 @@ mod tests {
     }
 
     fn file(url: &str) -> FileRef {
-        FileRef {
-            url: url.into(),
-            ignored_parameters: Vec::new(),
-            tag: String::new(),
-            application: String::new(),
-            version: FileVersion { entity_tag: "\"1\"".into(), ..FileVersion::default() },
-            digest: None,
-        }
+        FileRef::new(url.into(), FileVersion { entity_tag: "\"1\"".into(), ..FileVersion::default() })
     }
 
     /// docs/protocol/tasks.md: the JSON of a content, and its task.
@@ -270,6 +321,7 @@ mod tests {
             signed(""),
             file("https://files.example/a?id=7"),
             FileRef { tag: "b".into(), ..one.clone() },
+            FileRef { is_private: true, ..one.clone() },
             FileRef { application: "b".into(), ..one.clone() },
             FileRef { version: FileVersion::default(), ..one.clone() },
             FileRef { digest: Some(Sha256Digest([0; 32])), ..one.clone() },
@@ -278,6 +330,25 @@ mod tests {
         let digest = Some(Sha256Digest([1; 32]));
         let [here, there] = ["https://a/x", "https://b/y"].map(|url| FileRef { digest, ..file(url) });
         assert_eq!(here.task(), there.task(), "its digest says which file it is");
+        assert_ne!(here.task(), FileRef { tag: "b".into(), ..here }.task());
+    }
+
+    #[test]
+    fn a_signature_is_known_by_two_of_its_parameters() {
+        for (query, expected) in [
+            (
+                "versionId=3&X-Amz-Signature=a&X-Amz-Date=b&X-Amz-Credential=c",
+                "X-Amz-Credential X-Amz-Date X-Amz-Signature",
+            ),
+            ("sv=1&sp=r&sig=a&snapshot=7", "sig sp sv"),
+            ("sp=r&Policy=privacy&Expires=1", ""),
+            ("id=1&own=2", "own"),
+        ] {
+            assert_eq!(
+                FileRef::ignorable(&format!("http://h/a?{query}"), &["own".into()]).join(" "),
+                expected
+            );
+        }
     }
 
     #[test]

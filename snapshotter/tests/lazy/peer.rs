@@ -268,7 +268,9 @@ impl Handler for FakePeer {
                 Answer { descriptor: Some(there.into_std().unwrap().into()), ..done() }
             }
             request::Kind::PutLogin(_) => done(),
-            request::Kind::GetFile(_) => Answer::failure(Reason::NotTaken, "nobody here gets files"),
+            request::Kind::GetFile(_) | request::Kind::ListTasks(_) | request::Kind::ChangeTask(_) => {
+                Answer::failure(Reason::NotTaken, "nobody here gets files")
+            }
             request::Kind::GetStatus(_) => Answer::of(response::Kind::Status(Status {
                 lacked_room: self.lacked_room.load(Ordering::Relaxed),
                 layers: self.layers.lock().keys().map(kept).collect(),

@@ -4,14 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::cluster::{Cluster, D7yNode, MIRROR};
 use d7y_bench::rig::command::run;
 use d7y_bench::rig::image::Image;
 
 use crate::images::Data;
 use crate::stage::{in_lab, node, push};
 
-const LISTEN: &str = "mirror.listen=127.0.0.1:4001";
 /// What manifests take.
 const DOCUMENTS_BYTES: u64 = 32 << 10;
 
@@ -21,11 +20,11 @@ fn whole_pulls_cost_the_registry_one_copy() -> Result<()> {
         let data = Data::idle(lab, "data", 8, 700_000)?;
         let cluster = Cluster::start(lab, crate::stage::UNLIMITED)?;
         let reference = push(&cluster, &data.image)?.reference.to_string();
-        let [one, two] = ["one", "two"].map(|name| node(&cluster, lab, name, &[LISTEN], &[]));
+        let [one, two] = ["one", "two"].map(|name| node(&cluster, lab, name, &[MIRROR], &[]));
         let (one, two) = (one?, two?);
         // containerd as `certs.d` tells it, with its own snapshotter.
         for node in [&one, &two] {
-            containerd_pulls(node, &reference)?;
+            node.pull_whole(lab, &reference)?;
         }
         // And skopeo, as Podman and CRI-O.
         let (etc, registry) = (one.node.host.dir.join("etc"), cluster.registry.name());
@@ -57,14 +56,6 @@ fn config(node: &D7yNode, etc: &Path, client: &str) -> Command {
     let mut d7y = node.node.host.command(d7y_tests::built().binaries.join("d7y"));
     d7y.args(["mirror", "config", client, "--write", "--etc"]).arg(etc);
     d7y
-}
-
-fn containerd_pulls(node: &D7yNode, reference: &str) -> Result<()> {
-    let etc = node.node.host.dir.join("etc");
-    run(&mut config(node, &etc, "containerd"))?;
-    let hosts = etc.join("containerd/certs.d").display().to_string();
-    let words = ["images", "pull", "--hosts-dir", &hosts, "--snapshotter", "overlayfs", reference];
-    run(&mut node.node.ctr(&words))
 }
 
 /// skopeo has compared the digests.

@@ -279,6 +279,15 @@ pub fn trace() -> Seeds {
     vec![local::RecordTrace { manifest_digest: vec![1; 32], runs }.encode_to_vec()]
 }
 
+pub fn proxy() -> Seeds {
+    let asked = [
+        "http://h:81/a.deb?sig=1&sv=2\nx-dragonfly-filter: a&b\nrange: bytes=1-5\nif-range: \"1\"\netag: \"1\"",
+        "[::1]:443\netag: W/\"1\"\ncontent-length: 9\ncache-control: max-age=5, public\nage: 3\nvary: accept\nconnection: a",
+        "https://h./%2e/\netag: a\ncontent-length: 9\ndate: Thu, 24 Dec 2026 10:00:00 GMT\nexpires: Fri, 31 Dec 9999 23:59:59 GMT",
+    ];
+    asked.map(Vec::from).into()
+}
+
 pub fn mirror() -> Seeds {
     let digest = "sha256:".to_owned() + &"7".repeat(64);
     let asked = |path: &str, range: &str| format!("{path}/blobs/{digest}\n{range}").into_bytes();

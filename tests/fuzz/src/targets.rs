@@ -42,6 +42,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "manager", seeds: seeds::manager, run: manager },
     Target { name: "trace", seeds: seeds::trace, run: trace },
     Target { name: "mirror", seeds: seeds::mirror, run: mirror },
+    Target { name: "proxy", seeds: seeds::proxy, run: proxy },
     Target { name: "filter", seeds: seeds::filter, run: filter },
     Target { name: "config", seeds: seeds::config, run: config },
 ];
@@ -215,6 +216,10 @@ fn trace(data: &[u8]) {
 
 fn mirror(data: &[u8]) {
     let _ = std::str::from_utf8(data).map(d7y_peer::fuzzing::asked_of_mirror);
+}
+
+fn proxy(data: &[u8]) {
+    let _ = std::str::from_utf8(data).map(d7y_peer::fuzzing::asked_of_proxy);
 }
 
 fn filter(data: &[u8]) {

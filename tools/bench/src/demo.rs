@@ -10,7 +10,7 @@ use crate::measure::{self, Measured, Moved, Run, drop_caches};
 use crate::own_disk::Reads;
 use crate::progress::while_at;
 use crate::rig::client::{self, Api, Client, Nerdctl, Reference, Wanted};
-use crate::rig::cluster::{Cluster, D7yNode, Extra, Peer};
+use crate::rig::cluster::{Cluster, D7yNode, Extra, MIRROR, Peer};
 use crate::rig::command::shown;
 use crate::rig::compare::{self, Tree};
 use crate::rig::host::Link;
@@ -93,6 +93,7 @@ fn show(lab: &Lab, options: &Options) -> Result<()> {
     );
     stage.say_egress();
     let equal = stage.compare(&rows)?;
+    step("a whole pull by containerd on both nodes, through their mirrors", || stage.pull_whole())?;
     if options.keep {
         stage.say_how_to_look()?;
         interrupt::wait_forever();
@@ -146,7 +147,7 @@ impl<'a> Stage<'a> {
         let cluster = step("registry, manager, scheduler, seed peer", || {
             Cluster::managed(lab, Link(Some(options.seed_rate)))
         })?;
-        let extra = Extra::default();
+        let extra = Extra { peer: vec!["--set".into(), MIRROR.into()], ..Extra::default() };
         let nodes = step("two nodes with d7y, one without", || {
             Ok((
                 [cluster.node(lab, "node1", link, &extra)?, cluster.node(lab, "node2", link, &extra)?],
@@ -222,6 +223,20 @@ impl<'a> Stage<'a> {
                 bail!("{} has only {present} of what is said to be preheated", peer.host.name);
             }
         }
+        Ok(())
+    }
+
+    /// As a client does that knows nothing of d7y.
+    fn pull_whole(&self) -> Result<()> {
+        let (image, counter) = (self.images.first().context("no image")?, &self.cluster.registry.counter);
+        let (reference, before) = (self.reference(image)?.to_string(), counter.total());
+        self.nodes.iter().try_for_each(|node| node.pull_whole(self.lab, &reference))?;
+        let sent = counter.total().since(&before).body_bytes;
+        println!(
+            "    sent by the registry: {} MB, {:.2}x the image",
+            megabytes(sent),
+            sent as f64 / image.blob_bytes().max(1) as f64
+        );
         Ok(())
     }
 

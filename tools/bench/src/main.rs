@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{cold_start, files, idle, spread, warm, warm_start};
+use d7y_bench::bench::{cold_start, files, idle, proxy, spread, warm, warm_start};
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo};
 
@@ -16,6 +16,7 @@ enum Command {
     ColdStart(cold_start::Options),
     Files(files::Options),
     Idle(idle::Options),
+    Proxy(proxy::Options),
     Spread(spread::Options),
     Warm(warm::Options),
     WarmStart(warm_start::Options),
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
         Command::ColdStart(options) => cold_start::run(&options),
         Command::Files(options) => files::run(&options),
         Command::Idle(options) => idle::run(&options),
+        Command::Proxy(options) => proxy::run(&options),
         Command::Spread(options) => spread::run(&options),
         Command::Warm(options) => warm::run(&options),
         Command::WarmStart(options) => warm_start::run(&options),

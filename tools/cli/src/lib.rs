@@ -14,10 +14,13 @@ mod login;
 mod manager;
 mod metrics_reference;
 mod mirror;
+mod node_peer;
 mod output;
 mod preheat;
+mod proxy;
 mod setup;
 mod status;
+mod task;
 mod why;
 
 use std::process::ExitCode;
@@ -45,26 +48,36 @@ enum Command {
     MetricsReference,
     /// Check whether this node can start containers through d7y, and say how to mend what it cannot
     Doctor(doctor::Args),
-    /// Get a file through the swarm
-    Get(get::Args),
+    /// Get files, models and objects through the swarm
+    Get(Box<get::Args>),
     /// Log in to a manager, for preheats; the token is kept in a file that only you can read
     Login(login::Args),
     /// Have other programs of this node pull whole images through its peer
     Mirror(mirror::Args),
     /// Put images on the disks of a cluster's peers before anybody starts them
     Preheat(preheat::Args),
+    /// Have other programs of this node download through its peer
+    Proxy(proxy::Args),
     /// Make this host a part of a cluster: programs, units, configuration, start
     Setup(setup::Args),
     /// Show what d7y knows about an image on this node
     Image(status::ImageArgs),
     /// Show this node at a glance: images, downloads, cache, errors
     Status(status::NodeArgs),
+    /// List, pin and remove what this node holds
+    #[command(visible_alias = "cache")]
+    Task(task::Args),
     /// Show why containers took as long to start as they did
     Why(why::Args),
 }
 
 pub fn main() -> ExitCode {
-    let done = match Cli::parse().command {
+    let mut words: Vec<_> = std::env::args_os().collect();
+    // A link of this name stands in for Dragonfly's command.
+    if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
+        words.splice(..1, ["d7y".into(), "get".into()]);
+    }
+    let done = match Cli::parse_from(words).command {
         Command::Cluster(args) => cluster::run(&args),
         Command::Containerd(args) => containerd::run(args),
         Command::ConfigReference => config_reference::run(),
@@ -74,6 +87,8 @@ pub fn main() -> ExitCode {
         Command::MetricsReference => metrics_reference::run(),
         Command::Mirror(args) => mirror::run(args),
         Command::Preheat(args) => preheat::run(&args),
+        Command::Proxy(args) => proxy::run(&args),
+        Command::Task(args) => task::run(&args),
         Command::Setup(args) => setup::run(&args),
         Command::Image(args) => status::image(&args),
         Command::Status(args) => status::node(&args),

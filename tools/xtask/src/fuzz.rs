@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 20] = [
+const TARGETS: [&str; 21] = [
     "tar",
     "bootstrap",
     "index",
@@ -27,6 +27,7 @@ const TARGETS: [&str; 20] = [
     "manager",
     "trace",
     "mirror",
+    "proxy",
     "filter",
     "config",
 ];

@@ -32,6 +32,9 @@ pub const RIG: &[&str] = &[
     "xfsprogs",
 ];
 
+/// An origin and clients for the tests of the proxy.
+pub const WEB: &[&str] = &["aria2", "curl", "nginx", "openssl", "python3-venv", "util-linux", "wget"];
+
 /// Installs those that are missing, after naming them.
 ///
 /// # Errors
@@ -50,7 +53,7 @@ pub fn ensure(packages: &[&str]) -> Result<()> {
     }
     eprintln!("This installs from Debian: {list}");
     eprintln!(
-        "(containerd and docker-registry start as services where systemd runs; the demo uses its own instances.)"
+        "(containerd, docker-registry and nginx start as services where systemd runs; demo and tests use their own instances.)"
     );
     run::step("apt-get install", || {
         if !all_known(&missing) {

@@ -15,6 +15,10 @@ const CONTAINERD: &str = "2.4.2+unknown";
 /// What containerd 2.x needs for user namespaces (1.2); Debian 12 has 1.1.
 const RUNC: &str = "1.3.3";
 
+const HUB_CLIENT: &str = "huggingface_hub==2.8.0";
+/// Debian 12's has no S3 server yet.
+const RCLONE: &str = "rclone=1.73";
+
 /// Installs and builds all that demo, bench and test need, except d7y itself.
 ///
 /// # Errors
@@ -34,6 +38,9 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
     }
     if !wants_help {
         everything()?;
+    }
+    if args.first().is_some_and(|bench| bench == "proxy") && !wants_help {
+        packages::ensure(&["curl", "nginx", "squid", "wrk"])?;
     }
     run::step("build the daemons and the rig (release)", build)?;
     let mut bench = Command::new(run::target_dir().join("release/d7y-bench"));
@@ -102,6 +109,25 @@ pub fn containerd() {
     .ensure();
 }
 
+/// Installs the hub's own client from PyPI, and an S3 server from conda-forge where micromamba is present. Tests that lack one are
+/// counted as skipped.
+pub fn judges() {
+    let (python, rclone) = (run::tools_dir().join("python"), run::tools_dir().join("rclone"));
+    if !python.join("bin/hf").exists() {
+        let _ = run::step("pip install", || {
+            run::to_end(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(&python))?;
+            let install = ["install", "--quiet", "--cert", "/etc/ssl/certs/ca-certificates.crt", HUB_CLIENT];
+            run::to_end(Command::new(python.join("bin/pip")).args(install))
+        });
+    }
+    if !rclone.join("bin/rclone").exists() && run::in_path("micromamba") {
+        let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", RCLONE, "--prefix"];
+        let _ = run::step("micromamba create", || {
+            run::to_end(Command::new("micromamba").args(create).arg(&rclone))
+        });
+    }
+}
+
 /// What of C a program needs.
 enum Linked {
     Nothing,
@@ -149,11 +175,23 @@ impl GoTool {
         let (cgo, tags) = self.linked.cgo_and_tags();
         let mut go = Command::new("go");
         // A path that ends with a slash is a directory, whatever the number of programs.
-        go.args(["build", "-mod=readonly", "-trimpath", "-tags", tags, "-ldflags", "-s -w", "-o"])
-            .arg(place.join(""))
-            .args(self.packages.iter().map(|package| format!("{}/{package}", self.module)))
-            .current_dir(run::workspace().join("tools/bench/go").join(self.name))
-            .env("CGO_ENABLED", cgo);
+        go.args([
+            "build",
+            "-mod=readonly",
+            "-trimpath",
+            "-gcflags=all=-dwarf=false",
+            "-tags",
+            tags,
+            "-ldflags",
+            "-s -w",
+            "-o",
+        ])
+        .arg(place.join(""))
+        .args(self.packages.iter().map(|package| format!("{}/{package}", self.module)))
+        .current_dir(run::workspace().join("tools/bench/go").join(self.name))
+        .env("CGO_ENABLED", cgo)
+        // The compiler's own collector, which by default saves memory.
+        .env("GOGC", "400");
         go
     }
 }

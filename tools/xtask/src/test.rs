@@ -138,7 +138,8 @@ fn end_to_end_title(scope: Scope) -> &'static str {
 }
 
 fn prepare(scope: Scope) -> Result<()> {
-    packages::ensure(packages::BUILD)?;
+    packages::ensure(&[packages::BUILD, packages::WEB].concat())?;
+    setup::judges();
     if scope == Scope::Unprivileged {
         return Ok(());
     }

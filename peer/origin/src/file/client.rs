@@ -39,6 +39,8 @@ pub(super) struct FileClient {
     pub url: Url,
     pub headers: HeaderMap,
     pub retry: RetryConfig,
+    /// As `FileRef::is_proxied`.
+    pub is_proxied: bool,
 }
 
 /// An answer whose redirects have been followed.
@@ -90,8 +92,13 @@ impl FileClient {
             };
             let reply = self.transport.send(ask, patience).await?;
             if !is_redirect(reply.status) {
-                let (host, status, headers, body) = (reply.host, reply.status, reply.headers, reply.body);
+                let status = meant(reply.status, &reply.headers);
+                let (host, headers, body) = (reply.host, reply.headers, reply.body);
                 return Ok(FileReply { host, status, headers, speaker, body });
+            }
+            // Its head came without one: where this leads no rule of the proxy has seen.
+            if self.is_proxied {
+                return Err(OriginError::Changed { host: reply.host });
             }
             let next = location(&url, &reply.headers);
             let next = next.map_err(|fault| OriginError::Redirect { host: reply.host.clone(), fault })?;
@@ -128,31 +135,12 @@ impl Part {
 impl FileReply {
     /// As the headers say.
     pub fn version(&self) -> FileVersion {
-        let text = |name: HeaderName| {
-            let value = self.headers.get(name).and_then(|value| value.to_str().ok());
-            value.unwrap_or_default().trim().to_owned()
-        };
-        let entity_tag = text(ETAG);
-        let bytes = match self.status {
-            StatusCode::PARTIAL_CONTENT => content_range(&self.headers).and_then(|range| range.total),
-            StatusCode::RANGE_NOT_SATISFIABLE => None,
-            // Some frameworks answer a HEAD with the length of its own body.
-            _ => digits(&text(CONTENT_LENGTH)).filter(|bytes| *bytes > 0),
-        };
-        FileVersion {
-            entity_tag: entity_tag.strip_prefix("W/").unwrap_or(&entity_tag).to_owned(),
-            modified: text(LAST_MODIFIED),
-            bytes,
-            step: None,
-        }
+        version_of(self.status, &self.headers)
     }
 
     /// The byte of the file with which the body begins.
     pub fn start(&self) -> Option<u64> {
-        match self.status {
-            StatusCode::PARTIAL_CONTENT => Some(content_range(&self.headers)?.first),
-            _ => Some(0),
-        }
+        start_of(self.status, &self.headers)
     }
 
     pub fn refusal(self) -> OriginError {
@@ -165,5 +153,50 @@ impl FileReply {
             429 => OriginError::RateLimited { host, retry_after, detail },
             _ => OriginError::Refused { host, speaker, status, retry_after, detail },
         }
+    }
+}
+
+/// The version of a file that the head of an answer tells of.
+pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
+    let text = |name: HeaderName| {
+        let value = headers.get(name).and_then(|value| value.to_str().ok());
+        value.unwrap_or_default().trim().to_owned()
+    };
+    let entity_tag = text(ETAG);
+    let bytes = match meant(status, headers) {
+        StatusCode::PARTIAL_CONTENT => content_range(headers).and_then(|range| range.total),
+        StatusCode::RANGE_NOT_SATISFIABLE => None,
+        // Some frameworks answer a HEAD with the length of its own body.
+        _ => digits(&text(CONTENT_LENGTH)).filter(|bytes| *bytes > 0),
+    };
+    FileVersion {
+        entity_tag: entity_tag.strip_prefix("W/").unwrap_or(&entity_tag).to_owned(),
+        modified: text(LAST_MODIFIED),
+        bytes,
+        step: None,
+    }
+}
+
+pub(crate) fn start_of(status: StatusCode, headers: &HeaderMap) -> Option<u64> {
+    match meant(status, headers) {
+        StatusCode::PARTIAL_CONTENT => Some(content_range(headers)?.first),
+        _ => Some(0),
+    }
+}
+
+/// True when an answer names the version, or its length where it has no name. One that only does not contradict it may be a page of a login.
+pub(crate) fn is_of_version(found: &FileVersion, wanted: &FileVersion) -> bool {
+    let names = [(&found.entity_tag, &wanted.entity_tag), (&found.modified, &wanted.modified)];
+    wanted.may_be(found)
+        && ((!wanted.is_named() && found.bytes.is_some())
+            || names.iter().any(|(found, wanted)| !found.is_empty() && found == wanted))
+}
+
+/// Some origins send a part with 200, rclone's S3 server among them.
+fn meant(status: StatusCode, headers: &HeaderMap) -> StatusCode {
+    if status == StatusCode::OK && content_range(headers).is_some() {
+        StatusCode::PARTIAL_CONTENT
+    } else {
+        status
     }
 }

@@ -6,6 +6,8 @@
 mod client;
 mod stream;
 
+pub use client::version_of;
+pub(crate) use client::{is_of_version, start_of};
 pub use stream::FileStream;
 
 use std::sync::Arc;
@@ -43,7 +45,7 @@ const OURS: [HeaderName; 11] = [
 /// With what right a file is read.
 #[derive(Clone, Default)]
 pub struct FileAccess {
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     /// Another peer has named the URL: what only this machine can reach is not for it.
     of_stranger: bool,
 }
@@ -150,7 +152,14 @@ impl Origin {
         access: &FileAccess,
         from: u64,
     ) -> Result<FileStream, OriginError> {
-        Ok(FileStream::new(self.file_client(&file.url, access)?, file.version.clone(), from))
+        let client = match file.is_proxied {
+            true => FileClient {
+                is_proxied: true,
+                ..self.for_proxy()?.file_client(&file.url, &FileAccess::default())?
+            },
+            false => self.file_client(&file.url, access)?,
+        };
+        Ok(FileStream::new(client, file.version.clone(), from))
     }
 
     /// As [`Self::open_file`], from its first byte, for who has no more than a URL.
@@ -173,13 +182,13 @@ impl Origin {
         let client = registries.client(&crate::transport::host_and_port(&url));
         let (transport, headers, retry) =
             (self.fetcher.transport.clone(), access.headers.clone(), self.retry.clone());
-        Ok(FileClient { transport, client, url, headers, retry })
+        Ok(FileClient { transport, client, url, headers, retry, is_proxied: false })
     }
 
     /// Clients that reach nothing that only this machine can reach.
     fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
         let made = self.strangers.get_or_init(|| {
-            let proxies = Proxies::new(self.config.proxy.as_deref(), |name| std::env::var(name).ok());
+            let proxies = Proxies::clone(&self.fetcher.transport.proxies);
             let proxies = Arc::new(proxies.within(Reach::guarded(self.config.hosts())));
             Registries::new(&self.config, &proxies).ok().map(Arc::new)
         });

@@ -1,13 +1,15 @@
+use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use d7y_types::FileVersion;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesOrdered;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::file::client::{FileClient, FileReply, Part, rest};
+use crate::file::client::{FileClient, FileReply, Part, is_of_version, rest};
 use crate::patience::Patience;
 use crate::transport::{Body, BodyFault};
 
@@ -26,17 +28,52 @@ pub struct FileStream {
 }
 
 enum State {
-    /// Where several parts are under way, in order; the first that is not asked for yet.
-    Spans {
-        spans: FuturesOrdered<BoxFuture<'static, Result<Bytes, OriginError>>>,
-        next: u64,
-    },
+    Spans(Spans),
     /// One connection after the other, with what is known of how patient to be.
     One {
         patience: Patience,
         connected: Option<Connected>,
     },
     Finished,
+}
+
+/// Several parts that are under way. The first one is given while it comes, and the others gather meanwhile.
+#[derive(Default)]
+struct Spans {
+    reading: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// In the order of the file; none holds more than its span.
+    gathered: VecDeque<UnboundedReceiver<Result<Bytes, OriginError>>>,
+    /// The first byte that is not asked for yet.
+    next: u64,
+}
+
+impl Spans {
+    async fn next(
+        &mut self,
+        client: &FileClient,
+        version: &FileVersion,
+    ) -> Option<Result<Bytes, OriginError>> {
+        let end = version.bytes.unwrap_or_default();
+        loop {
+            while self.gathered.len() < SPANS && self.next < end {
+                let (to, gathered) = unbounded_channel();
+                let missing = self.next..end.min(self.next + SPAN_BYTES);
+                self.next = missing.end;
+                let span = Span { client: client.clone(), version: version.clone(), missing, to };
+                self.reading.push(Box::pin(span.read()));
+                self.gathered.push_back(gathered);
+            }
+            let first = self.gathered.front_mut()?;
+            tokio::select! {
+                biased;
+                Some(()) = self.reading.next() => {}
+                part = first.recv() => match part {
+                    Some(part) => return Some(part),
+                    None => drop(self.gathered.pop_front()),
+                },
+            }
+        }
+    }
 }
 
 struct Connected {
@@ -49,7 +86,7 @@ impl FileStream {
     pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
         let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
         let state = match left >= LARGE_BYTES {
-            true => State::Spans { spans: FuturesOrdered::new(), next: position },
+            true => State::Spans(Spans { next: position, ..Spans::default() }),
             false => one(&client),
         };
         Self { client, version, position, state }
@@ -74,14 +111,8 @@ impl FileStream {
     }
 
     async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if let State::Spans { spans, next } = &mut self.state {
-            let end = self.version.bytes.unwrap_or_default();
-            while spans.len() < SPANS && *next < end {
-                let range = *next..end.min(*next + SPAN_BYTES);
-                *next = range.end;
-                spans.push_back(Box::pin(span(self.client.clone(), self.version.clone(), range)));
-            }
-            match spans.next().await {
+        if let State::Spans(spans) = &mut self.state {
+            match spans.next(&self.client, &self.version).await {
                 // It gives the whole file or nothing.
                 Some(Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. })) => {
                     self.state = one(&self.client);
@@ -112,6 +143,10 @@ impl FileStream {
             };
             let expected = version.bytes;
             match read {
+                Ok(Some(bytes)) if expected.is_some_and(|end| *position + bytes.len() as u64 > end) => {
+                    let host = client.url.host_str().unwrap_or_default().to_owned();
+                    return Err(OriginError::TooLong { host, expected: expected.unwrap_or_default() });
+                }
                 Ok(Some(bytes)) => {
                     patience.advanced(bytes.len() as u64);
                     return Ok(Some(bytes));
@@ -144,7 +179,7 @@ async fn connect(
     patience: &mut Patience,
 ) -> Result<Connected, OriginError> {
     let reply = client.ask(Part::From(position), patience).await?;
-    let (reply, start) = check(reply, version)?;
+    let (reply, start) = check(reply, client, version)?;
     let fault = ProtocolFault::ContentRange;
     let skip = position.checked_sub(start);
     let skip = skip.ok_or_else(|| OriginError::Protocol { host: reply.host.clone(), fault })?;
@@ -155,7 +190,11 @@ async fn connect(
 }
 
 /// The answer and where it begins, if it is of this version.
-fn check(reply: FileReply, version: &FileVersion) -> Result<(FileReply, u64), OriginError> {
+fn check(
+    reply: FileReply,
+    client: &FileClient,
+    version: &FileVersion,
+) -> Result<(FileReply, u64), OriginError> {
     // Shorter by now than where it was to be gone on with.
     if reply.status.as_u16() == 416 {
         return Err(OriginError::Changed { host: reply.host });
@@ -163,7 +202,7 @@ fn check(reply: FileReply, version: &FileVersion) -> Result<(FileReply, u64), Or
     if !reply.status.is_success() {
         return Err(reply.refusal());
     }
-    if !version.may_be(&reply.version()) {
+    if !version.may_be(&reply.version()) || (client.is_proxied && !is_of_version(&reply.version(), version)) {
         return Err(OriginError::Changed { host: reply.host });
     }
     match reply.start() {
@@ -198,49 +237,53 @@ impl Connected {
 }
 
 /// One part of a file, over as many connections as it takes.
-async fn span(client: FileClient, version: FileVersion, range: Range<u64>) -> Result<Bytes, OriginError> {
-    let length = usize::try_from(range.end - range.start).expect("a span fits in memory");
-    let mut got = BytesMut::with_capacity(length);
-    let mut patience = client.patience();
-    while got.len() < length {
-        patience.begin(client.url.host_str().unwrap_or_default())?;
-        let missing = range.start + got.len() as u64..range.end;
-        match fill(&client, &version, (missing, &mut got), &mut patience).await {
-            Ok(()) => {}
-            Err(error) => rest(&mut patience, error).await?,
-        }
-    }
-    got.truncate(length);
-    Ok(got.freeze())
+struct Span {
+    client: FileClient,
+    version: FileVersion,
+    missing: Range<u64>,
+    to: UnboundedSender<Result<Bytes, OriginError>>,
 }
 
-async fn fill(
-    client: &FileClient,
-    version: &FileVersion,
-    (missing, into): (Range<u64>, &mut BytesMut),
-    patience: &mut Patience,
-) -> Result<(), OriginError> {
-    let (reply, start) = check(client.ask(Part::Range(missing.clone()), patience).await?, version)?;
-    if reply.status.as_u16() != 206 {
-        return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange });
-    }
-    if start != missing.start {
-        return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::ContentRange });
-    }
-    let mut connected = Connected { body: reply.body, skip: 0 };
-    let mut left = missing.end - missing.start;
-    while left > 0
-        && let Some(bytes) = connected.read(patience).await?
-    {
-        patience.advanced(bytes.len() as u64);
-        left = left.saturating_sub(bytes.len() as u64);
-        into.extend_from_slice(&bytes);
-    }
-    match left {
-        0 => Ok(()),
-        _ => {
-            let (received, expected) = (missing.end - left, missing.end);
-            Err(OriginError::Truncated { host: reply.host, received, expected, source: None })
+impl Span {
+    async fn read(mut self) {
+        if let Err(error) = self.read_patiently().await {
+            let _ = self.to.send(Err(error));
         }
+    }
+
+    async fn read_patiently(&mut self) -> Result<(), OriginError> {
+        let mut patience = self.client.patience();
+        loop {
+            patience.begin(self.client.url.host_str().unwrap_or_default())?;
+            match self.read_once(&mut patience).await {
+                Ok(()) => return Ok(()),
+                Err(error) => rest(&mut patience, error).await?,
+            }
+        }
+    }
+
+    async fn read_once(&mut self, patience: &mut Patience) -> Result<(), OriginError> {
+        let Self { client, version, missing, to } = self;
+        let (reply, start) =
+            check(client.ask(Part::Range(missing.clone()), patience).await?, client, version)?;
+        if reply.status.as_u16() != 206 {
+            return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange });
+        }
+        if start != missing.start {
+            return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::ContentRange });
+        }
+        let mut connected = Connected { body: reply.body, skip: 0 };
+        while !missing.is_empty() {
+            let Some(mut bytes) = connected.read(patience).await? else {
+                let (received, expected) = (missing.start, missing.end);
+                return Err(OriginError::Truncated { host: reply.host, received, expected, source: None });
+            };
+            bytes.truncate(usize::try_from(missing.end - missing.start).expect("a span fits in memory"));
+            patience.advanced(bytes.len() as u64);
+            missing.start += bytes.len() as u64;
+            // The receiver is dropped together with this future.
+            let _ = to.send(Ok(bytes));
+        }
+        Ok(())
     }
 }

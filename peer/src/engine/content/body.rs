@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_origin::{BlobStream, FileStream, OriginError};
 use d7y_types::TaskId;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -40,7 +42,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// A blob that comes through peers.
 pub struct Parts {
     first: Option<Bytes>,
-    rest: mpsc::Receiver<io::Result<Bytes>>,
+    rest: BoxStream<'static, io::Result<Bytes>>,
     received: u64,
     expected: u64,
     is_alive: IsAlive,
@@ -52,7 +54,7 @@ pub type IsAlive = Box<dyn FnMut() -> bool + Send>;
 impl Parts {
     /// Nothing when none of so many bytes comes.
     pub async fn begin(
-        rest: mpsc::Receiver<io::Result<Bytes>>,
+        rest: BoxStream<'static, io::Result<Bytes>>,
         expected: u64,
         is_alive: IsAlive,
     ) -> Option<Self> {
@@ -63,7 +65,7 @@ impl Parts {
 
     async fn receive(&mut self) -> Option<io::Result<Bytes>> {
         loop {
-            match timeout(PART_TIMEOUT, self.rest.recv()).await {
+            match timeout(PART_TIMEOUT, self.rest.next()).await {
                 Ok(part) => return part,
                 Err(_) if (self.is_alive)() => {}
                 Err(_) => return Some(Err(io::ErrorKind::TimedOut.into())),
@@ -155,6 +157,7 @@ impl OriginReads {
             } else if let Some(Ok(bytes)) = &part {
                 self.metrics.received(Source::origin, bytes.len() as u64);
                 self.metrics.tally.received(task, Source::origin, bytes.len() as u64);
+                self.rates.back_to_source.pay(bytes.len()).await;
                 self.rates.pay(task, bytes.len() as u64).await;
             }
             let is_last = !matches!(part, Some(Ok(_)));

@@ -4,12 +4,13 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_image::{Checkpoints, Chunk, Codec, LayerIndex, Samples};
 use d7y_origin::FileAccess;
-use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Layer, Staging, StoreError};
+use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
+use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion, Sha256Digest};
 use ring::digest::{Context, SHA256};
 
@@ -45,6 +46,10 @@ impl OriginReads {
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let content = Content::File(file.clone());
+        // It would push all else out first.
+        if file.version.bytes > Some(self.store.usage().limit_bytes) {
+            return Err(kept_not(StoreError::Full(Shortage::Limit)));
+        }
         for reply in 1.. {
             let staging = stage(&self.store, &content).await?;
             let begun = staging.clone();
@@ -116,10 +121,11 @@ impl OriginReads {
     /// Signs now and then what is there, for those who follow.
     fn seal(&self, pieces: &mut Pieces, reporter: &Reporter) {
         let count = pieces.staging.len();
-        if count >= pieces.sealed + SEAL_EVERY.max(count / SEAL_PART) {
+        let is_due = pieces.sealed_at.is_none_or(|last| last.elapsed() >= SEAL_AFTER);
+        if is_due || count >= pieces.sealed + SEAL_EVERY.max(count / SEAL_PART) {
             let task = pieces.staging.reference().task();
-            reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.records(count)));
-            pieces.sealed = count;
+            reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.hash_of_records(count)));
+            (pieces.sealed, pieces.sealed_at) = (count, Some(Instant::now()));
         }
     }
 
@@ -209,6 +215,7 @@ struct Pieces {
     /// The length of those that were there.
     piece_bytes: Option<u64>,
     sealed: u32,
+    sealed_at: Option<Instant>,
 }
 
 impl Pieces {
@@ -218,7 +225,14 @@ impl Pieces {
         staging.keep_proven().map_err(failed)?;
         // Whether the last one was whole nobody knows.
         staging.truncate(staging.len().saturating_sub(1)).map_err(failed)?;
-        let mut this = Self { hash: Context::new(&SHA256), bytes: 0, piece_bytes: None, sealed: 0, staging };
+        let mut this = Self {
+            hash: Context::new(&SHA256),
+            bytes: 0,
+            piece_bytes: None,
+            sealed: 0,
+            sealed_at: None,
+            staging,
+        };
         while let Some((chunk, place)) = this.staging.chunk(this.count()) {
             let mut data = vec![0; chunk.bytes() as usize];
             let is_read =

@@ -3,6 +3,7 @@ use std::sync::{Arc, Weak};
 
 use d7y_identity::Identity;
 use d7y_store::{Layer, Store};
+use d7y_transfer::Throttle;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
@@ -17,6 +18,7 @@ pub struct FetchContext {
     pub metrics: Arc<Metrics>,
     pub haves: Arc<Haves>,
     pub cluster: Arc<Cluster>,
+    pub download: Throttle,
     pub engaged: Arc<Engaged>,
     /// Whether what counts as here is what can be mounted, rather than what can be passed on.
     pub devices: bool,

@@ -6,11 +6,12 @@ use std::time::Duration;
 use d7y_identity::Identity;
 use d7y_peer_core::policy::REDIALS;
 use d7y_peer_core::{LayerKey, Links, Parent, ParentId, Planner};
-use d7y_transfer::{Client, Connection};
+use d7y_transfer::{Client, Connection, Throttle};
 use d7y_types::{Moment, PackId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::context::FetchContext;
 use super::handle::Command;
 use crate::engine::failure::chain;
 
@@ -18,6 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Parents {
     me: Identity,
+    download: Throttle,
     links: Links,
     connected: HashMap<ParentId, Connected>,
     /// One task per parent; they end with the loop.
@@ -32,9 +34,10 @@ pub(super) struct Connected {
 }
 
 impl Parents {
-    pub fn new(me: Identity, commands: mpsc::Sender<Command>) -> Self {
+    pub fn new(context: &FetchContext, commands: mpsc::Sender<Command>) -> Self {
         let (links, connected, tasks) = Default::default();
-        Self { me, links, connected, tasks, next_id: 0, commands }
+        let (me, download) = (context.identity.clone(), context.download.clone());
+        Self { me, download, links, connected, tasks, next_id: 0, commands }
     }
 
     pub fn len(&self) -> usize {
@@ -87,7 +90,7 @@ impl Parents {
         for parent in self.links.to_dial(&layers, now) {
             self.next_id += 1;
             let (id, me, commands) = (ParentId(self.next_id), self.me.clone(), self.commands.clone());
-            self.tasks.spawn(attend(id, parent, me, commands));
+            self.tasks.spawn(attend(id, parent, me, self.download.clone(), commands));
         }
         useless.into_iter().collect()
     }
@@ -159,14 +162,22 @@ async fn dial(address: &str, me: &Identity) -> Option<(Client, Connection)> {
 }
 
 /// Connects to a parent and passes on what it says until the connection ends, or the loop drops the client.
-async fn attend(id: ParentId, parent: Parent, me: Identity, commands: mpsc::Sender<Command>) {
+async fn attend(
+    id: ParentId,
+    parent: Parent,
+    me: Identity,
+    download: Throttle,
+    commands: mpsc::Sender<Command>,
+) {
     let address = parent.address.clone();
     let Some((client, connection)) = dial(&address, &me).await else {
         let _ = commands.send(Command::Connected { id, parent, client: None }).await;
         return;
     };
     let _ = commands.send(Command::Connected { id, parent, client: Some(client) }).await;
-    if let Err(error) = connection.run(&commands, |event| Command::Event { parent: id, event }).await {
+    if let Err(error) =
+        connection.within(download).run(&commands, |event| Command::Event { parent: id, event }).await
+    {
         tracing::debug!(%address, error = chain(&error), "the connection to a parent ended");
     }
     let _ = commands.send(Command::Lost(id)).await;

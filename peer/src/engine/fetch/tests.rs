@@ -14,6 +14,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         watch::channel(Default::default()).1,
     );
     let context = FetchContext {
+        download: d7y_transfer::Throttle::default(),
         identity: Identity::unencrypted("test"),
         store: store.store.clone(),
         metrics: Arc::default(),

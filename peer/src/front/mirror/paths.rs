@@ -1,6 +1,6 @@
 //! What clients of a registry ask for, by path and headers.
 
-use d7y_types::{ByteRange, Sha256Digest};
+use d7y_types::Sha256Digest;
 
 /// What a path below `/v2/` asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,18 +51,6 @@ fn is_of_version(c: char) -> bool {
     c.is_ascii_alphanumeric() || "._-:+".contains(c)
 }
 
-/// One range of bytes (RFC 9110, section 14.2); nothing where there is none of it, or more than one is asked for.
-pub fn part_of(wanted: &str, size: u64) -> Option<ByteRange> {
-    let (first, last) = wanted.strip_prefix("bytes=")?.split_once('-')?;
-    let range = match (first.trim().parse::<u64>(), last.trim().parse::<u64>()) {
-        (Ok(first), Ok(last)) => first..last.min(size.checked_sub(1)?) + 1,
-        (Ok(first), Err(_)) if last.trim().is_empty() => first..size,
-        (Err(_), Ok(length)) if first.trim().is_empty() => size.saturating_sub(length)..size,
-        _ => return None,
-    };
-    (range.start < range.end).then(|| ByteRange::new(range.start, range.end - range.start))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,26 +91,5 @@ mod tests {
         for path in elsewhere.into_iter().chain(none) {
             assert_eq!(other(path), None, "{path}");
         }
-    }
-
-    #[test]
-    fn one_part_at_a_time() {
-        let table = [
-            ("bytes=0-0", Some((0, 1))),
-            ("bytes=5-", Some((5, 95))),
-            ("bytes=90-200", Some((90, 10))),
-            ("bytes=-10", Some((90, 10))),
-            ("bytes=-200", Some((0, 100))),
-            ("bytes=100-", None),
-            ("bytes=9-8", None),
-            ("bytes=0-1,5-6", None),
-            ("bytes=-0", None),
-            ("items=0-1", None),
-        ];
-        for (wanted, expected) in table {
-            let found = part_of(wanted, 100).map(|range| (range.offset, range.length));
-            assert_eq!(found, expected, "{wanted}");
-        }
-        assert_eq!(part_of("bytes=0-", 0), None);
     }
 }

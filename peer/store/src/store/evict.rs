@@ -12,13 +12,21 @@ use crate::error::StoreError;
 use crate::layer::Layer;
 use crate::room::{Idle, Shortage};
 
+/// Of too many tasks those up to this size go first: a directory of small files is not to push a model or a preheated image out.
+const SMALL_BYTES: u64 = 1 << 20;
+const IN_USE: Duration = Duration::from_secs(1);
+
 impl Store {
     /// Each task has open files and some memory, however small it is.
     pub(super) fn keep_few(&self, user: Sha256Digest) -> Result<(), StoreError> {
         let _evicting = self.evicting.lock();
-        while self.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
-            && self.evict_one(Some(user), Idle { unused_for: Duration::ZERO, of_images: true })?.is_some()
-        {
+        let any = Idle { unused_for: Duration::ZERO, of_images: true, most_bytes: u64::MAX };
+        // Not those that somebody is about to read.
+        let unused_for = IN_USE.min(*self.short.spared.lock());
+        for which in [Idle { unused_for, of_images: false, most_bytes: SMALL_BYTES }, any] {
+            while self.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
+                && self.evict_one(Some(user), which)?.is_some()
+            {}
         }
         Ok(())
     }
@@ -154,6 +162,7 @@ impl Store {
         // What images have goes last.
         let is_spared = |layer: &Arc<Layer>| self.images.spares(layer.digest());
         let oldest = idle
+            .filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
             .filter(|layer| which.of_images || !is_spared(layer))
             .min_by_key(|layer| (is_spared(layer), layer.last_use.place()))
             .filter(|layer| !layer.last_use.is_within(which.unused_for));

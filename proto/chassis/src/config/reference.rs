@@ -114,7 +114,7 @@ fn shown_default(value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
         Value::String(text) if text.is_empty() || text == "***" => "empty".to_owned(),
-        other => format!("`{}`", flow(other)),
+        other => format!("`{}`", flow(other).replace('|', "\\|")),
     }
 }
 

@@ -4,6 +4,7 @@ pub mod cold_start;
 pub mod files;
 pub mod idle;
 mod kernels;
+pub mod proxy;
 pub mod spread;
 pub mod warm;
 pub mod warm_start;

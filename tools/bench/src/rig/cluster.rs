@@ -132,7 +132,30 @@ pub struct D7yNode {
     pub snapshotter: Service,
 }
 
+/// The setting of a peer for [`D7yNode::pull_whole`].
+pub const MIRROR: &str = "mirror.listen=127.0.0.1:4001";
+
 impl D7yNode {
+    /// Has containerd pull an image for its own snapshotter, through the peer's mirror as `d7y mirror config` tells it.
+    ///
+    /// # Errors
+    /// Either command fails.
+    pub fn pull_whole(&self, lab: &Lab, reference: &str) -> Result<()> {
+        let (etc, mut d7y) =
+            (self.node.host.dir.join("etc"), self.node.host.command(lab.places.daemon("d7y")?));
+        super::command::run(d7y.args(["mirror", "config", "containerd", "--write", "--etc"]).arg(&etc))?;
+        let hosts = etc.join("containerd/certs.d").display().to_string();
+        super::command::run(&mut self.node.ctr(&[
+            "images",
+            "pull",
+            "--hosts-dir",
+            &hosts,
+            "--snapshotter",
+            "overlayfs",
+            reference,
+        ]))
+    }
+
     /// Has `d7y containerd config` add to containerd's file what the programs that it starts next must know.
     ///
     /// # Errors

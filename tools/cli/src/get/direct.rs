@@ -5,24 +5,31 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use d7y_origin::{FileAccess, Origin, file_url};
+use d7y_types::Sha256Digest;
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
+use super::args::Download;
 use super::output::Target;
-use super::{Args, hex};
 
 /// The URL as it is sent, and what goes with it.
-pub fn request(args: &Args) -> Result<(String, FileAccess)> {
-    let (url, login) = file_url(&args.url)?;
+pub fn request(download: &Download) -> Result<(String, FileAccess)> {
+    let (url, login) = file_url(&download.url)?;
     let login = login.as_deref().map(|login| ("Authorization", login));
-    let headers = args.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
+    let headers = download.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
     Ok((url, FileAccess::with_headers(login.into_iter().chain(headers))?))
 }
 
-/// Reads the file as curl would, and checks the digest that the user gave.
-pub async fn get(args: &Args, origin: &Origin, (target, bar): (&Target, &ProgressBar)) -> Result<()> {
-    let (url, access) = request(args)?;
+/// Reads the file as curl would, at `rate` bytes a second unless that is 0, and checks the digest that the user gave.
+pub async fn get(
+    download: &Download,
+    rate: u64,
+    origin: &Origin,
+    target: &Target,
+    bar: &ProgressBar,
+) -> Result<()> {
+    let (url, access) = request(download)?;
     let version = origin.find_file(&url, &access).await?;
     bar.set_length(version.bytes.unwrap_or_default());
     let mut stream = origin.open_version(&url, version, &access)?;
@@ -32,14 +39,14 @@ pub async fn get(args: &Args, origin: &Origin, (target, bar): (&Target, &Progres
         hash.update(&bytes);
         draft.file.write_all(&bytes).context("cannot write the file")?;
         bar.inc(bytes.len() as u64);
-        if args.rate.as_u64() > 0 {
-            paid += Duration::from_secs_f64(bytes.len() as f64 / args.rate.as_u64() as f64);
+        if rate > 0 {
+            paid += Duration::from_secs_f64(bytes.len() as f64 / rate as f64);
             tokio::time::sleep_until(paid).await;
         }
     }
-    let found: [u8; 32] = hash.finalize().into();
-    if args.digest.is_some_and(|wanted| wanted != found) {
-        bail!("the file has the digest sha256:{}, not the one that was asked for", hex(&found));
+    let found = Sha256Digest(hash.finalize().into());
+    if download.digest.is_some_and(|wanted| wanted != found) {
+        bail!("the file has the digest {found}, not the one that was asked for");
     }
     bar.finish_and_clear();
     target.finish(draft).await

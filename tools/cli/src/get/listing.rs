@@ -11,22 +11,14 @@ use html5gum::{Token, Tokenizer};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use super::{Args, direct};
+use super::args::Download;
+use super::direct;
+use super::found::{Found, MOST_ENTRIES};
 
-/// Files and directories; a listing without end ends here.
-const MOST_ENTRIES: usize = 100_000;
 const MOST_PAGE_BYTES: usize = 32 << 20;
 
-#[derive(Debug, PartialEq, Eq)]
-pub struct Found {
-    pub url: String,
-    /// Below the directory that was asked for.
-    pub path: PathBuf,
-}
-
-/// All files below the directory, and its own name where it has one.
-pub async fn files_below(args: &Args, origin: &Origin) -> Result<(Vec<Found>, Option<OsString>)> {
-    let (url, access) = direct::request(args)?;
+pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Found>> {
+    let (url, access) = direct::request(directory)?;
     let mut top = Url::parse(&url)?;
     if !top.path().ends_with('/') {
         top.set_path(&format!("{}/", top.path()));
@@ -50,15 +42,11 @@ pub async fn files_below(args: &Args, origin: &Origin) -> Result<(Vec<Found>, Op
             }
             match link.path().ends_with('/') {
                 true => directories.push(link),
-                false => files.push(Found { path: path_below(&top, &link), url: link.into() }),
+                false => files.push(Found { path: path_below(&top, &link), name: link.into(), digest: None }),
             }
         }
     }
-    if files.is_empty() {
-        bail!("{top} lists no files");
-    }
-    let name = top.path_segments().and_then(|parts| parts.rev().nth(1)).filter(|name| !name.is_empty());
-    Ok((files, name.map(file_name)))
+    Ok(files)
 }
 
 /// What a page links to that lies below it.
@@ -85,7 +73,7 @@ fn path_below(top: &Url, file: &Url) -> PathBuf {
 }
 
 /// As the origin's disk has it, unless that can be no name here.
-fn file_name(part: &str) -> OsString {
+pub fn file_name(part: &str) -> OsString {
     let name: Vec<u8> = percent_decode_str(part).collect();
     let is_none = name.iter().any(|byte| matches!(byte, b'/' | 0)) || matches!(&name[..], b"." | b"..");
     if is_none { part.into() } else { OsString::from_vec(name) }

@@ -1,107 +1,50 @@
-//! `d7y get`: a file of an HTTP origin, through the swarm.
+//! `d7y get`: files, models and objects through the swarm.
 //!
-//! This node's peer does the work, and keeps what has come when this command is killed. Where there is no peer, or it cannot
-//! take the file, the origin is read as curl would.
+//! `source` turns what is asked for into URLs of HTTP servers. This node's peer does the work, and keeps what has come when this
+//! command is killed. Where there is no peer, or it cannot take a file, the origin is read as curl would.
 
+mod args;
+mod bucket;
 mod direct;
+mod found;
+mod hub;
 mod listing;
 mod output;
+mod source;
 
-use std::io::ErrorKind;
+pub use args::Args;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use clap::ValueEnum;
-use d7y_chassis::config::{self, ByteSize, DaemonArgs};
-use d7y_origin::{Origin, file_url};
-use d7y_peer_client::{ClientError, LocalClient};
-use d7y_proto::local::{self, File, FileProgress, GetFile, Header, Reason};
+use anyhow::{Context, Result, bail, ensure};
+use d7y_origin::{Origin, OriginError, file_url};
+use d7y_peer_client::ClientError;
+use d7y_proto::local::{self, File, FileProgress, GetFile, Reason};
+use d7y_types::Sha256Digest;
 use futures_util::{StreamExt, stream};
 use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressStyle};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 
-use output::Target;
+use self::args::{Download, Priority};
+use self::found::{Checksums, Found};
+use self::output::{Target, name_of};
+use self::source::Source;
+use crate::node_peer;
 
 /// How often the peer says how far it is.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// What finding out about a file may take, with all retries, and a restart of the peer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(180);
-/// A peer that is being restarted is back by then.
-const RESTARTED: Duration = Duration::from_secs(1);
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
-/// Files of a directory that come side by side.
-const AT_ONCE: usize = 8;
 const USAGE: u8 = 2;
 /// Exit code when all that was missing is time.
 const OVERDUE: u8 = 3;
 /// As a shell gives it of whoever a signal ends; the signal's number is added.
 const SIGNALLED: u8 = 128;
-
-#[derive(clap::Args, Debug, Clone)]
-pub struct Args {
-    /// http or https; a user and a password in it are sent to that host only
-    #[arg(value_name = "URL")]
-    url: String,
-    /// Where to put the file, `-` for standard output; without it, under its own name, here. What is there is replaced once
-    /// all has come
-    #[arg(short, long, visible_short_alias = 'O', value_name = "FILE")]
-    output: Option<PathBuf>,
-    /// What the file must hash to: sha256:<64 hex digits>. Whoever asks for the same digest shares one copy, whatever the URL
-    #[arg(long, value_name = "DIGEST", value_parser = digest)]
-    digest: Option<Digest>,
-    /// Sent to the file's own host with each request, such as 'Accept: text/plain'. Whoever lists processes sees it: put a secret
-    /// into a file, a header in each line, and give @FILE, or @- for standard input
-    #[arg(short = 'H', long, value_name = "NAME: VALUE")]
-    header: Vec<String>,
-    #[arg(skip)]
-    headers: Vec<Header>,
-    /// Query parameters that say nothing of the content, such as signatures: URLs that differ in them share one copy
-    #[arg(long, visible_alias = "filtered-query-param", value_name = "NAME", value_delimiter = ',')]
-    filter_query: Vec<String>,
-    /// Keeps copies apart that would otherwise be shared
-    #[arg(long, default_value = "", hide_default_value = true)]
-    tag: String,
-    /// The same, for who sorts by application
-    #[arg(long, default_value = "", hide_default_value = true)]
-    application: String,
-    /// The URL is a directory: get all files below it that the origin lists, as nginx and Apache do, into a directory
-    #[arg(short, long, conflicts_with = "digest")]
-    recursive: bool,
-    /// Most bytes per second of each file that this node receives, such as 20MiB
-    #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
-    rate: ByteSize,
-    /// Behind what of this node's work the file stands
-    #[arg(long, value_name = "PRIORITY", default_value = "normal")]
-    priority: Priority,
-    /// Read the origin anew, whatever copies there are
-    #[arg(long)]
-    no_cache: bool,
-    /// Fail when the peer cannot help, rather than read the origin from here
-    #[arg(long)]
-    disable_back_to_source: bool,
-    /// Give up after this long, with exit code 3; what has come stays with the peer
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    timeout: Option<Duration>,
-    /// The peer's configuration file, which says where its socket is
-    #[arg(long, value_name = "PATH", default_value = "/etc/d7y/peer.yaml")]
-    peer: PathBuf,
-}
-
-type Digest = [u8; 32];
-
-#[derive(ValueEnum, Clone, Copy, Debug)]
-enum Priority {
-    /// Beside what containers will read soon
-    High,
-    /// Behind what containers read, beside preheats
-    Normal,
-    /// Behind all that somebody waits for
-    Low,
-}
 
 /// Why the peer did not bring the file.
 enum Failed {
@@ -109,10 +52,14 @@ enum Failed {
     Peer(String),
     /// The origin would say the same.
     File(String),
+    Denied(String),
 }
 
 /// What all files of one call have in common.
-struct Getter {
+struct Getter<'a> {
+    args: &'a Args,
+    source: Source,
+    checksums: Option<Checksums>,
     config: d7y_peer::Config,
     bars: MultiProgress,
     /// Made when a file is to come without the peer, which is said then.
@@ -120,26 +67,25 @@ struct Getter {
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let headers = match headers(&args.header) {
+    let headers = match args::headers(&args.header) {
         Ok(headers) => headers,
         Err(problem) => {
             eprintln!("d7y: {problem:#}");
             return Ok(ExitCode::from(USAGE));
         }
     };
-    let args = &Args { headers, ..args.clone() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
-        let getter =
-            Getter { config: peer_config(&args.peer), bars: MultiProgress::new(), origin: OnceCell::new() };
-        let target = match args.recursive {
-            true => None,
-            false => Some(Target::new(args.output.as_deref(), &args.url)?),
-        };
+        let config = args.peer.config().inspect_err(|error| eprintln!("d7y: {error:#}; going by the defaults")).unwrap_or_default();
+        let source = Source::new(args, headers, &config)?;
+        let checksums = args.checksums.as_deref().map(|path| Checksums::parse(&args::read(path)?)).transpose()?;
+        let one = source.file().filter(|_| !args.recursive);
+        let target = one.as_ref().map(|_| Target::new(args.output.as_deref(), args.url())).transpose()?;
+        let getter = Getter { args, source, checksums, config, bars: MultiProgress::new(), origin: OnceCell::new() };
         let getting = async {
-            match &target {
-                None => getter.get_below(args).await,
-                Some(target) => getter.get(args, target).await,
+            match one.zip(target.as_ref()) {
+                None => getter.get_all().await,
+                Some((name, target)) => getter.get_one(name, target).await,
             }
         };
         let limit = args.timeout.unwrap_or(Duration::MAX);
@@ -150,7 +96,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
                 Ok(done) => done.map(|()| ExitCode::SUCCESS),
                 Err(_) => {
                     let kept = if getter.origin.initialized() { "" } else { "; what has come is kept: try again" };
-                    eprintln!("d7y: {} is not here after {limit:?}{kept}", public(&args.url));
+                    eprintln!("d7y: {} is not here after {limit:?}{kept}", public(args.url()));
                     Ok(ExitCode::from(OVERDUE))
                 }
             },
@@ -162,84 +108,113 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     ended
 }
 
-impl Getter {
-    async fn get(&self, args: &Args, target: &Target) -> Result<()> {
-        let bar = self.bars.add(bar(target));
-        let began = Instant::now();
-        let failed = match from_peer(args, &self.config.local.socket, &bar).await {
-            Ok((progress, whole)) => {
-                bar.finish_and_clear();
-                target.write(whole, progress.bytes_total).await?;
-                self.bars.suspend(|| say(target, &progress, began.elapsed()));
-                return Ok(());
-            }
-            Err(Failed::File(problem)) => bail!("{problem}"),
-            Err(Failed::Peer(problem)) => problem,
-        };
-        if args.disable_back_to_source {
-            bail!("{failed}");
-        }
-        let say_and_make = async || {
-            self.bars.suspend(|| eprintln!("d7y: {failed}; reading the origin from here"));
-            Origin::new(self.config.origin.clone())
-                .context("the peer's configuration is faulty under `origin`")
-        };
-        let origin = self.origin.get_or_try_init(say_and_make).await?;
-        direct::get(args, origin, (target, &bar)).await
+impl Getter<'_> {
+    async fn get_one(&self, name: String, target: &Target) -> Result<()> {
+        let Args { include, exclude, digest, .. } = self.args;
+        ensure!(
+            include.is_empty() && exclude.is_empty(),
+            "--include and --exclude choose among many files; add -r"
+        );
+        let path = name_of(self.args.url()).unwrap_or_default().into();
+        self.get(&Found { name, path, digest: *digest }, target).await
     }
 
-    /// All files below a directory; one that fails keeps no other.
-    async fn get_below(&self, args: &Args) -> Result<()> {
-        let origin = Origin::new(self.config.origin.clone())
-            .context("the peer's configuration is faulty under `origin`")?;
-        let (files, name) = listing::files_below(args, &origin).await?;
-        let directory = match &args.output {
-            Some(named) if named == Path::new("-") => bail!("a directory needs a place; name it with -o"),
-            Some(named) => named.clone(),
-            None => PathBuf::from(name.context("the URL names no directory; say where to put it with -o")?),
-        };
-        let count = files.len();
-        let mut headers = args.headers.clone();
-        // Their URLs are without it.
-        let login = file_url(&args.url)?.1;
-        headers.extend(login.map(|value| Header { name: "Authorization".into(), value }));
-        let getting = files.into_iter().map(async |file| {
+    /// One that fails keeps no other.
+    async fn get_all(&self) -> Result<()> {
+        ensure!(self.args.digest.is_none(), "--digest is of one file; for many there is --checksums");
+        let directory = directory(self.args)?;
+        let files =
+            found::choose(self.source.list(&self.config).await?, &self.args.include, &self.args.exclude)?;
+        let getting = files.iter().map(async |file| {
             let path = directory.join(&file.path);
             let got = async {
                 let parent = path.parent().unwrap_or(&directory);
                 std::fs::create_dir_all(parent)
                     .with_context(|| format!("cannot make {}", parent.display()))?;
-                let target = Target::new(Some(&path), &file.url)?;
-                let args = Args { url: file.url.clone(), headers: headers.clone(), ..args.clone() };
-                self.get(&args, &target).await
+                ensure!(!path.is_dir(), "a directory has this name");
+                self.get(file, &Target::new(Some(&path), "")?).await
             };
-            got.await.inspect_err(|error| self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.url)))
+            got.await.inspect_err(|error| {
+                self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))
+            })
         });
-        let getting = stream::iter(getting).buffer_unordered(AT_ONCE);
-        let failed = getting.filter(|got| std::future::ready(got.is_err())).count().await;
-        match failed {
+        let getting = stream::iter(getting).buffer_unordered(self.args.jobs.into());
+        match getting.filter(|got| std::future::ready(got.is_err())).count().await {
             0 => Ok(()),
-            _ => bail!("{failed} of {count} files are not here"),
+            failed => bail!("{failed} of {} files are not here", files.len()),
+        }
+    }
+
+    async fn get(&self, file: &Found, target: &Target) -> Result<()> {
+        let summed = self.checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?;
+        let download = self.source.locate(&file.name).await?;
+        let download = Download { digest: agreed([summed, file.digest, download.digest])?, ..download };
+        let (bar, began) = (self.bars.add(bar(target)), Instant::now());
+        let failed = match from_peer(
+            wanted(self.args, &self.source, &file.name, &download),
+            &self.config.local.socket,
+            &bar,
+        )
+        .await
+        {
+            Ok((progress, whole)) => {
+                bar.finish_and_clear();
+                self.bars.remove(&bar);
+                target.write(whole, progress.bytes_total).await?;
+                self.bars.suspend(|| say(target, &progress, began.elapsed()));
+                return Ok(());
+            }
+            Err(Failed::Denied(problem)) => return Err(self.source.denied(problem)),
+            Err(Failed::File(problem)) => bail!("{problem}"),
+            Err(Failed::Peer(problem)) => problem,
+        };
+        ensure!(!self.args.disable_back_to_source, failed);
+        let say_and_make = async || {
+            self.bars.suspend(|| eprintln!("d7y: {failed}; reading the origin from here"));
+            source::origin(&self.config)
+        };
+        let origin = self.origin.get_or_try_init(say_and_make).await?;
+        direct::get(&download, self.args.rate.as_u64(), origin, target, &bar).await.map_err(|error| {
+            match error.downcast_ref() {
+                Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
+                _ => error,
+            }
+        })
+    }
+}
+
+/// The place for many files: as the user names it, or under the name of what is asked for.
+fn directory(args: &Args) -> Result<PathBuf> {
+    match &args.output {
+        Some(named) if named == Path::new("-") => bail!("a directory needs a place; name it with -o"),
+        Some(named) => Ok(named.clone()),
+        None if args.input_file.is_some() => Ok(".".into()),
+        None => {
+            let name =
+                name_of(args.url().split(['?', '#']).next().unwrap_or_default().trim_end_matches('/')).ok();
+            Ok(listing::file_name(&name.context("the URL names no directory; say where to put it with -o")?)
+                .into())
         }
     }
 }
 
-/// Defaults where there is no file, or a faulty one: `d7y doctor` says what is wrong.
-fn peer_config(path: &Path) -> d7y_peer::Config {
-    let args = DaemonArgs { config: path.exists().then(|| path.to_owned()), ..DaemonArgs::default() };
-    config::load::<d7y_peer::Config>(d7y_peer::DAEMON.name, &args)
-        .map(|loaded| loaded.config)
-        .unwrap_or_default()
+/// The digest of a file, of which the user, a list and its origin may each have said one.
+fn agreed(said: [Option<Sha256Digest>; 3]) -> Result<Option<Sha256Digest>> {
+    let mut said = said.into_iter().flatten();
+    let Some(first) = said.next() else { return Ok(None) };
+    match said.find(|other| *other != first) {
+        Some(other) => bail!("the file is listed with the digest {other}, and {first} was asked for"),
+        None => Ok(Some(first)),
+    }
 }
 
 async fn from_peer(
-    args: &Args,
+    first: GetFile,
     socket: &Path,
     bar: &ProgressBar,
 ) -> Result<(FileProgress, std::fs::File), Failed> {
-    answers(socket).await?;
-    let client = LocalClient::new(socket);
-    let first = wanted(args);
+    let client = node_peer::connect(socket).await.map_err(Failed::Peer)?;
+    let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
     loop {
         match client.get_file(ask.clone(), LOOK_EVERY, ANSWER_WITHIN).await {
@@ -254,9 +229,7 @@ async fn from_peer(
                 ask.file = progress.file;
             }
             // Another version has taken its place.
-            Err(ClientError::Refused { reason: Reason::Misnamed, .. })
-                if args.digest.is_none() && changes < CHANGES =>
-            {
+            Err(ClientError::Refused { reason: Reason::Misnamed, .. }) if may_change && changes < CHANGES => {
                 changes += 1;
                 (ask, stale) = (first.clone(), false);
             }
@@ -265,43 +238,26 @@ async fn from_peer(
     }
 }
 
-/// Whether a peer is there at all.
-async fn answers(socket: &Path) -> Result<(), Failed> {
-    let deadline = Instant::now() + RESTARTED;
-    loop {
-        let error = match tokio::net::UnixStream::connect(socket).await {
-            Ok(_) => return Ok(()),
-            Err(error) => error,
-        };
-        // Where there is no socket there was no peer a moment ago either.
-        let is_none = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
-        if is_none || Instant::now() >= deadline {
-            let socket = socket.display();
-            return Err(Failed::Peer(format!("no peer answers at {socket} ({error})")));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 fn failed(error: ClientError) -> Failed {
     match error {
-        ClientError::Refused {
-            reason: Reason::Unauthorized | Reason::NotFound | Reason::Misnamed | Reason::BadReply,
-            message,
-        } => Failed::File(message),
+        ClientError::Refused { reason: Reason::Unauthorized, message } => Failed::Denied(message),
+        ClientError::Refused { reason: Reason::NotFound | Reason::Misnamed | Reason::BadReply, message } => {
+            Failed::File(message)
+        }
         ClientError::Refused { message, .. } => Failed::Peer(message),
         other => Failed::Peer(other.to_string()),
     }
 }
 
-fn wanted(args: &Args) -> GetFile {
+fn wanted(args: &Args, source: &Source, name: &str, download: &Download) -> GetFile {
     let file = File {
-        url: args.url.clone(),
+        url: download.url.clone(),
         ignored_parameters: args.filter_query.clone(),
-        tag: args.tag.clone(),
+        tag: if args.tag.is_empty() { source.tag() } else { &args.tag }.to_owned(),
         application: args.application.clone(),
-        digest: args.digest.map(|digest| digest.to_vec()).unwrap_or_default(),
+        digest: download.digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
         version: None,
+        title: source.title(name).unwrap_or_default(),
     };
     let priority = match args.priority {
         Priority::High => local::Priority::High,
@@ -310,7 +266,7 @@ fn wanted(args: &Args) -> GetFile {
     };
     GetFile {
         file: Some(file),
-        headers: args.headers.clone(),
+        headers: download.headers.clone(),
         fresh: args.no_cache,
         rate: args.rate.as_u64(),
         priority: priority.into(),
@@ -336,35 +292,6 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn digest(text: &str) -> Result<Digest, String> {
-    let digits = text.strip_prefix("sha256:").filter(|digits| digits.len() == 64 && digits.is_ascii());
-    let digits = digits.ok_or("it is sha256: and 64 hex digits")?;
-    let mut digest = [0; 32];
-    for (at, byte) in digest.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).map_err(|error| error.to_string())?;
-    }
-    Ok(digest)
-}
-
-/// As curl takes them. What is wrong with one is said without it: it may be a secret.
-fn headers(given: &[String]) -> Result<Vec<Header>> {
-    let mut lines = Vec::new();
-    for text in given {
-        let text = match text.strip_prefix('@') {
-            None => text.clone(),
-            Some("-") => std::io::read_to_string(std::io::stdin()).context("cannot read standard input")?,
-            Some(file) => std::fs::read_to_string(file).with_context(|| format!("cannot read {file}"))?,
-        };
-        lines.extend(text.lines().map(header));
-    }
-    lines.into_iter().collect()
-}
-
-fn header(text: &str) -> Result<Header> {
-    let (name, value) = text.split_once(':').context("a header is a name, a colon and a value")?;
-    Ok(Header { name: name.trim().to_owned(), value: value.trim().to_owned() })
-}
-
 /// A URL without what may be a secret in it.
 fn public(url: &str) -> String {
     let url = file_url(url).map_or_else(|_| "the file".to_owned(), |(url, _)| url);
@@ -387,21 +314,4 @@ fn bar(target: &Target) -> ProgressBar {
     // The template is a constant; a bar without it is still a bar.
     let style = ProgressStyle::with_template(style).context("a template");
     style.map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style.progress_chars("=> ")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn digests_and_headers_are_told_from_what_is_none() {
-        assert_eq!(digest(&format!("sha256:{}", "0a".repeat(32))), Ok([10; 32]));
-        for bad in ["", "sha256:00", &"a".repeat(71), &format!("sha256:{}", "zz".repeat(32)), "sha256:é"] {
-            assert!(digest(bad).is_err(), "{bad}");
-        }
-        let Header { name, value } = header("X: a:b ").unwrap();
-        assert_eq!((name.as_str(), value.as_str()), ("X", "a:b"));
-        let refused = headers(&["Bearer s3cret".into()]).unwrap_err();
-        assert!(!format!("{refused:?}").contains("s3cret"), "{refused:?}");
-    }
 }

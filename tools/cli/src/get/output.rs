@@ -34,7 +34,9 @@ impl Target {
         let path = match named {
             Some(path) if path == Path::new("-") => return Ok(Self::Standard),
             // As with curl and wget: into a directory, under its own name.
-            Some(path) if path.is_dir() => path.join(name_of(url)?),
+            Some(path) if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
+                path.join(name_of(url)?)
+            }
             Some(path) => path.to_owned(),
             None => PathBuf::from(name_of(url)?),
         };
@@ -134,7 +136,7 @@ async fn copy(mut from: File, bytes: u64, mut to: impl Write) -> io::Result<()> 
 }
 
 /// What comes last in the path of a URL.
-fn name_of(url: &str) -> Result<String> {
+pub fn name_of(url: &str) -> Result<String> {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let name =
         path.split_once("://").and_then(|(_, rest)| rest.split('/').skip(1).last()).unwrap_or_default();

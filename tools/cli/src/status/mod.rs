@@ -2,7 +2,7 @@
 
 mod image;
 mod node;
-mod table;
+pub mod table;
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::net::SocketAddr;

@@ -1,0 +1,159 @@
+//! Hubs of models that speak as Hugging Face's does (<https://huggingface.co/docs/hub/api>).
+//!
+//! The hub says who may have a file, and where its bytes are: for a large one at a signed URL that opens nothing else. Only that
+//! URL goes to other peers; the user's token goes to the hub alone.
+
+use std::sync::Arc;
+
+use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use http::header::{AUTHORIZATION, ETAG};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use hyper::body::Incoming;
+use url::Url;
+
+use crate::error::{OriginError, RedirectFault};
+use crate::fetch::{is_redirect, location};
+use crate::file::{FileAccess, version_of};
+use crate::forward::Forwarder;
+use crate::transport::host_and_port;
+
+/// The hub that is meant where nobody names another.
+pub const HUGGING_FACE: &str = "https://huggingface.co";
+/// A renamed repository leads to its new name, that to the hub's cache.
+const MAX_REDIRECTS: usize = 5;
+
+#[derive(Debug, Clone)]
+pub struct Hub {
+    endpoint: Url,
+    forwarder: Arc<Forwarder>,
+}
+
+/// A file of a repository at one commit.
+#[derive(Debug, Clone)]
+pub struct HubFile {
+    /// With its length, and with its digest where the hub knows it.
+    pub file: FileRef,
+    /// The token, where the bytes are at the hub itself.
+    pub access: FileAccess,
+    pub commit: HeaderValue,
+    /// The name under which clients keep it.
+    pub entity_tag: HeaderValue,
+}
+
+/// The hub's word on a file.
+#[derive(Debug)]
+pub enum Resolved {
+    File(Box<HubFile>),
+    /// A refusal, an empty file, or what is not understood here: the answer to a HEAD.
+    Other(Response<Incoming>),
+}
+
+impl Hub {
+    /// # Errors
+    /// The endpoint is no http or https URL, or has a login or a query.
+    pub fn new(endpoint: &str, forwarder: Arc<Forwarder>) -> Result<Self, OriginError> {
+        Ok(Self { endpoint: Self::parse(endpoint)?, forwarder })
+    }
+
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn parse(endpoint: &str) -> Result<Url, OriginError> {
+        let is_plain =
+            |url: &Url| matches!(url.scheme(), "http" | "https") && !endpoint.contains(['@', '?', '#']);
+        Url::parse(endpoint)
+            .ok()
+            .filter(is_plain)
+            .ok_or_else(|| OriginError::Url("the hub's endpoint".into()))
+    }
+
+    /// Without a slash at its end.
+    pub fn endpoint(&self) -> &str {
+        self.endpoint.as_str().trim_end_matches('/')
+    }
+
+    /// The URL of a path with its query; nothing where that leads out of the hub.
+    pub fn url(&self, path: &str) -> Option<Url> {
+        Url::parse(&format!("{}{path}", self.endpoint())).ok().filter(|url| self.path_of(url).is_some())
+    }
+
+    /// The other way round.
+    pub fn path_of<'a>(&self, url: &'a Url) -> Option<&'a str> {
+        url.as_str().strip_prefix(self.endpoint()).filter(|path| path.starts_with('/'))
+    }
+
+    /// Asks with an `Authorization`, and follows redirects for as long as they stay at the hub. Says who has answered.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn ask(
+        &self,
+        method: Method,
+        mut url: Url,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<(Url, Response<Incoming>), OriginError> {
+        for _ in 0..=MAX_REDIRECTS {
+            let answer = self.forwarder.ask(method.clone(), url.as_str(), headers(authorization)).await?;
+            match location(&url, answer.headers()) {
+                Ok(next) if is_redirect(answer.status()) && self.path_of(&next).is_some() => url = next,
+                _ => return Ok((url, answer)),
+            }
+        }
+        Err(OriginError::Redirect { host: host_and_port(&url), fault: RedirectFault::TooMany })
+    }
+
+    /// Finds the file of a URL such as `…/ORG/NAME/resolve/REVISION/PATH`.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn resolve(
+        &self,
+        url: Url,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Resolved, OriginError> {
+        let title = self.title(&url).unwrap_or_default();
+        let (url, answer) = self.ask(Method::HEAD, url, authorization).await?;
+        let Some(mut found) = file_of(url, &answer, authorization) else {
+            return Ok(Resolved::Other(answer));
+        };
+        (found.file.title, found.file.tag) = (title, self.endpoint().to_owned());
+        Ok(Resolved::File(Box::new(found)))
+    }
+
+    /// `hf://ORG/NAME/PATH` for such a URL.
+    pub fn title(&self, url: &Url) -> Option<String> {
+        let (repository, rest) = self.path_of(url)?.split('?').next()?.split_once("/resolve/")?;
+        Some(format!("hf:/{repository}/{}", rest.split_once('/')?.1))
+    }
+}
+
+fn headers(authorization: Option<&HeaderValue>) -> HeaderMap {
+    authorization.map(|value| (AUTHORIZATION, value.clone())).into_iter().collect()
+}
+
+fn file_of(url: Url, answer: &Response<Incoming>, authorization: Option<&HeaderValue>) -> Option<HubFile> {
+    let said = answer.headers();
+    let commit = said.get("x-repo-commit")?.clone();
+    let entity_tag = said.get("x-linked-etag").or_else(|| said.get(ETAG))?.clone();
+    // Of files in Git LFS and Xet it is their sha256, of others Git's SHA-1.
+    let digest: Option<Sha256Digest> =
+        format!("sha256:{}", entity_tag.to_str().ok()?.trim_matches('"')).parse().ok();
+    let mut access = FileAccess::of_stranger();
+    let (url, version) = match answer.status() {
+        StatusCode::OK => {
+            access.headers = headers(authorization);
+            (url, version_of(StatusCode::OK, said))
+        }
+        status if is_redirect(status) && digest.is_some() => {
+            let bytes = said.get("x-linked-size")?.to_str().ok()?.parse().ok();
+            (location(&url, said).ok()?, FileVersion { bytes, ..FileVersion::default() })
+        }
+        _ => return None,
+    };
+    version.bytes.filter(|bytes| *bytes > 0)?;
+    Some(HubFile {
+        file: FileRef { digest, is_private: access.has_headers(), ..FileRef::new(url.into(), version) },
+        access,
+        commit,
+        entity_tag,
+    })
+}

@@ -1,0 +1,165 @@
+//! The keys of the proxy and of the hub's endpoint.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use d7y_chassis::config::{Fault, Secret, Validate};
+use d7y_origin::{HUGGING_FACE, Hub};
+use http::uri::Authority;
+use regex::Regex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Packages, archives, disk images, weights, and what is named by its digest. Not everything: the origin is sent a HEAD first, and
+/// that uses up a link which works once.
+const DOWNLOADS: &str = r"\.(7z|apk|bin|bz2|ckpt|conda|crate|deb|gem|gguf|gz|img|iso|jar|onnx|parquet|pt|pth|qcow2|rpm|safetensors|tar|tgz|whl|xz|zip|zst)$|[0-9a-f]{64}";
+
+/// An HTTP proxy, for `http_proxy` and `https_proxy`: downloads come through the swarm, and all else is passed on.
+#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct ProxyConfig {
+    /// Such as `127.0.0.1:4001`; null for nowhere. May be the address of `mirror.listen` and `hub.listen`.
+    pub listen: Option<SocketAddr>,
+    /// The first rule that matches a GET decides; without one it is passed on. By default packages, archives, disk images, weights
+    /// and URLs with a sha256 in them come through the swarm.
+    pub rules: Vec<ProxyRule>,
+    /// Hosts whose HTTPS is decrypted so that the rules apply, such as `files.example` or `*.cdn.example`. Their clients have to trust
+    /// `d7y proxy ca`. All other HTTPS is tunnelled.
+    pub decrypt: Vec<String>,
+    /// The certificate of the authority for these hosts, in PEM; null for one that this peer makes and keeps in `store.directory`.
+    pub ca_file: Option<PathBuf>,
+    /// Its key, in PEM (PKCS #8).
+    pub ca_key_file: Option<PathBuf>,
+    /// Regular expressions of URLs, without their query, that are answered 403. A tunnel's is `https://host/`.
+    pub block: Vec<String>,
+    /// The ports to which CONNECT may lead.
+    pub connect_ports: Vec<u16>,
+    /// `user:password` that clients have to send (basic authentication).
+    pub login: Secret,
+    /// Allows an address other than loopback without a `login`: whoever reaches it reaches the networks of this node.
+    pub open: bool,
+    /// Requests beyond this, of all clients together, are answered 429; 0 for no limit.
+    pub requests_per_second: u32,
+}
+
+#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct ProxyRule {
+    /// Searched for in the URL without its query.
+    pub regex: String,
+    /// Pass the request on, past the swarm.
+    pub direct: bool,
+    /// Ask the origin by https where the client says http.
+    #[serde(rename = "useTLS")]
+    pub use_tls: bool,
+    /// `host` or `host:port` that is asked in place of the URL's, without the client's cookies and `Authorization`.
+    pub redirect: String,
+    /// A file under such a URL never changes: it is shared even where its origin sends neither ETag nor Last-Modified.
+    pub immutable: bool,
+    /// Query parameters that say nothing of the content. Those of the usual signed URLs are known.
+    pub filtered_query_params: Vec<String>,
+}
+
+/// An endpoint for the clients of Hugging Face's hub (`HF_ENDPOINT`): files of models and data sets come through the swarm.
+#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct HubConfig {
+    /// Such as `127.0.0.1:4001`; null for nowhere. Clients get what their own token opens.
+    pub listen: Option<SocketAddr>,
+    /// The hub itself, or a mirror of it; also for `d7y get hf://`.
+    pub endpoint: String,
+}
+
+impl Default for ProxyConfig {
+    fn default() -> Self {
+        Self {
+            listen: None,
+            rules: vec![ProxyRule { regex: DOWNLOADS.into(), ..ProxyRule::default() }],
+            decrypt: Vec::new(),
+            ca_file: None,
+            ca_key_file: None,
+            block: Vec::new(),
+            connect_ports: vec![443],
+            login: Secret::default(),
+            open: false,
+            requests_per_second: 0,
+        }
+    }
+}
+
+impl Default for HubConfig {
+    fn default() -> Self {
+        Self { listen: None, endpoint: HUGGING_FACE.into() }
+    }
+}
+
+impl Validate for ProxyConfig {
+    fn validate(&self) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        let of_rules = self.rules.iter().map(|rule| ("rules", &rule.regex));
+        let patterns = of_rules.chain(self.block.iter().map(|pattern| ("block", pattern)));
+        // Every `d7y get` reads this configuration, and has no millisecond for what is known to be right.
+        for (key, pattern) in patterns.filter(|(_, pattern)| *pattern != DOWNLOADS) {
+            if let Err(error) = Regex::new(pattern) {
+                let why = error.to_string();
+                let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
+                faults.push(Fault::new(key, format!("{pattern:?} is no regular expression: {why}")));
+            }
+        }
+        for redirect in self.rules.iter().map(|rule| &rule.redirect).filter(|host| !host.is_empty()) {
+            if redirect.contains('@') || redirect.parse::<Authority>().is_err() {
+                faults.push(Fault::new(
+                    "rules",
+                    "a redirect is host or host:port, without scheme, login and path",
+                ));
+            }
+        }
+        for host in &self.decrypt {
+            let name = host.strip_prefix("*.").unwrap_or(host);
+            if name.contains('*') || url::Host::parse(name).is_err() {
+                faults.push(Fault::new(
+                    "decrypt",
+                    format!("{host:?} is no host; write files.example or *.cdn.example"),
+                ));
+            }
+        }
+        if self.ca_file.is_some() != self.ca_key_file.is_some() {
+            faults.push(Fault::new("caFile", "set both proxy.caFile and proxy.caKeyFile, or neither"));
+        }
+        if !self.login.is_empty() && !self.login.expose().contains(':') {
+            faults.push(Fault::new("login", "must be user:password"));
+        }
+        if self.listen.is_some_and(|at| !at.ip().is_loopback()) && self.login.is_empty() && !self.open {
+            let problem = "whoever reaches this address would reach the networks of this node; set proxy.login, or proxy.open: true";
+            faults.push(Fault::new("listen", problem));
+        }
+        faults
+    }
+}
+
+impl Validate for HubConfig {
+    fn validate(&self) -> Vec<Fault> {
+        let fault = |_| Fault::new("endpoint", "must be an http or https URL without login and query");
+        Hub::parse(&self.endpoint).err().map(fault).into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_mistake_is_one_fault() {
+        for (json, faults) in [
+            (r#"{"listen": "127.0.0.1:1", "decrypt": ["a.example", "*.b.example", "[::1]"]}"#, 0),
+            (r#"{"listen": "0.0.0.0:1", "login": "me:secret"}"#, 0),
+            (r#"{"listen": "0.0.0.0:1", "open": true}"#, 0),
+            (r#"{"listen": "0.0.0.0:1"}"#, 1),
+            (r#"{"login": "secret", "caFile": "a"}"#, 2),
+            (r#"{"decrypt": ["*", "https://a.example", "a.example:443", ""]}"#, 4),
+            (r#"{"rules": [{"regex": "*.deb", "redirect": "http://a/"}], "block": ["("]}"#, 3),
+        ] {
+            assert_eq!(serde_json::from_str::<ProxyConfig>(json).unwrap().validate().len(), faults, "{json}");
+        }
+    }
+}

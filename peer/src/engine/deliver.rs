@@ -1,0 +1,254 @@
+//! Downloads of this node's programs, carried out as [`Delivery`] decides.
+
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use d7y_origin::{FileAccess, Forwarder};
+use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
+use d7y_peer_core::{Await, Delivery, Stall};
+use d7y_types::{ByteRange, Content, FileRef, TaskId};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryFutureExt};
+use lru::LruCache;
+use parking_lot::Mutex;
+use ring::digest::{Context, SHA256};
+
+use crate::engine::clock;
+use crate::engine::content::IsAlive;
+use crate::engine::failure::{OpenFailure, chain};
+use crate::engine::layers::Layers;
+use crate::engine::metrics::Source;
+use crate::engine::reader::{self, Part};
+
+/// Of more faults the oldest are forgotten before their time.
+const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+
+pub struct Deliveries {
+    layers: Arc<Layers>,
+    forwarder: Arc<Forwarder>,
+    patience: Duration,
+    /// Hosts with a file of which the swarm did not even begin.
+    silent: Mutex<LruCache<String, Instant>>,
+    /// Files of which a program was sent bytes that turned out not to have their digest.
+    spoiled: Mutex<LruCache<TaskId, ()>>,
+}
+
+/// The reasons for which the swarm is not asked at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unshared {
+    /// For the store.
+    TooLarge,
+    /// A few bytes of a large file that nobody here has asked for.
+    Glance,
+}
+
+impl Deliveries {
+    pub fn new(layers: Arc<Layers>, forwarder: Arc<Forwarder>) -> Arc<Self> {
+        let patience = layers.config.policy().patience_of_programs();
+        let (silent, spoiled) =
+            (Mutex::new(LruCache::new(MAX_FAULTS)), Mutex::new(LruCache::new(MAX_FAULTS)));
+        Arc::new(Self { layers, forwarder, patience, silent, spoiled })
+    }
+
+    /// A range of a file whose URL leads to it without a redirect. A whole file whose digest is known ends with an error instead of
+    /// its last bytes when it has another one.
+    pub fn begin(
+        self: &Arc<Self>,
+        file: FileRef,
+        access: FileAccess,
+        range: ByteRange,
+    ) -> BoxStream<'static, io::Result<Bytes>> {
+        let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
+        let mut download = Download {
+            all: self.clone(),
+            delivery: Delivery::new(range, self.patience, clock::now()),
+            swarm: stream::pending().boxed(),
+            is_alive: self.layers.signs_of(file.task()),
+            has_begun: false,
+            origin: None,
+            origin_bytes: 0,
+            hash: is_checked.then(|| Context::new(&SHA256)),
+            file,
+            access,
+        };
+        match self.unshared(&download.file, range) {
+            Some(_) => download.delivery.swarm_failed(),
+            None => download.ask_swarm(),
+        }
+        let silent_since = self.silent.lock().peek(download.file.host()).copied();
+        if silent_since.is_some_and(|since| since.elapsed() < DELIVERY_FAULT_STANDS)
+            && !self.is_here(download.file.task())
+        {
+            download.delivery.stalled(Stall::Silent);
+        }
+        stream::try_unfold(download, async |mut it| Ok(it.next().await?.map(|bytes| (bytes, it)))).boxed()
+    }
+
+    pub fn unshared(&self, file: &FileRef, range: ByteRange) -> Option<Unshared> {
+        let Layers { store, openings, .. } = &*self.layers;
+        match file.version.bytes? {
+            _ if store.layer(file.task()).is_some() || openings.running(file.task()).is_some() => None,
+            size if size > store.usage().limit_bytes => Some(Unshared::TooLarge),
+            size => (size > FAR_AHEAD_BYTES && range.length < GLANCE_BYTES).then_some(Unshared::Glance),
+        }
+    }
+
+    /// True when all of the file is on this node.
+    pub fn is_here(&self, task: TaskId) -> bool {
+        self.layers.store.layer(task).is_some_and(|task| task.readable().is_full())
+    }
+
+    /// True when a program may hold a wrong beginning of the file, and must not be given the rest alone.
+    pub fn is_spoiled(&self, task: TaskId) -> bool {
+        self.spoiled.lock().contains(&task)
+    }
+}
+
+struct Download {
+    all: Arc<Deliveries>,
+    file: FileRef,
+    access: FileAccess,
+    delivery: Delivery,
+    swarm: BoxStream<'static, Result<Part, OpenFailure>>,
+    is_alive: IsAlive,
+    /// The swarm has brought something.
+    has_begun: bool,
+    /// Bytes, each with its place in the file.
+    origin: Option<BoxStream<'static, io::Result<(u64, Bytes)>>>,
+    origin_bytes: u64,
+    hash: Option<Context>,
+}
+
+enum Event {
+    Swarm(Option<Result<Part, OpenFailure>>),
+    Stalled,
+    Origin(Option<io::Result<(u64, Bytes)>>),
+}
+
+impl Download {
+    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        self.delivery.asked(clock::now());
+        loop {
+            let event = match self.delivery.awaits(clock::now()) {
+                Await::Done => return Ok(None),
+                Await::Failed => {
+                    return Err(io::Error::other("neither the swarm nor the origin gives the file"));
+                }
+                Await::Swarm(patience) => {
+                    self.origin = None;
+                    tokio::time::timeout(patience, self.swarm.next())
+                        .await
+                        .map_or(Event::Stalled, Event::Swarm)
+                }
+                Await::Origin(rest) => {
+                    let origin = self.origin.take().unwrap_or_else(|| self.ask_origin(rest));
+                    tokio::select! {
+                        biased;
+                        part = self.swarm.next() => Event::Swarm(part),
+                        part = self.origin.insert(origin).next() => Event::Origin(part),
+                    }
+                }
+            };
+            if let Event::Origin(Some(Ok((_, bytes)))) = &event {
+                self.all.layers.rates.back_to_source.pay(bytes.len()).await;
+            }
+            if let Some(bytes) = self.apply(event).filter(|bytes| !bytes.is_empty()) {
+                return self.check(bytes).await.map(Some);
+            }
+        }
+    }
+
+    fn apply(&mut self, event: Event) -> Option<Bytes> {
+        let url = self.file.without_query();
+        match event {
+            Event::Swarm(Some(Ok(Part::Bytes(at, bytes)))) => {
+                (self.has_begun, self.origin) = (true, None);
+                let new = bytes.slice(self.delivery.swarm_brought(at, bytes.len()));
+                if new.is_empty() {
+                    self.ask_swarm();
+                }
+                return Some(new);
+            }
+            Event::Swarm(Some(Ok(Part::FarAhead))) if self.has_begun => {}
+            Event::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => self.delivery.stalled(Stall::Silent),
+            Event::Swarm(ended) => {
+                let error = ended.and_then(Result::err).map(|failure| failure.message);
+                tracing::warn!(
+                    url,
+                    error,
+                    "the swarm does not give a file; its origin is asked for the rest"
+                );
+                self.swarm = stream::pending().boxed();
+                self.delivery.swarm_failed();
+            }
+            Event::Stalled => {
+                let stall = if (self.is_alive)() { Stall::AtWork } else { Stall::Silent };
+                if self.origin_bytes == 0 {
+                    tracing::warn!(
+                        url,
+                        ?stall,
+                        "the swarm brings nothing of a file; its origin is asked as well"
+                    );
+                }
+                if !self.has_begun && stall == Stall::Silent {
+                    self.all.silent.lock().put(self.file.host().to_owned(), Instant::now());
+                }
+                self.delivery.stalled(stall);
+            }
+            // It was asked for less than is wanted of it by now.
+            Event::Origin(None) => self.origin = None,
+            Event::Origin(Some(Ok((at, bytes)))) => {
+                self.origin_bytes += bytes.len() as u64;
+                self.all.layers.metrics.received(Source::origin, bytes.len() as u64);
+                return Some(bytes.slice(self.delivery.origin_brought(at, bytes.len())));
+            }
+            Event::Origin(Some(Err(error))) => {
+                tracing::warn!(url, error = chain(&error), "the origin does not give the rest of a file");
+                self.origin = None;
+                self.delivery.origin_failed(clock::now());
+            }
+        }
+        None
+    }
+
+    /// From the byte on that the program lacks.
+    fn ask_swarm(&mut self) {
+        let file = Content::File(self.file.clone());
+        self.swarm = reader::read(self.all.layers.clone(), file, self.access.clone(), self.delivery.rest());
+    }
+
+    fn ask_origin(&self, rest: ByteRange) -> BoxStream<'static, io::Result<(u64, Bytes)>> {
+        self.all.layers.metrics.hedged_downloads.inc();
+        let (forwarder, file, access) = (self.all.forwarder.clone(), self.file.clone(), self.access.clone());
+        async move { forwarder.read(&file, &access, rest).await }.try_flatten_stream().boxed()
+    }
+
+    async fn check(&mut self, bytes: Bytes) -> io::Result<Bytes> {
+        let Some(mut hash) = self.hash.take() else { return Ok(bytes) };
+        let hashing = tokio::task::spawn_blocking(move || {
+            hash.update(&bytes);
+            (hash, bytes)
+        });
+        let (hash, bytes) = hashing.await?;
+        if self.delivery.rest().length > 0 {
+            self.hash = Some(hash);
+            return Ok(bytes);
+        }
+        if self.file.digest.is_some_and(|wanted| wanted.0 == hash.finish().as_ref()) {
+            return Ok(bytes);
+        }
+        tracing::error!(
+            url = self.file.without_query(),
+            "a file has another digest than its origin says; it is cut off"
+        );
+        self.all.spoiled.lock().put(self.file.task(), ());
+        let store = self.all.layers.store.clone();
+        if let Some(bad) = store.layer(self.file.task()).filter(|_| self.origin_bytes == 0) {
+            let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&bad)).await;
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the file has another digest than its origin says"))
+    }
+}

@@ -1,0 +1,130 @@
+//! The HTTP listeners for programs of this node. Mirror, proxy and the hub's endpoint may share one: the form of a request says
+//! which of them is meant.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_chassis::listen;
+use d7y_chassis::obstacle::Obstacle;
+use d7y_chassis::tasks::Tasks;
+use http::{HeaderMap, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use crate::config::Config;
+use crate::engine::layers::Layers;
+use crate::front::gateway::Gateway;
+use crate::front::hub::HubEndpoint;
+use crate::front::mirror::Mirror;
+use crate::front::proxy::Proxy;
+use crate::front::web::{self, Answer, Visit};
+
+/// Of one listener, tunnels included; more wait in the kernel's queue.
+const MAX_CONNECTIONS: usize = 2048;
+/// When descriptors or memory ran out others have to give them back.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// A client that takes nothing, or whose machine does not answer, for this long is cut off: others wait for its place.
+const STALLED_SECONDS: u32 = 120;
+
+/// Each with the address that the configuration names.
+pub struct Listeners(Vec<(SocketAddr, TcpListener)>);
+
+/// The services of one listener.
+struct Doors {
+    mirror: Option<Mirror>,
+    proxy: Option<Arc<Proxy>>,
+    hub: Option<HubEndpoint>,
+}
+
+impl Listeners {
+    pub async fn bind(config: &Config) -> anyhow::Result<Self> {
+        let mut listeners = Self(Vec::new());
+        let Config { mirror, proxy, hub, .. } = config;
+        for (key, address) in
+            [("mirror.listen", mirror.listen), ("proxy.listen", proxy.listen), ("hub.listen", hub.listen)]
+        {
+            if let (Some(address), None) = (address, listeners.bound(address)) {
+                listeners.0.push((address, listen::bind(address, key).await?));
+            }
+        }
+        Ok(listeners)
+    }
+
+    /// The address that a configured one has become.
+    pub fn bound(&self, configured: Option<SocketAddr>) -> Option<SocketAddr> {
+        self.0.iter().find(|(address, _)| Some(*address) == configured)?.1.local_addr().ok()
+    }
+
+    /// The work of each, which never ends.
+    pub fn open(
+        self,
+        config: &Config,
+        layers: &Arc<Layers>,
+    ) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
+        let gateway = config.proxy.listen.or(config.hub.listen).map(|_| Gateway::new(layers).map(Arc::new));
+        let gateway = gateway.transpose().map_err(Obstacle::configured)?;
+        let mut serving = Vec::new();
+        for (address, listener) in self.0 {
+            let gateway_at = |listen| gateway.clone().filter(|_| listen == Some(address));
+            let proxy = gateway_at(config.proxy.listen).map(|gateway| Proxy::new(gateway, config));
+            let hub = gateway_at(config.hub.listen).map(|gateway| HubEndpoint::new(gateway, &config.hub));
+            let mirror = (config.mirror.listen == Some(address))
+                .then(|| Mirror::new(layers.clone(), config.mirror.clone()));
+            let doors = Doors { mirror, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
+            serving.push(Arc::new(doors).serve(listener, layers.tasks.clone()));
+        }
+        Ok(serving)
+    }
+}
+
+impl Doors {
+    async fn serve(self: Arc<Self>, listener: TcpListener, tasks: Tasks) {
+        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        while let Ok(place) = places.clone().acquire_owned().await {
+            let Ok((stream, _)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            };
+            let visit = Visit { tasks: tasks.clone(), place: Arc::new(place) };
+            visit.spawn("a program's connection", self.clone().connection(stream, visit.clone()));
+        }
+    }
+
+    async fn connection(self: Arc<Self>, stream: TcpStream, visit: Visit) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        setsockopt(&stream, sockopt::TcpUserTimeout, &(STALLED_SECONDS * 1000))?;
+        setsockopt(&stream, sockopt::TcpKeepIdle, &(STALLED_SECONDS / 2))?;
+        setsockopt(&stream, sockopt::KeepAlive, &true)?;
+        let service = service_fn(|request| {
+            let (this, visit) = (self.clone(), visit.clone());
+            // An idle connection is not to hold the room of an answer.
+            Box::pin(async move { Ok::<_, Infallible>(this.answer(request, &visit).await) })
+        });
+        let served = web::http1().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        served.await.map_err(io::Error::other)
+    }
+
+    async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> Answer {
+        let is_of_proxy = request.uri().authority().is_some();
+        let is_of_registry = request.uri().path().split('/').nth(1) == Some("v2");
+        let not_here = |problem| web::whole(StatusCode::BAD_REQUEST, HeaderMap::new(), problem);
+        match self {
+            Self { proxy: Some(proxy), .. } if is_of_proxy => proxy.answer(request, visit).await,
+            _ if is_of_proxy => not_here("d7y: there is no proxy at this address; see proxy.listen\n"),
+            Self { mirror: Some(mirror), hub, .. } if is_of_registry || hub.is_none() => {
+                mirror.answer(&request).await
+            }
+            Self { hub: Some(hub), .. } => hub.answer(request, visit).await,
+            _ => not_here(
+                "d7y: this is a proxy; name it in http_proxy and https_proxy, or see mirror.listen and hub.listen\n",
+            ),
+        }
+    }
+}

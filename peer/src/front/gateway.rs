@@ -1,0 +1,243 @@
+//! The three ends of a request to the proxy or the hub's endpoint: a file of the swarm, the origin's own answer, or a refusal.
+//!
+//! Each is counted, and named to the client in `Cache-Status` (RFC 9211).
+
+use std::io;
+use std::sync::Arc;
+
+use d7y_origin::{ConfigError, FileAccess, Forwarder, OriginError};
+use d7y_types::FileRef;
+use futures_util::StreamExt;
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
+    TRANSFER_ENCODING, UPGRADE, VIA,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::upgrade::{self, OnUpgrade};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Semaphore;
+
+use crate::engine::deliver::{Deliveries, Unshared};
+use crate::engine::layers::Layers;
+use crate::engine::metrics::{ByWay, Metrics, Way};
+use crate::front::web::{self, Answer, Visit};
+
+/// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
+const MAX_DOWNLOADS: usize = 1024;
+/// Of a tunnel, each way: one TLS record and a part of the next.
+const TUNNEL_BYTES: usize = 32 << 10;
+/// RFC 9110, section 7.6.1.
+const HOP_BY_HOP: [HeaderName; 8] = [
+    CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION,
+    TE,
+    TRANSFER_ENCODING,
+    UPGRADE,
+];
+
+/// The reason why a request is passed on, as docs/files.md lists them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bypass(pub &'static str);
+
+/// A file that the origin has just said this client may have.
+pub struct Offer {
+    /// With its length.
+    pub file: FileRef,
+    pub access: FileAccess,
+    /// Of the answer.
+    pub headers: HeaderMap,
+}
+
+pub struct Gateway {
+    pub forwarder: Arc<Forwarder>,
+    deliveries: Arc<Deliveries>,
+    downloads: Arc<Semaphore>,
+    metrics: Arc<Metrics>,
+    /// This process in `Via`, by which a request is known that comes back.
+    via: String,
+}
+
+impl Gateway {
+    pub fn new(layers: &Arc<Layers>) -> Result<Self, ConfigError> {
+        let forwarder = Arc::new(layers.origin_reads.origin.guarded_forwarder()?);
+        Ok(Self {
+            deliveries: Deliveries::new(layers.clone(), forwarder.clone()),
+            forwarder,
+            downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
+            metrics: layers.metrics.clone(),
+            via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
+        })
+    }
+
+    /// Answers a GET that has these headers.
+    pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<Answer, Bypass> {
+        let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
+        let Offer { file, access, mut headers } = offer;
+        let (task, size) = (file.task(), file.version.bytes.ok_or(Bypass("no-length"))?);
+        let is_here = self.deliveries.is_here(task);
+        headers.insert("x-dragonfly-task-id", web::value(task.to_hex()));
+        headers.insert("x-dragonfly-task-download-finished", web::value(is_here));
+        let all = HeaderMap::new();
+        let (head, range) =
+            web::ranged(if self.deliveries.is_spoiled(task) { &all } else { asked }, headers, size);
+        let (way, status) = match self.deliveries.unshared(&file, range) {
+            _ if is_here => (Way::hit, "hit"),
+            None => (Way::swarm, "fwd=miss; stored"),
+            Some(Unshared::TooLarge) => (Way::passed, "fwd=bypass; detail=too-large"),
+            Some(Unshared::Glance) => (Way::passed, "fwd=bypass; detail=small-range"),
+        };
+        let parts = self.deliveries.begin(file, access, range).inspect(move |_| {
+            let _held = &place;
+        });
+        let body = web::begun(parts.boxed()).await.map_err(|_| Bypass("failed"))?;
+        Ok(self.ended(head.map(|_| body), way, status))
+    }
+
+    /// Sends a request with an absolute URI on, and its answer back.
+    pub async fn pass(&self, mut request: Request<Incoming>, why: Bypass, visit: &Visit) -> Answer {
+        if web::list(request.headers(), VIA).contains(&self.via) {
+            return self.refuse(
+                StatusCode::LOOP_DETECTED,
+                "this request has been here before; check origin.proxy and hub.endpoint",
+            );
+        }
+        // The next proxy would echo this peer's login to it.
+        if request.method().as_str().eq_ignore_ascii_case("TRACE") {
+            return self.refuse(StatusCode::METHOD_NOT_ALLOWED, "TRACE is not passed on");
+        }
+        if !is_plainly_framed(request.headers()) {
+            return self.refuse(StatusCode::BAD_REQUEST, "of transfer codings only chunked is passed on");
+        }
+        let client = upgrade::on(&mut request);
+        for_next_hop(&mut request);
+        request.headers_mut().append(VIA, web::value(&self.via));
+        let mut answer = match self
+            .forwarder
+            .send(request.map(|body| body.map_err(io::Error::other).boxed_unsync()))
+            .await
+        {
+            Ok(answer) => answer,
+            Err(error) => return self.fail(&error),
+        };
+        if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let origin = upgrade::on(&mut answer);
+            visit.spawn("an upgraded connection", async move {
+                splice(client, TokioIo::new(origin.await.map_err(io::Error::other)?)).await
+            });
+        }
+        self.pass_back(answer, why)
+    }
+
+    /// The origin's answer, for the client.
+    pub fn pass_back(&self, mut answer: Response<Incoming>, why: Bypass) -> Answer {
+        if !is_plainly_framed(answer.headers()) {
+            return self
+                .refuse(StatusCode::BAD_GATEWAY, "the origin uses another transfer coding than chunked");
+        }
+        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+            end_to_end(answer.headers_mut());
+        }
+        *answer.version_mut() = Version::HTTP_11;
+        let answer = answer.map(|body| body.map_err(io::Error::other).boxed_unsync());
+        self.ended(answer, Way::passed, &format!("fwd=bypass; detail={}", why.0))
+    }
+
+    pub fn refuse(&self, status: StatusCode, problem: &str) -> Answer {
+        self.count(if status.is_server_error() { Way::failed } else { Way::refused });
+        let headers =
+            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))]);
+        let mut answer = web::whole(status, headers, format!("d7y: {problem}\n"));
+        // Clients show no body of a refused CONNECT or HEAD; those of the hub show this header.
+        if let Ok(message) = HeaderValue::from_str(&format!("d7y: {problem}")) {
+            answer.headers_mut().insert("x-error-message", message);
+        }
+        answer
+    }
+
+    /// The answer where the origin gave none.
+    pub fn fail(&self, error: &OriginError) -> Answer {
+        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+        let (status, problem) = match error {
+            OriginError::Address { host, .. } => {
+                let rule = "is this machine, its link or a cloud's metadata; put it into no_proxy, or name it under origin.registries";
+                (StatusCode::FORBIDDEN, format!("{host} {rule}"))
+            }
+            OriginError::Connect { host, .. } => {
+                (StatusCode::BAD_GATEWAY, format!("{host} gives no answer: {cause}"))
+            }
+            OriginError::Tls { host, .. } => {
+                let remedy = "a private authority belongs into origin.registries[].caFile";
+                (StatusCode::BAD_GATEWAY, format!("TLS with {host} failed: {cause}; {remedy}"))
+            }
+            OriginError::Timeout { .. } => (StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+            _ => (StatusCode::BAD_GATEWAY, error.to_string()),
+        };
+        self.refuse(status, &problem)
+    }
+
+    pub fn count(&self, way: Way) {
+        self.metrics.proxied_requests.get_or_create(&ByWay { way }).inc();
+    }
+
+    fn ended(&self, mut answer: Answer, way: Way, status: &str) -> Answer {
+        self.count(way);
+        answer.headers_mut().append("cache-status", web::value(format!("d7y; {status}")));
+        answer
+    }
+}
+
+/// Copies both ways until both have ended.
+pub async fn splice(client: OnUpgrade, mut origin: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    let mut client = TokioIo::new(client.await.map_err(io::Error::other)?);
+    tokio::io::copy_bidirectional_with_sizes(&mut client, &mut origin, TUNNEL_BYTES, TUNNEL_BYTES)
+        .await
+        .map(drop)
+}
+
+/// Removes the headers that were about the connection which a message came by.
+pub fn end_to_end(headers: &mut HeaderMap) {
+    // The next reader must not find the end of the body elsewhere than we did (RFC 9112, section 6.3).
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.remove(CONTENT_LENGTH);
+    }
+    web::list(headers, CONNECTION).iter().for_each(|name| drop(headers.remove(name)));
+    HOP_BY_HOP.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+fn is_plainly_framed(headers: &HeaderMap) -> bool {
+    !headers.contains_key(TRANSFER_ENCODING) || web::list(headers, TRANSFER_ENCODING) == ["chunked"]
+}
+
+fn for_next_hop(request: &mut Request<Incoming>) {
+    let headers = request.headers_mut();
+    let mut again = Vec::new();
+    for (name, word) in [(TE, "trailers"), (TRANSFER_ENCODING, "chunked")] {
+        if web::list(headers, name.clone()).iter().any(|member| member == word) {
+            again.push((name, HeaderValue::from_static(word)));
+        }
+    }
+    // Behind h2c further requests would pass that no rule sees.
+    if let Some(protocol) =
+        headers.get(UPGRADE).filter(|_| !web::list(headers, UPGRADE).contains(&"h2c".into()))
+    {
+        again.extend([(UPGRADE, protocol.clone()), (CONNECTION, HeaderValue::from_static("Upgrade"))]);
+    }
+    // HTTP/2 has them one by one (RFC 9113, section 8.2.3).
+    let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        again.push((COOKIE, joined));
+    }
+    end_to_end(headers);
+    // The client is told to continue once its body is read.
+    headers.remove(EXPECT);
+    again.into_iter().for_each(|(name, value)| drop(headers.insert(name, value)));
+}

@@ -1,0 +1,230 @@
+//! An endpoint for the clients of Hugging Face's hub (`HF_ENDPOINT`).
+//!
+//! Every request goes to the hub with the client's own token, so the hub alone says who gets what. The bytes of files come through
+//! the swarm. Clients would fetch them elsewhere if they learnt where: so no redirect to the hub's storage reaches them, and no
+//! hash of Xet, neither in a header nor in a listing.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use d7y_origin::{Hub, HubFile, OriginError, Resolved};
+use http::header::{
+    ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, LINK, LOCATION,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use lru::LruCache;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use url::Url;
+
+use crate::config::HubConfig;
+use crate::engine::metrics::Way;
+use crate::front::gateway::{Bypass, Gateway, Offer};
+use crate::front::web::{self, Answer, Visit};
+
+/// huggingface_hub takes a larger file by Xet only (`MAX_HTTP_DOWNLOAD_SIZE`): it is left to the hub.
+const MAX_FILE_BYTES: u64 = 50_000_000_000;
+/// A page of a listing has 1,000 entries of some hundred bytes.
+const MAX_LISTING_BYTES: usize = 8 << 20;
+/// Of all listings that are held in memory.
+const LISTINGS_BYTES: usize = 64 << 20;
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+/// A GET that follows its HEAD within this time costs the hub no second request: those are rationed.
+const RESOLVED_STANDS: Duration = Duration::from_secs(10);
+const MAX_RESOLVED: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+
+/// A URL, and the hash of the token that it was asked for with.
+type Question = (Url, Option<blake3::Hash>);
+
+pub struct HubEndpoint {
+    gateway: Arc<Gateway>,
+    hub: Hub,
+    resolved: Mutex<LruCache<Question, (Instant, Box<HubFile>)>>,
+    listings: Arc<Semaphore>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    File,
+    Listing,
+    Other,
+}
+
+impl HubEndpoint {
+    pub fn new(gateway: Arc<Gateway>, config: &HubConfig) -> Result<Self, OriginError> {
+        let hub = Hub::new(&config.endpoint, gateway.forwarder.clone())?;
+        Ok(Self {
+            gateway,
+            hub,
+            resolved: Mutex::new(LruCache::new(MAX_RESOLVED)),
+            listings: Arc::new(Semaphore::new(LISTINGS_BYTES)),
+        })
+    }
+
+    pub async fn answer(&self, mut request: Request<Incoming>, visit: &Visit) -> Answer {
+        let url = request.uri().path_and_query().and_then(|path| self.hub.url(path.as_str()));
+        let Some((uri, url)) = url.and_then(|url| Some((url.as_str().parse().ok()?, url))) else {
+            return self.gateway.refuse(StatusCode::BAD_REQUEST, "this is no path of the hub");
+        };
+        let asked = asked(request.method(), request.uri().path());
+        let given = match asked {
+            Asked::File => self.file(&request, &url).await,
+            Asked::Listing | Asked::Other => Err(Bypass("no-rule")),
+        };
+        let why = match given {
+            Ok(answer) => return answer,
+            Err(why) => why,
+        };
+        let here = request.headers_mut().remove(HOST);
+        if asked == Asked::Listing {
+            request.headers_mut().remove(ACCEPT_ENCODING);
+        }
+        *request.uri_mut() = uri;
+        let mut answer = self.gateway.pass(request, why, visit).await;
+        self.lead_here(answer.headers_mut(), &url, here.as_ref().and_then(|host| host.to_str().ok()));
+        if asked == Asked::Listing && answer.status() == StatusCode::OK {
+            self.listing(answer).await
+        } else {
+            answer
+        }
+    }
+
+    async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<Answer, Bypass> {
+        let HubFile { file, access, commit, entity_tag } = match self.resolve(request, url).await {
+            Ok(Resolved::File(found)) => *found,
+            // Loaders look for many files that a model need not have.
+            Ok(Resolved::Other(answer))
+                if request.method() == Method::HEAD && answer.status().is_client_error() =>
+            {
+                return Ok(self.gateway.pass_back(answer, Bypass("status")));
+            }
+            Ok(Resolved::Other(_)) => return Err(Bypass("status")),
+            Err(error) => return Ok(self.gateway.fail(&error)),
+        };
+        let size = file.version.bytes.filter(|size| *size <= MAX_FILE_BYTES).ok_or(Bypass("too-large"))?;
+        let headers = HeaderMap::from_iter([
+            (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
+            (ETAG, entity_tag),
+            (HeaderName::from_static("x-repo-commit"), commit),
+        ]);
+        if request.method() == Method::HEAD {
+            self.gateway.count(Way::passed);
+            return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
+        }
+        self.gateway.give(request.headers(), Offer { file, access, headers }).await
+    }
+
+    async fn resolve(&self, request: &Request<Incoming>, url: &Url) -> Result<Resolved, OriginError> {
+        let token = request.headers().get(AUTHORIZATION);
+        let question = (url.clone(), token.map(|token| blake3::hash(token.as_bytes())));
+        if request.method() == Method::GET
+            && let Some((when, file)) = self.resolved.lock().get(&question)
+            && when.elapsed() < RESOLVED_STANDS
+        {
+            return Ok(Resolved::File(file.clone()));
+        }
+        let resolved = self.hub.resolve(url.clone(), token).await?;
+        match &resolved {
+            Resolved::File(file) => drop(self.resolved.lock().put(question, (Instant::now(), file.clone()))),
+            Resolved::Other(_) => drop(self.resolved.lock().pop(&question)),
+        }
+        Ok(resolved)
+    }
+
+    /// Has redirects within the hub, and the next page of a list, lead to the host that the client knows us by.
+    fn lead_here(&self, headers: &mut HeaderMap, asked: &Url, here: Option<&str>) {
+        let next = web::text(headers, LOCATION).and_then(|location| asked.join(location).ok());
+        if let Some(path) = next.as_ref().and_then(|next| self.hub.path_of(next)?.parse().ok()) {
+            headers.insert(LOCATION, path);
+        }
+        if let (Some(links), Some(here)) = (web::text(headers, LINK), here)
+            && let Ok(links) =
+                links.replace(&format!("<{}/", self.hub.endpoint()), &format!("<http://{here}/")).parse()
+        {
+            headers.insert(LINK, links);
+        }
+    }
+
+    async fn listing(&self, answer: Answer) -> Answer {
+        let mut room =
+            self.listings.clone().acquire_many_owned(MAX_LISTING_BYTES as u32).await.expect("never closed");
+        let (mut head, body) = answer.into_parts();
+        let page = tokio::time::timeout(LISTING_TIMEOUT, Limited::new(body, MAX_LISTING_BYTES).collect());
+        let Ok(Ok(page)) = page.await else {
+            return self
+                .gateway
+                .refuse(StatusCode::BAD_GATEWAY, "the hub's listing broke off, or has more than 8 MiB");
+        };
+        let page = without_xet(page.to_bytes());
+        head.headers.remove(CONTENT_LENGTH);
+        head.headers.remove(ETAG);
+        let _room = room.split(page.len().min(MAX_LISTING_BYTES));
+        web::whole(head.status, head.headers, Bytes::from_owner(Page { page, _room }))
+    }
+}
+
+/// A listing, which takes its room until the client has taken it.
+struct Page {
+    page: Bytes,
+    _room: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Page {
+    fn as_ref(&self) -> &[u8] {
+        &self.page
+    }
+}
+
+fn without_xet(page: Bytes) -> Bytes {
+    let Ok(Value::Array(mut entries)) = serde_json::from_slice(&page) else { return page };
+    let given_here = entries.iter_mut().filter(|entry| entry["size"].as_u64() <= Some(MAX_FILE_BYTES));
+    given_here.filter_map(Value::as_object_mut).for_each(|entry| drop(entry.remove("xetHash")));
+    Value::Array(entries).to_string().into()
+}
+
+fn asked(method: &Method, path: &str) -> Asked {
+    let parts: Vec<_> = path.split('/').skip(1).take(5).collect();
+    // Behind the name of a repository, which has one part or two.
+    let has = |rest: &[&str], word| rest.iter().skip(1).take(2).any(|part| *part == word);
+    match (method, &parts[..]) {
+        (&Method::GET | &Method::POST, ["api", "models" | "datasets" | "spaces" | "kernels", rest @ ..])
+            if has(rest, "tree") || has(rest, "paths-info") =>
+        {
+            Asked::Listing
+        }
+        (_, ["api" | "buckets", ..]) => Asked::Other,
+        (&Method::GET | &Method::HEAD, ["datasets" | "spaces" | "kernels", rest @ ..] | rest)
+            if has(rest, "resolve") =>
+        {
+            Asked::File
+        }
+        _ => Asked::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_and_listings_are_known_by_their_paths() {
+        for (method, path, expected) in [
+            (Method::GET, "/gpt2/resolve/main/config.json", Asked::File),
+            (Method::HEAD, "/org/name/resolve/refs%2Fpr%2F1/a/b.bin", Asked::File),
+            (Method::GET, "/datasets/org/name/resolve/main/a.parquet", Asked::File),
+            (Method::GET, "/api/models/org/name/tree/main", Asked::Listing),
+            (Method::POST, "/api/datasets/name/paths-info/main", Asked::Listing),
+            (Method::GET, "/api/models/resolve/name", Asked::Other),
+            (Method::GET, "/org/name/blob/main/resolve", Asked::Other),
+            (Method::PUT, "/org/name/resolve/main/a", Asked::Other),
+            (Method::GET, "/", Asked::Other),
+        ] {
+            assert_eq!(asked(&method, path), expected, "{path}");
+        }
+    }
+}

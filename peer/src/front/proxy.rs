@@ -1,0 +1,214 @@
+//! An HTTP proxy (RFC 9110, sections 7.6 and 9.3.6) whose cache is the swarm.
+//!
+//! A request passes `gate`, then `rules`, which say whom it goes to and whether it may be shared; `sharing` asks the origin what the
+//! file is. All that is not shared is passed on. HTTPS is tunnelled, but for the hosts that `authority` makes certificates for.
+
+mod authority;
+mod gate;
+mod rules;
+mod sharing;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Once};
+use std::time::Instant;
+
+use d7y_chassis::obstacle::Obstacle;
+use futures_util::future::BoxFuture;
+use http::header::{AUTHORIZATION, COOKIE, HOST, PROXY_AUTHENTICATE, RETRY_AFTER};
+use http::{HeaderValue, Method, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper::upgrade::{self, OnUpgrade};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio_rustls::TlsAcceptor;
+
+use self::authority::Authority;
+use self::gate::Gate;
+use self::rules::{Rules, Target};
+use self::sharing::Sharing;
+use crate::config::Config;
+use crate::engine::metrics::Way;
+use crate::front::gateway::{Gateway, splice};
+use crate::front::web::{self, Answer, Visit};
+
+/// Requests at once in one connection of HTTP/2: the least that RFC 9113 recommends (section 6.5.2).
+const MAX_STREAMS: u32 = 100;
+const BLOCKED: &str = "this URL is listed under proxy.block";
+
+pub struct Proxy {
+    gateway: Arc<Gateway>,
+    gate: Gate,
+    rules: Rules,
+    sharing: Sharing,
+    /// Where any host is decrypted.
+    authority: Option<Authority>,
+    distrusted: Once,
+}
+
+impl Proxy {
+    pub fn new(gateway: Arc<Gateway>, config: &Config) -> anyhow::Result<Self> {
+        let authority = (!config.proxy.decrypt.is_empty()).then(|| Authority::open(config));
+        Ok(Self {
+            gate: Gate::new(&config.proxy, Instant::now()),
+            rules: Rules::new(&config.proxy)?,
+            sharing: Sharing::new(gateway.forwarder.clone()),
+            authority: authority.transpose().map_err(Obstacle::configured)?,
+            gateway,
+            distrusted: Once::new(),
+        })
+    }
+
+    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> Answer {
+        if !self.gate.knows(request.headers()) {
+            let problem = "this proxy wants the login of proxy.login: http://user:password@host:port";
+            let mut refusal = self.gateway.refuse(StatusCode::PROXY_AUTHENTICATION_REQUIRED, problem);
+            refusal.headers_mut().insert(PROXY_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"d7y\""));
+            return refusal;
+        }
+        let Some(target) = Target::of(request.method(), request.uri()) else {
+            let problem = "a proxy is asked for http://host/path, without a login, or to CONNECT host:port";
+            return self.gateway.refuse(StatusCode::BAD_REQUEST, problem);
+        };
+        match (self.refusal(&target), request.method()) {
+            (Some(refusal), _) => refusal,
+            (None, &Method::CONNECT) => self.connect(request, target, visit).await,
+            (None, _) => self.request(request, &target, visit).await,
+        }
+    }
+
+    fn refusal(&self, target: &Target) -> Option<Answer> {
+        if !self.gate.has_room(Instant::now()) {
+            let mut refusal = self
+                .gateway
+                .refuse(StatusCode::TOO_MANY_REQUESTS, "more requests than proxy.requestsPerSecond");
+            refusal.headers_mut().insert(RETRY_AFTER, 1.into());
+            return Some(refusal);
+        }
+        self.rules.blocks(target).then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
+    }
+
+    async fn request(&self, mut request: Request<Incoming>, asked: &Target, visit: &Visit) -> Answer {
+        let method = request.method().clone();
+        let (target, shared) = self.rules.apply(&method, asked, request.headers_mut());
+        if !method.is_safe() {
+            self.sharing.forget(&target);
+        }
+        let given = async {
+            let offer = self.sharing.offer(&target, shared?, request.headers()).await?;
+            self.gateway.give(request.headers(), offer).await.inspect_err(|_| self.sharing.forget(&target))
+        };
+        let why = match given.await {
+            Ok(answer) => return answer,
+            Err(why) => why,
+        };
+        let headers = request.headers_mut();
+        if target.host() != asked.host() {
+            headers.remove(AUTHORIZATION);
+            headers.remove(COOKIE);
+        }
+        // Its spelling may be signed; another host than the rules have seen it must not name (RFC 9112, section 3.2.2).
+        match headers.remove(HOST) {
+            Some(host) if host.to_str().is_ok_and(|host| target.is_at(host)) => {
+                drop(headers.insert(HOST, host))
+            }
+            _ => {}
+        }
+        *request.uri_mut() = target.uri;
+        self.gateway.pass(request, why, visit).await
+    }
+
+    async fn connect(self: &Arc<Self>, request: Request<Incoming>, target: Target, visit: &Visit) -> Answer {
+        if !self.rules.connects_to(&target) {
+            return self
+                .gateway
+                .refuse(StatusCode::FORBIDDEN, "this port is not listed under proxy.connectPorts");
+        }
+        let client = upgrade::on(request);
+        match self
+            .authority
+            .as_ref()
+            .filter(|_| self.rules.decrypts(&target))
+            .map(|it| it.acceptor(target.host()))
+        {
+            Some(Ok(tls)) => {
+                visit.spawn("a decrypted tunnel", self.clone().decrypt(client, tls, target, visit.clone()))
+            }
+            Some(Err(error)) => {
+                return self.gateway.refuse(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error:#}"));
+            }
+            None => match self.gateway.forwarder.tunnel(target.uri).await {
+                Ok(origin) => {
+                    self.gateway.count(Way::tunnelled);
+                    visit.spawn("a tunnel", splice(client, origin));
+                }
+                Err(error) => return self.gateway.fail(&error),
+            },
+        }
+        Answer::default()
+    }
+
+    async fn decrypt(
+        self: Arc<Self>,
+        client: OnUpgrade,
+        tls: TlsAcceptor,
+        tunnel: Target,
+        visit: Visit,
+    ) -> io::Result<()> {
+        let client = TokioIo::new(client.await.map_err(io::Error::other)?);
+        let client = tokio::time::timeout(web::HEADER_TIMEOUT, tls.accept(client)).await?.inspect_err(|error| {
+            let remedy = "does it trust `d7y proxy ca`? This is said once";
+            self.distrusted.call_once(|| tracing::warn!(host = tunnel.host(), %error, "a client of the proxy refuses TLS: {remedy}"));
+        })?;
+        let is_http2 = client.get_ref().1.alpn_protocol() == Some(b"h2");
+        let service = service_fn(move |request| -> BoxFuture<'static, Result<Answer, Infallible>> {
+            let (this, tunnel, visit) = (self.clone(), tunnel.clone(), visit.clone());
+            Box::pin(async move { Ok(this.decrypted(request, &tunnel, &visit).await) })
+        });
+        let served = if is_http2 {
+            let mut server = http2::Builder::new(TokioExecutor::new());
+            server.max_concurrent_streams(MAX_STREAMS).max_send_buf_size(web::BUFFER_BYTES);
+            server
+                .max_header_list_size(web::BUFFER_BYTES as u32)
+                .serve_connection(TokioIo::new(client), service)
+                .await
+        } else {
+            web::http1().serve_connection(TokioIo::new(client), service).with_upgrades().await
+        };
+        served.map_err(io::Error::other)
+    }
+
+    async fn decrypted(&self, request: Request<Incoming>, tunnel: &Target, visit: &Visit) -> Answer {
+        let named = request
+            .uri()
+            .authority()
+            .map(|host| host.as_str())
+            .or_else(|| web::text(request.headers(), HOST));
+        let is_here = request.method() != Method::CONNECT && named.is_none_or(|host| tunnel.is_at(host));
+        let Some(target) = tunnel.with_path_of(request.uri()).filter(|_| is_here) else {
+            return self.gateway.refuse(StatusCode::MISDIRECTED_REQUEST, "this tunnel leads to another host");
+        };
+        match self.refusal(&target) {
+            Some(refusal) => refusal,
+            None => self.request(request, &target, visit).await,
+        }
+    }
+}
+
+/// For `crate::fuzzing`: a request's target, and headers that stand for those of the request and of its answer.
+#[cfg(feature = "fuzzing")]
+pub(crate) fn exercise(uri: &http::Uri, mut headers: http::HeaderMap) {
+    static RULES: std::sync::LazyLock<Rules> =
+        std::sync::LazyLock::new(|| Rules::new(&Config::default().proxy).expect("the defaults are right"));
+    for target in [Method::GET, Method::CONNECT].iter().filter_map(|method| Target::of(method, uri)) {
+        assert!(target.uri.host().is_some());
+        let _ = (
+            RULES.blocks(&target),
+            RULES.decrypts(&target),
+            RULES.apply(&Method::GET, &target, &mut headers),
+        );
+    }
+    let _ = sharing::Head::of(StatusCode::OK, headers.clone()).map(|head| head.suits(&headers));
+    assert!(web::ranged(&headers, headers.clone(), 100).1.end() <= 100);
+}

@@ -1,0 +1,122 @@
+//! The certificate authority for hosts whose HTTPS is decrypted.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, ensure};
+use d7y_chassis::durable::{self, Readers};
+use lru::LruCache;
+use parking_lot::Mutex;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData,
+};
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use tokio_rustls::TlsAcceptor;
+
+use crate::config::Config;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const AUTHORITY_DAYS: u32 = 3650;
+/// A host's certificate is used for a day; the rest is for clocks that are wrong.
+const HOST_DAYS: u32 = 7;
+const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
+
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// Its own certificate, and those above it.
+    chain: Vec<CertificateDer<'static>>,
+    hosts: Mutex<LruCache<String, (SystemTime, TlsAcceptor)>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the proxy's certificate authority {path} cannot be used: {problem:#}; see proxy.caFile and proxy.caKeyFile"
+)]
+pub struct AuthorityError {
+    path: PathBuf,
+    problem: anyhow::Error,
+}
+
+impl Authority {
+    /// The one that is configured, or this peer's own, which is made the first time.
+    pub fn open(config: &Config) -> Result<Self, AuthorityError> {
+        let path = config.proxy_ca_file();
+        let key = config.proxy.ca_key_file.clone().unwrap_or_else(|| path.with_extension("key"));
+        let is_new = config.proxy.ca_file.is_none() && matches!(durable::read(&path), Ok(None));
+        let made = if is_new { make(&path, &key) } else { Ok(()) };
+        made.and_then(|()| Self::read(&path, &key)).map_err(|problem| AuthorityError { path, problem })
+    }
+
+    fn read(path: &Path, key: &Path) -> anyhow::Result<Self> {
+        let chain = CertificateDer::pem_file_iter(path)?.collect::<Result<Vec<_>, _>>()?;
+        let own = chain.first().context("it holds no certificate in PEM")?;
+        let pem = std::fs::read_to_string(key).with_context(|| format!("cannot read {}", key.display()))?;
+        let pair = KeyPair::from_pem(&pem)
+            .ok()
+            .context("its key is not PKCS #8 in PEM, as `openssl pkey` writes it")?;
+        let public = ParsedCertificate::try_from(own)?.subject_public_key_info();
+        ensure!(*public == pair.subject_public_key_info(), "{} is not its key", key.display());
+        Ok(Self {
+            issuer: Issuer::from_ca_cert_der(own, pair)?,
+            chain,
+            hosts: Mutex::new(LruCache::new(MAX_HOSTS)),
+        })
+    }
+
+    /// Speaks TLS as this host, whatever name the client then asks for.
+    pub fn acceptor(&self, host: &str) -> anyhow::Result<TlsAcceptor> {
+        if let Some((made, known)) = self.hosts.lock().get(host)
+            && made.elapsed().is_ok_and(|age| age < DAY)
+        {
+            return Ok(known.clone());
+        }
+        let mut params =
+            valid_for(HOST_DAYS, CertificateParams::new([host.trim_matches(['[', ']']).to_owned()])?);
+        params.distinguished_name.push(DnType::CommonName, "d7y proxy");
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        // Python takes no certificate without it from 3.13 on.
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate()?;
+        let chain =
+            [params.signed_by(&key, &self.issuer)?.into()].into_iter().chain(self.chain.clone()).collect();
+        let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
+        tls.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+        tls.session_storage = Arc::new(NoServerSessionStorage {});
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        self.hosts.lock().put(host.to_owned(), (SystemTime::now(), acceptor.clone()));
+        Ok(acceptor)
+    }
+}
+
+/// The certificate last: where it is, its key is.
+fn make(path: &Path, key: &Path) -> anyhow::Result<()> {
+    let mut params = valid_for(AUTHORITY_DAYS, CertificateParams::default());
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("d7y proxy authority {:08x}", rand::random::<u32>()));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let pair = KeyPair::generate()?;
+    durable::replace(key, pair.serialize_pem().as_bytes(), Readers::None)?;
+    durable::replace(path, params.self_signed(&pair)?.pem().as_bytes(), Readers::All)?;
+    tracing::info!(
+        "the proxy has a new certificate authority; `d7y proxy ca --install` has this host trust it"
+    );
+    Ok(())
+}
+
+fn valid_for(days: u32, mut params: CertificateParams) -> CertificateParams {
+    let now = SystemTime::now();
+    (params.not_before, params.not_after) = ((now - DAY).into(), (now + DAY * days).into());
+    params
+}

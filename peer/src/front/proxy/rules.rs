@@ -1,0 +1,202 @@
+//! The operator's word on a request, and the client's in `X-Dragonfly-*` headers.
+
+use d7y_types::{FileRef, FileVersion};
+use http::{HeaderMap, Method, Uri};
+use percent_encoding::percent_decode_str;
+use regex::RegexSet;
+use url::{Position, Url};
+
+use crate::config::ProxyConfig;
+use crate::front::gateway::Bypass;
+use crate::front::web;
+
+/// Of a URL, a tag and an application together: a task's description has to fit into one request between peers.
+const MAX_NAME_BYTES: usize = 6 << 10;
+
+/// The URL of a request; of a tunnel `https://host:port/`.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// In the one spelling that rules see.
+    pub url: Url,
+    /// The same host, with path and query as the client spells them.
+    pub uri: Uri,
+}
+
+/// A file that the rules allow to be shared; still without a version.
+pub struct Shared {
+    pub file: FileRef,
+    pub is_immutable: bool,
+}
+
+pub struct Rules {
+    config: ProxyConfig,
+    rules: RegexSet,
+    block: RegexSet,
+}
+
+impl Target {
+    pub fn of(method: &Method, uri: &Uri) -> Option<Self> {
+        let authority = uri.authority()?;
+        match (method, uri.scheme_str()) {
+            (&Method::CONNECT, None) => {
+                authority.port().and_then(|_| Self::new("https", authority.as_str(), &Uri::default()))
+            }
+            (&Method::CONNECT, Some(_)) => None,
+            (_, Some(scheme @ ("http" | "https"))) => Self::new(scheme, authority.as_str(), uri),
+            _ => None,
+        }
+    }
+
+    fn new(scheme: &str, authority: &str, with_path: &Uri) -> Option<Self> {
+        let query = with_path.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let path = format!("{}{query}", with_path.path());
+        if authority.contains(['@', '/', '\\', '?', '#']) || !path.starts_with('/') {
+            return None;
+        }
+        let url = Url::parse(&format!("{scheme}://{authority}{path}")).ok()?;
+        Some(Self { uri: format!("{}{path}", &url[..Position::BeforePath]).parse().ok()?, url })
+    }
+
+    pub fn with_path_of(&self, uri: &Uri) -> Option<Self> {
+        Self::new(self.url.scheme(), self.url.authority(), uri)
+    }
+
+    pub fn host(&self) -> &str {
+        self.url.host_str().unwrap_or_default().trim_end_matches('.')
+    }
+
+    /// True when a `Host` names this host and port.
+    pub fn is_at(&self, host: &str) -> bool {
+        Self::new(self.url.scheme(), host, &Uri::default())
+            .is_some_and(|named| named.url.origin() == self.url.origin())
+    }
+
+    /// As rules see it: without the query, and without what spells the same URL in another way.
+    fn plain(&self) -> String {
+        let (scheme, port) = (self.url.scheme(), &self.url[Position::AfterHost..Position::BeforePath]);
+        format!("{scheme}://{}{port}{}", self.host(), percent_decode_str(self.url.path()).decode_utf8_lossy())
+    }
+}
+
+impl Rules {
+    pub fn new(config: &ProxyConfig) -> Result<Self, regex::Error> {
+        let rules = RegexSet::new(config.rules.iter().map(|rule| &rule.regex))?;
+        Ok(Self { config: config.clone(), rules, block: RegexSet::new(&config.block)? })
+    }
+
+    pub fn blocks(&self, target: &Target) -> bool {
+        self.block.is_match(&target.plain())
+    }
+
+    pub fn connects_to(&self, target: &Target) -> bool {
+        target.url.port_or_known_default().is_some_and(|port| self.config.connect_ports.contains(&port))
+    }
+
+    pub fn decrypts(&self, target: &Target) -> bool {
+        self.config.decrypt.iter().map(|named| named.to_ascii_lowercase()).any(|named| {
+            match named.strip_prefix('*') {
+                Some(domain) => target.host().ends_with(domain),
+                None => target.host() == named,
+            }
+        })
+    }
+
+    /// The URL that is asked, and the file as which it may be shared. Takes the headers out that are for us.
+    pub fn apply(
+        &self,
+        method: &Method,
+        asked: &Target,
+        headers: &mut HeaderMap,
+    ) -> (Target, Result<Shared, Bypass>) {
+        let ours: Vec<_> =
+            headers.keys().filter(|name| name.as_str().starts_with("x-dragonfly-")).cloned().collect();
+        let ours: HeaderMap =
+            ours.into_iter().filter_map(|name| headers.remove(&name).map(|value| (name, value))).collect();
+        let said = |name: &str| web::text(&ours, format!("x-dragonfly-{name}")).unwrap_or_default();
+        let rule = self.rules.matches(&asked.plain()).iter().next().map(|at| &self.config.rules[at]);
+        let moved = rule.filter(|_| matches!(*method, Method::GET | Method::HEAD)).and_then(|rule| {
+            let scheme = if rule.use_tls { "https" } else { asked.url.scheme() };
+            let host = if rule.redirect.is_empty() { asked.url.authority() } else { &rule.redirect };
+            Target::new(scheme, host, &asked.uri)
+        });
+        let target = moved.unwrap_or_else(|| asked.clone());
+
+        let filtered = said("filtered-query-params").split(',').chain(said("filter").split('&'));
+        let mut filtered: Vec<_> = filtered.map(|name| name.trim().to_owned()).collect();
+        filtered.extend(rule.iter().flat_map(|rule| rule.filtered_query_params.clone()));
+        let file = FileRef {
+            ignored_parameters: FileRef::ignorable(target.url.as_str(), &filtered),
+            is_proxied: true,
+            tag: said("tag").to_owned(),
+            application: said("application").to_owned(),
+            ..FileRef::new(target.url.to_string(), FileVersion::default())
+        };
+        // Peers ask for a URL as it is spelt after parsing, which to its origin may be another one.
+        let is_odd = target.uri != *file.url
+            || file.url.len() + file.tag.len() + file.application.len() > MAX_NAME_BYTES;
+        let shared = match (rule, said("use-p2p").to_ascii_lowercase().as_str()) {
+            _ if method != Method::GET => Err("method"),
+            (Some(rule), _) if rule.direct => Err("direct"),
+            (_, "false") => Err("direct"),
+            (None, wish) if wish != "true" => Err("no-rule"),
+            _ if is_odd => Err("odd-url"),
+            _ => Ok(Shared { file, is_immutable: rule.is_some_and(|rule| rule.immutable) }),
+        };
+        (target, shared.map_err(Bypass))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules(json: &str) -> Rules {
+        Rules::new(&serde_json::from_str(json).unwrap()).unwrap()
+    }
+
+    fn target(url: &str) -> Target {
+        Target::of(&Method::GET, &url.parse().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_first_rule_that_matches_decides() {
+        let rules = rules(
+            r#"{"rules": [{"regex": "/nightly/", "direct": true}, {"regex": "^http://old/", "redirect": "new:8443", "useTLS": true},
+                {"regex": "\\.deb$", "filteredQueryParams": ["token"]}]}"#,
+        );
+        let p2p = |wish| Some(("x-dragonfly-use-p2p", wish));
+        for (url, header, asked, expected) in [
+            ("http://H:80/a.deb?token=1&v=2", None, "http://h/a.deb?token=1&v=2", Ok("token")),
+            ("http://old/a?b", None, "https://new:8443/a?b", Ok("")),
+            ("http://h/a.deb?a=1&b=2&c=3", Some(("x-dragonfly-filter", "a&c")), "", Ok("a c")),
+            ("http://h/a.deb?a=1&b=2", Some(("x-dragonfly-filtered-query-params", "b, z")), "", Ok("b")),
+            ("http://h/page?a.deb", None, "", Err("no-rule")),
+            ("http://h/page", p2p("True"), "", Ok("")),
+            ("http://h/a.deb", p2p("false"), "", Err("direct")),
+            ("http://h/nightly/a.deb", p2p("true"), "", Err("direct")),
+            ("http://h/b/../a.deb", None, "", Err("odd-url")),
+        ] {
+            let mut headers = HeaderMap::new();
+            header.into_iter().for_each(|(name, value)| drop(headers.insert(name, web::value(value))));
+            let (target, shared) = rules.apply(&Method::GET, &target(url), &mut headers);
+            assert_eq!(target.uri.to_string(), if asked.is_empty() { url } else { asked });
+            let ignored = shared.map(|shared| shared.file.ignored_parameters.join(" "));
+            assert_eq!(ignored, expected.map(str::to_owned).map_err(Bypass), "{url}");
+            assert!(headers.is_empty());
+        }
+    }
+
+    #[test]
+    fn another_spelling_is_no_way_around() {
+        let rules = rules(
+            r#"{"block": ["^http://bad\\.example/x", "//10\\.0\\.0\\.1/"], "decrypt": ["A.example", "*.b.example"]}"#,
+        );
+        for url in ["BAD.example/x", "bad.example.:80/x", "bad.example/y/../%78", "0xa.1/", "167772161/"] {
+            assert!(rules.blocks(&target(&format!("http://{url}"))), "{url}");
+        }
+        assert!(!rules.blocks(&target("http://bad.example/y")));
+        let decrypts = |host| rules.decrypts(&target(&format!("https://{host}/")));
+        assert_eq!(["a.example", "x.y.b.example"].map(decrypts), [true; 2]);
+        assert_eq!(["x.a.example", "b.example", "xb.example", "a.example.evil"].map(decrypts), [false; 4]);
+    }
+}

@@ -1,0 +1,151 @@
+//! Parts of an HTTP server that mirror, proxy and the hub's endpoint have in common.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_origin::StreamedBody;
+use d7y_types::ByteRange;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_RANGE, LAST_MODIFIED, RANGE};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioTimer;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// For the head of a request, and so for a connection that is idle.
+pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Of the head of a request. Also, no further part of a body is read while this much waits for the client.
+pub const BUFFER_BYTES: usize = 64 << 10;
+
+pub type Answer = Response<StreamedBody>;
+
+/// A client's connection. Its place among those of the listener is free when all that was spawned for it has ended.
+#[derive(Clone)]
+pub struct Visit {
+    pub tasks: Tasks,
+    pub place: Arc<OwnedSemaphorePermit>,
+}
+
+impl Visit {
+    pub fn spawn(&self, name: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let (stopping, place) = (self.tasks.shutdown().stopping(), self.place.clone());
+        let work = Box::pin(work);
+        self.tasks.spawn(name, OnEnd::Expected, async move {
+            if let Some(Err(error)) = stopping.run_until_cancelled(work).await {
+                tracing::debug!(%error, "{name} ended");
+            }
+            drop(place);
+            Ok::<_, Infallible>(())
+        });
+    }
+}
+
+pub fn http1() -> http1::Builder {
+    let mut server = http1::Builder::new();
+    server
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES)
+        .preserve_header_case(true);
+    server
+}
+
+pub fn whole(status: StatusCode, headers: HeaderMap, body: impl Into<Bytes>) -> Answer {
+    let body = Full::new(body.into()).map_err(|never: Infallible| match never {});
+    let mut answer = Response::new(body.boxed_unsync());
+    (*answer.status_mut(), *answer.headers_mut()) = (status, headers);
+    answer
+}
+
+/// A body whose first bytes are here. Until then the client can still be told something else.
+pub async fn begun(mut parts: BoxStream<'static, io::Result<Bytes>>) -> io::Result<StreamedBody> {
+    let Some(first) = parts.try_next().await? else { return Ok(StreamedBody::default()) };
+    Ok(StreamBody::new(stream::iter([Ok(first)]).chain(parts).map_ok(Frame::data)).boxed_unsync())
+}
+
+/// The head of the answer for a file that has these headers and this size, and the bytes that belong into its body (RFC 9110,
+/// section 14). Several ranges, or one of another version, are answered with the whole.
+pub fn ranged(asked: &HeaderMap, mut headers: HeaderMap, size: u64) -> (Answer, ByteRange) {
+    let is_current = |version: &HeaderValue| {
+        !version.as_bytes().starts_with(b"W/")
+            && [ETAG, LAST_MODIFIED].iter().any(|name| headers.get(name) == Some(version))
+    };
+    let wanted = text(asked, RANGE).filter(|wanted| wanted.starts_with("bytes=") && !wanted.contains(','));
+    let wanted = wanted.filter(|_| asked.get(IF_RANGE).is_none_or(is_current));
+    headers.remove(CONTENT_RANGE);
+    let (status, range) = match wanted.map(|wanted| part_of(wanted, size)) {
+        None => (StatusCode::OK, ByteRange::new(0, size)),
+        Some(Some(part)) => {
+            headers.insert(CONTENT_RANGE, value(format!("bytes {}-{}/{size}", part.offset, part.end() - 1)));
+            (StatusCode::PARTIAL_CONTENT, part)
+        }
+        Some(None) => {
+            headers.insert(CONTENT_RANGE, value(format!("bytes */{size}")));
+            (StatusCode::RANGE_NOT_SATISFIABLE, ByteRange::new(0, 0))
+        }
+    };
+    headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    headers.insert(CONTENT_LENGTH, range.length.into());
+    (whole(status, headers, Bytes::new()), range)
+}
+
+/// One range of bytes (RFC 9110, section 14.2); nothing where there is none of it, or more than one is asked for.
+pub fn part_of(wanted: &str, size: u64) -> Option<ByteRange> {
+    let (first, last) = wanted.strip_prefix("bytes=")?.split_once('-')?;
+    let range = match (first.trim().parse::<u64>(), last.trim().parse::<u64>()) {
+        (Ok(first), Ok(last)) => first..last.min(size.checked_sub(1)?) + 1,
+        (Ok(first), Err(_)) if last.trim().is_empty() => first..size,
+        (Err(_), Ok(length)) if first.trim().is_empty() => size.saturating_sub(length)..size,
+        _ => return None,
+    };
+    (range.start < range.end).then(|| ByteRange::new(range.start, range.end - range.start))
+}
+
+pub fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// The members of a header that is a list (RFC 9110, section 5.6.1), in lower case.
+pub fn list(headers: &HeaderMap, name: HeaderName) -> Vec<String> {
+    let members =
+        headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let members = members.map(|member| String::from_utf8_lossy(member).trim().to_ascii_lowercase());
+    members.filter(|member| !member.is_empty()).collect()
+}
+
+pub fn value(of: impl ToString) -> HeaderValue {
+    HeaderValue::from_str(&of.to_string()).expect("digits, digests and our own words fit in a header")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_part_at_a_time() {
+        let table = [
+            ("bytes=0-0", Some((0, 1))),
+            ("bytes=5-", Some((5, 95))),
+            ("bytes=90-200", Some((90, 10))),
+            ("bytes=-10", Some((90, 10))),
+            ("bytes=-200", Some((0, 100))),
+            ("bytes=100-", None),
+            ("bytes=9-8", None),
+            ("bytes=0-1,5-6", None),
+            ("bytes=-0", None),
+            ("items=0-1", None),
+        ];
+        for (wanted, expected) in table {
+            let found = part_of(wanted, 100).map(|range| (range.offset, range.length));
+            assert_eq!(found, expected, "{wanted}");
+        }
+        assert_eq!(part_of("bytes=0-", 0), None);
+    }
+}

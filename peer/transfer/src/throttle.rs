@@ -1,0 +1,100 @@
+//! A rate of bytes that many connections share, each in its turn.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Time that was not used is made up for up to this: timers are late, and a disk has its moments.
+const SLACK: Duration = Duration::from_millis(10);
+/// Of the rate is paced for. The slack and one [portion](Throttle::portion) are a hundredth each.
+const SHARE: f64 = 0.98;
+
+/// Without a limit by default. Clones are the same one.
+#[derive(Debug, Clone, Default)]
+pub struct Throttle(Arc<Mutex<Option<Pace>>>);
+
+#[derive(Debug)]
+struct Pace {
+    bytes_per_second: u64,
+    /// The moment at which all bytes so far are paid for.
+    paid: Instant,
+}
+
+impl Throttle {
+    /// From now on; 0 for no limit.
+    pub fn set(&self, bytes_per_second: u64) {
+        let mut pace = self.pace();
+        let paid = pace.as_ref().map_or_else(Instant::now, |pace| pace.paid);
+        *pace = (bytes_per_second > 0).then_some(Pace { bytes_per_second, paid });
+    }
+
+    /// Waits until so many bytes more are within the rate.
+    pub async fn pay(&self, bytes: usize) {
+        let due = self.pace().as_mut().and_then(|pace| {
+            let (now, cost) = (Instant::now(), bytes as f64 / (pace.bytes_per_second as f64 * SHARE));
+            pace.paid = pace.paid.max(now - SLACK) + Duration::from_secs_f64(cost);
+            (pace.paid > now).then_some(pace.paid)
+        });
+        if let Some(due) = due {
+            tokio::time::sleep_until(due).await;
+        }
+    }
+
+    /// The most that may be paid for at once if no second is to have more than the rate.
+    pub fn portion(&self) -> usize {
+        self.pace().as_ref().map_or(usize::MAX, |pace| (pace.bytes_per_second / 100).max(1) as usize)
+    }
+
+    fn pace(&self) -> MutexGuard<'_, Option<Pace>> {
+        self.0.lock().expect("no code panics with the lock held")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// All that senders send in three seconds after a rest, each in so many hundredths of a portion.
+    async fn sent(rate: u64, senders: Vec<usize>) -> Vec<(Duration, u64)> {
+        let throttle = Throttle::default();
+        throttle.set(rate);
+        tokio::time::sleep(SECOND).await;
+        let began = Instant::now();
+        let send = move |(share, throttle): (usize, Throttle)| async move {
+            let (bytes, mut sent) = (throttle.portion() * share / 100, Vec::new());
+            while began.elapsed() < 3 * SECOND {
+                throttle.pay(bytes).await;
+                sent.push((began.elapsed(), bytes as u64));
+            }
+            sent
+        };
+        senders
+            .into_iter()
+            .zip(std::iter::repeat(throttle))
+            .map(send)
+            .collect::<JoinSet<_>>()
+            .join_all()
+            .await
+            .concat()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn no_second_has_more_than_the_rate_nor_three_percent_less(rate in 1_u64 << 20..1 << 34, senders in vec(10_usize..=100, 1..6)) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+            let sent = runtime.block_on(sent(rate, senders));
+            for from in (0..2000).step_by(7).map(Duration::from_millis) {
+                let bytes: u64 = sent.iter().filter(|(at, _)| (from..from + SECOND).contains(at)).map(|(_, bytes)| bytes).sum();
+                prop_assert!((rate / 100 * 97..=rate).contains(&bytes), "{bytes} from {from:?} on");
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Object stores: `s3://`, `gs://` and `abs://`, each with `BUCKET/KEY`.
+//!
+//! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
+//! from there on it is a file like any other.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use d7y_origin::{Forwarder, OriginError};
+use futures_util::TryStreamExt;
+use http::Method;
+use http_body_util::{BodyExt, Limited};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::path::Path;
+use object_store::signer::Signer;
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+
+use super::args::{Download, Storage};
+use super::found::{Found, MOST_ENTRIES, below};
+
+pub const SCHEMES: [&str; 5] = ["s3", "gs", "gcs", "abs", "az"];
+/// A file has to be read within this time: a terabyte at 400 Mbit/s.
+const SIGNED_FOR: Duration = Duration::from_secs(6 * 3600);
+/// Of a page of a listing, or of credentials.
+const MAX_ANSWER_BYTES: usize = 32 << 20;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Without credentials a cloud's metadata is asked, which elsewhere never answers.
+const RETRY_FOR: Duration = Duration::from_secs(5);
+
+pub struct Bucket {
+    store: Box<dyn Store>,
+    /// `s3://BUCKET`.
+    pub url: String,
+    key: String,
+    /// The way to tell this kind of store who one is.
+    advice: &'static str,
+}
+
+trait Store: ObjectStore + Signer {}
+
+impl<S: ObjectStore + Signer> Store for S {}
+
+impl Bucket {
+    /// `name` is what follows one of [`SCHEMES`].
+    pub fn new(scheme: &str, name: &str, flags: &Storage, forwarder: Arc<Forwarder>) -> Result<Self> {
+        let (bucket, key) = name.split_once('/').unwrap_or((name, ""));
+        ensure!(!bucket.is_empty() && !bucket.contains([':', '@']), "write {scheme}://BUCKET/KEY");
+        let retry = RetryConfig { retry_timeout: RETRY_FOR, ..RetryConfig::default() };
+        // The three builders have the same methods, and no trait.
+        macro_rules! build {
+            ($builder:expr, $($key:literal => $flag:ident),*) => {{
+                let mut builder = $builder.with_http_connector(Transport(forwarder)).with_retry(retry);
+                $(if let Some(value) = &flags.$flag {
+                    builder = builder.with_config($key.parse()?, value);
+                })*
+                builder.build().map(|store| Box::new(store) as Box<dyn Store>)
+            }};
+        }
+        let (store, advice) = match scheme {
+            "s3" => (
+                build!(AmazonS3Builder::from_env().with_bucket_name(bucket),
+                    "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
+                    "secret_access_key" => access_key_secret, "session_token" => session_token),
+                "S3 is opened by AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or by the machine's or pod's role, and found by AWS_REGION \
+                 and AWS_ENDPOINT_URL; `aws configure export-credentials --format env` gives those of a profile",
+            ),
+            "gs" | "gcs" => (
+                build!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), "service_account" => credential_path),
+                "Cloud Storage is opened by GOOGLE_APPLICATION_CREDENTIALS, or by a service account of the machine that may sign blobs",
+            ),
+            _ => (
+                build!(MicrosoftAzureBuilder::from_env().with_container_name(bucket),
+                    "endpoint" => endpoint, "account_name" => access_key_id, "account_key" => access_key_secret),
+                "Blob Storage is opened by AZURE_STORAGE_ACCOUNT_NAME with AZURE_STORAGE_ACCOUNT_KEY or the machine's or pod's identity",
+            ),
+        };
+        Ok(Self {
+            store: store.map_err(|error| advised(&error, advice))?,
+            url: format!("{scheme}://{bucket}"),
+            key: key.to_owned(),
+            advice,
+        })
+    }
+
+    /// The key of the one object that is named, unless it is a prefix.
+    pub fn file(&self) -> Option<String> {
+        Some(self.key.clone()).filter(|key| !key.is_empty() && !key.ends_with('/'))
+    }
+
+    pub async fn list(&self) -> Result<Vec<Found>> {
+        let prefix = Path::parse(&self.key)?;
+        let (mut objects, mut listed) = (self.store.list(Some(&prefix)), Vec::new());
+        while let Some(object) = objects.try_next().await.map_err(|error| advised(&error, self.advice))? {
+            ensure!(
+                listed.len() < MOST_ENTRIES,
+                "there are more than {MOST_ENTRIES} objects; get their prefixes one by one"
+            );
+            listed.push(object);
+        }
+        let mut files = Vec::new();
+        for object in listed.into_iter().filter(|object| object.location != prefix) {
+            if object.size == 0 && self.is_folder(&object.location).await {
+                continue;
+            }
+            let name = object.location.to_string();
+            let path = name
+                .strip_prefix(prefix.as_ref())
+                .context("the store lists an object outside of the prefix")?;
+            files.push(Found { path: below(path.trim_start_matches('/'))?, name, digest: None });
+        }
+        Ok(files)
+    }
+
+    /// Consoles make an empty object `a/` for a folder, which is listed here as `a`.
+    async fn is_folder(&self, key: &Path) -> bool {
+        use object_store::ObjectStoreExt;
+        matches!(self.store.head(key).await, Err(object_store::Error::NotFound { .. }))
+    }
+
+    pub async fn locate(&self, key: &str) -> Result<Download> {
+        let url = self.store.signed_url(Method::GET, &Path::parse(key)?, SIGNED_FOR).await;
+        let url = url.map_err(|error| advised(&error, self.advice))?;
+        // object_store 0.14 signs such a name as it stands in the URL, and the store then refuses the signature.
+        let is_azures = url.query_pairs().any(|(name, _)| name == "sig");
+        ensure!(
+            !(is_azures && url.path().contains('%')),
+            "a blob with a space, #, % or a letter beyond ASCII in its name cannot be signed for here; get it by a SAS URL"
+        );
+        Ok(Download { url: url.into(), headers: Vec::new(), digest: None })
+    }
+
+    pub fn advice(&self) -> &'static str {
+        self.advice
+    }
+}
+
+/// The crate's errors repeat their causes in their own text.
+fn advised(error: &object_store::Error, advice: &str) -> anyhow::Error {
+    anyhow::anyhow!("{error}\n{advice}")
+}
+
+/// The way to origins that the peer has, with its proxies and certificate authorities.
+#[derive(Debug, Clone)]
+struct Transport(Arc<Forwarder>);
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let exchange = async {
+            let answer = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
+            let (head, body) = answer.map_err(unanswered)?.into_parts();
+            let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
+            let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
+            Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
+        };
+        tokio::time::timeout(ANSWER_TIMEOUT, exchange)
+            .await
+            .map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))?
+    }
+}
+
+fn unanswered(error: OriginError) -> HttpError {
+    HttpError::new(
+        HttpErrorKind::Connect,
+        io::Error::other(anyhow::Error::new(error).root_cause().to_string()),
+    )
+}

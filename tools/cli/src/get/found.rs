@@ -1,0 +1,94 @@
+//! Files that an origin or a list names, and the choice among them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use d7y_types::Sha256Digest;
+use globset::{Glob, GlobSet};
+
+/// A listing without end ends here.
+pub const MOST_ENTRIES: usize = 100_000;
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Its URL; in a bucket its key.
+    pub name: String,
+    /// Below the directory that is filled.
+    pub path: PathBuf,
+    pub digest: Option<Sha256Digest>,
+}
+
+/// A path that somebody else has chosen, if it stays below the directory that it is put into.
+pub fn below(path: &str) -> Result<PathBuf> {
+    let parts: Vec<_> = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
+    let is_below = !parts.is_empty() && parts.iter().all(|part| matches!(part, Component::Normal(_)));
+    ensure!(is_below, "{path:?} is no name of a file below the output directory");
+    Ok(parts.into_iter().collect())
+}
+
+/// The files that a glob of `include` matches, or all without one, and none of `exclude`. A glob may name a directory.
+pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Result<Vec<Found>> {
+    let (include, exclude, listed) = (GlobSet::new(include)?, GlobSet::new(exclude)?, files.len());
+    ensure!(listed > 0, "no files are listed there");
+    let has = |globs: &GlobSet, file: &Found| file.path.ancestors().any(|path| globs.is_match(path));
+    files.retain(|file| (include.is_empty() || has(&include, file)) && !has(&exclude, file));
+    ensure!(!files.is_empty(), "--include and --exclude leave none of the {listed} files");
+    let mut paths = BTreeSet::new();
+    match files.iter().find(|file| !paths.insert(&file.path)) {
+        Some(twice) => bail!("two files would be {}; give each a path of its own", twice.path.display()),
+        None => Ok(files),
+    }
+}
+
+/// The digests in a file that `sha256sum` has written.
+pub struct Checksums(HashMap<PathBuf, Sha256Digest>);
+
+impl Checksums {
+    pub fn parse(text: &str) -> Result<Self> {
+        let entry = |line: &str| {
+            let (digits, path) = line.split_once(' ')?;
+            let digest = format!("sha256:{}", digits.to_ascii_lowercase()).parse().ok()?;
+            Some((below(path.strip_prefix([' ', '*']).unwrap_or(path)).ok()?, digest))
+        };
+        let wrong = |number| {
+            format!("line {number} of --checksums is not 64 hex digits, two spaces and a relative path")
+        };
+        lines(text)
+            .map(|(number, line)| entry(line).with_context(|| wrong(number)))
+            .collect::<Result<_>>()
+            .map(Self)
+    }
+
+    pub fn of(&self, path: &Path) -> Result<Sha256Digest> {
+        self.0.get(path).copied().with_context(|| format!("--checksums has no line for {}", path.display()))
+    }
+}
+
+/// With their numbers, without empty ones and comments.
+pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_leads_out() {
+        assert_eq!(below("./a//b c").unwrap(), Path::new("a/b c"));
+        for path in ["", ".", "/etc/passwd", "../a", "a/../../b"] {
+            assert!(below(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn checksums_are_read_as_unix_and_windows_write_them() {
+        let sums =
+            Checksums::parse(&format!("\u{feff}{0}  ./a b\r\n\r\n# c\n{0} *d/e\n", "0A".repeat(32))).unwrap();
+        let of = |path| sums.of(Path::new(path)).ok().map(|digest| digest.0);
+        assert_eq!(["a b", "d/e", "c"].map(of), [Some([10; 32]), Some([10; 32]), None]);
+        assert!(Checksums::parse("\nd41d8cd9  a").is_err_and(|error| error.to_string().contains("line 2")));
+    }
+}

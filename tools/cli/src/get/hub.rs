@@ -1,0 +1,179 @@
+//! `hf://[datasets/|spaces/]ORG/NAME[@REVISION][/PATH]`: a repository of Hugging Face's hub, all files at one commit.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use d7y_origin::{Hub, Resolved};
+use d7y_proto::local::Header;
+use http::{HeaderValue, Method, Response};
+use http_body_util::{BodyExt, Limited};
+use percent_encoding::percent_decode_str;
+use serde::Deserialize;
+use url::Url;
+
+use super::args::{Args, Download};
+use super::found::{Found, below};
+
+/// The description of a repository names all its files.
+const MAX_INFO_BYTES: usize = 64 << 20;
+const INFO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
+
+pub struct Repository {
+    hub: Hub,
+    authorization: Option<HeaderValue>,
+    name: Name,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Name {
+    kind: &'static str,
+    owner: String,
+    repository: String,
+    revision: String,
+    /// Of a file or a directory; empty for all.
+    path: String,
+}
+
+#[derive(Deserialize)]
+struct Info {
+    sha: String,
+    siblings: Vec<Sibling>,
+}
+
+#[derive(Deserialize)]
+struct Sibling {
+    rfilename: String,
+}
+
+impl Name {
+    fn parse(text: &str, revision: &str) -> Option<Self> {
+        let kinds = ["models", "datasets", "spaces"].into_iter();
+        let mut named = kinds.filter_map(|kind| Some((kind, text.strip_prefix(kind)?.strip_prefix('/')?)));
+        let (kind, text) = named.next().unwrap_or(("models", text));
+        let (owner, rest) = text.split_once('/')?;
+        let (repository, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let (repository, revision) = repository.split_once('@').unwrap_or((repository, revision));
+        let revision = percent_decode_str(revision).decode_utf8().ok()?;
+        let is_whole = [owner, repository, &revision].iter().all(|part| !matches!(*part, "" | "." | ".."));
+        let [owner, repository, revision, path] = [owner, repository, &revision, path].map(str::to_owned);
+        is_whole.then_some(Self { kind, owner, repository, revision, path })
+    }
+}
+
+impl Repository {
+    /// `name` is what follows `hf://`.
+    pub fn new(hub: Hub, name: &str, args: &Args) -> Result<Self> {
+        let name = Name::parse(name, &args.hf_revision)
+            .context("write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
+        let token = args.hf_token.clone().or_else(kept_token).filter(|token| !token.trim().is_empty());
+        let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
+        Ok(Self { hub, authorization: authorization.context("the hub's token is more than one line")?, name })
+    }
+
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// The one file that is named, unless it is a directory.
+    pub fn file(&self) -> Option<String> {
+        let Name { revision, path, .. } = &self.name;
+        (!path.is_empty() && !path.ends_with('/')).then(|| self.file_url(revision, path))
+    }
+
+    pub async fn list(&self) -> Result<Vec<Found>> {
+        let Name { kind, owner, repository, revision, path } = &self.name;
+        let url = self.url(["api", kind, owner, repository, "revision", revision]);
+        let (_, answer) = self.hub.ask(Method::GET, url, self.authorization.as_ref()).await?;
+        self.check(&answer)?;
+        let info =
+            tokio::time::timeout(INFO_TIMEOUT, Limited::new(answer.into_body(), MAX_INFO_BYTES).collect())
+                .await;
+        let info = info
+            .context("the hub's list of files does not end")?
+            .map_err(|error| anyhow!("the hub's list of files: {error}"))?;
+        let info: Info =
+            serde_json::from_slice(&info.to_bytes()).context("hub.endpoint does not answer as a hub does")?;
+        eprintln!("{owner}/{repository}: {revision} is commit {}", info.sha.escape_debug());
+        let directory =
+            if path.is_empty() { String::new() } else { format!("{}/", path.trim_end_matches('/')) };
+        let files = info.siblings.iter().filter_map(|Sibling { rfilename }| {
+            let path = below(rfilename.strip_prefix(&directory)?);
+            Some(path.map(|path| Found { name: self.file_url(&info.sha, rfilename), path, digest: None }))
+        });
+        files.collect()
+    }
+
+    /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.
+    pub async fn locate(&self, url: &str) -> Result<Download> {
+        let (url, digest, needs_token) =
+            match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
+                Resolved::File(found) => (found.file.url, found.file.digest, found.access.has_headers()),
+                Resolved::Other(answer) => self.check(&answer).map(|()| (url.to_owned(), None, true))?,
+            };
+        let token = self.authorization.iter().filter(|_| needs_token).filter_map(|value| value.to_str().ok());
+        let headers =
+            token.map(|value| Header { name: "Authorization".into(), value: value.into() }).collect();
+        Ok(Download { url, headers, digest })
+    }
+
+    fn check<B>(&self, answer: &Response<B>) -> Result<()> {
+        let (status, Name { owner, repository, revision, .. }) = (answer.status(), &self.name);
+        let said =
+            answer.headers().get("x-error-message").map(|said| format!(": {said:?}")).unwrap_or_default();
+        let said = format!("the hub answers {status} for {owner}/{repository}@{revision}{said}");
+        match status.as_u16() {
+            401 | 403 => bail!("{said}; a private or gated repository needs HF_TOKEN"),
+            404 => bail!("{said}; check the name, the revision and the path, and end a directory with /"),
+            code => ensure!(code < 400, said),
+        }
+        Ok(())
+    }
+
+    fn file_url(&self, revision: &str, path: &str) -> String {
+        let Name { kind, owner, repository, .. } = &self.name;
+        let kind = Some(*kind).filter(|kind| *kind != "models");
+        self.url(kind.into_iter().chain([owner, repository, "resolve", revision]).chain(path.split('/')))
+            .into()
+    }
+
+    fn url<'a>(&self, parts: impl IntoIterator<Item = &'a str>) -> Url {
+        let mut url = self.hub.url("/").expect("the hub's root is in the hub");
+        url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(parts);
+        url
+    }
+}
+
+/// As `hf auth login` leaves it.
+fn kept_token() -> Option<String> {
+    let places = [
+        ("HF_TOKEN_PATH", ""),
+        ("HF_HOME", "/token"),
+        ("XDG_CACHE_HOME", "/huggingface/token"),
+        ("HOME", "/.cache/huggingface/token"),
+    ];
+    let path = places
+        .iter()
+        .find_map(|(variable, rest)| Some(PathBuf::from(std::env::var(variable).ok()? + rest)))?;
+    std::fs::read_to_string(path).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_read_as_the_hubs_own_tools_read_them() {
+        for (text, expected) in [
+            ("org/name", Some("models org name main ")),
+            ("datasets/org/name@v1/a/b.parquet", Some("datasets org name v1 a/b.parquet")),
+            ("datasets-of-mine/name@refs%2Fpr%2F1/a@b", Some("models datasets-of-mine name refs/pr/1 a@b")),
+            ("name", None),
+            ("org/..", None),
+            ("org/name@", None),
+        ] {
+            let name = Name::parse(text, "main")
+                .map(|it| [it.kind, &it.owner, &it.repository, &it.revision, &it.path].join(" "));
+            assert_eq!(name.as_deref(), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! This node's peer, as commands find it.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use d7y_chassis::config::{self, DaemonArgs};
+use d7y_peer_client::LocalClient;
+
+const USUAL: &str = "/etc/d7y/peer.yaml";
+/// A peer that is being restarted is back by then.
+const RESTARTED: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args, Debug, Clone)]
+pub struct NodePeer {
+    /// The peer's configuration file, which says where its socket is
+    #[arg(long, global = true, value_name = "PATH", default_value = USUAL)]
+    peer: PathBuf,
+}
+
+impl NodePeer {
+    /// Defaults where the usual file is not there.
+    pub fn config(&self) -> anyhow::Result<d7y_peer::Config> {
+        let file = Some(self.peer.clone()).filter(|file| file != Path::new(USUAL) || file.exists());
+        Ok(config::load(d7y_peer::DAEMON.name, &DaemonArgs { config: file, ..DaemonArgs::default() })?.config)
+    }
+}
+
+/// A client of the peer at this socket, or the sentence that there is none.
+pub async fn connect(socket: &Path) -> Result<LocalClient, String> {
+    let deadline = Instant::now() + RESTARTED;
+    while let Err(error) = tokio::net::UnixStream::connect(socket).await {
+        // Where there is no socket there was no peer a moment ago either.
+        let is_none = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+        if is_none || Instant::now() >= deadline {
+            return Err(format!("no peer answers at {} ({error})", socket.display()));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(LocalClient::new(socket))
+}
