@@ -97,8 +97,8 @@ impl Staged {
         let bytes = frame.len() as u64;
         let kept = tokio::task::spawn_blocking(move || {
             let data = match chunk.frame_bytes {
-                0 => Vec::new(),
-                _ => d7y_store::decode_chunk(&chunk, &frame).map_err(|_| None)?,
+                0 => Default::default(),
+                _ => d7y_store::verified(&chunk, &frame).map_err(|_| None)?,
             };
             store.map(|store| store.push(&staging, chunk, &frame, &data)).transpose().map_err(Some)
         });

@@ -55,5 +55,5 @@ pub use room::{RESERVE_BYTES, Shortage, file_system_bytes};
 pub use scrub::{Scrub, Scrubbed};
 pub use staging::Staging;
 pub use store::{Recovered, Store, StoreOptions, Usage};
-pub use verify::{VerifyError, decode_chunk};
+pub use verify::{VerifyError, decode_chunk, verified};
 pub use written::Unwritten;

@@ -1,3 +1,4 @@
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
 
@@ -16,6 +17,11 @@ pub enum VerifyError {
 /// Decodes a frame and checks it against the chunk's hash: nothing is readable or forwarded before this. A chunk of zeros,
 /// which may be as long as the device, yields nothing.
 pub fn decode_chunk(chunk: &Chunk, frame: &[u8]) -> Result<Vec<u8>, VerifyError> {
+    verified(chunk, frame).map(Cow::into_owned)
+}
+
+/// The same without a copy of a frame that is not compressed, as those of files are.
+pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Cow<'a, [u8]>, VerifyError> {
     let bytes = chunk.bytes() as usize;
     if chunk.codec != Codec::Zero && chunk.bytes() > MAX_CHUNK_BYTES {
         return Err(VerifyError::Decode(chunk.bytes()));
@@ -24,9 +30,9 @@ pub fn decode_chunk(chunk: &Chunk, frame: &[u8]) -> Result<Vec<u8>, VerifyError>
         return Err(VerifyError::Decode(chunk.bytes()));
     }
     let data = match chunk.codec {
-        Codec::Zero => return Ok(Vec::new()),
-        Codec::Raw => frame.to_vec(),
-        Codec::Zstd => decompress(frame, bytes).map_err(|_| VerifyError::Decode(chunk.bytes()))?,
+        Codec::Zero => return Ok(Cow::default()),
+        Codec::Raw => Cow::Borrowed(frame),
+        Codec::Zstd => decompress(frame, bytes).map_err(|_| VerifyError::Decode(chunk.bytes()))?.into(),
     };
     if data.len() != bytes {
         return Err(VerifyError::Decode(chunk.bytes()));

@@ -2,6 +2,8 @@ use bytes::Bytes;
 use d7y_types::{Caller, FailureCode, Lane};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use crate::buffer::Buffer;
+
 /// A raw chunk of 1 MiB and its record fit; a peer that announces more is cut off.
 pub const MAX_PAYLOAD_BYTES: u32 = (1 << 20) + 4096;
 /// A Get of [`GET_BATCH`] chunks and the longest layer reference fit; nothing larger is read from a client.
@@ -141,9 +143,9 @@ pub(crate) async fn read_frame(
     let mut raw = [0; HEADER_BYTES];
     input.read_exact(&mut raw).await?;
     let header = Header::decode(&raw, most_bytes)?;
-    let mut payload = vec![0; header.length as usize];
+    let mut payload = Buffer::new(header.length as usize);
     input.read_exact(&mut payload).await?;
-    Ok((header, payload.into()))
+    Ok((header, payload.freeze()))
 }
 
 /// Chunk numbers as they travel.

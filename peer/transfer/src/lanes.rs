@@ -9,6 +9,7 @@ use d7y_types::Lane;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use crate::buffer::Buffer;
 use crate::cancelled::Cancelled;
 use crate::codec::{HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
 use crate::provider::{Provider, Region, UnderWay};
@@ -179,7 +180,7 @@ impl Outgoing {
 
 struct Filled {
     /// As long as all frames are; up to `end` it is filled.
-    buffer: Vec<u8>,
+    buffer: Buffer,
     end: usize,
     stored_bytes: u64,
     /// What belongs to questions, with the bytes of its frame, or nothing where it is not here after all.
@@ -191,7 +192,7 @@ struct Filled {
 /// does not want any more.
 fn fill(batch: Vec<Outgoing>, bytes: usize, cancelled: &Cancelled) -> Filled {
     let (servings, marks) = (Vec::new(), Vec::new());
-    let mut filled = Filled { buffer: vec![0; bytes], end: 0, stored_bytes: 0, servings, marks };
+    let mut filled = Filled { buffer: Buffer::new(bytes), end: 0, stored_bytes: 0, servings, marks };
     for outgoing in batch {
         match outgoing {
             Outgoing::Mark(mark) => filled.marks.push(mark),

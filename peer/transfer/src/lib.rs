@@ -54,6 +54,7 @@
 //! it asks another parent for.
 
 mod answers;
+mod buffer;
 mod cancelled;
 mod client;
 mod codec;

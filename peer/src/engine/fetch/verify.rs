@@ -69,13 +69,13 @@ impl Turns {
 
 /// Decodes, hashes and keeps a frame.
 pub(super) fn settle(store: &Store, layer: &Layer, (number, chunk): (u32, &Chunk), frame: &[u8]) -> Outcome {
-    let Ok(data) = d7y_store::decode_chunk(chunk, frame) else { return Outcome::Rejected };
+    let Ok(data) = d7y_store::verified(chunk, frame) else { return Outcome::Rejected };
     match store.keep(layer, number, frame, &data) {
         Ok(()) => Outcome::Kept,
-        Err(StoreError::Full(_)) => Outcome::Uncached(data.into()),
+        Err(StoreError::Full(_)) => Outcome::Uncached(data.into_owned().into()),
         Err(error) => {
             tracing::error!(error = chain(&error), "a chunk could not be written and is served uncached");
-            Outcome::Uncached(data.into())
+            Outcome::Uncached(data.into_owned().into())
         }
     }
 }
