@@ -248,11 +248,14 @@ impl LocalClient {
         wait: Duration,
         deadline: Duration,
     ) -> Result<(local::FileProgress, Option<File>), ClientError> {
+        let is_ahead = file.ahead;
         let kind = request::Kind::GetFile(local::GetFile { deadline_ms: millis(wait), ..file });
         let (response, descriptor) =
             self.exchange(Request { kind: Some(kind) }, None, deadline.max(wait + ANSWER_GRACE)).await?;
         match response.kind {
-            Some(response::Kind::FileProgress(progress)) if progress.done == descriptor.is_some() => {
+            Some(response::Kind::FileProgress(progress))
+                if progress.done == descriptor.is_some() || (is_ahead && !progress.done) =>
+            {
                 Ok((*progress, descriptor.map(File::from)))
             }
             _ => Err(ClientError::Malformed),

@@ -13,7 +13,7 @@ use d7y_peer_client::Answer;
 use d7y_proto::local::{FileProgress, GetFile, Priority, response};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode, FileRef, FileVersion, Lane, Sha256Digest};
+use d7y_types::{Content, FailureCode, FileRef, FileVersion, Lane, Sha256Digest, TaskId};
 use sha2::{Digest, Sha256};
 
 use crate::engine::failure::{OpenFailure, of_origin, reason};
@@ -22,11 +22,14 @@ use crate::engine::openings::{self, Outcome};
 
 /// Hashed at once.
 const READ_BYTES: usize = 1 << 20;
+/// As many as fit into an answer.
+const MAX_HASHES: usize = 400_000;
 const NO_ROOM: &str = "this peer's store has no room for the file; raise store.limit";
 
 pub async fn get(layers: &Arc<Layers>, wanted: GetFile) -> Answer {
     let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
     let (rate, lane) = (NonZeroU64::new(wanted.rate), lane(wanted.priority()));
+    let is_ahead = wanted.ahead;
     let (file, access, stale) = match resolve(layers, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
@@ -39,11 +42,23 @@ pub async fn get(layers: &Arc<Layers>, wanted: GetFile) -> Answer {
     let content = Content::File(file);
     layers.rates.set(content.task(), rate);
     match tokio::time::timeout(deadline, whole(layers, &content, (access, lane))).await {
-        Err(_) => Answer::of(response::Kind::FileProgress(progress(layers, &content, stale).into())),
+        Err(_) => {
+            let mut progress = progress(layers, &content, stale);
+            let descriptor = is_ahead.then(|| so_far(layers, content.task(), &mut progress)).flatten();
+            Answer {
+                descriptor: descriptor.map(Into::into),
+                ..Answer::of(response::Kind::FileProgress(progress.into()))
+            }
+        }
         Ok(Err(failure)) => refuse(&failure),
         Ok(Ok(task)) => match File::open(task.paths().device) {
             Ok(device) => {
+                let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
+                let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
+                let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
                 let done = FileProgress {
+                    piece_bytes,
+                    piece_hashes: even.flat_map(|chunk| chunk.hash.0).collect(),
                     done: true,
                     bytes_done: task.content_bytes(),
                     bytes_total: task.content_bytes(),
@@ -172,6 +187,19 @@ fn check_digest(layers: &Layers, task: &Arc<Layer>) -> Result<(), OpenFailure> {
     }
     layers.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
     Err(OpenFailure::new(FailureCode::Unavailable, "a peer gave other bytes than the digest says; try again"))
+}
+
+/// The device of a file that is not whole yet; says which of its pieces are there.
+fn so_far(layers: &Layers, task: TaskId, progress: &mut FileProgress) -> Option<File> {
+    if let Some(task) = layers.store.layer(task) {
+        (progress.piece_bytes, progress.pieces_here) =
+            (task.held_chunks()?.first()?.bytes(), task.readable().to_bytes());
+        return File::open(task.paths().device).ok();
+    }
+    let staging = layers.openings.running(task)?.borrow().staging.clone()?;
+    (progress.piece_bytes, progress.pieces_here) =
+        (staging.chunk(0)?.0.bytes(), vec![u8::MAX; staging.len() as usize / 8]);
+    File::open(staging.device_path()).ok()
 }
 
 fn progress(layers: &Layers, content: &Content, stale: bool) -> FileProgress {

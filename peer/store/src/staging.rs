@@ -153,6 +153,10 @@ impl Staging {
         &self.reference
     }
 
+    pub fn device_path(&self) -> PathBuf {
+        self.directory.join(DEVICE)
+    }
+
     pub(crate) fn push(&self, chunk: Chunk, frame: &[u8], data: &[u8]) -> Result<u32, StoreError> {
         let path = || StoreError::io(&self.directory);
         if let Some(pack) = &self.pack {

@@ -81,3 +81,16 @@ async fn a_pinned_file_stays_until_it_is_unpinned_or_removed() {
         assert_eq!(site.sh(None, &format!("{words}; {script}; {list}")).await, held, "{script}");
     }
 }
+
+/// While it is read from the origin, and while it is fetched from a peer that has it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_copied_while_it_comes_is_the_file() {
+    let site = Site::start().await;
+    let mut file = content(3_000_001);
+    file[500_000..900_000].fill(0);
+    site.serve("a", file);
+    let first = site.peer("first", &[], |_| {}).await;
+    let _second = site.peer("second", &[&first], |_| {}).await;
+    let script = "mkdir out; for at in first second; do d7y get --peer $at.yaml --rate 2MiB $HTTP/a -o out/$at; cmp www/a out/$at; done; ls -A out";
+    assert_eq!(site.sh(None, script).await, "first\nsecond");
+}

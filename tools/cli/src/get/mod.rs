@@ -3,6 +3,7 @@
 //! `source` turns what is asked for into URLs of HTTP servers. This node's peer does the work, and keeps what has come when this
 //! command is killed. Where there is no peer, or it cannot take a file, the origin is read as curl would.
 
+mod ahead;
 mod args;
 mod bucket;
 mod direct;
@@ -28,9 +29,10 @@ use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressS
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 
+use self::ahead::Ahead;
 use self::args::{Download, Priority};
 use self::found::{Checksums, Found};
-use self::output::{Target, name_of};
+use self::output::{Draft, Target, name_of};
 use self::source::Source;
 use crate::node_peer;
 
@@ -45,6 +47,13 @@ const USAGE: u8 = 2;
 const OVERDUE: u8 = 3;
 /// As a shell gives it of whoever a signal ends; the signal's number is added.
 const SIGNALLED: u8 = 128;
+
+/// A file that the peer has whole, and its copy where that has been begun.
+struct Brought {
+    progress: FileProgress,
+    whole: std::fs::File,
+    begun: Option<(Draft, Ahead)>,
+}
 
 /// Why the peer did not bring the file.
 enum Failed {
@@ -150,17 +159,19 @@ impl Getter<'_> {
         let download = self.source.locate(&file.name).await?;
         let download = Download { digest: agreed([summed, file.digest, download.digest])?, ..download };
         let (bar, began) = (self.bars.add(bar(target)), Instant::now());
-        let failed = match from_peer(
-            wanted(self.args, &self.source, &file.name, &download),
-            &self.config.local.socket,
-            &bar,
-        )
-        .await
-        {
-            Ok((progress, whole)) => {
+        let ahead = matches!(target, Target::File { .. });
+        let wanted = GetFile { ahead, ..wanted(self.args, &self.source, &file.name, &download) };
+        let failed = match from_peer(wanted, &self.config.local.socket, target, &bar).await {
+            Ok(Brought { progress, whole, begun }) => {
                 bar.finish_and_clear();
                 self.bars.remove(&bar);
-                target.write(whole, progress.bytes_total).await?;
+                match begun {
+                    Some((draft, ahead)) => {
+                        ahead.finish(whole, &progress).await.context("cannot write the file")?;
+                        target.finish(draft).await?;
+                    }
+                    None => target.write(whole, progress.bytes_total).await?,
+                }
                 self.bars.suspend(|| say(target, &progress, began.elapsed()));
                 return Ok(());
             }
@@ -211,22 +222,45 @@ fn agreed(said: [Option<Sha256Digest>; 3]) -> Result<Option<Sha256Digest>> {
 async fn from_peer(
     first: GetFile,
     socket: &Path,
+    target: &Target,
     bar: &ProgressBar,
-) -> Result<(FileProgress, std::fs::File), Failed> {
+) -> Result<Brought, Failed> {
     let client = node_peer::connect(socket).await.map_err(Failed::Peer)?;
     let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
+    let (mut begun, mut so_far): (Option<(Draft, Ahead)>, _) = (None, None);
     loop {
-        match client.get_file(ask.clone(), LOOK_EVERY, ANSWER_WITHIN).await {
-            Ok((progress, Some(whole))) => {
+        let copying = async {
+            let (from, progress) = so_far.take()?;
+            let (draft, mut ahead) = begun.take()?;
+            let step = tokio::task::spawn_blocking(move || {
+                ahead.step(&from, &progress);
+                ahead
+            });
+            begun = Some((draft, step.await.ok()?));
+            Some(())
+        };
+        match tokio::join!(client.get_file(ask.clone(), LOOK_EVERY, ANSWER_WITHIN), copying).0 {
+            Ok((progress, Some(whole))) if progress.done => {
                 // Only the first answer tells: the others are of the version that it named.
-                return Ok((FileProgress { stale: stale || progress.stale, ..progress }, whole));
+                return Ok(Brought {
+                    progress: FileProgress { stale: stale || progress.stale, ..progress },
+                    whole,
+                    begun,
+                });
             }
-            Ok((progress, None)) => {
+            Ok((mut progress, from)) => {
                 stale |= progress.stale;
                 bar.set_length(progress.bytes_total);
                 bar.set_position(progress.bytes_done);
-                ask.file = progress.file;
+                ask.file = progress.file.take();
+                if let (Some(from), None) = (&from, &begun) {
+                    begun = target.begin().ok().and_then(|draft| {
+                        Ahead::begin(from, &progress, &draft.file).map(|ahead| (draft, ahead))
+                    });
+                    ask.ahead = begun.is_some();
+                }
+                so_far = from.zip(Some(progress));
             }
             // Another version has taken its place.
             Err(ClientError::Refused { reason: Reason::Misnamed, .. }) if may_change && changes < CHANGES => {
