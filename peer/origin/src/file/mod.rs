@@ -1,10 +1,11 @@
 //! Files of HTTP origins, as curl would get them: any URL, redirects, the caller's own headers.
 //!
 //! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: an answer that is of
-//! another one ends the read. A large file is read over several connections at once, where the origin gives parts.
+//! another one ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
 
 mod client;
 mod stream;
+mod width;
 
 pub use client::version_of;
 pub(crate) use client::{is_of_version, start_of};

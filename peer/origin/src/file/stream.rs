@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use d7y_types::FileVersion;
@@ -10,14 +11,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::file::client::{FileClient, FileReply, Part, is_of_version, rest};
+use crate::file::width::Run;
 use crate::patience::Patience;
 use crate::transport::{Body, BodyFault};
 
-/// A file from this length on is read over several connections: one alone is held back by many origins, or by a long way.
+/// A file from this length on may be read over several connections: one alone is held back by many origins, or by a long way.
 const LARGE_BYTES: u64 = 16 << 20;
-/// What is asked for in one request then, and how many requests are under way. So much is held in memory.
+/// What is asked for in one request then.
 const SPAN_BYTES: u64 = 4 << 20;
-const SPANS: usize = 4;
 
 /// The bytes of one version of a file in order, over as many connections as it takes.
 pub struct FileStream {
@@ -45,6 +46,10 @@ struct Spans {
     gathered: VecDeque<UnboundedReceiver<Result<Bytes, OriginError>>>,
     /// The first byte that is not asked for yet.
     next: u64,
+    run: Run,
+    /// Of that run: its beginning, and the spans that were asked for.
+    began: Option<Instant>,
+    asked: u32,
 }
 
 impl Spans {
@@ -55,7 +60,18 @@ impl Spans {
     ) -> Option<Result<Bytes, OriginError>> {
         let end = version.bytes.unwrap_or_default();
         loop {
-            while self.gathered.len() < SPANS && self.next < end {
+            if self.asked == self.run.spans()
+                && self.gathered.is_empty()
+                && let Some(began) = self.began.take()
+            {
+                (self.run, self.asked) = (self.run.next(began.elapsed()), 0);
+            }
+            while self.gathered.len() < self.run.connections()
+                && self.asked < self.run.spans()
+                && self.next < end
+            {
+                self.began.get_or_insert_with(Instant::now);
+                self.asked += 1;
                 let (to, gathered) = unbounded_channel();
                 let missing = self.next..end.min(self.next + SPAN_BYTES);
                 self.next = missing.end;
