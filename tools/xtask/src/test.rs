@@ -72,9 +72,11 @@ pub fn run(plan: Plan) -> Result<ExitCode> {
     let skips = Skips::new();
     let mut tally = Tally::default();
     tally.times.push(("set-up".to_owned(), began.elapsed()));
+    let installing = std::thread::spawn(move || install_tools(scope));
     tally.check("formatting", || run::to_end(run::cargo().args(["fmt", "--all", "--check"])));
     tally.check("tidy", || tidy::run().map(drop));
     tally.check("build everything, with clippy's lints", || run::to_end(&mut build()));
+    joined(installing);
     // Tests wait more than they work: this takes what they leave of the processor.
     let (fuzzing, denying) = (std::thread::spawn(fuzz_aside), std::thread::spawn(deny::install));
     tally.tests("unit and integration tests", &mut tests(scope, Part::Crates, &skips));
@@ -139,7 +141,6 @@ fn end_to_end_title(scope: Scope) -> &'static str {
 
 fn prepare(scope: Scope) -> Result<()> {
     packages::ensure(&[packages::BUILD, packages::WEB].concat())?;
-    setup::judges();
     if scope == Scope::Unprivileged {
         return Ok(());
     }
@@ -148,10 +149,16 @@ fn prepare(scope: Scope) -> Result<()> {
             "the end-to-end tests make namespaces and mounts and need root; without root: cargo xtask test --unprivileged"
         );
     }
-    packages::ensure(packages::RIG)?;
-    setup::nerdctl();
-    setup::containerd();
-    Ok(())
+    packages::ensure(packages::RIG)
+}
+
+/// Programs that only tests need. Their downloads leave the processor to the build, and the build's last crates leave a core to them.
+fn install_tools(scope: Scope) {
+    if scope == Scope::All {
+        setup::nerdctl();
+        setup::containerd();
+    }
+    setup::judges();
 }
 
 /// Builds every program and test once, by clippy's compiler, which is rustc with the lints: a `cargo clippy` beside the build
