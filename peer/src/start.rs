@@ -160,9 +160,9 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     serve_peers(&tasks, transfer, identity, uploads(&peer_id, &layers, &spans));
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
-    let tasks_of_node = tasks.clone();
+    let (of_node, checks) = (tasks.clone(), Default::default());
     let service =
-        LocalService { peer_id, layers, images, traces, logins, tasks: tasks_of_node, fd_store, spans };
+        LocalService { peer_id, layers, images, traces, logins, tasks: of_node, fd_store, spans, checks };
     serve_node(&tasks, local, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);

@@ -96,11 +96,19 @@ impl Delivery {
     /// The swarm brings bytes from this one on; returns those of them that are new.
     pub fn swarm_brought(&mut self, at: u64, bytes: usize) -> Range<usize> {
         self.origin_until = 0;
-        self.origin_brought(at, bytes)
+        self.take(at, bytes)
     }
 
     /// The same of the origin, which may begin before what it was asked for and end after it.
     pub fn origin_brought(&mut self, at: u64, bytes: usize) -> Range<usize> {
+        // It gives no ranges: asked again and again, it would send the beginning each time.
+        if at < self.rest.start {
+            self.origin_until = self.rest.end;
+        }
+        self.take(at, bytes)
+    }
+
+    fn take(&mut self, at: u64, bytes: usize) -> Range<usize> {
         let end = at.saturating_add(bytes as u64).min(self.rest.end);
         if !(at..end).contains(&self.rest.start) {
             return 0..0;
@@ -158,9 +166,8 @@ mod tests {
     #[test]
     fn of_an_origin_that_gives_no_ranges_only_the_range_is_taken() {
         let mut delivery = from_byte_100();
-        delivery.swarm_failed();
-        assert_eq!(delivery.awaits(at(0)), origin(100..END));
-        assert_eq!(delivery.origin_brought(0, 90), 0..0);
+        delivery.stalled(Stall::AtWork);
+        assert_eq!((delivery.origin_brought(0, 90), delivery.awaits(at(0))), (0..0, origin(100..END)));
         assert_eq!(delivery.origin_brought(101, 9), 0..0, "a byte is missing before it");
         assert_eq!(
             (delivery.origin_brought(90, 2 << 30), delivery.awaits(at(0))),

@@ -169,7 +169,8 @@ impl Forwarder {
             Some(start)
                 if start <= range.offset && is_of_version(&version_of(status, headers), &file.version) =>
             {
-                Ok(placed(answer.into_body(), start..range.end(), self.timeouts.idle))
+                let end = file.version.bytes.filter(|_| start < range.offset).unwrap_or(range.end());
+                Ok(placed(answer.into_body(), start..end, self.timeouts.idle))
             }
             _ => Err(io::Error::other("the origin has another file by now")),
         }

@@ -238,6 +238,7 @@ impl Download {
             return Ok(bytes);
         }
         if self.file.digest.is_some_and(|wanted| wanted.0 == hash.finish().as_ref()) {
+            self.all.spoiled.lock().pop(&self.file.task());
             return Ok(bytes);
         }
         tracing::error!(

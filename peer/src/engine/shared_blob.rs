@@ -46,12 +46,13 @@ impl Layers {
         reporter.while_working(reading).await
     }
 
-    /// Whoever reads the origin may do so for others first, and says that he is at work.
+    /// Whoever reads the origin may do so for others first, and says that he is at work. Once the table is here other pieces may come first.
     pub(super) fn signs_of(self: &Arc<Self>, task: TaskId) -> IsAlive {
         let (layers, mut seen) = (self.clone(), (0, 0));
         Box::new(move || {
             let running = layers.openings.running(task);
-            let now = running.map_or((0, 0), |progress| {
+            let fetched = layers.store.layer(task).map_or(0, |task| task.readable().count());
+            let now = running.map_or((0, fetched), |progress| {
                 let progress = progress.borrow();
                 (progress.signs, progress.staged_chunks)
             });

@@ -4,7 +4,7 @@
 //! on that. The caller asks again until the file is whole; killed meanwhile, it finds what has come when it asks the next time.
 
 use std::fs::File;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +13,11 @@ use d7y_peer_client::Answer;
 use d7y_proto::local::{FileProgress, GetFile, Priority, response};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode, FileRef, FileVersion, Lane, Sha256Digest, TaskId};
+use d7y_types::{Content, FailureCode, FileRef, FileVersion, Lane, PackId, Sha256Digest, TaskId};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use lru::LruCache;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use crate::engine::failure::{OpenFailure, of_origin, reason};
@@ -24,9 +28,40 @@ use crate::engine::openings::{self, Outcome};
 const READ_BYTES: usize = 1 << 20;
 /// As many as fit into an answer.
 const MAX_HASHES: usize = 400_000;
+const MAX_CHECKS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 const NO_ROOM: &str = "this peer's store has no room for the file; raise store.limit";
 
-pub async fn get(layers: &Arc<Layers>, wanted: GetFile) -> Answer {
+/// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
+pub struct Checks(Mutex<LruCache<PackId, Check>>);
+
+type Check = Shared<BoxFuture<'static, Result<(), OpenFailure>>>;
+
+impl Default for Checks {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(MAX_CHECKS)))
+    }
+}
+
+impl Checks {
+    /// A table that was found right stays so; a failure is forgotten once somebody has heard of it.
+    async fn once(
+        &self,
+        table: PackId,
+        check: impl FnOnce() -> Result<(), OpenFailure> + Send + 'static,
+    ) -> Result<(), OpenFailure> {
+        let begin = || {
+            let checking = tokio::task::spawn_blocking(check);
+            checking
+                .map(|ended| ended.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic))))
+                .boxed()
+                .shared()
+        };
+        let checking = self.0.lock().get_or_insert(table, begin).clone();
+        checking.await.inspect_err(|_| drop(self.0.lock().pop(&table)))
+    }
+}
+
+pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answer {
     let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
     let (rate, lane) = (NonZeroU64::new(wanted.rate), lane(wanted.priority()));
     let is_ahead = wanted.ahead;
@@ -41,7 +76,7 @@ pub async fn get(layers: &Arc<Layers>, wanted: GetFile) -> Answer {
     }
     let content = Content::File(file);
     layers.rates.set(content.task(), rate);
-    match tokio::time::timeout(deadline, whole(layers, &content, (access, lane))).await {
+    match tokio::time::timeout(deadline, whole(layers, checks, &content, (access, lane))).await {
         Err(_) => {
             let mut progress = progress(layers, &content, stale);
             let descriptor = is_ahead.then(|| so_far(layers, content.task(), &mut progress)).flatten();
@@ -133,7 +168,9 @@ fn with_step(version: FileVersion, fresh: bool) -> FileVersion {
 fn last_version(layers: &Layers, wanted: &FileRef) -> Option<FileVersion> {
     let mut found = layers.store.layers();
     found.retain(|task| match task.reference() {
-        Content::File(file) => FileRef { version: wanted.version.clone(), ..file.clone() } == *wanted,
+        Content::File(file) => {
+            FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == *wanted
+        }
         Content::Layer(_) => false,
     });
     let newest = found.into_iter().max_by_key(|task| task.last_use())?;
@@ -145,6 +182,7 @@ fn last_version(layers: &Layers, wanted: &FileRef) -> Option<FileVersion> {
 
 async fn whole(
     layers: &Arc<Layers>,
+    checks: &Checks,
     file: &Content,
     (access, lane): (FileAccess, Lane),
 ) -> Result<Arc<Layer>, OpenFailure> {
@@ -162,8 +200,7 @@ async fn whole(
     }
     if matches!(file, Content::File(FileRef { digest: Some(_), .. })) {
         let (layers, checked) = (layers.clone(), task.clone());
-        let check = tokio::task::spawn_blocking(move || check_digest(&layers, &checked)).await;
-        check.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
+        checks.once(task.pack(), move || check_digest(&layers, &checked)).await?;
     }
     Ok(task)
 }
@@ -234,4 +271,19 @@ fn progress(layers: &Layers, content: &Content, stale: bool) -> FileProgress {
 
 fn refuse(failure: &OpenFailure) -> Answer {
     Answer::failure(reason(failure), failure.message.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each question began to hash the file anew, and none lasted until that was done.
+    #[tokio::test]
+    async fn a_check_outlasts_the_question_that_began_it() {
+        let (checks, (end, ended)) = (Checks::default(), std::sync::mpsc::channel());
+        let table = PackId { layer: Sha256Digest([1; 32]), table: d7y_types::TableHash([2; 32]) };
+        assert!(checks.once(table, move || ended.recv().unwrap()).now_or_never().is_none());
+        end.send(Ok(())).unwrap();
+        checks.once(table, || panic!("begun anew")).await.unwrap();
+    }
 }

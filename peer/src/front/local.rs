@@ -47,6 +47,7 @@ pub struct LocalService {
     pub tasks: Tasks,
     pub fd_store: FdStore,
     pub spans: Spans,
+    pub checks: get::Checks,
 }
 
 impl Handler for LocalService {
@@ -63,7 +64,7 @@ impl Handler for LocalService {
             Some(request::Kind::SetImageLayers(images)) => self.set_image_layers(&images.digests).await,
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
-            Some(request::Kind::GetFile(wanted)) => get::get(&self.layers, wanted).await,
+            Some(request::Kind::GetFile(wanted)) => get::get(&self.layers, &self.checks, wanted).await,
             Some(request::Kind::ListTasks(_)) => tasks::list(&self.layers),
             Some(request::Kind::ChangeTask(change)) => tasks::change(&self.layers, change).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),

@@ -4,7 +4,7 @@ mod blob;
 pub mod doors;
 pub mod fd_store;
 mod gateway;
-mod get;
+pub mod get;
 mod hub;
 pub mod local;
 pub mod mirror;
