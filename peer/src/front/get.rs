@@ -65,6 +65,7 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
     let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
     let (rate, lane) = (NonZeroU64::new(wanted.rate), lane(wanted.priority()));
     let is_ahead = wanted.ahead;
+    let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
     let (file, access, stale) = match resolve(layers, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
@@ -74,6 +75,7 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
     {
         return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
+    let was_here = is_first && layers.store.layer(file.task()).is_some_and(|task| task.readable().is_full());
     let content = Content::File(file);
     layers.rates.set(content.task(), rate);
     match tokio::time::timeout(deadline, whole(layers, checks, &content, (access, lane))).await {
@@ -91,7 +93,7 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
                 let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
                 let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
                 let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
-                let done = FileProgress {
+                let mut done = FileProgress {
                     piece_bytes,
                     piece_hashes: even.flat_map(|chunk| chunk.hash.0).collect(),
                     done: true,
@@ -100,6 +102,9 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
                     digest: task.content_digest().0.to_vec(),
                     ..progress(layers, &content, stale)
                 };
+                if was_here {
+                    (done.origin_bytes, done.seed_bytes, done.node_bytes) = (0, 0, 0);
+                }
                 let answer = Answer::of(response::Kind::FileProgress(done.into()));
                 Answer { descriptor: Some(device.into()), ..answer }
             }

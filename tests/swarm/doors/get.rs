@@ -93,4 +93,5 @@ async fn a_file_that_is_copied_while_it_comes_is_the_file() {
     let _second = site.peer("second", &[&first], |_| {}).await;
     let script = "mkdir out; for at in first second; do d7y get --peer $at.yaml --rate 2MiB $HTTP/a -o out/$at; cmp www/a out/$at; done; ls -A out";
     assert_eq!(site.sh(None, script).await, "first\nsecond");
+    assert!(site.sh(None, "d7y get --peer first.yaml $HTTP/a 2>&1").await.contains("all was here"));
 }

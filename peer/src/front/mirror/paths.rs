@@ -34,6 +34,8 @@ pub fn parse(path: &str, named: Option<&str>, default: &str) -> Option<(String, 
         // Nothing that leads elsewhere once it is a URL.
         "/tags/" if what != "list" => return None,
         _ if what.starts_with('.') || !what.chars().all(is_of_version) => return None,
+        // Some registries answer 500 to it.
+        "/manifests/" if what.starts_with("sha256:") && what.parse::<Sha256Digest>().is_err() => return None,
         _ => Asked::Other(rest[at + 1..].to_owned()),
     };
     let (registry, repository) = match (named, name.split_once('/')) {
@@ -86,8 +88,15 @@ mod tests {
         assert_eq!(other("/v2/").map(|(_, asked)| asked), Some(Asked::Base));
         let elsewhere =
             ["/v2/a/manifests/../../..", "/v2/a/manifests/..", "/v2/a/manifests/%2e%2e", "/v2/a/tags/x"];
-        let none =
-            ["/", "/v1/a/blobs/x", "/v2/a/b", "/v2/a/blobs/sha256:1", "/v2/a/uploads/x", "/v2/a/manifests/"];
+        let none = [
+            "/",
+            "/v1/a/blobs/x",
+            "/v2/a/b",
+            "/v2/a/blobs/sha256:1",
+            "/v2/a/uploads/x",
+            "/v2/a/manifests/",
+            "/v2/a/manifests/sha256:x",
+        ];
         for path in elsewhere.into_iter().chain(none) {
             assert_eq!(other(path), None, "{path}");
         }
