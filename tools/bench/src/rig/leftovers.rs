@@ -116,11 +116,16 @@ pub(super) fn remove(id: &str, dir: &Path) {
     let namespaces = namespaces(id);
     end_processes(&namespaces, dir);
     unmount_below(dir);
+    // Before the namespaces: the kernel takes those apart later, and their ports would stay until then.
+    for link in children(Path::new("/sys/class/net")) {
+        if let Some(name) =
+            link.file_name().and_then(|name| name.to_str()).filter(|name| name.starts_with(id))
+        {
+            warn(run(&mut command("ip", ["link", "del", name])));
+        }
+    }
     for namespace in &namespaces {
         warn(run(&mut command("ip", ["netns", "del", namespace])));
-    }
-    if Path::new("/sys/class/net").join(id).exists() {
-        warn(run(&mut command("ip", ["link", "del", id])));
     }
     remove_cgroups(Path::new("/sys/fs/cgroup"), id);
     remove_fifos(dir);
