@@ -171,12 +171,16 @@ pub struct IndexTrustConfig {
     /// keys are `listed`. Then each node reads the origin itself once no seed is left. Where the digest is given, it is checked
     /// over the whole file in any case.
     pub files: FileTrust,
+    /// Registries, by host, in which `d7y image index` publishes indexes. Whoever reads a layer of them first asks for its index, and takes it
+    /// when a key that he believes has signed it: then the first start ever downloads only what it touches. Costs one request for a manifest per
+    /// layer and cluster.
+    pub published_at: Vec<String>,
 }
 
 impl Default for IndexTrustConfig {
     fn default() -> Self {
-        let (signing_key, public_keys, files) = Default::default();
-        Self { signing_key, signing_key_file: "/etc/d7y/index.key".into(), public_keys, files }
+        let (signing_key, public_keys, files, published_at) = Default::default();
+        Self { signing_key, signing_key_file: "/etc/d7y/index.key".into(), public_keys, files, published_at }
     }
 }
 

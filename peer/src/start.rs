@@ -291,10 +291,16 @@ fn identity(config: &Config, peer_id: &str) -> anyhow::Result<Identity> {
 }
 
 fn trust(config: &Config, identity: &Identity) -> Result<Trust, TrustSetupError> {
-    let IndexTrustConfig { signing_key, signing_key_file, public_keys, files } = &config.index_trust;
+    let IndexTrustConfig { signing_key, signing_key_file, public_keys, files, published_at } =
+        &config.index_trust;
     let files_of_anybody = *files == FileTrust::Cluster;
-    let trust =
-        TrustConfig { signing_key: signing_key.expose(), signing_key_file, public_keys, files_of_anybody };
+    let trust = TrustConfig {
+        signing_key: signing_key.expose(),
+        signing_key_file,
+        public_keys,
+        files_of_anybody,
+        published: published_at,
+    };
     Trust::set_up(&trust, identity.clone(), &config.store.directory)
 }
 

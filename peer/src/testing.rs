@@ -34,6 +34,7 @@ impl TestStore {
             diff_id,
             size: 1000,
             compression: Compression::Gzip,
+            format: d7y_types::Format::Tar,
         };
         let chunk = |number: u32| Chunk {
             device_block: number * CHUNK_BLOCKS,

@@ -1,5 +1,5 @@
 use crate::local;
-use d7y_types::{Compression, FileRef, FileVersion, LayerRef, Sha256Digest};
+use d7y_types::{Compression, FileRef, FileVersion, Format, LayerRef, Sha256Digest};
 
 /// A message that names no valid layer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -8,6 +8,8 @@ pub enum ConvertError {
     Digest(usize),
     #[error("compression {0} is unknown")]
     Compression(i32),
+    #[error("format {0} is unknown")]
+    Format(i32),
     #[error("the layer's {0} is empty")]
     Empty(&'static str),
 }
@@ -22,6 +24,16 @@ pub fn layer_to_wire(layer: &LayerRef) -> local::Layer {
         Compression::Gzip => local::Compression::Gzip,
         Compression::Zstd => local::Compression::Zstd,
     };
+    let (format, toc, toc_offset, toc_length) = match layer.format {
+        Format::Tar => (local::Format::Tar, None, 0, 0),
+        Format::Estargz { toc } => (local::Format::Estargz, Some(toc), 0, 0),
+        Format::ZstdChunked { toc, offset, length } => {
+            (local::Format::ZstdChunked, Some(toc), offset, length)
+        }
+        Format::NydusBlob => (local::Format::NydusBlob, None, 0, 0),
+        Format::NydusBootstrap => (local::Format::NydusBootstrap, None, 0, 0),
+        Format::Erofs => (local::Format::Erofs, None, 0, 0),
+    };
     local::Layer {
         registry: layer.registry.clone(),
         repository: layer.repository.clone(),
@@ -29,6 +41,10 @@ pub fn layer_to_wire(layer: &LayerRef) -> local::Layer {
         diff_id: layer.diff_id.0.to_vec(),
         size: layer.size,
         compression: compression.into(),
+        format: format.into(),
+        toc_digest: toc.map(|toc| toc.0.to_vec()).unwrap_or_default(),
+        toc_offset,
+        toc_length,
     }
 }
 
@@ -41,6 +57,16 @@ pub fn layer_from_wire(layer: local::Layer) -> Result<LayerRef, ConvertError> {
             return Err(ConvertError::Compression(layer.compression));
         }
     };
+    let (toc, offset, length) = (digest_from_wire(&layer.toc_digest), layer.toc_offset, layer.toc_length);
+    let format =
+        match local::Format::try_from(layer.format).map_err(|_| ConvertError::Format(layer.format))? {
+            local::Format::Tar => Format::Tar,
+            local::Format::Estargz => Format::Estargz { toc: toc? },
+            local::Format::ZstdChunked => Format::ZstdChunked { toc: toc?, offset, length },
+            local::Format::NydusBlob => Format::NydusBlob,
+            local::Format::NydusBootstrap => Format::NydusBootstrap,
+            local::Format::Erofs => Format::Erofs,
+        };
     if layer.registry.is_empty() {
         return Err(ConvertError::Empty("registry"));
     }
@@ -54,6 +80,7 @@ pub fn layer_from_wire(layer: local::Layer) -> Result<LayerRef, ConvertError> {
         diff_id: digest_from_wire(&layer.diff_id)?,
         size: layer.size,
         compression,
+        format,
     })
 }
 
@@ -102,6 +129,7 @@ mod tests {
             diff_id: Sha256Digest([2; 32]),
             size: 3,
             compression: Compression::Zstd,
+            format: d7y_types::Format::Tar,
         }
     }
 

@@ -254,6 +254,7 @@ mod tests {
             diff_id: vec![2; 32],
             size: 3,
             compression: d7y_proto::local::Compression::Gzip.into(),
+            ..Default::default()
         };
         wire::PreheatRequest {
             job: "1.2".into(),

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use d7y_peer_client::ClientError;
-use d7y_types::Sha256Digest;
+use d7y_types::{Format, Sha256Digest};
 use tonic::Status;
 
 use crate::layers::LayerError;
@@ -37,6 +37,17 @@ pub enum SnapshotError {
     NotUnpacked { layer: Sha256Digest, source: Arc<UnpackError> },
     #[error("containerd is still unpacking layer {0}, which d7y does not take; start the container again")]
     Unpacking(Sha256Digest),
+    #[error(
+        "images disagree about layer {0}, which is being read whole to find out; start the container again"
+    )]
+    Proving(Sha256Digest),
+    #[error(
+        "no image has shown that it has layer {chain_id}; remove {image}, which claimed it first, and pull again"
+    )]
+    Unproven { chain_id: Sha256Digest, image: String },
+    /// Why, as a sentence.
+    #[error("d7y cannot mount this {0} image, and containerd cannot unpack one: {1}")]
+    Foreign(Format, String),
     #[error("{} failed", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("the operation was interrupted")]
@@ -75,7 +86,7 @@ impl SnapshotError {
     pub fn is_of_time(&self) -> bool {
         match self {
             Self::Layer(error) => error.is_of_time(),
-            Self::Unpacking(_) => true,
+            Self::Unpacking(_) | Self::Proving(_) => true,
             _ => false,
         }
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::is_container;
 use crate::layers::Layers;
-use crate::meta::{Filters, Kind, Snapshot, Store};
+use crate::meta::{Filters, Kind, Snapshot, Store, visible};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -24,8 +24,11 @@ pub struct ImageView {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImageLayerView {
-    /// `sha256:...`
+    /// Of its task, `sha256:...`.
     pub digest: String,
+    /// `tar`, `estargz`, `zstd:chunked`, `nydus` or `erofs`.
+    #[serde(default)]
+    pub format: String,
     pub mounted: bool,
     /// What the kernel asked of it through FUSE since the snapshotter started, in bytes. Neither the page cache nor a
     /// direct mount asks.
@@ -72,13 +75,14 @@ impl Shown<'_> {
             reference: remote.reference.clone(),
             manifest: remote.manifest.to_string(),
             containers,
-            layers: chain.iter().rev().filter_map(|row| self.layer(row)).collect(),
+            layers: visible(&chain).iter().rev().filter_map(|row| self.layer(row)).collect(),
         })
     }
 
     fn layer(&self, row: &Snapshot) -> Option<ImageLayerView> {
-        let digest = row.remote.as_ref()?.layer.digest;
+        let layer = &row.remote.as_ref()?.layer;
+        let (digest, format) = (layer.task(), layer.format.to_string());
         let (mounted, read_bytes) = (self.mounted.contains(&digest), self.layers.read_bytes(digest));
-        Some(ImageLayerView { digest: digest.to_string(), mounted, read_bytes })
+        Some(ImageLayerView { digest: digest.to_string(), format, mounted, read_bytes })
     }
 }

@@ -6,8 +6,12 @@ use crate::resolve::namespace_of;
 /// unpacks a layer (`extract-`), or gives all files to another owner (`-remap`), it mounts what Prepare answers; and where
 /// it mounts an image into a directory (image volumes of the CRI, `ctr images mount`), whose path is the key.
 pub(crate) fn is_container(key: &str) -> bool {
-    let client_key = client_key(key);
-    !is_unpacking(key) && !client_key.ends_with("-remap") && !client_key.contains('/')
+    !is_for_all_images(key) && !client_key(key).contains('/')
+}
+
+/// Whether containerd keeps what is made in the snapshot, for all images that have its chain id.
+pub(crate) fn is_for_all_images(key: &str) -> bool {
+    is_unpacking(key) || key.ends_with("-remap")
 }
 
 pub(crate) fn is_unpacking(key: &str) -> bool {

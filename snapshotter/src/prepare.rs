@@ -6,13 +6,13 @@ use d7y_chassis::OnEnd;
 use d7y_peer_client::ClientError;
 use d7y_proto::local::{Reason, RecordTrace};
 use d7y_proto::snapshots::Mount;
-use d7y_types::{LayerRef, Sha256Digest};
+use d7y_types::{Format, LayerRef, Sha256Digest};
 
 use crate::error::SnapshotError;
 use crate::keys::is_container;
 use crate::layers::Backing;
 use crate::left::LeftView;
-use crate::meta::{Chained, Kind, MetaError, NewSnapshot, RemoteLayer, Snapshot};
+use crate::meta::{Chained, Kind, MetaError, NewSnapshot, RemoteLayer, Snapshot, visible};
 use crate::metrics::PrepareOutcome;
 use crate::pulls::Pulling;
 use crate::resolve::{Hints, Image, Unresolved, namespace_of};
@@ -54,7 +54,7 @@ impl Fallback {
         LeftView {
             reference: image.reference.clone(),
             manifest: image.manifest.to_string(),
-            layer: image.layers[position].as_ref().map(|layer| layer.digest.to_string()),
+            layer: image.layers[position].as_ref().map(|layer| layer.task().to_string()),
             outcome: format!("{:?}", self.outcome),
             why: match &self.why {
                 Why::Itself(why) => why.clone(),
@@ -131,13 +131,20 @@ impl Snapshotter {
         }
         let (layer, proven) = match self.find_layer(&image, position, pulling).await {
             Err(NotLazy::Fallback(fallback)) => {
+                let format = image.layers[position].as_ref().map(|layer| layer.format);
+                if let (Some(format), Why::Itself(why)) =
+                    (format.filter(|format| !format.unpacks()), &fallback.why)
+                {
+                    self.metrics.prepared(fallback.outcome);
+                    return Err(SnapshotError::Foreign(format, why.clone()).into());
+                }
                 self.pulls.left(image.manifest, fallback.outcome);
                 self.left.add(hints.chain_id, fallback.view(&image, position));
                 return Err(NotLazy::Fallback(fallback));
             }
             found => found?,
         };
-        tracing::debug!(chain_id = %hints.chain_id, layer = %layer.digest, image = image.reference, proven, "lazy");
+        tracing::debug!(chain_id = %hints.chain_id, layer = %layer.task(), image = image.reference, proven, "lazy");
         let remote = RemoteLayer {
             layer,
             chain_id: hints.chain_id,
@@ -147,7 +154,7 @@ impl Snapshotter {
         };
         let name = remote_name(hints.chain_id, parents.first().map(|row| &**row));
         let row = NewSnapshot { name, parent: new.parent.clone(), labels: new.labels.clone() };
-        let (snapshotter, layer) = (Arc::clone(self), remote.layer.digest);
+        let (snapshotter, layer) = (Arc::clone(self), remote.layer.task());
         blocking(move || snapshotter.store_remote(row, remote)).await?;
         self.image_layers.add([layer]);
         Ok(())
@@ -209,14 +216,25 @@ impl Snapshotter {
         let Some(layer) = &image.layers[position] else {
             return Err(fallback(PrepareOutcome::MediaType, "its media type is not that of a tar layer"));
         };
-        let layers: Vec<_> = image.layers.iter().flatten().cloned().collect();
+        let mut layers: Vec<_> = image.layers.iter().flatten().cloned().collect();
+        layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
+        if layers.iter().any(|layer| layer.format == Format::NydusBlob) {
+            return Err(fallback(
+                PrepareOutcome::MediaType,
+                "it has Nydus blobs without a bootstrap above them",
+            ));
+        }
+        // The bootstrap's own Prepare finds out whether it can be had. Whatever lies below it is never mounted on this image's word.
+        if !layers.contains(layer) {
+            return Ok((LayerRef { format: Format::NydusBlob, ..layer.clone() }, false));
+        }
         let began = Instant::now();
         let announced = self.announcer.announce(image.manifest, &image.reference, &layers).await;
         let announced = announced.map_err(|error| refused(&error))?;
         self.note(image, None, What::Announce { has_trace: announced.has_trace }, began);
         let began = Instant::now();
         let opened = self.open(image, layer, pulling).await;
-        self.note(image, Some(layer.digest), What::Index, began);
+        self.note(image, Some(layer.task()), What::Index, began);
         opened.map_err(|error| refused(&error))
     }
 
@@ -236,14 +254,14 @@ impl Snapshotter {
             let (index, supply) = (left(self.waits.prepare.min(supply_wait)), left(supply_wait));
             let layer = image.sources[number].of(layer);
             let error = match self.peer.open_if_supplied(&layer, index, supply).await {
-                Ok(_) => return Ok((layer, true)),
+                Ok(_) => return Ok((layer.clone(), layer.format.proves_diff_id())),
                 Err(ClientError::Refused { reason: Reason::Deadline, .. }) => return Ok((layer, false)),
                 Err(error) => error,
             };
             let elsewhere = is_of_source(&error).then(|| image.sources.get(number + 1)).flatten();
             let error = refusal.unwrap_or(error);
             let Some(next) = elsewhere else { return Err(error) };
-            tracing::info!(layer = %layer.digest, at = layer.registry, next = next.registry, "a registry refuses the layer, and the next one is asked: {}", chain(&error));
+            tracing::info!(layer = %layer.task(), at = layer.registry, next = next.registry, "a registry refuses the layer, and the next one is asked: {}", chain(&error));
             number += 1;
             self.pulls.refused(image.manifest, number);
             refusal = Some(error);
@@ -297,7 +315,7 @@ impl Snapshotter {
         }
         let Some((top, layers)) = image_of(&chain) else { return };
         // Before the container's first read.
-        let digests = layers.iter().map(|layer| layer.digest);
+        let digests = layers.iter().map(|layer| layer.task());
         if self.waits.trace.is_zero() || !self.recorder.begin(top.manifest, digests) {
             return;
         }
@@ -352,7 +370,7 @@ impl Snapshotter {
 /// first.
 fn image_of(chain: &[Arc<Snapshot>]) -> Option<(RemoteLayer, Vec<LayerRef>)> {
     let top = chain.first()?.remote.clone()?;
-    let layers = chain.iter().rev().filter_map(|row| Some(row.remote.as_ref()?.layer.clone()));
+    let layers = visible(chain).iter().rev().filter_map(|row| Some(row.remote.as_ref()?.layer.clone()));
     Some((top, layers.collect()))
 }
 

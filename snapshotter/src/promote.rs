@@ -14,7 +14,7 @@ use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use crate::layers::{Backing, ChainLayer, Mounted};
-use crate::meta::Snapshot;
+use crate::meta::{Snapshot, as_mounted};
 use crate::snapshotter::Snapshotter;
 
 /// Between looks at whether all of an image is here, at first; later a twentieth of the time that has passed.
@@ -37,8 +37,8 @@ impl Snapshotter {
     /// Waits in the background, while the image has a container, until it is complete.
     pub(crate) fn promote_when_complete(self: &Arc<Self>, parent: &str) {
         let Ok(chain) = self.parents(parent) else { return };
-        let Some(remote) = chain.iter().find_map(|row| row.remote.as_ref()) else { return };
-        let (top, part) = (remote.chain_id, (remote.layer.digest, remote.chain_id));
+        let Some(remote) = as_mounted(&chain).into_iter().flatten().next() else { return };
+        let (top, part) = (remote.chain_id, (remote.layer.task(), remote.chain_id));
         if self.waits.idle_mounts.is_zero() || !self.promotions.0.lock().insert(top) {
             return;
         }

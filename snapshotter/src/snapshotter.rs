@@ -24,6 +24,7 @@ use crate::layers::{Backing, ChainLayer, LayerError, Layers, Mounted, Needs, Pin
 use crate::left::Left;
 use crate::meta::{
     Chained, Committing, Filters, Kind, MetaError, NewSnapshot, Snapshot, SnapshotId, Store, Updating, Usage,
+    as_mounted,
 };
 use crate::metrics::Metrics;
 use crate::overlay::{Access, Stack, Upper};
@@ -222,7 +223,7 @@ impl Snapshotter {
             let chain = snapshotter.store.chain(&key).unwrap_or_default();
             snapshotter.store.remove(&key)?;
             if chain.first().is_some_and(|row| row.kind != Kind::Committed) {
-                let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.digest));
+                let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task()));
                 snapshotter.layers.were_used(&layers.collect());
             }
             Ok(())
@@ -248,7 +249,7 @@ impl Snapshotter {
     pub async fn usage(self: &Arc<Self>, key: &str) -> Result<Usage, SnapshotError> {
         let row = self.store.get(key)?;
         if let Some(remote) = &row.remote {
-            let layer = remote.layer.digest;
+            let layer = remote.layer.task();
             let stored = self.stored.lock().get(&layer).copied();
             let stored = stored.unwrap_or_else(|| self.layers.stored_bytes(layer));
             return Ok(Usage { bytes: stored.max(remote.layer.size), inodes: 1 });
@@ -295,7 +296,7 @@ impl Snapshotter {
 
     fn layers_of_images(&self) -> BTreeSet<Sha256Digest> {
         let rows = self.store.list(&Filters::default());
-        rows.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.digest)).collect()
+        rows.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task())).collect()
     }
 
     /// Unmounts the layers that nothing needs any more, from time to time: containerd asks for it only when something was
@@ -343,12 +344,19 @@ impl Snapshotter {
 
     pub(crate) fn needs(&self) -> Needs {
         let all = self.store.list(&Filters::default());
-        let part =
-            |row: &Arc<Snapshot>| Some((row.remote.as_ref()?.layer.digest, row.remote.as_ref()?.chain_id));
-        let top = all.iter().filter(|row| row.kind != Kind::Committed);
-        let chains = top.filter_map(|row| self.store.chain(&row.name).ok());
-        let containers = chains.flatten().filter_map(|row| part(&row)).collect();
-        Needs { containers, images: all.iter().filter_map(part).collect() }
+        let parts = |rows: &mut dyn Iterator<Item = &Arc<Snapshot>>| {
+            let chains = rows.filter_map(|row| self.store.chain(&row.name).ok());
+            chains
+                .flat_map(|chain| as_mounted(&chain))
+                .flatten()
+                .map(|remote| (remote.layer.task(), remote.chain_id))
+                .collect()
+        };
+        let parents: HashSet<_> = all.iter().map(|row| &row.parent).collect();
+        Needs {
+            containers: parts(&mut all.iter().filter(|row| row.kind != Kind::Committed)),
+            images: parts(&mut all.iter().filter(|row| !parents.contains(&row.name))),
+        }
     }
 
     /// A directory is made after its row, and numbers are never used twice: one without a row is garbage. Unless it is
@@ -387,11 +395,14 @@ impl Snapshotter {
     }
 
     pub(crate) fn chain_layers(&self, chain: &[Arc<Snapshot>]) -> Vec<ChainLayer> {
-        let layer = |row: &Arc<Snapshot>| match &row.remote {
-            Some(remote) => ChainLayer::Remote(remote.clone()),
-            None => ChainLayer::Directory(self.place.upper(row.id)),
-        };
-        chain.iter().map(layer).collect()
+        let layers = as_mounted(chain).into_iter().zip(chain);
+        layers
+            .map(|(remote, row)| {
+                remote
+                    .map(Box::new)
+                    .map_or_else(|| ChainLayer::Directory(self.place.upper(row.id)), ChainLayer::Remote)
+            })
+            .collect()
     }
 
     pub(crate) fn stack(

@@ -26,9 +26,11 @@ fn code(error: &SnapshotError) -> Code {
         SnapshotError::Meta(error) => meta_code(error),
         SnapshotError::Layer(error) | SnapshotError::Stranded(error) => layer_code(error),
         SnapshotError::NotUnpacked { source, .. } => unpack_code(source),
-        SnapshotError::Unpacking(_) => Code::Unavailable,
+        SnapshotError::Unpacking(_) | SnapshotError::Proving(_) => Code::Unavailable,
         SnapshotError::IdMaps { .. } => Code::InvalidArgument,
-        SnapshotError::NoIdMaps(_) => Code::FailedPrecondition,
+        SnapshotError::NoIdMaps(_) | SnapshotError::Unproven { .. } | SnapshotError::Foreign(..) => {
+            Code::FailedPrecondition
+        }
         SnapshotError::File { .. } | SnapshotError::Interrupted => Code::Internal,
     }
 }

@@ -58,7 +58,9 @@ impl Snapshotter {
         deadline: Instant,
     ) -> Result<(), SnapshotError> {
         let DeviceError::Peer { layer, source } = &refused else { return Err(self.stranded(refused)) };
-        let is_it = |row: &Arc<Snapshot>| row.remote.as_ref().is_some_and(|row| row.layer.digest == *layer);
+        let is_it = |row: &Arc<Snapshot>| {
+            row.remote.as_ref().is_some_and(|row| row.layer.task() == *layer && row.layer.format.unpacks())
+        };
         // containerd would find the same of a blob that is not what it is called.
         let lowest = chain.iter().rposition(is_it).filter(|_| source.reason() != Reason::Misnamed);
         let (Some(lowest), Some(differ), true) = (lowest, &self.differ, namespace_of(key).is_some()) else {
@@ -129,7 +131,9 @@ impl Snapshotter {
             let blob = self.peer.read_blob(&remote.layer, self.waits.start).await?;
             differ.store(&lease, &remote.layer, blob).await?;
         }
-        let below = self.mount_all(key, chain[1..].to_vec(), Instant::now() + self.waits.start).await?;
+        let below = self
+            .mount_proven(&format!("{}/0/extract-late", lease.namespace), &chain[1..], self.waits.start)
+            .await?;
         let mounts = self.empty_directory(&row, &below).await?;
         let diff_id = differ.apply(&lease, &remote.layer, mounts).await?;
         if diff_id != remote.layer.diff_id {

@@ -102,7 +102,7 @@ impl Snapshotter {
             Ok(mounted) => mounted.steps.clone(),
             Err(error) => vec![Step { what: What::Failed(causes(error)), layer: None, began, took }],
         };
-        let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.digest)).collect();
+        let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task())).collect();
         let (manifest, reference) = (top.manifest, top.reference.clone());
         let (container, reads) = (name.to_owned(), Reads::default());
         let at = SystemTime::now() - took;

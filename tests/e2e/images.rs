@@ -53,6 +53,26 @@ pub fn everything(lab: &Lab, tag: &str) -> Result<Image> {
     assemble(lab, tag, &STAY, &layers)
 }
 
+/// As much of that as every other format can hold: names in UTF-8, whole seconds, no sparse files, no directory that is only implied.
+pub fn portable(lab: &Lab, tag: &str) -> Result<Image> {
+    let (base, first, second) =
+        (busybox(lab, &format!("{tag}-base"))?, tree(lab, tag, "first")?, tree(lab, tag, "second")?);
+    fill(&first)?;
+    change(&second)?;
+    for name in [&b"names/caf\xe9"[..], b"names/\xff\xfe", b"kept", b"names/new\nline"] {
+        fs::remove_file(first.join(OsStr::from_bytes(name)))?;
+    }
+    // Nydus's builder takes no line feed in a pax header.
+    attribute(&first.join("special/capable"), "user.bytes", &[0, 255, 61])?;
+    // Nor an owner.
+    for (name, mode) in [("setuid", 0o4755), ("setgid", 0o2711), ("secret", 0o000)] {
+        let file = first.join("special").join(name);
+        lchown(&file, None, Some(2_000_000))?;
+        fs::set_permissions(file, PermissionsExt::from_mode(mode))?;
+    }
+    assemble(lab, tag, &STAY, &[Content::Tree(&base), Content::Tree(&first), Content::Tree(&second)])
+}
+
 fn tree(lab: &Lab, tag: &str, name: &str) -> Result<PathBuf> {
     let dir = lab.dir().join("trees").join(format!("{tag}-{name}"));
     make_dir(&dir)?;

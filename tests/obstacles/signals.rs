@@ -95,6 +95,7 @@ fn waiting(socket: &Path) -> impl Any {
         diff_id: Sha256Digest([2; 32]),
         size: 1000,
         compression: Compression::Gzip,
+        format: d7y_types::Format::Tar,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let client = runtime.block_on(async { LocalClient::new(socket) });

@@ -30,7 +30,11 @@ impl TestLayer {
 
     /// A layer of the files with these numbers: of two layers, files with the same number are the same.
     pub fn numbered(files: impl IntoIterator<Item = u32>, bytes: usize) -> Self {
-        Self::of(files.into_iter().map(|n| content(&mut (u64::from(n) + 1), bytes)))
+        Self::of(files.into_iter().map(|n| Self::content_of(n, bytes)))
+    }
+
+    pub fn content_of(file: u32, bytes: usize) -> Vec<u8> {
+        content(&mut (u64::from(file) + 1), bytes)
     }
 
     /// A layer that containerd unpacks and d7y does not take: an entry leads out of its root.

@@ -21,6 +21,7 @@ mod rights;
 mod scheduled;
 mod scrub;
 mod seeds;
+mod seekable;
 mod sick;
 mod traced;
 

@@ -158,7 +158,7 @@ impl Peer {
         assert_eq!(bytes, layer.device.len() as u64);
         for offset in (0..bytes).step_by(256 << 10) {
             let range = ByteRange::new(offset, (bytes - offset).min(256 << 10));
-            let uncached = self.client.ensure_range(reference.digest, range, deadline).await.expect("ensure");
+            let uncached = self.client.ensure_range(reference.task(), range, deadline).await.expect("ensure");
             let mut read = uncached.to_vec();
             if read.is_empty() {
                 read.resize(range.length as usize, 0);
@@ -169,7 +169,7 @@ impl Peer {
     }
 
     pub fn file_of(&self, reference: &LayerRef, name: &str) -> PathBuf {
-        self.store.join("layers").join(reference.digest.to_hex()).join(name)
+        self.store.join("layers").join(reference.task().to_hex()).join(name)
     }
 
     pub fn sealed_index(&self, layer: &LayerRef) -> Vec<u8> {
@@ -191,7 +191,7 @@ impl Peer {
 
     /// What is on disk is of an earlier boot of the machine, as far as the next peer can tell.
     pub fn reboot(&self, reference: &LayerRef) {
-        let layer = self.store.join("layers").join(reference.digest.to_hex());
+        let layer = self.store.join("layers").join(reference.task().to_hex());
         fs::write(layer.join("boot"), "another boot").unwrap();
     }
 

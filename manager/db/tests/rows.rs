@@ -300,6 +300,7 @@ async fn layers_and_placements_survive() {
         diff_id: Sha256Digest([n; 32]),
         size: 5,
         compression: Compression::Gzip,
+        format: d7y_types::Format::Tar,
     };
     let layers = [layer(1), layer(2)];
     fixture.db.keep_layers(job, "sha256:x", &layers, T).await.unwrap();

@@ -219,6 +219,7 @@ mod tests {
             diff_id: Sha256Digest([n; 32]),
             size: 9,
             compression: d7y_types::Compression::None,
+            format: d7y_types::Format::Tar,
         };
         let layers = [layer(1), layer(2)];
         let image = Sha256Digest([0; 32]);

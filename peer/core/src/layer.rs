@@ -4,6 +4,7 @@ use std::ops::Range;
 use d7y_types::{Lane, Moment, Role};
 
 use crate::bulk::Bulk;
+use crate::spans::{SpanState, Unheld};
 use crate::turn::Turn;
 use crate::{Bits, ParentId};
 
@@ -11,6 +12,8 @@ use crate::{Bits, ParentId};
 const READ_AHEAD_FIRST: u32 = 4;
 /// About 4 MiB of ordinary chunks: at 100 Mbit/s a tenth of a second of link, which hides the round trips.
 const READ_AHEAD_MOST: u32 = 64;
+/// Chunks of other formats may have MiBs: of those, read-ahead takes so much for each.
+const ORDINARY_FRAME_BYTES: u64 = 32 << 10;
 /// A demand this little ahead of the last one still counts as sequential: the kernel skips what it has cached.
 const SEQUENTIAL_GAP: u32 = 8;
 
@@ -60,7 +63,9 @@ pub(crate) struct LayerState {
     /// Of how many chunks that was so, by parent.
     denied: HashMap<ParentId, u32>,
     /// The chunks in state `Unheld`.
-    unheld: BTreeSet<u32>,
+    pub unheld: Unheld,
+    /// Of a seekable layer.
+    pub spans: Option<Box<SpanState>>,
     /// Those that wait in a lane in which nobody waits for one of them.
     bulk: Bulk,
     /// Where the search for a parent's next such chunk goes on.
@@ -140,7 +145,8 @@ impl LayerState {
             named: None,
             broken: HashMap::new(),
             denied: HashMap::new(),
-            unheld: BTreeSet::new(),
+            unheld: Unheld::default(),
+            spans: None,
             bulk: Bulk::new(chunks.len() as u32),
             cursors: HashMap::new(),
             order,
@@ -185,6 +191,7 @@ impl LayerState {
                 && (self.broken.is_empty() || !self.broken.get(&(parent, *chunk)).is_some_and(is_doubted))
         };
         let chunks: Vec<u32> = chunks.into_iter().filter(is_believed).collect();
+        self.spans.iter_mut().for_each(|spans| spans.has_come(parent));
         let is_node = self.nodes.contains(&parent);
         for chunk in chunks.iter().copied() {
             self.copies[chunk as usize] += u16::from(is_node && !bits.get(chunk));
@@ -245,6 +252,7 @@ impl LayerState {
         if chunk >= self.len() {
             return false;
         }
+        self.spans.iter_mut().for_each(|spans| spans.arrived(chunk));
         if self.replace(chunk, ChunkState::Present) != ChunkState::Present {
             self.missing -= 1;
         }
@@ -277,7 +285,15 @@ impl LayerState {
             true => (self.reader.ahead * 2).clamp(READ_AHEAD_FIRST, READ_AHEAD_MOST),
             false => 0,
         };
-        let ahead = read.end..read.end.saturating_add(self.reader.ahead).min(self.len());
+        let mut ahead = read.end..read.end.saturating_add(self.reader.ahead).min(self.len());
+        if self.spans.is_some() {
+            let mut left = Some(u64::from(self.reader.ahead) * ORDINARY_FRAME_BYTES);
+            let is_too_far = |chunk: &u32| {
+                left = left.and_then(|left| left.checked_sub(self.weight(*chunk)));
+                left.is_none()
+            };
+            ahead.end = ahead.clone().find(is_too_far).unwrap_or(ahead.end);
+        }
         self.reader.expected = read.end..ahead.end.saturating_add(SEQUENTIAL_GAP);
         ahead
     }
@@ -304,7 +320,8 @@ impl LayerState {
     /// Takes a chunk out of the queues until a holder appears.
     pub fn set_aside(&mut self, chunk: u32, lane: Lane) {
         self.replace(chunk, ChunkState::Unheld(lane));
-        self.unheld.insert(chunk);
+        self.unheld[lane as usize].insert(chunk);
+        self.spans.iter_mut().for_each(|spans| spans.is_unheld([chunk]));
     }
 
     /// Puts a chunk back when it was set aside; returns the lane to queue it in.
@@ -317,13 +334,19 @@ impl LayerState {
     /// Chunks that were set aside and that `holder` has, in background order.
     pub fn unheld_of(&self, holder: ParentId) -> Vec<u32> {
         let Some(bits) = self.holders.get(&holder) else { return Vec::new() };
-        let mut held: Vec<u32> = self.unheld.iter().copied().filter(|chunk| bits.get(*chunk)).collect();
+        let mut held: Vec<u32> =
+            self.unheld.iter().flatten().copied().filter(|chunk| bits.get(*chunk)).collect();
         held.sort_by_cached_key(|chunk| self.order.place(*chunk));
         held
     }
 
     pub fn is_unheld(&self, chunk: u32) -> bool {
-        self.unheld.contains(&chunk)
+        matches!(self.chunks.get(chunk as usize), Some(ChunkState::Unheld(_)))
+    }
+
+    /// Whether a chunk is neither here nor with any parent.
+    pub fn is_nowhere(&self, chunk: u32) -> bool {
+        self.chunks.get(chunk as usize) != Some(&ChunkState::Present) && !self.is_held(chunk)
     }
 
     pub fn has_bulk(&self) -> bool {
@@ -376,15 +399,14 @@ impl LayerState {
 
     /// Whether a chunk that no parent holds is wanted in this lane or a more urgent one.
     pub fn has_unheld(&self, least: Lane) -> bool {
-        let wanted = |n: &u32| matches!(self.chunks[*n as usize], ChunkState::Unheld(lane) if lane <= least);
-        self.unheld.iter().any(wanted)
+        self.unheld[..=least as usize].iter().any(|unheld| !unheld.is_empty())
     }
 
     /// The only way in which a chunk changes its state.
     pub fn replace(&mut self, chunk: u32, state: ChunkState) -> ChunkState {
         let before = std::mem::replace(&mut self.chunks[chunk as usize], state);
-        if matches!(before, ChunkState::Unheld(_)) {
-            self.unheld.remove(&chunk);
+        if let ChunkState::Unheld(lane) = before {
+            self.unheld[lane as usize].remove(&chunk);
         }
         let is_bulk = |state| matches!(state, ChunkState::Wanted(Lane::Preheat | Lane::Background));
         match (is_bulk(before), is_bulk(state)) {

@@ -54,6 +54,10 @@ impl Layers {
         self.states.iter().filter(|(_, (_, state))| state.has_bulk()).map(|(id, _)| *id).collect()
     }
 
+    pub fn ids_with_spans(&self) -> Vec<LayerId> {
+        self.states.iter().filter(|(_, (_, state))| state.spans.is_some()).map(|(id, _)| *id).collect()
+    }
+
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut LayerState> {
         self.states.values_mut().map(|(_, state)| state)
     }

@@ -9,6 +9,7 @@
 //! - [`Attempts`]: the patience of a preheat with a task that does not come.
 //! - [`Relay`]: who gives a task to whom while it is still being read.
 //! - [`BackToSource`]: who reads an origin again for pieces that no peer holds.
+//! - [`Supplier`]: who reads the spans of a seekable layer.
 //! - [`policy`]: every wait, with its reason.
 
 mod back_to_source;
@@ -27,6 +28,7 @@ mod planner;
 pub mod policy;
 mod preheat;
 mod relay;
+mod spans;
 mod supply;
 mod turn;
 
@@ -37,10 +39,12 @@ pub use links::Links;
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;
 pub use plan::{Parent, Plan, Refill};
+pub use planner::supplied::{SpanAction, SpanRead};
 pub use planner::{Limits, ParentId, Planner, Request};
 pub use policy::Policy;
 pub use preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};
 pub use relay::{Asker, Relay};
+pub use spans::Supplier;
 pub use supply::{Followers, Signs, Word};
 
 use d7y_types::Sha256Digest;

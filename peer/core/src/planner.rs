@@ -297,7 +297,7 @@ impl Planner {
 
     /// Whether a chunk is neither here nor with any parent, wanted or not, and also while it waits behind others.
     pub fn is_nowhere(&self, layer: LayerKey, chunk: u32) -> bool {
-        !self.is_present(layer, chunk) && self.layers.get(layer).is_some_and(|layer| !layer.is_held(chunk))
+        self.layers.get(layer).is_some_and(|layer| layer.is_nowhere(chunk))
     }
 
     /// Whether a chunk is wanted and no parent holds it.
@@ -485,6 +485,7 @@ fn append(out: &mut Vec<Request>, parent: ParentId, layer: LayerKey, lane: Lane,
 }
 
 mod stalled;
+pub(crate) mod supplied;
 mod trade;
 
 #[cfg(test)]

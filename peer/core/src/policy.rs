@@ -1,6 +1,7 @@
 //! Every wait, limit and factor by which a peer decides when to ask whom, each with its reason. What carries the decisions out
 //! (`peer/src/engine`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use d7y_types::{FailureCode, OpenFailure};
@@ -36,6 +37,12 @@ impl Policy {
     /// The lease's holder waits for this long before it reads again: a parent that was killed comes back with what it held.
     pub fn turn_after(self) -> Duration {
         self.ask_after().max(self.patience / 4)
+    }
+
+    /// Readers wait for this long for a supplier that brings nothing, then their peer complains, and soon reads itself. It costs the origin only what they
+    /// touch, so it comes sooner than reading a layer again; and later than a supplier is replaced that has died.
+    pub fn supplier_stalls(self) -> Duration {
+        self.patience * 2 / 5
     }
 
     /// When this has passed a node reads again what another one should.
@@ -230,3 +237,24 @@ pub(crate) const ORIGIN_FAILURES_ALONE: u32 = 2;
 pub const REOPENINGS: u32 = 3;
 /// A piece of a file is signed when it comes this long after the last signature: programs on other nodes get only what is signed.
 pub const SEAL_AFTER: Duration = Duration::from_millis(100);
+
+/// Requests to an origin at once for what readers of one layer wait for, and in each other lane for all layers together.
+pub(crate) const DEMAND_READS: usize = 8;
+pub(crate) const BULK_READS: usize = 3;
+/// One request is for what the origin delivers in this time, or in four round trips: a reader may have to wait behind it.
+pub(crate) const SPAN_TIME: Duration = Duration::from_millis(250);
+/// And within these bounds. Registries count requests; an answer is held in memory.
+pub(crate) const SPAN_BYTES: Range<u64> = 1 << 20..8 << 20;
+/// So much between two chunks is read in vain rather than asking twice.
+pub(crate) const SPAN_GAP_BYTES: u64 = 32 << 10;
+/// The supplier is told again of what no reader waits for.
+pub(crate) const TELL_AGAIN: Duration = Duration::from_secs(10);
+/// A reader's request takes neighbours that nobody wants yet: what the origin delivers in so many round trips, within these bounds. About
+/// half of them are read soon. A start of Python that takes 1,100 requests and 65 MB without, takes 300 and 75 MB.
+pub(crate) const UNASKED_TRIPS: u32 = 8;
+pub(crate) const UNASKED_BYTES: Range<u64> = 384 << 10..1536 << 10;
+/// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, a silent supplier is reminded, a
+/// full disk is tried again, and the rest is read however busy other layers are.
+pub(crate) const SPANS_IDLE: Duration = Duration::from_secs(30);
+/// Layers that have one request of a lane beside those, so that none starves and no slow registry keeps the others.
+pub(crate) const FIRST_READS: usize = 16;

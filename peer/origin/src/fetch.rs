@@ -234,9 +234,8 @@ impl ObjectAsk<'_> {
     fn lane(self) -> Lane {
         match (self.object, self.want) {
             (Object::Blob(_), Want::From(_)) => Lane::Bulk,
-            (Object::Blob(_), Want::Head | Want::Part(_)) | (Object::Manifest(_) | Object::Passed(_), _) => {
-                Lane::Quick
-            }
+            (Object::Blob(_), Want::Part(_)) => Lane::Parts,
+            (Object::Blob(_), Want::Head) | (Object::Manifest(_) | Object::Passed(_), _) => Lane::Quick,
         }
     }
 }

@@ -12,6 +12,8 @@ use crate::pace::{Heads, Pace};
 const MAX_HOSTS: usize = 256;
 /// Requests for tokens, and HEAD requests, at a time.
 const QUICK_PER_HOST: usize = 4;
+/// The readers of three layers, and all that nobody waits for.
+const PARTS_PER_HOST: usize = 32;
 /// The name of that entry.
 const OTHER_HOSTS: &str = "other";
 
@@ -45,6 +47,8 @@ pub(crate) struct Host {
     pub bulk: Arc<Semaphore>,
     /// For short requests, which must not wait behind blobs.
     pub quick: Arc<Semaphore>,
+    /// For ranges of blobs, which containers may wait for.
+    pub parts: Arc<Semaphore>,
     pub requests: AtomicU64,
     pub bytes: AtomicU64,
     pub pace: Pace,
@@ -78,6 +82,7 @@ impl Hosts {
             Arc::new(Host {
                 name: name.to_owned(),
                 bulk: Arc::new(Semaphore::new(self.bulk_per_host)),
+                parts: Arc::new(Semaphore::new(PARTS_PER_HOST)),
                 quick: Arc::new(Semaphore::new(QUICK_PER_HOST)),
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),

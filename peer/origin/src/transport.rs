@@ -80,6 +80,7 @@ pub(crate) enum Paused {
 pub(crate) enum Lane {
     Bulk,
     Quick,
+    Parts,
 }
 
 pub(crate) struct Ask<'a> {
@@ -127,10 +128,11 @@ impl Transport {
     ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
         let heads = match ask.lane {
             Lane::Bulk => &host.bulk_heads,
-            Lane::Quick => &host.quick_heads,
+            Lane::Quick | Lane::Parts => &host.quick_heads,
         };
-        // A mirror may have to fetch first what it is asked for.
-        let heads_known = heads.too_long().filter(|_| ask.if_paused == Paused::Wait);
+        // A mirror may have to fetch first what it is asked for, and an upload takes its time.
+        let heads_known =
+            heads.too_long().filter(|_| ask.if_paused == Paused::Wait && ask.method != Method::PUT);
         let usual = heads_known.and_then(|long| Some(long.max(patience.pace_window()?)));
         let (limit, wait) = match usual {
             Some(usual) if usual < self.timeouts.response => (usual, Wait::Head),
@@ -167,6 +169,7 @@ impl Transport {
         let slots = match ask.lane {
             Lane::Bulk => &host.bulk,
             Lane::Quick => &host.quick,
+            Lane::Parts => &host.parts,
         };
         loop {
             let slot = timeout(self.timeouts.queue, slots.clone().acquire_owned())
@@ -289,7 +292,7 @@ impl Body {
     ) -> Result<Vec<u8>, OriginError> {
         let host = self.host.name.clone();
         let expected = self.incoming.size_hint().exact().unwrap_or_default();
-        let mut whole = Vec::new();
+        let mut whole = Vec::with_capacity(limit.min(expected as usize));
         loop {
             let received = whole.len() as u64;
             match self.chunk(patience).await {

@@ -143,6 +143,11 @@ impl Layers {
         let plan = if reason == Reason::Alone { Plan::default() } else { self.cluster.plan(digest).await };
         match act(&plan, self.cluster.seeds().of(digest), self.config.role(), reason) {
             Act::Wait => Ok(End::Unanswered),
+            // The asker says what it wants of such a layer.
+            Act::Fill if layer.has_spans() => {
+                self.engage(layer).await;
+                self.refill(layer, reason).await
+            }
             Act::Fill => self.fill(layer).await,
             Act::Read => self.refill(layer, reason).await,
             Act::Ask(peers) => Ok(self.ask_to_refill(&peers, layer).await.into()),
@@ -176,7 +181,9 @@ impl Layers {
         let (mut answers, first) = (Answers::default(), self.first_wanted(layer.digest()).await);
         for peer in peers {
             let (content, asked, peer) = (layer.reference(), peer, &*peer.address);
-            match self.upstream.ask_to_refill(peer, content, first).await {
+            // The token that it was lent for the layer's metadata may have ended since.
+            let grant = if layer.has_spans() { self.grant_for(asked, content).await } else { None };
+            match self.upstream.ask_to_refill(peer, content, first, grant).await {
                 Ok(()) => {
                     tracing::debug!(layer = %layer.digest(), %peer, "another peer sees to what no peer holds");
                     answers.is_seen_to = true;
@@ -247,7 +254,23 @@ impl Layers {
         here.into_iter().chain(asked).min()
     }
 
+    /// Of a seekable layer the fetch loop reads what is wanted. Its next read says whether that helps, if one ends soon.
+    async fn read_alone(&self, layer: &Arc<Layer>) -> Option<Result<(), OpenFailure>> {
+        tokio::time::timeout(self.config.origin_fallback_after, self.fetcher.read_alone(layer).await)
+            .await
+            .ok()?
+            .ok()
+    }
+
     async fn refill(&self, layer: &Arc<Layer>, reason: Reason) -> Result<End, OpenFailure> {
+        if layer.has_spans() {
+            match self.read_alone(layer).await {
+                // A published pack may have been deleted; the layer itself is still there.
+                Some(Err(OpenFailure { code: FailureCode::NotFound | FailureCode::BadReply, .. }))
+                    if !layer.reference().is_seekable() => {}
+                read => return read.unwrap_or(Ok(())).map(|()| End::Helped),
+            }
+        }
         let (registry, repository) = (layer.reference().host(), layer.reference().repository());
         let _slot = match self.slots.refills(layer.reference()).try_acquire(registry, repository) {
             Some(slot) => slot,

@@ -102,6 +102,7 @@ pub struct Cluster {
     said: Mutex<Said>,
     more_to_say: Notify,
     connected: AtomicBool,
+    was_connected: AtomicBool,
     /// This peer is stopping.
     left: AtomicBool,
     metrics: Arc<Metrics>,
@@ -110,8 +111,19 @@ pub struct Cluster {
 impl Cluster {
     pub fn new(peer_id: Arc<str>, role: Role, seeds: Arc<Seeds>, metrics: Arc<Metrics>) -> Self {
         let (known, said) = (watch::Sender::new(Known::default()), Mutex::default());
-        let [connected, left] = [false; 2].map(AtomicBool::new);
-        Self { peer_id, role, seeds, known, said, more_to_say: Notify::new(), connected, left, metrics }
+        let [connected, was_connected, left] = [false; 3].map(AtomicBool::new);
+        Self {
+            peer_id,
+            role,
+            seeds,
+            known,
+            said,
+            more_to_say: Notify::new(),
+            connected,
+            was_connected,
+            left,
+            metrics,
+        }
     }
 
     pub fn seeds(&self) -> &Arc<Seeds> {
@@ -135,6 +147,20 @@ impl Cluster {
             }
         }
         let _ = tokio::time::timeout(SCHEDULERS_WORD, self.seeds.are_asked()).await;
+        self.plan_by_seeds(layer, asked)
+    }
+
+    /// The same without a wait. Nothing while the scheduler has not answered, and while it is away from a node that knows no seed: all
+    /// such nodes would take the origin for theirs.
+    pub fn known_plan(&self, layer: Sha256Digest) -> Option<Plan> {
+        if self.is_connected() {
+            return self.known.borrow().plans.get(&layer).cloned();
+        }
+        let is_one_of_many = self.role == Role::Node && self.was_connected.load(Ordering::Relaxed);
+        Some(self.plan_by_seeds(layer, false)).filter(|plan| !(plan.ingest && is_one_of_many))
+    }
+
+    fn plan_by_seeds(&self, layer: Sha256Digest, asked: bool) -> Plan {
         let seeds = self.seeds.of(layer);
         // Seeds that name each other agree on who reads.
         let outranked_by = match self.role {
@@ -312,6 +338,7 @@ impl Cluster {
     /// The scheduler has answered.
     pub fn is_heard(&self) {
         self.connected.store(true, Ordering::Relaxed);
+        self.was_connected.store(true, Ordering::Relaxed);
         self.metrics.scheduler_connected.set(1);
     }
 

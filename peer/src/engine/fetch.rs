@@ -16,11 +16,13 @@ use d7y_transfer::{Client, Event};
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Caller, Lane, Moment, PackId, Role, Sha256Digest};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 
 pub use self::context::{Engaged, FetchContext};
-pub use self::handle::{Brought, FetchError, Fetcher, Giver, Orphan, Uncached, unreadable};
-use self::handle::{Command, Outcome, Wanted};
+pub use self::handle::{Brought, FetchError, Fetcher, Giver, Uncached, unreadable};
+use self::handle::{Command, Outcome};
 use self::parents::{Connected, Parents};
+use self::spans::Seekable;
 use self::verify::Turns;
 use crate::engine::clock;
 use crate::engine::metrics::Source;
@@ -48,6 +50,8 @@ struct FetchLoop {
     tended: Instant,
     commands: mpsc::Sender<Command>,
     turns: Turns,
+    /// Requests to origins; they end with the loop.
+    span_reads: JoinSet<()>,
 }
 
 struct LayerEntry {
@@ -55,6 +59,7 @@ struct LayerEntry {
     chunks: Arc<[Chunk]>,
     parents: Vec<Parent>,
     waiting: HashMap<u32, Vec<u64>>,
+    seekable: Seekable,
 }
 
 struct Waiter {
@@ -78,6 +83,7 @@ impl FetchLoop {
             tended: Instant::now(),
             commands,
             turns: Turns::new(),
+            span_reads: JoinSet::new(),
         }
     }
 
@@ -99,6 +105,7 @@ impl FetchLoop {
             self.cancel_unwanted();
             let requests = self.planner.next_requests(clock::now());
             requests.into_iter().for_each(|request| self.send(request));
+            self.supply();
             self.context.metrics.hedged_chunks.inc_by(self.planner.take_hedged());
             self.drop_hanging();
         }
@@ -126,27 +133,10 @@ impl FetchLoop {
             Command::Lost(parent) => self.lost(parent),
             Command::Settled { from, layer, number, outcome } => self.settled(from, &layer, number, outcome),
             Command::Orphans { lane, reply } => drop(reply.send(self.orphans(lane))),
-            Command::Look(look) => look(&self.planner),
+            Command::Spans(layer, command) => self.apply_to_spans(&layer, command),
+            Command::Look(look) => look(&mut self.planner),
             Command::Refuse { layer, failure } => self.refuse(layer, &failure),
         }
-    }
-
-    fn orphans(&self, lane: Lane) -> Vec<Orphan> {
-        // Who waits for all of a task waits, too.
-        let least =
-            |entry: &LayerEntry| if entry.waiting.is_empty() { lane } else { lane.max(Lane::Preheat) };
-        let orphans =
-            self.layers.iter().filter(|(layer, entry)| self.planner.has_orphans(**layer, least(entry)));
-        let orphan = |(layer, entry): (&Sha256Digest, &LayerEntry)| {
-            let waiters = entry.waiting.values().flatten().filter_map(|id| self.waiters.get(id));
-            let unheld = entry.waiting.keys().filter(|number| self.planner.is_orphan(*layer, **number));
-            Orphan {
-                layer: *layer,
-                since: waiters.map(|waiter| waiter.since).min().unwrap_or_else(clock::now),
-                first: unheld.min().copied(),
-            }
-        };
-        orphans.map(orphan).collect()
     }
 
     /// Now and then, however busy the loop is: what nobody tells it about.
@@ -209,8 +199,12 @@ impl FetchLoop {
                 .filter(|number| self.context.counts_on(layer, *number))
                 .for_each(|number| present.set(number));
             self.planner.add_layer(digest, sizes, &present);
-            let (parents, waiting) = (Vec::new(), HashMap::new());
-            self.layers.insert(digest, LayerEntry { layer: layer.clone(), chunks, parents, waiting });
+            if layer.has_spans() {
+                self.load_spans(layer);
+            }
+            let (parents, waiting, seekable) = Default::default();
+            self.layers
+                .insert(digest, LayerEntry { layer: layer.clone(), chunks, parents, waiting, seekable });
         }
         Ok(())
     }
@@ -263,6 +257,7 @@ impl FetchLoop {
             unfinished.flat_map(|(_, entry)| entry.parents.iter().map(|parent| (parent, entry.layer.pack())));
         let gone = self.parents.tend(named, clock::now());
         self.parents.tell(&mut self.planner, gone, self.layers.iter().map(|(id, of)| (*id, &*of.parents)));
+        self.name_suppliers();
         self.parents_changed();
     }
 
@@ -330,40 +325,6 @@ impl FetchLoop {
         })
     }
 
-    fn ensure(
-        &mut self,
-        layer: Arc<Layer>,
-        wanted: Wanted,
-        reply: oneshot::Sender<Result<Brought, FetchError>>,
-    ) {
-        let (digest, now) = (layer.digest(), clock::now());
-        if let Err(error) = self.know(&layer) {
-            let _ = reply.send(Err(error));
-            return;
-        }
-        let Wanted { chunks, lane, caller } = wanted;
-        let missing: Vec<u32> = chunks.into_iter().filter(|n| !layer.readable().get(*n)).collect();
-        for number in &missing {
-            if self.planner.is_present(digest, *number) {
-                self.planner.dropped(digest, *number, now);
-            }
-        }
-        let id = self.next_id;
-        self.next_id += 1;
-        if missing.is_empty() {
-            let _ = reply.send(Ok(Brought::default()));
-            return;
-        }
-        let brought = Brought::default();
-        let waiter = Waiter { missing: missing.len(), brought, reply, since: now, caller };
-        self.waiters.insert(id, waiter);
-        let entry = self.layers.get_mut(&digest).expect("added above");
-        for number in &missing {
-            entry.waiting.entry(*number).or_default().push(id);
-        }
-        self.planner.want(digest, missing, lane, now);
-    }
-
     fn event(&mut self, parent: ParentId, event: Event) {
         self.planner.heard(parent);
         match event {
@@ -404,6 +365,8 @@ impl FetchLoop {
         if self.planner.is_present(pack.layer, number) {
             return;
         }
+        // One of another length is refused in its turn, and takes no memory until then.
+        let frame = if frame.len() == chunk.frame_bytes as usize { frame } else { Bytes::new() };
         let source = if from.parent.seed { Source::seed } else { Source::node };
         let (layer, store, metrics) =
             (entry.layer.clone(), self.context.store.clone(), self.context.metrics.clone());
@@ -428,7 +391,7 @@ impl FetchLoop {
             // Evicted meanwhile, perhaps opened again: the one that is here now does not have the chunk.
             return;
         }
-        let pack = layer.pack();
+        let (pack, is_readable) = (layer.pack(), !layer.has_spans() || layer.readable().get(number));
         let layer = pack.layer;
         let giver = match from {
             None => Some(Giver::Origin),
@@ -441,10 +404,16 @@ impl FetchLoop {
             Outcome::Kept => {
                 self.planner.arrived(layer, number, now);
                 self.context.haves.announce(pack, number);
-                self.release(layer, number, giver, None);
+                // A seed may have kept its frame alone; who waits for it there asks again.
+                if is_readable {
+                    self.release(layer, number, giver, None);
+                } else {
+                    self.dismiss(layer, number);
+                }
             }
             Outcome::Uncached(data) => {
                 self.context.metrics.store_full.inc();
+                self.planner.lacks_room(layer, now);
                 self.planner.dropped(layer, number, now);
                 self.release(layer, number, giver, Some(data));
             }
@@ -493,6 +462,7 @@ impl FetchLoop {
 mod context;
 mod handle;
 mod parents;
+mod spans;
 #[cfg(test)]
 mod tests;
 mod verify;

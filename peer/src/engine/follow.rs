@@ -252,8 +252,9 @@ impl Upstream {
         at: &str,
         content: &Content,
         first: Option<u32>,
+        grant: Option<Grant>,
     ) -> Result<(), NoRefill> {
-        let open = Open::to_refill(content, first);
+        let open = Open { grant, ..Open::to_refill(content, first) };
         let stream = OpenStream::connect(at, &self.identity, &open, CONNECT_TIMEOUT);
         match stream.await?.next(IDLE_TIMEOUT).await? {
             Opened::Failed { message, .. } => Err(NoRefill::Refused(message)),

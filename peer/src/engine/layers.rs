@@ -28,6 +28,7 @@ use crate::engine::haves::Haves;
 use crate::engine::metrics::{Metrics, opened};
 use crate::engine::names::Names;
 use crate::engine::openings::{Asker, Join, Openings, Outcome, Progress, Reporter};
+use crate::engine::ranges::Ranges;
 use crate::engine::rates::Rates;
 use crate::engine::recheck::Rechecker;
 use crate::engine::shown::{self, Shown};
@@ -65,7 +66,7 @@ pub struct Layers {
     pub metrics: Arc<Metrics>,
     pub tasks: Tasks,
     pub slots: ReadSlots,
-    pub names: Names,
+    pub names: Arc<Names>,
     pub shown: Shown,
     pub engaged: Arc<Engaged>,
     pub rates: Arc<Rates>,
@@ -98,8 +99,12 @@ impl Layers {
     pub fn new(parts: LayersParts) -> (Arc<Self>, impl Future<Output = ()> + Send) {
         let LayersParts { config, identity, store, trust, origin, cluster, metrics, rates, tasks } = parts;
         let (haves, engaged): (Arc<Haves>, Arc<Engaged>) = Default::default();
+        let names = Arc::new(Names::new());
+        let ranges = Ranges { origin, names: names.clone(), metrics: metrics.clone(), rates: rates.clone() };
         let (fetcher, fetch_loop) = fetch::start(FetchContext {
             download: rates.download.clone(),
+            ranges: ranges.clone(),
+            policy: config.policy(),
             identity: identity.clone(),
             store: store.clone(),
             metrics: metrics.clone(),
@@ -108,15 +113,7 @@ impl Layers {
             engaged: engaged.clone(),
             devices: !config.seed,
         });
-        let origin_reads = OriginReads {
-            origin,
-            store: store.clone(),
-            trust: trust.clone(),
-            metrics: metrics.clone(),
-            rates: rates.clone(),
-            zstd_level: config.zstd_level,
-            devices: !config.seed,
-        };
+        let origin_reads = origin_reads(&config, ranges, &store, &trust);
         let upstream = Upstream {
             identity,
             store: store.clone(),
@@ -152,7 +149,7 @@ impl Layers {
             metrics,
             tasks,
             slots: ReadSlots::default(),
-            names: Names::new(),
+            names,
             shown: Shown::new(),
             engaged,
             rates,
@@ -194,7 +191,7 @@ impl Layers {
             asker == Asker::Peer || matches!(content, Content::File(file) if file.digest.is_some());
         self.names.note(content, None);
         if let Some(known) = self.known(task).await {
-            if !content.accepts(known.content_digest()) {
+            if !content.accepts(known.content_digest()) || !content.is_of_kind(known.reference()) {
                 let problem = "the image's config gives this layer another diff id than its bytes have";
                 return Err(OpenFailure::new(FailureCode::Misnamed, problem));
             }
@@ -305,7 +302,8 @@ impl Layers {
             let problem = "it could not be read under its other name; ask again";
             OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) }
         };
-        let known = self.known(task).await.ok_or_else(gone)?;
+        let known =
+            self.known(task).await.filter(|known| content.is_of_kind(known.reference())).ok_or_else(gone)?;
         let looking = self.origin_reads.look_at(&known, content, self.shown.choice(content));
         if !reporter.while_working(looking).await? {
             let (store, known) = (self.store.clone(), known.clone());
@@ -420,7 +418,10 @@ impl Layers {
         is_shared: bool,
     ) -> Result<Arc<Layer>, OpenFailure> {
         // Before the slot: whoever waits for one has taken the lease all the same.
-        self.cluster.announce(content.task(), State::Ingesting);
+        // Who only makes a table for himself leaves it where it is.
+        if !(is_shared && content.is_seekable()) {
+            self.cluster.announce(content.task(), State::Ingesting);
+        }
         let mut refused = None;
         // What somebody else's image is called is no way to it, though this peer may be logged in there.
         for name in self.names.of(content).into_iter().filter(|name| shown::is_same(&name.content, content)) {
@@ -436,6 +437,11 @@ impl Layers {
             match reporter.while_working(work).await {
                 Ok(ready) => {
                     self.metrics.opened(opened::INGESTED);
+                    // Whoever was to read its metadata may not be able to read its data either.
+                    if ready.has_spans() && !is_shared {
+                        self.dedup.look(&ready).await;
+                        drop(self.fetcher.read_alone(&ready).await);
+                    }
                     return Ok(ready);
                 }
                 // Under whatever name.
@@ -458,6 +464,17 @@ impl Layers {
         let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
         bits.is_full()
     }
+}
+
+fn origin_reads(
+    config: &LayersConfig,
+    ranges: Ranges,
+    store: &Arc<Store>,
+    trust: &Arc<Trust>,
+) -> OriginReads {
+    let Ranges { origin, metrics, rates, .. } = ranges.clone();
+    let (store, trust, zstd_level) = (store.clone(), trust.clone(), config.zstd_level);
+    OriginReads { origin, store, trust, metrics, rates, ranges, zstd_level, devices: !config.seed }
 }
 
 /// Both look at the same disk for the same loop.

@@ -83,11 +83,16 @@ pub mod opened {
     pub const FAILED: &str = "failed";
     pub const INGESTED: &str = "ingested";
     pub const RECEIVED: &str = "received";
+    /// These two count beside one of the others.
+    pub const PUBLISHED: &str = "published";
+    pub const WITHOUT_TOC: &str = "without_toc";
 }
 
 impl Labels for ByOutcome {
     fn sets() -> Vec<Self> {
-        [opened::FAILED, opened::INGESTED, opened::RECEIVED].map(|outcome| Self { outcome }).into()
+        [opened::FAILED, opened::INGESTED, opened::PUBLISHED, opened::RECEIVED, opened::WITHOUT_TOC]
+            .map(|outcome| Self { outcome })
+            .into()
     }
 }
 
@@ -148,7 +153,7 @@ impl Metrics {
         m.register_disk(registry);
         registry.register_family(
             "layers_opened",
-            "Layers whose index became known, by how",
+            "Layers whose index became known, by how; of the ingested ones, published had an index in the registry, and without_toc a table of contents of no use",
             &m.layers_opened,
         );
         registry.register(

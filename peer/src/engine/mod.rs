@@ -24,6 +24,7 @@ pub mod metrics;
 mod names;
 pub mod openings;
 mod progress;
+mod ranges;
 pub mod rates;
 pub mod reader;
 mod recheck;

@@ -63,6 +63,7 @@ mod tests {
             diff_id: Sha256Digest([2; 32]),
             size: 3,
             compression: Compression::Gzip,
+            format: d7y_types::Format::Tar,
         };
         let names = Names::new();
         let note = |layer: LayerRef| names.note(&layer.into(), None);
@@ -88,6 +89,7 @@ mod tests {
             diff_id: Sha256Digest([2; 32]),
             size: 3,
             compression: Compression::Gzip,
+            format: d7y_types::Format::Tar,
         };
         let (names, content) = (Names::new(), Content::from(layer));
         let access = FileAccess::with_headers([("Authorization", "Bearer x")]).unwrap();

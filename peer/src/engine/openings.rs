@@ -248,6 +248,7 @@ mod tests {
             diff_id: Sha256Digest([number; 32]),
             size: 1,
             compression: Compression::Gzip,
+            format: d7y_types::Format::Tar,
         }
     }
 

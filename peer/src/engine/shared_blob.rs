@@ -16,6 +16,10 @@ impl Layers {
     /// who do not believe each other's. The layer's digest proves what comes. Nothing where that is not worth it or fails.
     pub async fn read_shared(self: &Arc<Self>, content: &Content, reporter: &Reporter) -> Option<Arc<Layer>> {
         let Content::Layer(layer) = content else { return None };
+        // Its table is quickly made, and the same everywhere.
+        if layer.format.is_seekable() {
+            return None;
+        }
         // It lies on this disk beside the layer.
         if layer.size < SHARED_FROM_BYTES || layer.size > self.store.usage().limit_bytes / SHARED_PART {
             return None;

@@ -10,7 +10,7 @@ use d7y_identity::Identity;
 use d7y_image::{
     IndexError, IndexSigner, LayerIndex, Seal, TrustError, TrustedKeys, is_signed, open_unchanged, signer_of,
 };
-use d7y_types::{Content, TaskId};
+use d7y_types::{Content, TaskId, registry_host};
 use parking_lot::Mutex;
 use rand::RngExt;
 
@@ -29,6 +29,8 @@ pub struct Trust {
     identity: Identity,
     /// Whether the index of a file is believed whoever has signed it.
     files_of_anybody: bool,
+    /// Registries.
+    published: Vec<String>,
     /// By the key, which this peer does not believe.
     doubted: Mutex<BTreeMap<String, Doubted>>,
     /// For what only this peer is to read on its disk.
@@ -43,6 +45,7 @@ pub struct TrustConfig<'a> {
     pub signing_key_file: &'a Path,
     pub public_keys: &'a [String],
     pub files_of_anybody: bool,
+    pub published: &'a [String],
 }
 
 /// A seed that gives indexes signed with a key that is not believed.
@@ -94,6 +97,7 @@ impl Trust {
             identity,
             files_of_anybody,
             doubted: Mutex::default(),
+            published: config.published.to_vec(),
             sealing_key,
         })
     }
@@ -130,6 +134,18 @@ impl Trust {
             Content::File(_) if self.files_of_anybody => open_unchanged(sealed),
             _ => self.believed().open(sealed),
         }
+    }
+
+    pub fn looks_for_index_at(&self, registry: &str) -> bool {
+        self.published.iter().any(|named| registry_host(named).eq_ignore_ascii_case(registry_host(registry)))
+    }
+
+    /// Opens a published index and signs it as this peer's word: only seeds need to know the publisher's key.
+    pub fn adopt(&self, sealed: &[u8]) -> Result<(LayerIndex, Vec<u8>), TrustError> {
+        let (index, own) = (self.believed().open(sealed)?, self.signer.public_key());
+        // A key that a node has made for itself is known to fewer.
+        let is_better = self.identity.index_keys().contains(&own);
+        Ok((index, if is_better { self.signer.sign_again(sealed)? } else { sealed.to_vec() }))
     }
 
     /// Whether somebody who is believed has signed this index, which the store has found unchanged.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::tasks::OnEnd;
-use d7y_peer_core::End;
+use d7y_peer_core::{End, Reason};
 use d7y_proto::scheduler::inventory::State;
 
 use crate::engine::clock;
@@ -25,6 +25,7 @@ impl Layers {
             tokio::time::sleep(WATCH_EVERY).await;
             if kept.elapsed() >= INVENTORY_EVERY {
                 self.keep_inventory();
+                self.remind_suppliers().await;
                 kept = Instant::now();
             }
             for orphan in self.fetcher.orphans().await {
@@ -51,6 +52,18 @@ impl Layers {
                     Ok::<_, std::convert::Infallible>(())
                 });
             }
+        }
+    }
+
+    async fn remind_suppliers(self: &Arc<Self>) {
+        for layer in
+            self.fetcher.forgotten(clock::now()).await.into_iter().filter_map(|task| self.store.layer(task))
+        {
+            let (this, stopping) = (self.clone(), self.tasks.shutdown().stopping());
+            self.tasks.spawn("remind a supplier", OnEnd::Expected, async move {
+                stopping.run_until_cancelled(this.rescue(&layer, Reason::Early)).await;
+                Ok::<_, std::convert::Infallible>(())
+            });
         }
     }
 

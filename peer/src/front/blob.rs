@@ -37,7 +37,7 @@ async fn give(layers: &Layers, layer: &LayerRef, mut blob: BlobStream, mut to: U
     while let Some(part) = blob.next().await {
         let part = part.map_err(io::Error::other)?;
         layers.metrics.received(Source::origin, part.len() as u64);
-        layers.metrics.tally.received(layer.digest, Source::origin, part.len() as u64);
+        layers.metrics.tally.received(layer.task(), Source::origin, part.len() as u64);
         to.write_all(&part).await?;
     }
     Ok(())

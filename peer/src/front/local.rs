@@ -108,7 +108,9 @@ impl LocalService {
                     Open::Following(progress) => progress,
                 };
                 match openings::outcome(progress).await {
-                    Outcome::Ready(ready) => return Ok(ready),
+                    Outcome::Ready(ready) if layer.accepts(ready.content_digest()) => return Ok(ready),
+                    // Opened for another image, which calls it otherwise.
+                    Outcome::Ready(_) => {}
                     // It was under way already, from another registry.
                     Outcome::Failed(_) if self.layers.openings.failed_elsewhere(&layer) => {}
                     Outcome::Failed(failure) => return Err(failure),

@@ -166,6 +166,7 @@ impl Mirror {
             diff_id: digest,
             size,
             compression: d7y_types::Compression::None,
+            format: d7y_types::Format::Tar,
         };
         let parts = reader::bytes(self.layers.clone(), Content::File(FileRef::of_blob(&blob)), range);
         let parts = parts

@@ -9,7 +9,7 @@ use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_store::{FrameLocation, Layer, Staging};
 use d7y_transfer::{Asker as Client, Holding, Open, Opening, Provider, Purpose, Region, Served};
-use d7y_types::{Content, PackId, Sha256Digest};
+use d7y_types::{Content, Lane, PackId, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -94,6 +94,23 @@ impl Provider for Uploads {
         // Listening first: what arrives in between is said twice rather than never.
         let haves = self.layers.haves.follow(pack);
         Some(Holding { bits: known.shareable().to_bytes(), haves })
+    }
+
+    fn wanted(&self, pack: PackId, lane: Lane, chunks: Vec<u32>) {
+        let Some(known) = self.known(pack).filter(|known| known.has_spans() && !self.layers.is_whole(known))
+        else {
+            return;
+        };
+        self.layers.fetcher.want_for_another(known.clone(), lane, chunks);
+        // After a restart nobody here has opened it.
+        if !self.layers.engaged.has(&known) && self.promised.lock().insert(pack.layer) {
+            let (layers, promised) = (self.layers.clone(), self.promised.clone());
+            self.tasks.spawn("engage a layer for another peer", OnEnd::Expected, async move {
+                layers.engage(&known).await;
+                promised.lock().remove(&pack.layer);
+                Ok::<_, std::convert::Infallible>(())
+            });
+        }
     }
 
     fn uploaded(&self, bytes: u64) {
@@ -386,6 +403,7 @@ mod tests {
             diff_id: Sha256Digest([2; 32]),
             size: 1,
             compression: d7y_types::Compression::Gzip,
+            format: d7y_types::Format::Tar,
         }
     }
 

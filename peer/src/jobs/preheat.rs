@@ -181,14 +181,14 @@ impl Preheater {
     }
 
     fn is_here(&self, layer: &LayerRef) -> bool {
-        let layer = self.layers.store.layer(layer.digest);
+        let layer = self.layers.store.layer(layer.task());
         layer.is_some_and(|layer| (0..layer.chunk_count()).all(|number| self.has(&layer, number)))
     }
 
     /// Until the layer is here: how many bytes that are; nothing when it never will be.
     async fn fetch(&self, layer: &LayerRef, teller: &Teller<'_>) -> Option<u64> {
         let mut attempts = Attempts::new(teller.job.login);
-        self.layers.begin_anew(layer.digest);
+        self.layers.begin_anew(layer.task());
         loop {
             let Missing { lack, why } = match self.attempt(layer, teller).await {
                 Ok(total) => return Some(total),

@@ -1,12 +1,14 @@
 //! The chunks of a layer, as its index has them.
 
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use d7y_image::{Chunk, LayerIndex, TrustError};
+use d7y_image::{Chunk, Codec, LayerIndex, Spans, TrustError};
 use d7y_types::ByteRange;
 
 use crate::error::StoreError;
 use crate::layer::Layer;
+use crate::verify::{hash, verified};
 
 impl Layer {
     pub fn chunk_count(&self) -> u32 {
@@ -19,6 +21,27 @@ impl Layer {
             let chunks = LayerIndex::chunks_of(&self.sealed_index()?).map_err(TrustError::from)?;
             Ok(chunks)
         })
+    }
+
+    /// True where each chunk can be read from the origin by itself.
+    pub fn has_spans(&self) -> bool {
+        self.has_spans && self.has_pack()
+    }
+
+    /// Reads the index.
+    pub fn spans(&self) -> Result<Spans, StoreError> {
+        let spans = LayerIndex::spans_in(&self.sealed_index()?);
+        spans.ok_or(StoreError::Damaged { path: self.file("index"), problem: "it has no span table" })
+    }
+
+    /// Checks bytes of the device. The digests of a span stand in its frame: without that it counts as lost.
+    pub(crate) fn is_chunk(&self, chunk: &Chunk, data: &[u8]) -> bool {
+        if chunk.codec != Codec::Span {
+            return hash(data) == chunk.hash;
+        }
+        let ([_, pack], mut frame) = (self.files(), vec![0; chunk.frame_bytes as usize]);
+        pack.read_exact_at(&mut frame, chunk.pack_offset).is_ok()
+            && verified(chunk, &frame).is_ok_and(|right| right == data)
     }
 
     /// Those that are in memory.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use d7y_image::{Chunk, Codec, open_unchanged};
+use d7y_image::{Chunk, Codec, LayerIndex, open_unchanged};
 use d7y_types::{BLOCK_BYTES, Content, PackId, Sha256Digest, TableHash};
 use parking_lot::Mutex;
 use rustix::fs::copy_file_range;
@@ -18,7 +18,7 @@ use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::Table;
 use crate::twins::Twins;
-use crate::verify::hash;
+
 use crate::written::Written;
 
 /// Chunks of one layer that may be written at once.
@@ -39,6 +39,7 @@ pub struct Layer {
     reference: Content,
     directory: PathBuf,
     pub(crate) table: Table,
+    pub(crate) has_spans: bool,
     device_bytes: u64,
     content_bytes: u64,
     content_digest: Sha256Digest,
@@ -92,6 +93,7 @@ impl Layer {
             pack,
             is_confirmed: AtomicBool::new(false),
             retained: at(RETAINED).exists().into(),
+            has_spans: LayerIndex::has_spans(&sealed),
             table: Table::new(index.chunks),
             kept: Kept::default(),
             last_use: LastUse::default(),
@@ -224,7 +226,9 @@ impl Layer {
             return Ok(());
         }
         let index = open_unchanged(sealed)?;
-        if (PackId { layer: index.layer, table: hash_table(&index.chunks) }) != self.pack_id {
+        if (PackId { layer: index.layer, table: hash_table(&index.chunks) }) != self.pack_id
+            || (self.has_spans && !LayerIndex::has_spans(sealed))
+        {
             let path = self.directory.join("index");
             return Err(StoreError::Damaged { path, problem: "it is of other chunks" });
         }
@@ -464,7 +468,7 @@ impl Layer {
     fn device_matches(&self, chunk: &Chunk) -> bool {
         let mut data = vec![0; chunk.bytes() as usize];
         let read: io::Result<()> = self.device.file.read_exact_at(&mut data, chunk.device_range().offset);
-        read.is_ok() && hash(&data) == chunk.hash
+        read.is_ok() && self.is_chunk(chunk, &data)
     }
 
     fn pack_matches(&self, number: u32, chunk: &Chunk) -> bool {

@@ -54,6 +54,7 @@ pub use reference::FrameLocation;
 pub use room::{RESERVE_BYTES, Shortage, file_system_bytes};
 pub use scrub::{Scrub, Scrubbed};
 pub use staging::Staging;
+pub use store::scratch::Scratch;
 pub use store::{Recovered, Store, StoreOptions, Usage};
 pub use verify::{VerifyError, decode_chunk, verified};
 pub use written::Unwritten;

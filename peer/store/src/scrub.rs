@@ -140,7 +140,7 @@ impl Scrub {
     /// A disk that cannot read its sector is no better than one that reads it wrong.
     fn data_is(&mut self, chunk: &Chunk) -> bool {
         let data = self.device.read(chunk.device_range().offset, chunk.bytes() as usize);
-        data.is_ok_and(|data| hash(data) == chunk.hash)
+        data.is_ok_and(|data| self.layer.is_chunk(chunk, data))
     }
 
     /// Writes the chunk's place anew, and gives it up when that was of no use.

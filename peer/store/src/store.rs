@@ -280,6 +280,11 @@ impl Store {
 
     /// Keeps a verified chunk, evicting layers that nobody uses when the limit is near.
     pub fn keep(&self, layer: &Layer, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
+        // All of such a layer comes this way, and a seed unpacks only what is mounted there.
+        if layer.has_spans() && !self.options.devices && !self.pinned.lock().contains(&layer.digest()) {
+            self.make_room(frame.len() as u64, layer.digest())?;
+            return self.noted(layer.keep_frame(number, frame));
+        }
         self.make_room(layer.cost(frame, data), layer.digest())?;
         self.noted(layer.keep(number, frame, data))
     }
@@ -466,3 +471,4 @@ impl Store {
 
 mod evict;
 mod images;
+pub(crate) mod scratch;

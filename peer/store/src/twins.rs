@@ -97,7 +97,7 @@ impl Store {
         let wanted = Wanted::of(layer, self.keeps_devices())?;
         let mut found = Found { looked: true, ..Found::default() };
         if !wanted.hashes.is_empty() {
-            let others = self.layers().into_iter().filter(|other| other.digest() != layer.digest());
+            let others = self.layers().into_iter().filter(|other| may_take(layer, other));
             let mut seen = vec![false; layer.chunk_count() as usize];
             for source in others.take(usize::from(u16::MAX)) {
                 let before = found.twins.len();
@@ -189,6 +189,12 @@ impl Wanted {
     }
 }
 
+/// The digests of a seekable layer are what its author says: who knows that of another repository's file is not to have the file.
+fn may_take(layer: &Layer, from: &Layer) -> bool {
+    let [own, other] = [layer, from].map(|of| (of.reference().host(), of.reference().repository()));
+    layer.digest() != from.digest() && (!layer.reference().is_seekable() || own == other)
+}
+
 fn place(prefix: u32, words: usize) -> (usize, u64) {
     ((prefix >> 6) as usize & (words - 1), 1 << (prefix & 63))
 }
@@ -221,13 +227,11 @@ impl Transfer<'_> {
         let frame = self.frame(chunk)?;
         let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());
         store.make_room(chunk.bytes() + frame_bytes as u64, layer.digest())?;
-        if store.keeps_devices() && !self.data(chunk, frame.as_ref())? {
-            return Ok(false);
-        }
+
         if let Some(frame) = &frame {
             layer.keep_frame(number, &frame.encoded)?;
         }
-        Ok(store.keeps_devices() || frame.is_some())
+        if store.keeps_devices() { self.data(chunk, frame.as_ref()) } else { Ok(frame.is_some()) }
     }
 
     /// The other layer's frame, when it is what peers would expect of this layer.
@@ -254,7 +258,7 @@ impl Transfer<'_> {
         if let Some(frame) = frame {
             return self.layer.keep_data(self.number, &frame.data).map(|()| true);
         }
-        if !on_device {
+        if !on_device || chunk.codec == Codec::Span {
             return Ok(false);
         }
         let mut data = vec![0; chunk.bytes() as usize];

@@ -2,7 +2,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
 
-use d7y_image::{Chunk, Codec, MAX_CHUNK_BYTES};
+use d7y_image::{Chunk, Codec, MAX_CHUNK_BYTES, decode_span};
 use d7y_types::ChunkHash;
 use zstd::bulk::Decompressor;
 
@@ -10,7 +10,7 @@ use zstd::bulk::Decompressor;
 pub enum VerifyError {
     #[error("the frame does not decode to a chunk of {0} bytes")]
     Decode(u64),
-    #[error("the chunk's BLAKE3 is not the one in the index")]
+    #[error("the chunk's digest is not the one in the index")]
     Hash,
 }
 
@@ -23,7 +23,7 @@ pub fn decode_chunk(chunk: &Chunk, frame: &[u8]) -> Result<Vec<u8>, VerifyError>
 /// The same without a copy of a frame that is not compressed, as those of files are.
 pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Cow<'a, [u8]>, VerifyError> {
     let bytes = chunk.bytes() as usize;
-    if chunk.codec != Codec::Zero && chunk.bytes() > MAX_CHUNK_BYTES {
+    if matches!(chunk.codec, Codec::Raw | Codec::Zstd) && chunk.bytes() > MAX_CHUNK_BYTES {
         return Err(VerifyError::Decode(chunk.bytes()));
     }
     if frame.len() != chunk.frame_bytes as usize {
@@ -31,6 +31,7 @@ pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Cow<'a, [u8]>, Ver
     }
     let data = match chunk.codec {
         Codec::Zero => return Ok(Cow::default()),
+        Codec::Span => return decode_span(chunk, frame).map(Cow::Owned).ok_or(VerifyError::Hash),
         Codec::Raw => Cow::Borrowed(frame),
         Codec::Zstd => decompress(frame, bytes).map_err(|_| VerifyError::Decode(chunk.bytes()))?.into(),
     };

@@ -93,6 +93,10 @@ impl Questions {
         self.by_pack.remove(&pack);
     }
 
+    pub fn stream_of(&self, pack: PackId) -> Option<u32> {
+        self.by_pack.get(&pack).copied()
+    }
+
     /// Notes that chunks are asked for; nothing when the layer is not bound.
     pub fn ask(&mut self, pack: PackId, chunks: &[u32]) -> Option<u32> {
         let number = *self.by_pack.get(&pack)?;

@@ -36,7 +36,7 @@ impl Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if self.0.capacity() >= KEPT_FROM_BYTES
+        if (KEPT_FROM_BYTES..=4 * KEPT_FROM_BYTES).contains(&self.0.capacity())
             && let mut kept = kept()
             && kept.len() < MOST_KEPT
         {

@@ -120,6 +120,16 @@ impl Client {
         })
     }
 
+    /// Tells the parent of chunks of a bound layer that nobody holds. It leaves half of the queue to requests, and drops the rest.
+    pub fn want(&self, pack: PackId, lane: Lane, chunks: &[u32]) {
+        let Some(stream) = lock(&self.questions).stream_of(pack) else { return };
+        for batch in chunks.chunks(GET_BATCH).take(self.send.capacity().saturating_sub(SEND_QUEUE / 2)) {
+            let payload = encode_numbers(batch);
+            let header = Header { lane, ..Header::new(Kind::Want, stream, 0, payload.len()) };
+            let _ = self.send.try_send(frame(header, &payload));
+        }
+    }
+
     /// Takes back what was asked for of these chunks and has not come. What the parent does not send any more comes as
     /// [`Event::TakenBack`].
     pub fn cancel(&self, pack: PackId, chunks: &[u32]) {

@@ -4,8 +4,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::buffer::Buffer;
 
-/// A raw chunk of 1 MiB and its record fit; a peer that announces more is cut off.
-pub const MAX_PAYLOAD_BYTES: u32 = (1 << 20) + 4096;
+/// The largest frame of a seekable layer fits; a peer that announces more is cut off.
+pub const MAX_PAYLOAD_BYTES: u32 = 17 << 20;
 /// A Get of [`GET_BATCH`] chunks and the longest layer reference fit; nothing larger is read from a client.
 pub const MAX_REQUEST_BYTES: u32 = 16 << 10;
 /// Chunk numbers in one Get.
@@ -47,6 +47,7 @@ pub(crate) enum Kind {
     Get = 4,
     GetFor = 5,
     Cancel = 6,
+    Want = 7,
     Staged = 16,
     Index = 17,
     IndexEnd = 18,
@@ -64,7 +65,7 @@ pub(crate) enum Kind {
 impl Kind {
     fn from_byte(byte: u8) -> Option<Self> {
         use Kind::*;
-        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel];
+        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want];
         let from_server = [
             Staged, Index, IndexEnd, Failed, Frame, Missing, Holding, Have, Working, Following, Seal,
             Elsewhere,

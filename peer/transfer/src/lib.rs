@@ -23,6 +23,7 @@
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
 //! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and are not being sent yet are answered by Missing |
+//! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
@@ -66,6 +67,7 @@ mod provider;
 mod request;
 mod server;
 mod serving;
+mod slots;
 mod throttle;
 
 pub use answers::Event;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_types::{FailureCode, PackId};
+use d7y_types::{FailureCode, Lane, PackId};
 use tokio::sync::{broadcast, mpsc};
 
 use crate::request::Open;
@@ -76,6 +76,9 @@ pub trait Provider: Send + Sync + 'static {
     fn frame(&self, pack: PackId, number: u32) -> Option<Region>;
     /// Nothing when the task is unknown, or has another chunk table here.
     fn holding(&self, pack: PackId) -> Option<Holding>;
+    /// A client wants chunks that none of its parents holds. Advice: it says so again while they do not come.
+    fn wanted(&self, _pack: PackId, _lane: Lane, _chunks: Vec<u32>) {}
+
     /// Called after frames of this many bytes were handed to a socket.
     fn uploaded(&self, bytes: u64);
     /// Called when all that a client asked for in somebody's name was handed to a socket.

@@ -89,6 +89,7 @@ pub(crate) enum Request {
     Bind { stream: u32, pack: PackId },
     Get { stream: u32, lane: Lane, chunks: Vec<u32>, caller: Option<Caller> },
     Cancel { stream: u32, chunks: Vec<u32> },
+    Want { stream: u32, lane: Lane, chunks: Vec<u32> },
 }
 
 impl Request {
@@ -117,6 +118,7 @@ impl Request {
                 let (caller, chunks) = numbers_for(payload)?;
                 Ok(Self::Get { stream, lane, chunks, caller })
             }
+            Kind::Want => Ok(Self::Want { stream, lane, chunks: numbers(payload)? }),
             Kind::Cancel => Ok(Self::Cancel { stream, chunks: numbers(payload)? }),
             _ => Err(WireError::Protocol("a client sent a server's frame")),
         }

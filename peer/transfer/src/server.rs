@@ -9,7 +9,7 @@ use d7y_types::{Caller, Content, FailureCode, Lane, PackId, advertised};
 use tokio::io::{BufReader, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc};
+use tokio::sync::{broadcast, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,7 @@ use crate::lanes::{Lanes, Stored, lanes, write_lanes};
 use crate::provider::{Asker, Opening, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
+use crate::slots::Slots;
 use crate::throttle::Throttle;
 
 /// The end of a server, in two steps.
@@ -116,7 +117,7 @@ impl<P> Clone for Server<P> {
 
 impl<P: Provider> Server<P> {
     async fn accept(&self, listener: &TcpListener, connections: &mut JoinSet<()>) {
-        let mut slots = Slots::new(&self.limits);
+        let mut slots = Slots::new(self.limits.connections, self.limits.of_one_address);
         loop {
             tokio::select! {
                 Some(ended) = connections.join_next() => note(ended),
@@ -198,28 +199,6 @@ impl<P: Provider> Server<P> {
     }
 }
 
-/// Places for connections, in all and by address.
-struct Slots {
-    all: Arc<Semaphore>,
-    of_one_address: usize,
-    by_address: HashMap<IpAddr, Arc<Semaphore>>,
-}
-
-impl Slots {
-    fn new(limits: &ServerLimits) -> Self {
-        let all = Arc::new(Semaphore::new(limits.connections));
-        Self { all, of_one_address: limits.of_one_address, by_address: HashMap::new() }
-    }
-
-    /// Two places, which are free again when they are dropped.
-    fn take(&mut self, address: IpAddr) -> Option<[OwnedSemaphorePermit; 2]> {
-        self.by_address.retain(|_, slots| Arc::strong_count(slots) > 1);
-        let new = || Arc::new(Semaphore::new(self.of_one_address));
-        let of_address = self.by_address.entry(address.to_canonical()).or_insert_with(new).clone();
-        Some([of_address.try_acquire_owned().ok()?, self.all.clone().try_acquire_owned().ok()?])
-    }
-}
-
 type Reader = BufReader<ReadHalf<Stream>>;
 
 struct Connection<P> {
@@ -270,6 +249,10 @@ impl<P: Provider> Connection<P> {
                 Request::Bind { stream, pack } => !self.bind(stream, pack).await?,
                 Request::Get { stream, lane, chunks, caller } => {
                     !self.get(stream, lane, &chunks, caller).await?
+                }
+                Request::Want { stream, lane, chunks } => {
+                    self.provider.wanted(self.pack_of(stream)?, lane, chunks);
+                    false
                 }
                 Request::Cancel { stream, chunks } => {
                     self.lanes.cancelled.note(stream, &chunks, self.requests);
@@ -339,6 +322,13 @@ impl<P: Provider> Connection<P> {
         Ok(sent)
     }
 
+    fn pack_of(&self, stream: u32) -> Result<PackId, WireError> {
+        self.binds
+            .get(&stream)
+            .map(|bound| bound.pack)
+            .ok_or(WireError::Protocol("a stream that no layer was bound to"))
+    }
+
     async fn get(
         &mut self,
         stream: u32,
@@ -346,8 +336,7 @@ impl<P: Provider> Connection<P> {
         chunks: &[u32],
         caller: Option<Caller>,
     ) -> Result<bool, WireError> {
-        let bound = self.binds.get(&stream).copied();
-        let Bound { pack, .. } = bound.ok_or(WireError::Protocol("a stream that no layer was bound to"))?;
+        let pack = self.pack_of(stream)?;
         self.requests += 1;
         let serving = caller.map(|caller| Arc::new(Serving::new(caller, &self.asker, pack, chunks.len())));
         for &number in chunks {

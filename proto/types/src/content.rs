@@ -1,9 +1,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
-use crate::{Compression, LayerRef, Sha256Digest};
+use crate::{Compression, Format, LayerRef, Sha256Digest};
 
 /// The name of a task, in stores, in the swarm and at the scheduler: the sha256 of a layer's blob, and that of a description for
 /// what is no layer (docs/protocol/tasks.md).
@@ -65,7 +64,7 @@ pub struct FileVersion {
 impl Content {
     pub fn task(&self) -> TaskId {
         match self {
-            Self::Layer(layer) => layer.digest,
+            Self::Layer(layer) => layer.task(),
             Self::File(file) => file.task(),
         }
     }
@@ -74,7 +73,8 @@ impl Content {
     pub fn is_same_as(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Layer(one), Self::Layer(other)) => {
-                (one.digest, one.diff_id, one.size) == (other.digest, other.diff_id, other.size)
+                let what = |layer: &LayerRef| (layer.task(), layer.digest, layer.diff_id, layer.size);
+                what(one) == what(other)
             }
             (Self::File(one), Self::File(other)) => one.task() == other.task(),
             _ => false,
@@ -84,9 +84,22 @@ impl Content {
     /// Whether its uncompressed bytes may have this digest.
     pub fn accepts(&self, digest: Sha256Digest) -> bool {
         match self {
-            Self::Layer(layer) => layer.diff_id == digest,
+            Self::Layer(layer) => layer.content_digest() == digest,
             Self::File(file) => file.digest.is_none_or(|wanted| wanted == digest),
         }
+    }
+
+    /// False where the name of a task is given as the digest of something else.
+    pub fn is_of_kind(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Layer(one), Self::Layer(other)) => one.digest == other.digest,
+            (Self::File(_), Self::File(_)) => true,
+            _ => false,
+        }
+    }
+
+    pub fn is_seekable(&self) -> bool {
+        matches!(self, Self::Layer(layer) if layer.format.is_seekable())
     }
 
     /// The host that is asked first, as its user names it: with the port where one is given.
@@ -202,16 +215,19 @@ impl FileRef {
         let digest = digest.parse().ok().filter(|digest| self.digest == Some(*digest))?;
         let (size, compression) = (self.version.bytes?, Compression::None);
         let (registry, repository) = (registry.to_owned(), repository.to_owned());
-        Some(LayerRef { registry, repository, digest, diff_id: digest, size, compression })
+        Some(LayerRef {
+            registry,
+            repository,
+            digest,
+            diff_id: digest,
+            size,
+            compression,
+            format: Format::Tar,
+        })
     }
 
     pub fn task(&self) -> TaskId {
-        let mut hash = Sha256::new();
-        for field in self.description() {
-            hash.update((field.len() as u64).to_le_bytes());
-            hash.update(field);
-        }
-        Sha256Digest(hash.finalize().into())
+        Sha256Digest::of_fields(self.description())
     }
 
     /// What says which file is meant. Its digest does, wherever it is read.
@@ -278,6 +294,7 @@ mod tests {
             diff_id: Sha256Digest([7; 32]),
             size: 9,
             compression: Compression::None,
+            format: Format::Tar,
         };
         let file = FileRef::of_blob(&blob);
         assert_eq!((file.host(), file.blob()), ("registry.example:5000", Some(blob.clone())));
@@ -360,6 +377,7 @@ mod tests {
             diff_id: Sha256Digest([2; 32]),
             size: 3,
             compression: Compression::Gzip,
+            format: Format::Tar,
         };
         for content in [Content::Layer(layer), Content::File(file("https://files.example/a"))] {
             let text = serde_json::to_string(&content).unwrap();

@@ -2,6 +2,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sha2::{Digest, Sha256};
 
 /// A SHA-256 content digest, written `sha256:<64 lower-case hex digits>` (OCI image specification, descriptor.md).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -16,6 +17,16 @@ pub struct ChunkHash(pub [u8; 32]);
 pub struct DigestError(String);
 
 impl Sha256Digest {
+    /// Of a description: each field behind its length in bytes, a little-endian u64.
+    pub(crate) fn of_fields(fields: impl IntoIterator<Item = String>) -> Self {
+        let mut hash = Sha256::new();
+        for field in fields {
+            hash.update((field.len() as u64).to_le_bytes());
+            hash.update(field);
+        }
+        Self(hash.finalize().into())
+    }
+
     /// The 64 hex digits without the algorithm: a safe file name.
     pub fn to_hex(self) -> String {
         hex::encode(self.0)

@@ -1,38 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-use crate::Sha256Digest;
-
-/// What a layer blob's bytes are wrapped in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Compression {
-    None,
-    Gzip,
-    Zstd,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("media type {0:?} is not a tar layer that d7y can mount")]
-pub struct MediaTypeError(String);
-
-impl Compression {
-    /// From a layer's media type (OCI image specification, media-types.md; Docker image manifest v2, schema 2).
-    pub fn from_media_type(media_type: &str) -> Result<Self, MediaTypeError> {
-        match media_type {
-            "application/vnd.oci.image.layer.v1.tar"
-            | "application/vnd.oci.image.layer.nondistributable.v1.tar"
-            | "application/vnd.docker.image.rootfs.diff.tar" => Ok(Self::None),
-            "application/vnd.oci.image.layer.v1.tar+gzip"
-            | "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip"
-            | "application/vnd.docker.image.rootfs.diff.tar.gzip"
-            | "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip" => Ok(Self::Gzip),
-            "application/vnd.oci.image.layer.v1.tar+zstd"
-            | "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd"
-            | "application/vnd.docker.image.rootfs.diff.tar.zstd" => Ok(Self::Zstd),
-            other => Err(MediaTypeError(other.chars().take(128).collect())),
-        }
-    }
-}
+use crate::{Compression, Format, Sha256Digest};
 
 /// One layer of an image, with all that is needed to fetch and to check it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -48,4 +16,66 @@ pub struct LayerRef {
     /// Size of the blob as the registry stores it, in bytes.
     pub size: u64,
     pub compression: Compression,
+    #[serde(default, skip_serializing_if = "Format::is_tar")]
+    pub format: Format,
+}
+
+impl LayerRef {
+    /// The name of its task (docs/protocol/tasks.md): of a tar its digest. Of other layers all that their index is made of counts, so
+    /// that no manifest and no registry can say something else under the same name.
+    pub fn task(&self) -> Sha256Digest {
+        let toc = match self.format {
+            Format::Tar => return self.digest,
+            Format::Estargz { toc } | Format::ZstdChunked { toc, .. } => toc.to_string(),
+            Format::NydusBlob | Format::NydusBootstrap | Format::Erofs => String::new(),
+        };
+        let Self { format, digest, diff_id, size, registry, .. } = self;
+        let fields: [&dyn ToString; 7] =
+            [&"d7y layer 1", format, digest, diff_id, size, &toc, &registry_host(registry)];
+        Sha256Digest::of_fields(fields.map(ToString::to_string))
+    }
+
+    /// The digest that its index has of its content: of a tar the diff id. Other layers have that in their task's name, and not here: any
+    /// manifest can call that name the digest of a tar, and is not to find proof of a diff id under it.
+    pub fn content_digest(&self) -> Sha256Digest {
+        if self.format.is_tar() { self.diff_id } else { self.task() }
+    }
+
+    /// The same layer, read so that its index proves its diff id, where it can be.
+    pub fn without_toc(&self) -> Self {
+        Self { format: if self.format.has_toc() { Format::Tar } else { self.format }, ..self.clone() }
+    }
+}
+
+/// A registry as containerd notes it: without the port, and an IPv6 address without its brackets.
+pub fn registry_host(registry: &str) -> &str {
+    match registry.strip_prefix('[') {
+        Some(address) => address.split(']').next().unwrap_or(address),
+        None if registry.matches(':').count() == 1 => registry.split(':').next().unwrap_or(registry),
+        None => registry,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layer_with_a_table_of_contents_has_the_published_name_at_any_port() {
+        let [digest, diff_id, toc] = [1, 2, 3].map(|byte| Sha256Digest([byte; 32]));
+        for registry in ["registry.example", "registry.example:5000"] {
+            let (format, compression) = (Format::Estargz { toc }, Compression::Gzip);
+            let layer = LayerRef {
+                registry: registry.into(),
+                repository: "app".into(),
+                digest,
+                diff_id,
+                size: 1000,
+                compression,
+                format,
+            };
+            assert!(include_str!("../../../docs/protocol/tasks.md").contains(&layer.task().to_hex()));
+            assert_eq!(layer.without_toc().task(), digest);
+        }
+    }
 }

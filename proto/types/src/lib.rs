@@ -4,6 +4,7 @@ mod address;
 mod content;
 mod digest;
 mod failure;
+mod format;
 mod lane;
 mod layer;
 mod moment;
@@ -17,12 +18,13 @@ pub use address::{AddressError, advertised, is_address};
 pub use content::{Content, FileRef, FileVersion, TaskId};
 pub use digest::{ChunkHash, DigestError, Sha256Digest};
 pub use failure::{FailureCode, OpenFailure, chain};
+pub use format::{Compression, Format, MediaTypeError};
 pub use lane::Lane;
-pub use layer::{Compression, LayerRef, MediaTypeError};
+pub use layer::{LayerRef, registry_host};
 pub use moment::Moment;
 pub use pack::{PackId, TableHash};
 pub use peer::{PeerId, PeerIdError, Role};
-pub use range::ByteRange;
+pub use range::{ByteRange, Span};
 pub use request::{Caller, Ids, RequestId, SpanId};
 
 /// The block size of every layer device and bootstrap (EROFS `blkszbits` 12), in bytes.

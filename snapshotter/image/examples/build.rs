@@ -52,6 +52,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         diff_id: sha256(&tar)?,
         size: blob.len() as u64,
         compression: Compression::Gzip,
+        format: d7y_types::Format::Tar,
     };
     let build = || -> Result<(LayerIndex, u64), Box<dyn Error>> {
         let mut pack = Pack(0);

@@ -16,13 +16,14 @@
 //! | 92 | 4 | bytes at the end of the device that are no content; 0 for a layer |
 //! | 96 | 40 × chunks | blocks u32; codec in the two highest bits, frame bytes in the others, u32; BLAKE3 32 |
 //! | | 8 × implied | EROFS nid of each directory that the tar only implied |
-//! | | | bootstrap, zstd; behind it, in frames to be skipped, samples and checkpoints (`samples`, `checkpoints`) |
+//! | | | bootstrap, zstd; behind it, in frames to be skipped, samples, checkpoints and spans (`samples`, `checkpoints`, `spans`) |
 //! | | 96 | Ed25519 public key and signature of all before; zero when unsigned (`trust`) |
 
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Sha256Digest};
 
 use crate::checkpoints::Checkpoints;
 use crate::samples::Samples;
+use crate::spans::Spans;
 use crate::trust::TRAILER_BYTES;
 
 const MAGIC: &[u8; 8] = b"D7YINDEX";
@@ -39,6 +40,8 @@ pub const MAX_INDEX_BYTES: usize = 128 << 20;
 pub(crate) const MAX_BOOTSTRAP_BYTES: usize = 256 << 20;
 /// The largest chunk that carries data; a run of zeros may be longer. Bounds the memory of one fetch.
 pub const MAX_CHUNK_BYTES: u64 = 1 << 20;
+/// The same for a chunk of a seekable layer, and for its frame: Nydus has chunks of up to 16 MiB.
+pub const MAX_SPAN_BYTES: u64 = 17 << 20;
 
 /// How a frame in the pack encodes its chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +51,8 @@ pub enum Codec {
     /// The bytes as they are: zstd did not make them smaller.
     Raw = 1,
     Zstd = 2,
+    /// A recipe, which is what the hash is of, and a span of a foreign blob ([`decode_span`](crate::decode_span)).
+    Span = 3,
 }
 
 /// A range of the device that is fetched, verified and cached as one.
@@ -84,7 +89,7 @@ impl Chunk {
             0 => Codec::Zero,
             1 => Codec::Raw,
             2 => Codec::Zstd,
-            _ => return None,
+            _ => Codec::Span,
         };
         let mut hash = ChunkHash([0; 32]);
         hash.0.copy_from_slice(&record[8..]);
@@ -106,7 +111,7 @@ impl Chunk {
 pub struct LayerIndex {
     /// The task.
     pub layer: Sha256Digest,
-    /// Of the uncompressed tar, or of the file.
+    /// Of the uncompressed tar, or of the file; see `LayerRef::content_digest` for other formats.
     pub diff_id: Sha256Digest,
     /// Sorted by `device_block`; they cover the device without a gap.
     pub chunks: Vec<Chunk>,
@@ -119,6 +124,8 @@ pub struct LayerIndex {
     /// Of the layer's blob.
     pub samples: Samples,
     pub checkpoints: Checkpoints,
+    /// Empty in an index that was decoded: few need them ([`Self::spans_in`]).
+    pub spans: Spans,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -140,7 +147,17 @@ impl LayerIndex {
     pub fn new(layer: Sha256Digest, diff_id: Sha256Digest, chunks: Vec<Chunk>, bootstrap: Vec<u8>) -> Self {
         let (implied, padding) = (Vec::new(), 0);
         let (samples, checkpoints) = (Samples::default(), Checkpoints::default());
-        Self { layer, diff_id, chunks, implied, bootstrap, padding, samples, checkpoints }
+        Self {
+            layer,
+            diff_id,
+            chunks,
+            implied,
+            bootstrap,
+            padding,
+            samples,
+            checkpoints,
+            spans: Spans::default(),
+        }
     }
 
     pub fn device_bytes(&self) -> u64 {
@@ -175,6 +192,7 @@ impl LayerIndex {
         let mut stored = zstd::bulk::compress(&self.bootstrap, 9).map_err(IndexError::Bootstrap)?;
         stored.extend(self.samples.encode());
         stored.extend(self.checkpoints.encode().map_err(IndexError::Bootstrap)?);
+        stored.extend(self.spans.encode().map_err(IndexError::Bootstrap)?);
         let size = |len: usize, what| u32::try_from(len).map_err(|_| IndexError::Limit(what));
         let mut out =
             Vec::with_capacity(INDEX_HEADER_BYTES + self.chunks.len() * CHUNK_RECORD_BYTES + stored.len());
@@ -228,6 +246,21 @@ impl LayerIndex {
         stored_in(sealed).map(Checkpoints::behind).unwrap_or_default()
     }
 
+    pub fn has_spans(sealed: &[u8]) -> bool {
+        stored_in(sealed).is_some_and(Spans::are_behind)
+    }
+
+    /// The span table in a sealed index; `None` without one, and where it is not that of the chunks.
+    pub fn spans_in(sealed: &[u8]) -> Option<Spans> {
+        let chunks = Self::chunks_of(sealed).ok()?;
+        let spans = Spans::behind(stored_in(sealed)?, chunks.len())?;
+        let fits = chunks
+            .iter()
+            .zip(&spans.places)
+            .all(|(chunk, span)| span.range.length <= chunk.frame_bytes.into());
+        fits.then_some(spans)
+    }
+
     /// Parses a sealed index. Proves only that it is well formed: trust comes from `TrustedKeys::open`.
     pub fn decode(sealed: &[u8]) -> Result<Self, IndexError> {
         if sealed.len() > MAX_INDEX_BYTES {
@@ -263,7 +296,17 @@ impl LayerIndex {
             return Err(IndexError::Length("bootstrap"));
         }
         let (samples, checkpoints) = (Samples::behind(stored), Checkpoints::behind(stored));
-        Ok(Self { layer, diff_id, chunks, implied, bootstrap, padding, samples, checkpoints })
+        Ok(Self {
+            layer,
+            diff_id,
+            chunks,
+            implied,
+            bootstrap,
+            padding,
+            samples,
+            checkpoints,
+            spans: Spans::default(),
+        })
     }
 }
 
@@ -290,6 +333,7 @@ fn well_formed(chunk: &Chunk) -> bool {
     chunk.blocks > 0
         && match chunk.codec {
             Codec::Zero => frame == 0 && chunk.hash.0 == [0; 32],
+            Codec::Span => frame > 0 && frame.max(chunk.bytes()) <= MAX_SPAN_BYTES,
             Codec::Raw => frame == chunk.bytes() && chunk.bytes() <= MAX_CHUNK_BYTES,
             Codec::Zstd => frame > 0 && frame < chunk.bytes() && chunk.bytes() <= MAX_CHUNK_BYTES,
         }
@@ -345,6 +389,7 @@ mod tests {
             padding: 5,
             samples: samples(),
             checkpoints: Checkpoints::default(),
+            spans: Spans::default(),
         }
     }
 

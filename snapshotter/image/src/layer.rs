@@ -334,15 +334,20 @@ fn describe(node: &mut Node, entry: Entry, at: Path<'_>) -> Result<(), LayerErro
     let user_too = matches!(node.kind, NodeKind::Regular { .. } | NodeKind::Directory { .. });
     let kept = |name: &[u8]| is_representable(name) && (user_too || !name.starts_with(b"user."));
     node.xattrs = entry.xattrs.into_iter().filter(|(name, _)| kept(name)).collect();
+    escape_xattrs(node);
+    if opaque {
+        node.set_xattr(OPAQUE_XATTR, b"y");
+    }
+    xattr_area_bytes(&node.xattrs).map_err(|why| LayerError::Xattrs { path: at.text(), why }).map(drop)
+}
+
+/// Has overlayfs show a node's attributes instead of obeying them.
+pub(crate) fn escape_xattrs(node: &mut Node) {
     for (name, _) in &mut node.xattrs {
         if let Some(rest) = name.strip_prefix(OVERLAY_XATTR_PREFIX) {
             *name = [ESCAPED_XATTR_PREFIX, rest].concat();
         }
     }
-    if opaque {
-        node.set_xattr(OPAQUE_XATTR, b"y");
-    }
-    xattr_area_bytes(&node.xattrs).map_err(|why| LayerError::Xattrs { path: at.text(), why }).map(drop)
 }
 
 /// Takes the attributes of another entry for the same file, and keeps those that it has besides.

@@ -6,11 +6,15 @@
 mod bootstrap;
 mod build;
 mod checkpoints;
+mod fields;
 mod frames;
 mod index;
 mod inherit;
 mod layer;
+mod recipe;
 mod samples;
+mod seekable;
+mod spans;
 mod tar;
 mod tree;
 mod trust;
@@ -21,15 +25,18 @@ pub use bootstrap::{
 };
 pub use build::{
     BuildError, BuildOptions, CHUNK_BYTES, ChunkSink, Fault, LARGE_CHUNK_BYTES, LARGE_FILE_BYTES, Limit,
-    Limits, ZSTD_LEVEL, build_layer, rebuild_layer,
+    Limits, ZSTD_LEVEL, build_erofs_layer, build_layer, rebuild_layer,
 };
 pub use checkpoints::{Checkpoint, Checkpoints};
 pub use index::{
     CHUNK_RECORD_BYTES, Chunk, Codec, INDEX_HEADER_BYTES, IndexError, LayerIndex, MAX_CHUNK_BYTES,
-    MAX_INDEX_BYTES,
+    MAX_INDEX_BYTES, MAX_SPAN_BYTES,
 };
 pub use layer::LayerError;
+pub use recipe::decode_span;
 pub use samples::Samples;
+pub use seekable::{ReadRange, index_of_rafs, index_of_toc, read_index};
+pub use spans::Spans;
 pub use tar::{
     Entry, EntryKind, Extent, MAX_EXTENSION_BYTES, MAX_PATH_BYTES, MAX_SPARSE_EXTENTS, TarError, TarReader,
 };

@@ -177,6 +177,15 @@ impl Tree {
         &mut self.nodes[id.index()]
     }
 
+    /// Gives regular files their offset on the device.
+    pub(crate) fn place(&mut self, files: &[NodeId], offset: u64) {
+        for id in files {
+            if let NodeKind::Regular { device_offset, .. } = &mut self.node_mut(*id).kind {
+                *device_offset = offset;
+            }
+        }
+    }
+
     /// Nodes in the arena, those without a name included.
     pub fn node_count(&self) -> usize {
         self.nodes.len()

@@ -137,6 +137,7 @@ impl Device {
 #[derive(Debug)]
 pub struct DeviceSlot {
     pub layer: LayerRef,
+    pub task: Sha256Digest,
     open: RwLock<Option<Arc<Device>>>,
     /// The kernel does not mount the device itself.
     refuses_direct: AtomicBool,
@@ -149,7 +150,7 @@ pub struct DeviceSlot {
 impl DeviceSlot {
     pub fn new(layer: LayerRef) -> Self {
         let (open, refuses_direct, opening, touched) = Default::default();
-        Self { layer, open, refuses_direct, opening, touched }
+        Self { task: layer.task(), layer, open, refuses_direct, opening, touched }
     }
 
     /// How a new mount of the device may stand, `wanted` being the best that its user can take.
@@ -176,7 +177,7 @@ impl DeviceSlot {
             return Ok(device);
         }
         let opening = tokio::time::timeout_at(deadline.into(), self.opening.lock()).await;
-        let _opening = opening.map_err(|_| DeviceError::Busy { layer: self.layer.digest })?;
+        let _opening = opening.map_err(|_| DeviceError::Busy { layer: self.task })?;
         match self.current(peer) {
             Some(device) => Ok(device),
             None => Ok(self.reopen(peer, deadline).await?.0),
@@ -216,7 +217,7 @@ impl DeviceSlot {
         peer: &LocalClient,
         deadline: Instant,
     ) -> Result<(Arc<Device>, Decoded), DeviceError> {
-        let layer = self.layer.digest;
+        let layer = self.task;
         let (link, opened) = self.ask(peer, deadline).await?;
         let interrupted = |_| DeviceError::Interrupted { layer };
         let path = opened.index_path.clone();
@@ -232,7 +233,7 @@ impl DeviceSlot {
     }
 
     async fn ask(&self, peer: &LocalClient, deadline: Instant) -> Result<(Link, LayerOpened), DeviceError> {
-        let layer = self.layer.digest;
+        let layer = self.task;
         let mut link = peer.link();
         let wait = link.wait_for(|link| matches!(link, Link::Up(_)));
         let link = match tokio::time::timeout_at(deadline.into(), wait).await {

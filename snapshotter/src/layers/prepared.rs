@@ -29,7 +29,7 @@ pub(super) fn prepare(
     lowers: &[PathBuf],
 ) -> Result<Prepared, LayerError> {
     let Wish { remote, slot, .. } = wish;
-    let layer = remote.layer.digest;
+    let layer = remote.layer.task();
     let mut tree = layer_tree(&index).map_err(|source| LayerError::Read { layer, source })?;
     drop(index);
     let file = |source| LayerError::File { layer, source };

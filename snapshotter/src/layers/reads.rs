@@ -189,7 +189,7 @@ impl Reader {
 
     /// Gives the reply back when the device did not answer it in the end.
     async fn miss(&self, source: &Source, waiting: Waiting, reply: ReadReply) -> Option<Unread> {
-        let (layer, range) = (source.slot.layer.digest, waiting.range);
+        let (layer, range) = (source.slot.task, waiting.range);
         if self.failures.repeats(layer, range) {
             self.metrics.read(ReadResult::Failed);
             reply.error(Errno::IO);
@@ -267,7 +267,7 @@ impl Reader {
             return Err(ReadError::Layout);
         }
         self.touch(source, &device, range);
-        let (layer, left) = (source.slot.layer.digest, remaining(deadline));
+        let (layer, left) = (source.slot.task, remaining(deadline));
         let wanted = if unreadable { Some(range) } else { device.missing(range)? };
         let Some(wanted) = wanted else { return Ok(Some(Readable::FromDevice(device))) };
         let brought = match unreadable {
@@ -288,13 +288,13 @@ impl Reader {
     }
 
     fn touch(&self, source: &Source, device: &Device, range: ByteRange) {
-        self.recorder.touch(source.slot.layer.digest, device.chunks_in(range));
+        self.recorder.touch(source.slot.task, device.chunks_in(range));
     }
 }
 
 /// The read of what the disk has taken and does not give back, to be answered with what the peer has of it.
 fn refused(source: &Source, range: ByteRange, Unread { reply, error }: Unread) -> ReadReply {
-    let (layer, offset, bytes) = (source.slot.layer.digest, range.offset, range.length);
+    let (layer, offset, bytes) = (source.slot.task, range.offset, range.length);
     tracing::warn!(%layer, offset, bytes, %error, "the disk does not give back a part of a layer; the peer is asked for it");
     reply
 }

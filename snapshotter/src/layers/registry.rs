@@ -199,6 +199,7 @@ mod tests {
             diff_id: digest(8),
             size: 1,
             compression: Compression::Gzip,
+            format: d7y_types::Format::Tar,
         };
         MountRecord { key, layer, device_bytes: 4096, ends_chain: false }
     }

@@ -48,7 +48,7 @@ async fn is_there(peer: &LocalClient, deadline: Instant) -> bool {
 /// One layer of a chain to be stacked.
 #[derive(Debug, Clone)]
 pub enum ChainLayer {
-    Remote(RemoteLayer),
+    Remote(Box<RemoteLayer>),
     /// Unpacked by containerd.
     Directory(PathBuf),
 }
@@ -163,7 +163,7 @@ impl Layers {
         }
         let mut steps =
             try_join_all(slots.iter().flatten().map(|slot| wait_for_index(slot, peer, deadline))).await?;
-        self.pins.add(slots.iter().flatten().map(|slot| slot.layer.digest));
+        self.pins.add(slots.iter().flatten().map(|slot| slot.task));
         if slots.iter().any(Option::is_some) && !self.pins.agreed(deadline).await {
             return Err(LayerError::Pins);
         }
@@ -171,8 +171,8 @@ impl Layers {
         for (layer, slot) in chain.iter().zip(slots).rev() {
             match (layer, slot) {
                 (ChainLayer::Remote(remote), Some(slot)) => {
-                    let wish = Wish { remote: remote.clone(), slot, backing, deadline };
-                    let (began, layer) = (Instant::now(), Some(remote.layer.digest));
+                    let wish = Wish { remote: (**remote).clone(), slot, backing, deadline };
+                    let (began, layer) = (Instant::now(), Some(remote.layer.task()));
                     let standing = self.mount_one(wish, &paths).await?;
                     let Standing { entry, path, ends_chain, backing, is_new } = standing;
                     is_served |= backing == Backing::Served;
@@ -206,7 +206,7 @@ impl Layers {
             };
             let (entry, path, ends_chain, backing) =
                 [Backing::Direct, Backing::Served].into_iter().find_map(|backing| {
-                    let key = *self.decided.lock().get(&(remote.layer.digest, remote.chain_id, backing))?;
+                    let key = *self.decided.lock().get(&(remote.layer.task(), remote.chain_id, backing))?;
                     let entry = self.entries.lock().get(&key).cloned()?;
                     let (path, ends_chain) = entry.0.try_lock()?.as_ref().map(MountedAt::place)?;
                     Some((entry, path, ends_chain, key.backing))
@@ -245,7 +245,7 @@ impl Layers {
 
     fn find_mounted(&self, wish: &Wish, device: &Device) -> Option<Standing> {
         let backing = wish.slot.backing(device, wish.backing);
-        let key = *self.decided.lock().get(&(wish.remote.layer.digest, wish.remote.chain_id, backing))?;
+        let key = *self.decided.lock().get(&(wish.remote.layer.task(), wish.remote.chain_id, backing))?;
         let entry = self.entries.lock().get(&key).filter(|_| key.layout == device.layout).cloned()?;
         // Busy: it is being mounted or unmounted, which is waited for where waiting is allowed.
         let (path, ends_chain) = {
@@ -513,7 +513,7 @@ impl Layers {
         chain.iter().all(|layer| match layer {
             ChainLayer::Directory(_) => true,
             ChainLayer::Remote(remote) => {
-                let device = self.slots.lock().get(&remote.layer.digest).and_then(|slot| slot.ready());
+                let device = self.slots.lock().get(&remote.layer.task()).and_then(|slot| slot.ready());
                 device.is_some_and(|device| device.is_complete().unwrap_or(false))
             }
         })
@@ -525,13 +525,13 @@ impl Layers {
         let mut read = 0;
         for layer in chain {
             let ChainLayer::Remote(remote) = layer else { continue };
-            let key = (remote.layer.digest, remote.chain_id, Backing::Direct);
+            let key = (remote.layer.task(), remote.chain_id, Backing::Direct);
             let entry = self.decided.lock().get(&key).and_then(|key| self.entries.lock().get(key).cloned());
             let mounted = entry.and_then(|entry| {
                 let state = entry.0.lock();
                 state.as_ref().map(|mounted| (mounted.id, mounted.path.clone()))
             });
-            let slot = self.slots.lock().get(&remote.layer.digest).cloned();
+            let slot = self.slots.lock().get(&remote.layer.task()).cloned();
             let (Some((id, path)), Some(slot)) = (mounted, slot) else { continue };
             let bootstrap = fs::read(self.parts.place.bootstrap(id)).ok();
             if let Some(tree) = bootstrap.and_then(|bytes| read_bootstrap(&bytes).ok()) {
@@ -549,7 +549,7 @@ impl Layers {
             let deadline = Instant::now() + REFRESH_DEADLINE;
             if let Err(error) = slot.reopen(&self.parts.peer, deadline).await {
                 let cause = &error as &dyn std::error::Error;
-                tracing::warn!(layer = %slot.layer.digest, error = cause, "a layer is not opened anew");
+                tracing::warn!(layer = %slot.task, error = cause, "a layer is not opened anew");
             }
         }
     }
@@ -610,8 +610,8 @@ impl Layers {
     /// One for each layer; of a layer that images give several diff ids, which is proven when it is open.
     fn slot(&self, layer: &LayerRef) -> Arc<DeviceSlot> {
         let (mut slots, new) = (self.slots.lock(), || Arc::new(DeviceSlot::new(layer.clone())));
-        let slot = slots.entry(layer.digest).or_insert_with(new);
-        match slot.layer.diff_id == layer.diff_id {
+        let slot = slots.entry(layer.task()).or_insert_with(new);
+        match slot.layer.content_digest() == layer.content_digest() {
             true => Arc::clone(slot),
             false if slot.ready().is_some() => new(),
             false => {
@@ -636,7 +636,7 @@ async fn wait_for_index(
 ) -> Result<Step, DeviceError> {
     let began = Instant::now();
     slot.wait_for_index(peer, deadline).await?;
-    Ok(Step { what: What::Index, layer: Some(slot.layer.digest), began, took: began.elapsed() })
+    Ok(Step { what: What::Index, layer: Some(slot.task), began, took: began.elapsed() })
 }
 
 /// Closes a file of the FUSE mount while it is served. The answer to the first FLUSH, "no such call", ends all

@@ -14,7 +14,9 @@ mod store;
 
 pub use error::MetaError;
 pub use filter::{FilterError, Filters};
-pub use snapshot::{Chained, Kind, Labels, RemoteLayer, Snapshot, SnapshotId, Timestamp, Usage};
+pub use snapshot::{
+    Chained, Kind, Labels, RemoteLayer, Snapshot, SnapshotId, Timestamp, Usage, as_mounted, visible,
+};
 pub use store::{Committing, NewSnapshot, Store, Updating};
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use d7y_types::{LayerRef, Sha256Digest};
+use d7y_types::{Format, LayerRef, Sha256Digest};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -95,4 +97,28 @@ pub struct Snapshot {
 }
 
 /// A snapshot and all its ancestors, the snapshot itself first.
-pub type Chained = Vec<std::sync::Arc<Snapshot>>;
+pub type Chained = Vec<Arc<Snapshot>>;
+
+/// A chain down to its Nydus bootstrap, if it has one: that has all files of the layers below.
+pub fn visible(chain: &[Arc<Snapshot>]) -> &[Arc<Snapshot>] {
+    let is_bootstrap = |row: &Arc<Snapshot>| {
+        row.remote.as_ref().is_some_and(|remote| remote.layer.format == Format::NydusBootstrap)
+    };
+    chain.split_inclusive(is_bootstrap).next().unwrap_or_default()
+}
+
+/// For each visible row its layer, with the chain id under which it is mounted. A mount takes attributes from the layers below: where one of
+/// those is unproven, its task counts too, so that nothing of a forged one stays with the true one's chain.
+pub fn as_mounted(chain: &[Arc<Snapshot>]) -> Vec<Option<RemoteLayer>> {
+    let mut layers: Vec<_> = visible(chain).iter().map(|row| row.remote.clone()).collect();
+    let mut unproven: Option<Sha256> = None;
+    for remote in layers.iter_mut().rev().flatten() {
+        if let Some(below) = unproven.clone() {
+            remote.chain_id = Sha256Digest(below.chain_update(remote.chain_id.0).finalize().into());
+        }
+        if remote.layer.format.has_toc() {
+            unproven.get_or_insert_default().update(remote.layer.task().0);
+        }
+    }
+    layers
+}

@@ -154,6 +154,7 @@ fn claim(layer: u8) -> RemoteLayer {
         diff_id: digest(9),
         size: 1,
         compression: d7y_types::Compression::Gzip,
+        format: d7y_types::Format::Tar,
     };
     let reference = "r.example/a:1".into();
     RemoteLayer { layer, chain_id: digest(9), manifest: digest(8), reference, proven: false }

@@ -1,4 +1,4 @@
-use d7y_types::{Compression, Sha256Digest};
+use d7y_types::{Compression, Format, Sha256Digest};
 use oci_spec::image::{Descriptor, ImageManifest};
 use serde::Deserialize;
 
@@ -29,8 +29,8 @@ pub(super) struct Manifest {
 pub(super) struct LayerBlob {
     pub digest: Sha256Digest,
     pub size: u64,
-    /// None for a media type that is no tar layer.
-    pub compression: Option<Compression>,
+    /// None for a media type that is unknown.
+    pub format: Option<(Format, Compression)>,
 }
 
 /// An image's config (OCI image specification, config.md): only what names its layers, so that a config that lacks
@@ -80,8 +80,9 @@ impl Manifest {
         let layers = manifest.layers();
         let digest = |descriptor: &Descriptor| descriptor.digest().to_string().parse().ok();
         let layer = |descriptor: &Descriptor| {
-            let compression = Compression::from_media_type(descriptor.media_type().as_ref()).ok();
-            Some(LayerBlob { digest: digest(descriptor)?, size: descriptor.size(), compression })
+            let annotation = |name: &str| descriptor.annotations().as_ref()?.get(name);
+            let format = Format::of(descriptor.media_type().as_ref(), annotation).ok();
+            Some(LayerBlob { digest: digest(descriptor)?, size: descriptor.size(), format })
         };
         let layers = layers.iter().map(layer).collect::<Option<Vec<_>>>()?;
         Some(Self { config: digest(manifest.config())?, layers })
@@ -115,7 +116,10 @@ mod tests {
         let config = format!(r#"{{"config":{{}},"rootfs":{{"type":"layers","diff_ids":["{digest}"]}}}}"#);
         let kind = |blob: &str| match Document::parse(blob.as_bytes()) {
             Document::Manifest(m) => {
-                format!("manifest {:?}", m.layers.iter().map(|l| l.compression).collect::<Vec<_>>())
+                format!(
+                    "manifest {:?}",
+                    m.layers.iter().map(|l| l.format.map(|(_, compression)| compression)).collect::<Vec<_>>()
+                )
             }
             Document::Config(c) => format!("config {}", c.diff_ids.len()),
             Document::TooManyLayers { layers, .. } => format!("{layers} layers"),

@@ -16,4 +16,4 @@ pub(crate) use content::{containerd, in_namespace};
 #[cfg(feature = "fuzzing")]
 pub use documents::exercise as exercise_document;
 pub use labels::{Hints, SNAPSHOT_REF, namespace_of};
-pub use resolver::{Image, Resolver, Source, Unresolved};
+pub use resolver::{Claimants, Image, Resolver, Source, Unresolved};

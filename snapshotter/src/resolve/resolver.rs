@@ -1,7 +1,7 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use d7y_types::{LayerRef, Sha256Digest};
+use d7y_types::{LayerRef, Sha256Digest, registry_host};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -29,7 +29,7 @@ pub struct Image {
     pub manifest: Sha256Digest,
     /// For people and for the registry: `registry/repository:tag`, or with the digest where no tag is known.
     pub reference: String,
-    /// Bottom first, at the first of the sources; none for one that is not a tar layer.
+    /// Bottom first, at the first of the sources; none for one of an unknown media type.
     pub layers: Vec<Option<LayerRef>>,
     /// Where the layers are to be had: where the user asked for the image first. Never empty.
     pub sources: Vec<Source>,
@@ -42,6 +42,15 @@ impl Image {
     pub fn position(&self, chain_id: Sha256Digest) -> Option<usize> {
         self.chain_ids.iter().position(|known| *known == chain_id)
     }
+}
+
+/// The images of a namespace that claim one chain id.
+#[derive(Debug, Default)]
+pub struct Claimants {
+    /// The most recent first.
+    pub images: Vec<Image>,
+    /// There is no other: none that was built here, that is not understood, or that was not looked at.
+    pub are_all: bool,
 }
 
 /// A registry, and a repository there that has the image.
@@ -128,21 +137,49 @@ impl Resolver {
         unusable.map_or(Ok(None), Err)
     }
 
-    /// All images of a content store that claim the chain id, the most recent first.
-    pub async fn claims(&self, namespace: &str, chain_id: Sha256Digest) -> Result<Vec<Image>, Unresolved> {
-        let hints = Hints { chain_id, manifest: None, layer: None, reference: None };
-        let mut blobs = self.content.list(namespace, Some(CONFIG_LABEL), MAX_DOCUMENT_BYTES).await?;
+    /// The claimants of each chain id.
+    pub async fn claims(
+        &self,
+        namespace: &str,
+        wanted: &[Sha256Digest],
+    ) -> Result<Vec<Claimants>, Unresolved> {
+        let mut blobs = self.content.list(namespace, Some(CONFIG_LABEL), u64::MAX).await?;
         blobs.sort_by_key(|blob| std::cmp::Reverse(blob.updated));
-        blobs.truncate(MAX_SEARCHED);
-        let mut found = Vec::new();
-        for blob in &blobs {
-            match self.image(namespace, blob, &hints).await {
-                Ok(image) => found.extend(image),
-                Err(error @ Unresolved::Content(_)) => return Err(error),
-                Err(_) => {}
+        let are_all = blobs.len() <= MAX_SEARCHED;
+        let mut found: Vec<_> = wanted.iter().map(|_| Claimants { images: Vec::new(), are_all }).collect();
+        for blob in blobs.iter().take(MAX_SEARCHED) {
+            let Some(claimed) = self.claimed_by(namespace, blob).await? else {
+                found.iter_mut().for_each(|found| found.are_all = false);
+                continue;
+            };
+            for (chain_id, found) in
+                wanted.iter().copied().zip(&mut found).filter(|(id, _)| claimed.contains(id))
+            {
+                let hints = Hints { chain_id, manifest: None, layer: None, reference: None };
+                match self.image(namespace, blob, &hints).await {
+                    Ok(Some(image)) => found.images.push(image),
+                    Err(error @ Unresolved::Content(_)) => return Err(error),
+                    Ok(None) | Err(_) => found.are_all = false,
+                }
             }
         }
         Ok(found)
+    }
+
+    /// The chain ids of a manifest's config; nothing where that is here and is not understood.
+    async fn claimed_by(
+        &self,
+        namespace: &str,
+        manifest: &BlobInfo,
+    ) -> Result<Option<Vec<Sha256Digest>>, Unresolved> {
+        let Some(Ok(config)) = manifest.labels.get(CONFIG_LABEL).map(|config| config.parse()) else {
+            return Ok(None);
+        };
+        Ok(match self.document(namespace, config).await?.as_deref() {
+            Some(Document::Config(config)) => Some(chain_ids(&config.diff_ids)),
+            Some(_) => None,
+            None => self.content.info(namespace, config).await?.is_none().then(Vec::new),
+        })
     }
 
     /// The image of a manifest, if the blob is one and fits the hints.
@@ -216,7 +253,8 @@ fn layers(
             digest: blob.digest,
             diff_id: *diff_id,
             size: blob.size,
-            compression: blob.compression?,
+            compression: blob.format?.1,
+            format: blob.format?.0,
         })
     };
     manifest.layers.iter().zip(diff_ids).map(layer).collect()
@@ -239,7 +277,8 @@ fn sources(blob: &BlobInfo, reference: Option<&str>) -> Vec<Source> {
     let mut sources: Vec<Source> = reference.and_then(split_reference).map(source).into_iter().collect();
     for other in noted {
         let same = |known: &Source| {
-            known.repository == other.repository && host(&known.registry) == host(&other.registry)
+            known.repository == other.repository
+                && registry_host(&known.registry) == registry_host(&other.registry)
         };
         if !sources.iter().any(same) {
             sources.push(other);
@@ -247,15 +286,6 @@ fn sources(blob: &BlobInfo, reference: Option<&str>) -> Vec<Source> {
     }
     sources.truncate(MAX_SOURCES);
     sources
-}
-
-/// Without the port, and an IPv6 address without its brackets: as containerd notes registries.
-fn host(registry: &str) -> &str {
-    match registry.strip_prefix('[') {
-        Some(address) => address.split(']').next().unwrap_or(address),
-        None if registry.matches(':').count() == 1 => registry.split(':').next().unwrap_or(registry),
-        None => registry,
-    }
 }
 
 #[cfg(test)]

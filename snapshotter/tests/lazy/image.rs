@@ -77,6 +77,7 @@ pub fn build_with(entries: &[Entry], options: &BuildOptions) -> BuiltLayer {
         diff_id: digest,
         size: tar.len() as u64,
         compression: Compression::None,
+        format: d7y_types::Format::Tar,
     };
     let mut chunks = Chunks(Vec::new());
     let index = build_layer(&layer, tar.as_slice(), &mut chunks, options).unwrap();

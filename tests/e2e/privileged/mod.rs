@@ -11,6 +11,7 @@ mod drivers;
 mod export;
 mod fallback;
 mod faults;
+mod formats;
 mod full;
 mod gone;
 mod killed;

@@ -3,6 +3,7 @@
 #[path = "../../../snapshotter/image/tests/fixture/mod.rs"]
 mod fixture;
 
+mod foreign;
 mod layer;
 pub mod seeds;
 pub mod targets;

@@ -11,6 +11,7 @@ use prost::Message;
 use tokio::runtime::Runtime;
 
 use crate::fixture::sha256;
+use crate::foreign;
 use crate::layer::{self, Names};
 use crate::seeds::{self, Seeds};
 
@@ -29,6 +30,10 @@ pub const TARGETS: &[Target] = &[
     Target { name: "index", seeds: seeds::index, run: index },
     Target { name: "rebuild", seeds: seeds::rebuild, run: rebuild },
     Target { name: "chunk", seeds: seeds::chunk, run: chunk },
+    Target { name: "rafs", seeds: foreign::rafs_seeds, run: foreign::rafs },
+    Target { name: "toc", seeds: foreign::toc_seeds, run: foreign::toc },
+    Target { name: "erofs", seeds: foreign::erofs_seeds, run: foreign::erofs },
+    Target { name: "recipe", seeds: foreign::recipe_seeds, run: foreign::recipe },
     Target { name: "transfer", seeds: seeds::transfer, run: transfer },
     Target { name: "local", seeds: seeds::local, run: local },
     Target { name: "challenge", seeds: seeds::challenge, run: d7y_origin::fuzzing::challenge },
@@ -123,6 +128,7 @@ fn index(data: &[u8]) {
     encoded.extend([0; TRAILER_BYTES]);
     assert_eq!(LayerIndex::decode(&encoded).expect("and decoded"), index);
     let _ = d7y_image::layer_tree(&index);
+    let _ = LayerIndex::spans_in(data);
     let device = index.device_bytes();
     for (n, chunk) in index.chunks.iter().enumerate() {
         let range = chunk.device_range();

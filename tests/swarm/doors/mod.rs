@@ -4,4 +4,4 @@ mod get;
 mod hostile;
 mod hub;
 mod proxy;
-mod site;
+pub mod site;

@@ -9,6 +9,7 @@ mod containerd;
 mod doctor;
 mod get;
 mod http;
+mod image;
 mod image_name;
 mod login;
 mod manager;
@@ -60,8 +61,8 @@ enum Command {
     Proxy(proxy::Args),
     /// Make this host a part of a cluster: programs, units, configuration, start
     Setup(setup::Args),
-    /// Show what d7y knows about an image on this node
-    Image(status::ImageArgs),
+    /// Show an image on this node; inspect, list and check one in its registry
+    Image(image::Args),
     /// Show this node at a glance: images, downloads, cache, errors
     Status(status::NodeArgs),
     /// List, pin and remove what this node holds
@@ -90,7 +91,7 @@ pub fn main() -> ExitCode {
         Command::Proxy(args) => proxy::run(&args),
         Command::Task(args) => task::run(&args),
         Command::Setup(args) => setup::run(&args),
-        Command::Image(args) => status::image(&args),
+        Command::Image(args) => image::run(&args),
         Command::Status(args) => status::node(&args),
         Command::Why(args) => why::run(&args),
     };

@@ -8,12 +8,16 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 21] = [
+const TARGETS: [&str; 25] = [
     "tar",
     "bootstrap",
     "index",
     "rebuild",
     "chunk",
+    "rafs",
+    "toc",
+    "erofs",
+    "recipe",
     "transfer",
     "local",
     "challenge",

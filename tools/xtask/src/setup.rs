@@ -15,9 +15,10 @@ const CONTAINERD: &str = "2.4.2+unknown";
 /// What containerd 2.x needs for user namespaces (1.2); Debian 12 has 1.1.
 const RUNC: &str = "1.3.3";
 
+const NYDUS: &str = "nydus-rs@2.2.0";
 const HUB_CLIENT: &str = "huggingface_hub==2.8.0";
-/// Debian 12's has no S3 server yet.
-const RCLONE: &str = "rclone=1.73";
+/// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
+const OF_CONDA: [(&str, &str); 2] = [("rclone", "1.73"), ("skopeo", "1.22")];
 
 /// Installs and builds all that demo, bench and test need, except d7y itself.
 ///
@@ -109,10 +110,10 @@ pub fn containerd() {
     .ensure();
 }
 
-/// Installs the hub's own client from PyPI, and an S3 server from conda-forge where micromamba is present. Tests that lack one are
+/// Installs the hub's own client from PyPI, and an S3 server and skopeo from conda-forge where micromamba is present. Tests that lack one are
 /// counted as skipped.
 pub fn judges() {
-    let (python, rclone) = (run::tools_dir().join("python"), run::tools_dir().join("rclone"));
+    let python = run::tools_dir().join("python");
     if !python.join("bin/hf").exists() {
         let _ = run::step("pip install", || {
             run::to_end(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(&python))?;
@@ -120,11 +121,31 @@ pub fn judges() {
             run::to_end(Command::new(python.join("bin/pip")).args(install))
         });
     }
-    if !rclone.join("bin/rclone").exists() && run::in_path("micromamba") {
-        let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", RCLONE, "--prefix"];
-        let _ = run::step("micromamba create", || {
-            run::to_end(Command::new("micromamba").args(create).arg(&rclone))
-        });
+    for (name, version) in OF_CONDA {
+        let (prefix, package) = (run::tools_dir().join(name), format!("{name}={version}"));
+        if !prefix.join("bin").join(name).exists() && run::in_path("micromamba") {
+            let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", &package, "--prefix"];
+            let _ = run::step("micromamba create", || {
+                run::to_end(Command::new("micromamba").args(create).arg(&prefix))
+            });
+        }
+    }
+}
+
+/// Builds Nydus's own builder from its crate, unoptimised and with the machine's OpenSSL: in less than half the time.
+pub fn nydus_image() {
+    if !run::tools_dir().join("bin/nydus-image").exists() {
+        let mut install = run::cargo();
+        install
+            .args(["install", "--quiet", "--locked", "--debug", NYDUS, "--bin", "nydus-image", "--root"])
+            .arg(run::tools_dir());
+        install.envs([
+            ("OPENSSL_NO_VENDOR", "1"),
+            ("CARGO_PROFILE_DEV_DEBUG", "0"),
+            ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false"),
+            ("CARGO_PROFILE_DEV_OVERFLOW_CHECKS", "false"),
+        ]);
+        let _ = run::step("cargo install nydus-rs", || run::to_end(install.env_remove("CARGO_TARGET_DIR")));
     }
 }
 

@@ -157,6 +157,7 @@ fn install_tools(scope: Scope) {
     if scope == Scope::All {
         setup::nerdctl();
         setup::containerd();
+        setup::nydus_image();
     }
     setup::judges();
 }

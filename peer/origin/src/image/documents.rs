@@ -1,6 +1,7 @@
 //! Indexes, manifests and configs as registries send them (OCI image specification 1.1; Docker image manifest v2,
 //! schema 2). Parsers take bytes that somebody else bounded.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -48,6 +49,7 @@ pub(super) struct Descriptor {
     pub media_type: String,
     pub digest: Sha256Digest,
     pub size: u64,
+    pub annotations: Option<HashMap<String, String>>,
 }
 
 #[derive(Debug, Deserialize)]

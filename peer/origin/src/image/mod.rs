@@ -5,8 +5,10 @@ pub(crate) mod documents;
 #[cfg(not(feature = "fuzzing"))]
 mod documents;
 mod name;
+mod published;
 mod resolve;
 
 pub use documents::{Platform, PlatformError};
 pub use name::{ImageName, NameError, Version};
+pub use published::Pushed;
 pub use resolve::{Image, ImageError};

@@ -1,6 +1,6 @@
 use std::collections::HashSet;
 
-use d7y_types::{Compression, LayerRef, MediaTypeError, Sha256Digest};
+use d7y_types::{Compression, Format, LayerRef, MediaTypeError, Sha256Digest};
 use sha2::{Digest, Sha256};
 
 use super::documents::{self, Descriptor, Document, Manifest, Platform};
@@ -29,7 +29,7 @@ struct Candidate {
 pub struct Image {
     /// Of the one platform's manifest.
     pub manifest: Sha256Digest,
-    /// Bottom layer first.
+    /// Bottom layer first; without those below a Nydus bootstrap, which stands for them.
     pub layers: Vec<LayerRef>,
 }
 
@@ -64,15 +64,14 @@ impl Origin {
         });
         let diff_ids = diff_ids.filter(|ids| ids.len() == layers.len()).ok_or_else(|| malformed("config"))?;
         let layers = layers.into_iter().zip(diff_ids).map(|(layer, diff_id)| {
-            let compression = Compression::from_media_type(&layer.media_type);
-            Ok(LayerRef {
-                compression: compression
-                    .map_err(|source| ImageError::Layer { image: name.to_string(), source })?,
-                diff_id,
-                ..blob(name, &layer)
-            })
+            let found = Format::of(&layer.media_type, |name| layer.annotations.as_ref()?.get(name));
+            let (format, compression) =
+                found.map_err(|source| ImageError::Layer { image: name.to_string(), source })?;
+            Ok(LayerRef { compression, format, diff_id, ..blob(name, &layer) })
         });
-        Ok(Image { manifest: digest, layers: layers.collect::<Result<_, ImageError>>()? })
+        let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
+        layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
+        Ok(Image { manifest: digest, layers })
     }
 
     /// The manifest for the platform, through indexes of indexes, depth first and in the order in which
@@ -194,6 +193,7 @@ fn blob(name: &ImageName, descriptor: &Descriptor) -> LayerRef {
         diff_id: descriptor.digest,
         size: descriptor.size,
         compression: Compression::None,
+        format: Format::Tar,
     }
 }
 

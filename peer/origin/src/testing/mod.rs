@@ -174,6 +174,7 @@ impl FakeRegistry {
             diff_id: digest,
             size,
             compression: Compression::None,
+            format: d7y_types::Format::Tar,
         }
     }
 
@@ -381,7 +382,7 @@ impl State {
             Turn::Flip(at) => {
                 let mut changed = blob.to_vec();
                 changed[at] ^= 0x10;
-                part(&blob, from, whole(Bytes::from(changed).slice(from.min(blob.len())..)))
+                Box::pin(self.take_turn(Turn::Serve, seen, changed.into())).await
             }
             Turn::Encoded => {
                 let mut response = part(&blob, from, whole(rest));

@@ -64,6 +64,7 @@ impl DockerRegistry {
             diff_id: digest,
             size: content.len() as u64,
             compression: Compression::None,
+            format: d7y_types::Format::Tar,
         }
     }
 }

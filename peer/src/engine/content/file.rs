@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use d7y_image::{Checkpoints, Chunk, Codec, LayerIndex, Samples};
+use d7y_image::{Chunk, Codec, LayerIndex};
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
@@ -138,16 +138,9 @@ impl OriginReads {
             return Ok(None);
         }
         let chunks = (0..staging.len()).filter_map(|number| Some(staging.chunk(number)?.0)).collect();
-        let index = LayerIndex {
-            layer: staging.reference().task(),
-            diff_id: digest,
-            chunks,
-            implied: Vec::new(),
-            bootstrap: Vec::new(),
-            padding: (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as u32,
-            samples: Samples::default(),
-            checkpoints: Checkpoints::default(),
-        };
+        let padding = (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as u32;
+        let index =
+            LayerIndex { padding, ..LayerIndex::new(staging.reference().task(), digest, chunks, Vec::new()) };
         let sealed = self.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
         let ready = self.store.commit(&staging, &index, &sealed);
         ready.map(Some).map_err(|error| OpenFailure::internal(&error))

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_image::{
-    BuildError, BuildOptions, Checkpoint, Chunk, ChunkSink, LayerIndex, build_layer, rebuild_layer,
+    BuildError, BuildOptions, Checkpoint, Chunk, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
+    rebuild_layer,
 };
 use d7y_origin::BlobStream;
 use d7y_peer_core::policy::REPLIES;
 use d7y_store::{Bitmap, Layer, Staging, Store, StoreError};
-use d7y_types::{FailureCode, LayerRef};
+use d7y_types::{FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
 use crate::engine::content::body::{Body, Parts, Stream};
@@ -21,7 +22,7 @@ use crate::engine::fetch::Fetcher;
 use crate::engine::openings::Reporter;
 
 /// A build that came to its end: its error is the layer's or the reply's, not the origin's.
-type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
+pub(super) type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
 
 impl OriginReads {
     /// Builds index and pack of a layer that nobody in reach has, from one of at most `replies` replies of its origin.
@@ -80,7 +81,7 @@ impl OriginReads {
         let (this, reference) = (self.clone(), layer.clone());
         let stream = opening.await?;
         reporter.supplied();
-        self.pump(layer.digest, stream, move |body| {
+        self.pump(layer.task(), stream, move |body| {
             let index = match this.build(&reference, body, &mut sink)? {
                 Ok(index) => index,
                 Err(error) => return Ok(Err(error)),
@@ -155,7 +156,7 @@ impl OriginReads {
                 (_, built) => built.map_err(|error| failure::of_build(&error)),
             }
         };
-        self.pump(name.digest, blob.into(), work).await
+        self.pump(name.task(), blob.into(), work).await
     }
 
     /// For what is missing before this chunk; nothing where nothing is.
@@ -192,7 +193,7 @@ impl OriginReads {
             let built = this.build(&reference, body, &mut sink)?;
             Ok(Refilled { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
         };
-        self.pump(name.digest, blob.into(), work).await
+        self.pump(name.task(), blob.into(), work).await
     }
 
     /// What this peer keeps of layers: seeds pass frames on, nodes mount what is unpacked.
@@ -209,12 +210,19 @@ impl OriginReads {
         blob.map_err(|error| failure::of_origin(&error))
     }
 
-    fn options(&self) -> BuildOptions {
+    pub(super) fn options(&self) -> BuildOptions {
         BuildOptions { zstd_level: self.zstd_level, ..BuildOptions::default() }
     }
 
     fn build(&self, layer: &LayerRef, mut body: Body, sink: &mut impl ChunkSink) -> Built<LayerIndex> {
-        let built = build_layer(layer, &mut body, sink, &self.options());
+        let built = match layer.format {
+            Format::Erofs => self
+                .store
+                .scratch(layer.task())
+                .map_err(BuildError::Sink)
+                .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, &self.options())),
+            _ => build_layer(layer, &mut body, sink, &self.options()),
+        };
         match (body.failure.take(), built) {
             (Some(origin), Err(_)) => Err(failure::of_origin(&origin)),
             (_, built) => Ok(built),

@@ -3,6 +3,8 @@
 mod body;
 mod file;
 mod layer;
+mod published;
+mod seekable;
 
 pub use body::{IsAlive, Parts};
 
@@ -19,6 +21,7 @@ use crate::engine::fetch::Fetcher;
 use crate::engine::metrics::Metrics;
 use crate::engine::names::Name;
 use crate::engine::openings::Reporter;
+use crate::engine::ranges::Ranges;
 use crate::engine::rates::Rates;
 use crate::engine::trust::Trust;
 
@@ -30,6 +33,7 @@ pub struct OriginReads {
     pub trust: Arc<Trust>,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
+    pub ranges: Ranges,
     pub zstd_level: i32,
     /// Whether this peer's layers are mounted, rather than only passed on.
     pub devices: bool,
@@ -44,7 +48,13 @@ impl OriginReads {
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
         match &name.content {
-            Content::Layer(layer) => self.read_layer(layer, reporter, replies).await,
+            Content::Layer(layer) if layer.format.is_seekable() => {
+                self.read_seekable(layer, reporter, replies).await
+            }
+            Content::Layer(layer) => match self.read_published(layer).await {
+                Some(ready) => Ok(ready),
+                None => self.read_layer(layer, reporter, replies).await,
+            },
             Content::File(file) => self.read_file((file, &name.access), reporter, replies).await,
         }
     }

@@ -2,6 +2,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use d7y_identity::Identity;
+use d7y_peer_core::Policy;
 use d7y_store::{Layer, Store};
 use d7y_transfer::Throttle;
 use d7y_types::Sha256Digest;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use crate::engine::cluster::Cluster;
 use crate::engine::haves::Haves;
 use crate::engine::metrics::Metrics;
+use crate::engine::ranges::Ranges;
 
 /// What the loop works with.
 pub struct FetchContext {
@@ -19,6 +21,8 @@ pub struct FetchContext {
     pub haves: Arc<Haves>,
     pub cluster: Arc<Cluster>,
     pub download: Throttle,
+    pub ranges: Ranges,
+    pub policy: Policy,
     pub engaged: Arc<Engaged>,
     /// Whether what counts as here is what can be mounted, rather than what can be passed on.
     pub devices: bool,

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_peer_core::{Parent, ParentId, Planner};
+use d7y_image::Spans;
+use d7y_peer_core::{Parent, ParentId, Planner, SpanRead};
 use d7y_store::{Layer, StoreError};
 use d7y_transfer::{Client, Event};
 use d7y_types::{Caller, Lane, Moment, OpenFailure, Sha256Digest};
@@ -62,8 +63,25 @@ pub(super) enum Command {
     Lost(ParentId),
     Settled { from: Option<ParentId>, layer: Arc<Layer>, number: u32, outcome: Outcome },
     Orphans { lane: Lane, reply: oneshot::Sender<Vec<Orphan>> },
-    Look(Box<dyn FnOnce(&Planner) + Send>),
+    Look(Box<dyn FnOnce(&mut Planner) + Send>),
     Refuse { layer: Sha256Digest, failure: OpenFailure },
+    Spans(Arc<Layer>, SpanCommand),
+}
+
+/// Of a seekable layer.
+pub(super) enum SpanCommand {
+    Table(Spans),
+    /// By another peer.
+    Wanted {
+        lane: Lane,
+        chunks: Vec<u32>,
+    },
+    ReadAlone(oneshot::Sender<Result<(), OpenFailure>>),
+    Ended {
+        read: SpanRead,
+        failed: Vec<u32>,
+        outcome: Result<(), OpenFailure>,
+    },
 }
 
 /// A layer of which somebody wants chunks that no parent holds.
@@ -154,6 +172,18 @@ impl Fetcher {
         answer.await.unwrap_or(Err(FetchError::Stopping))
     }
 
+    /// Another peer wants chunks of a seekable layer. Dropped when the loop is busy: it says so again.
+    pub fn want_for_another(&self, layer: Arc<Layer>, lane: Lane, chunks: Vec<u32>) {
+        let _ = self.0.try_send(Command::Spans(layer, SpanCommand::Wanted { lane, chunks }));
+    }
+
+    /// Has this peer read a seekable layer's origin whoever is to; the receiver hears how the next read ends.
+    pub async fn read_alone(&self, layer: &Arc<Layer>) -> oneshot::Receiver<Result<(), OpenFailure>> {
+        let (reply, answer) = oneshot::channel();
+        let _ = self.0.send(Command::Spans(layer.clone(), SpanCommand::ReadAlone(reply))).await;
+        answer
+    }
+
     /// A chunk that came from the origin was kept, or could not be.
     pub fn settled_from_origin(&self, layer: &Arc<Layer>, number: u32, uncached: Option<Bytes>) {
         let (layer, outcome) = (layer.clone(), uncached.map_or(Outcome::Kept, Outcome::Uncached));
@@ -183,14 +213,22 @@ impl Fetcher {
     /// The last of those chunks.
     pub async fn last_unheld(&self, layer: &Layer) -> Option<u32> {
         let (digest, chunks) = (layer.digest(), layer.chunk_count());
-        let last = move |planner: &Planner| (0..chunks).rfind(|chunk| planner.is_nowhere(digest, *chunk));
+        let last = move |planner: &mut Planner| (0..chunks).rfind(|chunk| planner.is_nowhere(digest, *chunk));
         self.look(last).await.flatten()
     }
 
+    /// Seekable layers of which the supplier has brought nothing for long.
+    pub async fn forgotten(&self, now: Moment) -> Vec<Sha256Digest> {
+        self.look(move |planner| planner.take_forgotten(now)).await.unwrap_or_default()
+    }
+
     /// Nothing when the peer is stopping.
-    async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Planner) -> T + Send + 'static) -> Option<T> {
+    async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut Planner) -> T + Send + 'static,
+    ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
-        let look = Box::new(|planner: &Planner| drop(reply.send(look(planner))));
+        let look = Box::new(|planner: &mut Planner| drop(reply.send(look(planner))));
         let _ = self.0.send(Command::Look(look)).await;
         answer.await.ok()
     }

@@ -66,6 +66,13 @@ impl Parents {
         self.connected.get(&id)
     }
 
+    pub fn id_of(&self, parent: &Parent) -> Option<ParentId> {
+        self.connected
+            .iter()
+            .find(|(_, connected)| connected.parent.address == parent.address)
+            .map(|(id, _)| *id)
+    }
+
     pub fn unbind(&self, pack: PackId) {
         self.connected.values().for_each(|connected| connected.client.unbind(pack));
     }

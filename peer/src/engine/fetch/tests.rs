@@ -3,6 +3,8 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::engine::cluster::Cluster;
+use crate::engine::names::Names;
+use crate::engine::ranges::Ranges;
 use crate::engine::seeds::Seeds;
 use crate::testing::TestStore;
 
@@ -13,7 +15,12 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         Vec::new(),
         watch::channel(Default::default()).1,
     );
+    let origin = Arc::new(d7y_origin::Origin::new(d7y_origin::OriginConfig::default()).unwrap());
+    let ranges =
+        Ranges { origin, names: Arc::new(Names::new()), metrics: Arc::default(), rates: Arc::default() };
     let context = FetchContext {
+        policy: d7y_peer_core::Policy { patience: Duration::from_secs(10) },
+        ranges,
         download: d7y_transfer::Throttle::default(),
         identity: Identity::unencrypted("test"),
         store: store.store.clone(),
@@ -40,7 +47,7 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     let (reply, mut answer) = oneshot::channel();
     fetch_loop.apply(Command::Ensure {
         layer: after.clone(),
-        wanted: Wanted { chunks: vec![0], lane: Lane::Demand, caller: None },
+        wanted: handle::Wanted { chunks: vec![0], lane: Lane::Demand, caller: None },
         reply,
     });
 

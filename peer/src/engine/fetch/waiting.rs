@@ -1,13 +1,71 @@
 //! Who waits for chunks, and what becomes of him.
 
-use bytes::Bytes;
-use d7y_types::{OpenFailure, Sha256Digest};
+use std::sync::Arc;
 
-use super::FetchLoop;
-use super::handle::{FetchError, Giver};
+use bytes::Bytes;
+use d7y_store::Layer;
+use d7y_types::{Lane, OpenFailure, Sha256Digest};
+use tokio::sync::oneshot;
+
+use super::handle::{Brought, FetchError, Giver, Orphan, Wanted};
+use super::{FetchLoop, LayerEntry, Waiter};
 use crate::engine::clock;
 
 impl FetchLoop {
+    pub(super) fn ensure(
+        &mut self,
+        layer: Arc<Layer>,
+        wanted: Wanted,
+        reply: oneshot::Sender<Result<Brought, FetchError>>,
+    ) {
+        let (digest, now) = (layer.digest(), clock::now());
+        if let Err(error) = self.know(&layer) {
+            let _ = reply.send(Err(error));
+            return;
+        }
+        let Wanted { chunks, lane, caller } = wanted;
+        let missing: Vec<u32> = chunks.into_iter().filter(|n| !layer.readable().get(*n)).collect();
+        for number in &missing {
+            if self.planner.is_present(digest, *number) {
+                self.planner.dropped(digest, *number, now);
+            }
+        }
+        let id = self.next_id;
+        self.next_id += 1;
+        if missing.is_empty() {
+            let _ = reply.send(Ok(Brought::default()));
+            return;
+        }
+        let brought = Brought::default();
+        let waiter = Waiter { missing: missing.len(), brought, reply, since: now, caller };
+        self.waiters.insert(id, waiter);
+        let entry = self.layers.get_mut(&digest).expect("added above");
+        for number in &missing {
+            entry.waiting.entry(*number).or_default().push(id);
+        }
+        self.planner.want(digest, missing, lane, now);
+    }
+
+    pub(super) fn orphans(&self, lane: Lane) -> Vec<Orphan> {
+        // Who waits for all of a task waits, too.
+        let least =
+            |entry: &LayerEntry| if entry.waiting.is_empty() { lane } else { lane.max(Lane::Preheat) };
+        let orphans = self.layers.iter().filter(|(layer, entry)| {
+            self.planner.has_orphans(**layer, least(entry))
+                && !self.planner.is_supplied(**layer, clock::now())
+        });
+        let orphan = |(layer, entry): (&Sha256Digest, &LayerEntry)| {
+            let waiters = entry.waiting.values().flatten().filter_map(|id| self.waiters.get(id));
+            let unheld = entry.waiting.keys().filter(|number| self.planner.is_orphan(*layer, **number));
+            Orphan {
+                layer: *layer,
+                since: waiters.map(|waiter| waiter.since).min().unwrap_or_else(clock::now),
+                first: unheld.min().copied(),
+            }
+        };
+        orphans.map(orphan).collect()
+    }
+
     /// Readers of what a parent holds go on waiting for it.
     pub(super) fn refuse(&mut self, layer: Sha256Digest, failure: &OpenFailure) {
         let Some(entry) = self.layers.get(&layer) else { return };
@@ -36,6 +94,11 @@ impl FetchLoop {
         entry.waiting.values_mut().for_each(|ids| ids.retain(|id| self.waiters.contains_key(id)));
         let given_up = entry.waiting.extract_if(|_, ids| ids.is_empty());
         given_up.for_each(|(number, _)| self.planner.demote(layer, number));
+    }
+
+    pub(super) fn dismiss(&mut self, layer: Sha256Digest, number: u32) {
+        let waiting = self.layers.get_mut(&layer).and_then(|entry| entry.waiting.remove(&number));
+        waiting.into_iter().flatten().for_each(|id| drop(self.waiters.remove(&id)));
     }
 
     pub(super) fn release(

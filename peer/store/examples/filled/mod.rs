@@ -39,6 +39,7 @@ pub fn commit(store: &Store, name: u32, chunks: Range<u32>) -> Arc<Layer> {
         diff_id,
         size: 1000,
         compression: Compression::Gzip,
+        format: d7y_types::Format::Tar,
     };
     store.commit(&store.stage(&reference).unwrap(), &index, &sealed).unwrap()
 }

@@ -192,5 +192,6 @@ pub fn reference() -> Open {
         diff_id: Sha256Digest([9; 32]),
         size: 1 << 20,
         compression: Compression::Gzip,
+        format: d7y_types::Format::Tar,
     })
 }

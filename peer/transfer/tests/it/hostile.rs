@@ -154,7 +154,7 @@ async fn parents_that_break_the_rules_are_left() {
     let bits = |bytes: usize| raw::message(HOLDING, 0, [0, 0], &vec![1; bytes]);
     let cases: &[(&str, Vec<u8>)] = &[
         ("noise", b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()),
-        ("a payload over the limit", raw::header(FRAME, 0, [0, 0, (1 << 20) + 4097])),
+        ("a payload over the limit", raw::header(FRAME, 0, [0, 0, (17 << 20) + 1])),
         ("an answer about another stream", raw::message(MISSING, 0, [1, 0], &[])),
         ("a frame that nobody asked for", raw::message(FRAME, 0, [0, 4], b"data")),
         ("a frame sent twice", raw::message(FRAME, 0, [0, 3], b"data").repeat(3)),

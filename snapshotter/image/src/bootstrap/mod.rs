@@ -13,11 +13,13 @@
 //! A nid is the byte position of an inode divided by 32. Regular files are chunk based, and because a file's
 //! content is contiguous on the device, one giant chunk describes it.
 
+mod foreign;
 mod read;
 mod uuid;
 mod write;
 mod xattr;
 
+pub(crate) use foreign::{FileExtent, Foreign, read_foreign};
 pub use read::{ReadError, layer_tree, read_bootstrap};
 pub use uuid::ImageUuid;
 pub use write::{Bootstrap, WriteError, write_bootstrap, write_bootstrap_as};

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::*;
+use crate::fields::Fields;
 use crate::index::LayerIndex;
 use crate::tree::{MODE_MASK, Node, NodeId, NodeKind, Tree, valid_name};
 
@@ -309,14 +310,14 @@ fn type_bits(kind: &NodeKind) -> u16 {
 }
 
 /// The entries of one directory block: name, nid, type byte.
-struct Dirents<'b> {
+pub(super) struct Dirents<'b> {
     block: &'b [u8],
     count: usize,
     next: usize,
 }
 
 impl<'b> Dirents<'b> {
-    fn parse(block: &'b [u8]) -> Option<Self> {
+    pub(super) fn parse(block: &'b [u8]) -> Option<Self> {
         let first = block.get(..DIRENT_BYTES).map(|raw| usize::from(Fields(raw).u16(8)))?;
         let sound = first >= DIRENT_BYTES && first.is_multiple_of(DIRENT_BYTES) && first < block.len();
         sound.then_some(Self { block, count: first / DIRENT_BYTES, next: 0 })
@@ -347,28 +348,5 @@ impl<'b> Iterator for Dirents<'b> {
         let n = self.next;
         self.next += 1;
         (n < self.count).then(|| self.entry(n))
-    }
-}
-
-/// Little-endian fields by position. Callers have checked the length.
-struct Fields<'a>(&'a [u8]);
-
-impl Fields<'_> {
-    fn array<const N: usize>(&self, at: usize) -> [u8; N] {
-        let mut out = [0; N];
-        out.copy_from_slice(&self.0[at..at + N]);
-        out
-    }
-
-    fn u16(&self, at: usize) -> u16 {
-        u16::from_le_bytes(self.array(at))
-    }
-
-    fn u32(&self, at: usize) -> u32 {
-        u32::from_le_bytes(self.array(at))
-    }
-
-    fn u64(&self, at: usize) -> u64 {
-        u64::from_le_bytes(self.array(at))
     }
 }

@@ -1,6 +1,6 @@
 //! Inline extended attributes: a 12-byte header, then entries, each a multiple of 4 bytes.
 
-const HEADER_BYTES: usize = 12;
+pub(super) const HEADER_BYTES: usize = 12;
 const ENTRY_BYTES: usize = 4;
 /// `i_xattr_icount` has 16 bits and counts 4-byte units after the header, plus one.
 const MAX_AREA_BYTES: usize = HEADER_BYTES + ENTRY_BYTES * (u16::MAX as usize - 1);

@@ -6,6 +6,7 @@
 mod device;
 mod digest;
 mod encode;
+mod erofs;
 pub(crate) mod gzip;
 mod source;
 
@@ -14,7 +15,7 @@ use std::io::{BufReader, Read};
 use d7y_types::{LayerRef, Sha256Digest};
 
 use crate::bootstrap::{WriteError, write_bootstrap};
-use crate::checkpoints::{CHECKPOINT_EVERY, Checkpoint, Checkpoints, Place, Places, RestOfFile};
+use crate::checkpoints::{CHECKPOINT_EVERY, Checkpoint, Inlets, Place, Places, RestOfFile};
 use crate::index::{Chunk, LayerIndex, MAX_BOOTSTRAP_BYTES, MAX_CHUNK_BYTES};
 use crate::layer::{LayerBuilder, LayerError, TreeLimits};
 use crate::samples::Samples;
@@ -22,6 +23,7 @@ use crate::tar::{Entry, EntryKind, Extent, RECORD, TarError, TarReader};
 use crate::tree::{NodeKind, Tree};
 use device::Device;
 use encode::Before;
+pub use erofs::build_erofs_layer;
 use source::{Plain, Seen, SourceFailure};
 
 /// The chunk size for ordinary files: a page fault in a small file costs little more than the file.
@@ -72,6 +74,12 @@ pub struct Limits {
     pub device_bytes: u64,
     /// Chunks in the index, which takes 40 bytes for each.
     pub chunks: u32,
+}
+
+impl Limits {
+    pub(crate) fn of_tree(&self) -> TreeLimits {
+        TreeLimits { entries: self.entries, metadata_bytes: self.metadata_bytes }
+    }
 }
 
 impl Default for Limits {
@@ -153,6 +161,8 @@ pub enum BuildError {
     },
     #[error("d7y does not take the layer: {0}")]
     Layer(LayerError),
+    #[error("d7y does not take the layer: {0}")]
+    Metadata(&'static str),
     #[error("d7y does not take the layer: it cannot be described as an EROFS image")]
     Bootstrap(#[from] WriteError),
     #[error("the layer's bytes could not be read")]
@@ -168,13 +178,29 @@ pub enum BuildError {
 }
 
 impl BuildError {
+    /// What is wrong with a table of contents, for a sentence about the layer that is read without it.
+    pub fn clause(&self) -> String {
+        match self {
+            Self::Metadata(why) => (*why).into(),
+            Self::Limit(why) => why.to_string(),
+            Self::Layer(why) => why.to_string(),
+            Self::DigestMismatch { .. } => {
+                "its table of contents has another digest than its manifest says".into()
+            }
+            _ => "its table of contents cannot be read".into(),
+        }
+    }
+
     pub fn fault(&self) -> Fault {
         match self {
             Self::DigestMismatch { .. } | Self::Size { .. } | Self::Truncated { .. } => Fault::Reply,
             Self::DiffIdMismatch { .. } => Fault::Content,
-            Self::Limit(_) | Self::Decompress(_) | Self::Tar { .. } | Self::Layer(_) | Self::Bootstrap(_) => {
-                Fault::NotTaken
-            }
+            Self::Limit(_)
+            | Self::Decompress(_)
+            | Self::Tar { .. }
+            | Self::Layer(_)
+            | Self::Metadata(_)
+            | Self::Bootstrap(_) => Fault::NotTaken,
             Self::Read(_) | Self::Sink(_) | Self::Compress(_) | Self::Threads(_) | Self::Options(_) => {
                 Fault::Builder
             }
@@ -201,8 +227,8 @@ pub fn build_layer(
         let failed_at = tar.entry_offset();
         tar.into_inner().into_inner().finish(spec, read, failed_at)
     })?;
-    let ReadLayer { tree, samples, checkpoints } = read;
-    Ok(LayerIndex { samples, checkpoints, ..assemble(spec, &tree, chunks)? })
+    let ((tree, places), inlets, samples) = read;
+    Ok(LayerIndex { samples, checkpoints: places.join(inlets), ..assemble(spec, &tree, chunks)? })
 }
 
 /// Makes chunks of a layer again, from a checkpoint on; `chunks` are those of its index, and `blob` begins at
@@ -281,8 +307,7 @@ impl Stop {
 }
 
 fn read_layer<R: Read>(tar: &mut TarReader<R>, mut device: Device<'_>) -> Result<(Tree, Places), Stop> {
-    let Limits { entries, metadata_bytes, .. } = &device.options().limits;
-    let mut layer = LayerBuilder::new(TreeLimits { entries: *entries, metadata_bytes: *metadata_bytes });
+    let mut layer = LayerBuilder::new(device.options().limits.of_tree());
     let mut places = Places::new(device.options().checkpoint_every);
     let apply = |entry, device_offset| layer.apply(entry, device_offset);
     read_entries(tar, &mut device, &mut places, apply)?;
@@ -343,21 +368,27 @@ fn copy_content<R: Read>(
     device.end_file().map_err(Stop::Build)
 }
 
-/// A layer that was read to its end, without its chunks.
-struct ReadLayer {
-    tree: Tree,
-    samples: Samples,
-    checkpoints: Checkpoints,
+/// One file of a layer, if size, digest and diff id are those of `spec`.
+pub(crate) fn read_file_of(
+    spec: &LayerRef,
+    compressed: impl Read,
+    name: &[u8],
+    most_bytes: u64,
+    options: &BuildOptions,
+) -> Result<Option<Vec<u8>>, BuildError> {
+    let mut tar = TarReader::new(Plain::new(spec, compressed, options).map_err(BuildError::Decompress)?);
+    let (found, failed_at) = (tar.find_file(name, most_bytes).map_err(Stop::Tar), tar.entry_offset());
+    tar.into_inner().finish(spec, found, failed_at).map(|(found, ..)| found)
 }
 
 impl<R: Read> Plain<R> {
     /// Reads to the end whatever `read` came to, and settles what is wrong, if anything.
-    fn finish(
+    fn finish<T>(
         mut self,
         spec: &LayerRef,
-        read: Result<(Tree, Places), Stop>,
+        read: Result<T, Stop>,
         failed_at: u64,
-    ) -> Result<ReadLayer, BuildError> {
+    ) -> Result<(T, Inlets, Samples), BuildError> {
         let read = match read {
             Err(Stop::Build(error)) => return Err(error),
             Err(stop) => Err(stop.into_error(failed_at)),
@@ -380,15 +411,15 @@ impl<R: Read> Plain<R> {
         if digest != spec.digest {
             return Err(BuildError::DigestMismatch { expected: spec.digest, found: digest });
         }
-        let (tree, places) = read?;
+        let read = read?;
         if diff_id != spec.diff_id {
             return Err(BuildError::DiffIdMismatch { expected: spec.diff_id, found: diff_id });
         }
-        Ok(ReadLayer { tree, samples, checkpoints: places.join(inlets) })
+        Ok((read, inlets, samples))
     }
 }
 
-fn assemble(spec: &LayerRef, tree: &Tree, chunks: Vec<Chunk>) -> Result<LayerIndex, BuildError> {
+pub(crate) fn assemble(spec: &LayerRef, tree: &Tree, chunks: Vec<Chunk>) -> Result<LayerIndex, BuildError> {
     let written = write_bootstrap(tree)?;
     if written.bytes.len() > MAX_BOOTSTRAP_BYTES {
         return Err(BuildError::Limit(Limit::Bootstrap(MAX_BOOTSTRAP_BYTES)));
@@ -398,7 +429,5 @@ fn assemble(spec: &LayerRef, tree: &Tree, chunks: Vec<Chunk>) -> Result<LayerInd
     let mut implied: Vec<u64> =
         nids.filter(|(node, nid)| **nid != 0 && implied(node)).map(|(_, nid)| *nid).collect();
     implied.sort_unstable();
-    let (layer, diff_id, bootstrap) = (spec.digest, spec.diff_id, written.bytes);
-    let (samples, checkpoints) = (Samples::default(), Checkpoints::default());
-    Ok(LayerIndex { layer, diff_id, chunks, implied, bootstrap, padding: 0, samples, checkpoints })
+    Ok(LayerIndex { implied, ..LayerIndex::new(spec.task(), spec.content_digest(), chunks, written.bytes) })
 }

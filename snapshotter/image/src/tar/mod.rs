@@ -130,6 +130,21 @@ impl<R: Read> TarReader<R> {
         Ok(None)
     }
 
+    /// The content of the next file of this name; `None` without one, and for one that is sparse or longer than `most_bytes`.
+    pub(crate) fn find_file(&mut self, name: &[u8], most_bytes: u64) -> Result<Option<Vec<u8>>, TarError> {
+        while let Some(Entry { path, .. }) = self.next_entry()? {
+            if path.strip_prefix(b"./").unwrap_or(&path) == name
+                && let Some(Extent::Data(bytes)) = self.next_extent()
+                && self.is_last_extent()
+                && bytes <= most_bytes
+            {
+                let mut content = vec![0; bytes as usize];
+                return self.read_data(&mut content).map(|()| Some(content));
+            }
+        }
+        Ok(None)
+    }
+
     /// The next part of the current entry's content. After `Extent::Data(n)` the caller reads those n bytes with
     /// [`read_data`](Self::read_data); `None` at the end.
     pub fn next_extent(&mut self) -> Option<Extent> {

@@ -26,7 +26,15 @@ fn layers() -> Vec<BuiltLayer> {
         let digest = Sha256Digest([number; 32]);
         let (registry, repository) = (REGISTRY.into(), REPOSITORY.into());
         let (diff_id, size, compression) = (digest, 1, Compression::None);
-        let layer = LayerRef { registry, repository, digest, diff_id, size, compression };
+        let layer = LayerRef {
+            format: d7y_types::Format::Tar,
+            registry,
+            repository,
+            digest,
+            diff_id,
+            size,
+            compression,
+        };
         let index = LayerIndex::new(digest, diff_id, Vec::new(), bootstrap.clone());
         BuiltLayer { layer, sealed: signer.seal(&index).unwrap(), index, chunks: Vec::new() }
     };

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod command;
 pub mod compare;
 pub mod config;
+pub mod convert;
 pub mod counter;
 pub mod daemon;
 pub mod group;

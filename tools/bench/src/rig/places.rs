@@ -70,6 +70,16 @@ impl Places {
         self.tools.join("runc").is_file()
     }
 
+    /// A skopeo that writes zstd:chunked as Podman does today, where it was installed.
+    pub fn recent_skopeo(&self) -> Option<PathBuf> {
+        Some(self.tools.join("skopeo/bin/skopeo")).filter(|path| path.is_file())
+    }
+
+    /// Nydus's builder, where it was installed.
+    pub fn nydus_image(&self) -> Option<PathBuf> {
+        Some(self.tools.join("bin/nydus-image")).filter(|path| path.is_file())
+    }
+
     /// nerdctl, where Go was there to build it.
     pub fn nerdctl(&self) -> Option<PathBuf> {
         Some(self.tools.join("nerdctl")).filter(|path| path.is_file())

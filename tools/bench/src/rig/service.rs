@@ -64,6 +64,16 @@ impl Service {
         Ok(())
     }
 
+    /// Kills it and starts it again with more of a command line, which it keeps.
+    ///
+    /// # Errors
+    /// As [`Service::start`].
+    pub fn restart_with(&mut self, lab: &Lab, arguments: &[String]) -> Result<()> {
+        self.daemon.kill()?;
+        self.plan.arguments.extend_from_slice(arguments);
+        self.restart(lab)
+    }
+
     /// Kills it and starts it again in a control group, where it stays.
     ///
     /// # Errors

@@ -25,6 +25,7 @@ pub struct Status {
 #[serde(rename_all = "camelCase")]
 pub struct LayerStatus {
     pub digest: String,
+    format: String,
     pub mounted: bool,
     /// What the kernel asked of it since the snapshotter started.
     pub read_bytes: u64,
@@ -78,6 +79,7 @@ impl Status {
             .iter()
             .map(|layer| LayerStatus {
                 digest: layer.digest.clone(),
+                format: layer.format.clone(),
                 mounted: layer.mounted,
                 read_bytes: layer.read_bytes,
                 peer: peer.layers.iter().find(|known| known.digest == layer.digest).cloned(),
@@ -109,6 +111,7 @@ impl Status {
             "FROM SEEDS",
             "FROM NODES",
             "REUSED",
+            "FORMAT",
         ]);
         for layer in &self.layers {
             let mounted = if layer.mounted { "yes" } else { "no" }.to_owned();
@@ -125,6 +128,7 @@ impl Status {
                 bytes(|layer| layer.seed_bytes),
                 bytes(|layer| layer.node_bytes),
                 bytes(|layer| layer.reused_bytes),
+                layer.format.clone(),
             ]);
         }
         let containers = match self.containers.as_slice() {

@@ -41,19 +41,10 @@ pub struct NodeArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct ImageArgs {
-    #[command(subcommand)]
-    command: ImageCommand,
-}
-
-#[derive(clap::Subcommand, Debug)]
-enum ImageCommand {
-    /// Show how much of each layer of an image is on this node, and who gave it
-    Status {
-        /// The name that the image was pulled under, a part of it, or its manifest's digest or the beginning of that
-        image: String,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    /// The name that the image was pulled under, a part of it, or its manifest's digest or the beginning of that
+    image: String,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(clap::Args, Debug)]
@@ -119,7 +110,7 @@ async fn watch(places: &Places, output: Output) -> Result<ExitCode> {
 }
 
 pub fn image(args: &ImageArgs) -> Result<ExitCode> {
-    let ImageCommand::Status { image, common } = &args.command;
+    let ImageArgs { image, common } = args;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let places = common.places()?;
     let (peer, images, left) = runtime.block_on(async {

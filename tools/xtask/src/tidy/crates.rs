@@ -45,6 +45,7 @@ const USES: &[(&str, &[&str])] = &[
             "chassis",
             "fuse",
             "identity",
+            "image",
             "manager",
             "manager-client",
             "origin",

@@ -1,0 +1,297 @@
+//! Chunks of a seekable layer that are wanted and that no parent holds.
+//!
+//! One peer of a cluster, the layer's *supplier*, reads their spans from the origin. Others tell it what they want, hear from its haves
+//! that it has come, and fetch it as any chunk: so a slow origin never looks like a parent that hangs. A peer whose readers wait in vain
+//! reads for them itself, until its supplier brings something again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use d7y_types::{Lane, Moment, Span};
+
+use crate::ParentId;
+use crate::plan::{Parent, Plan, Refill};
+use crate::policy::{
+    ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_GAP_BYTES, SPAN_TIME, SPANS_IDLE,
+    TELL_AGAIN, UNANSWERED, UNASKED_BYTES, UNASKED_TRIPS, doubling,
+};
+
+/// The peer that reads a layer's spans for the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Supplier {
+    /// Somebody has all of the layer, or whoever is to read is not connected.
+    Nobody,
+    Myself,
+    Parent(ParentId),
+}
+
+impl Supplier {
+    /// The holder of the origin lease; without a scheduler the first seed that is connected.
+    pub fn of(plan: &Plan, connected: impl Fn(&Parent) -> Option<ParentId>) -> Self {
+        let other = match &plan.refill {
+            Refill::Myself => return Self::Myself,
+            _ if plan.ingest => return Self::Myself,
+            Refill::Other(parent) => connected(parent),
+            Refill::Nobody => plan.before_me().iter().find_map(connected),
+        };
+        other.map_or(Self::Nobody, Self::Parent)
+    }
+}
+
+/// Chunks that are wanted and unheld, by lane.
+pub(crate) type Unheld = [BTreeSet<u32>; Lane::COUNT];
+
+#[derive(Debug)]
+pub(crate) struct SpanState {
+    places: Vec<Span>,
+    policy: Policy,
+    pub supplier: Supplier,
+    /// The least urgent lane for which this peer reads although it is not the supplier.
+    alone: Option<Lane>,
+    /// The last time that it began to, or began a read.
+    active: Moment,
+    /// This peer's place among all that give up on the same supplier.
+    lot: u64,
+    has_complained: bool,
+    /// The last time that a reader waited, here or at a peer that has said so.
+    pub urgent: Moment,
+    /// Until the supplier is reminded of the layer, while nothing comes.
+    reminder: Option<Rest>,
+    /// After the disk has not taken a chunk: only this peer's own readers gain by a read.
+    full: Option<Rest>,
+    /// Chunks that the supplier has not heard of.
+    untold: Vec<u32>,
+    /// The last time that all of a lane was told.
+    told: [Moment; Lane::COUNT],
+    /// Since when readers have waited for each chunk.
+    waits: BTreeMap<u32, Moment>,
+    /// The last time that something came which nobody held, and whether something has since.
+    advanced: (Moment, bool),
+    reading: BTreeSet<u32>,
+    pub reads: [usize; Lane::COUNT],
+    /// Of chunks that the origin did not give.
+    rests: BTreeMap<u32, Rest>,
+    /// Of all that no reader waits for, after any read that failed.
+    bulk_rest: Option<Rest>,
+    pace: Pace,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Rest {
+    until: Moment,
+    next: Duration,
+}
+
+impl Rest {
+    fn after(before: Option<Self>, most: Duration, now: Moment) -> Self {
+        let mut next = before.map_or(UNANSWERED, |rest| rest.next);
+        Self { until: now + doubling(&mut next, most), next }
+    }
+}
+
+/// The origin's recent answers; older ones fade.
+#[derive(Debug, Default)]
+struct Pace {
+    bytes: u64,
+    time: Duration,
+    quickest: Option<Duration>,
+}
+
+impl Pace {
+    fn delivers_in(&self, time: Duration) -> u64 {
+        (u128::from(self.bytes) * time.as_micros() / self.time.as_micros().max(1)) as u64
+    }
+}
+
+impl SpanState {
+    pub fn new(places: Vec<Span>, policy: Policy, lot: u64, now: Moment) -> Self {
+        let (untold, waits, reading, reads, rests, pace) = Default::default();
+        let (supplier, told, advanced) = (Supplier::Nobody, [now; Lane::COUNT], (now, false));
+        Self {
+            places,
+            policy,
+            supplier,
+            alone: None,
+            active: now,
+            lot,
+            has_complained: false,
+            urgent: now,
+            reminder: None,
+            full: None,
+            untold,
+            told,
+            waits,
+            advanced,
+            reading,
+            reads,
+            rests,
+            bulk_rest: None,
+            pace,
+        }
+    }
+
+    pub fn is_unheld(&mut self, chunks: impl IntoIterator<Item = u32>) {
+        self.untold.extend(chunks);
+    }
+
+    pub fn set_supplier(&mut self, supplier: Supplier, unheld: &Unheld) {
+        if std::mem::replace(&mut self.supplier, supplier) != supplier {
+            (self.advanced.1, self.has_complained, self.reminder) = (true, false, None);
+            self.is_unheld(unheld.iter().flatten().copied());
+        }
+    }
+
+    pub fn arrived(&mut self, chunk: u32) {
+        self.rests.remove(&chunk);
+    }
+
+    pub fn lacks_room(&mut self, now: Moment) {
+        if !self.is_full(now) {
+            self.full = Some(Rest::after(self.full, SPANS_IDLE, now));
+        }
+    }
+
+    pub fn is_full(&self, now: Moment) -> bool {
+        self.full.is_some_and(|rest| now < rest.until)
+    }
+
+    /// True, ever more seldom, while another peer is to bring the rest and does not: it may have lost the layer, or its token.
+    pub fn is_to_remind(&mut self, unheld: &Unheld, now: Moment) -> bool {
+        if !matches!(self.supplier, Supplier::Parent(_)) || unheld.iter().all(BTreeSet::is_empty) {
+            return false;
+        }
+        let due = *self.reminder.get_or_insert(Rest { until: now + SPANS_IDLE, next: SPANS_IDLE * 2 });
+        if due.until <= now {
+            self.reminder = Some(Rest::after(Some(due), MOST_PAUSE, now));
+        }
+        due.until <= now
+    }
+
+    /// A parent has come by chunks.
+    pub fn has_come(&mut self, to: ParentId) {
+        if self.supplier == Supplier::Parent(to) {
+            (self.advanced.1, self.alone, self.reminder) = (true, None, None);
+        }
+    }
+
+    /// True when it is time to complain of the supplier, so that the lease moves. Reading alone comes later, and by lot.
+    pub fn note_waits(&mut self, demanded: &BTreeSet<u32>, now: Moment) -> bool {
+        if self.advanced.1 {
+            self.advanced = (now, false);
+        }
+        self.waits.retain(|chunk, _| demanded.contains(chunk));
+        for chunk in demanded {
+            self.waits.entry(*chunk).or_insert(now);
+        }
+        let Some(waited) = self.waits.values().min().map(|since| now.since(*since)) else {
+            self.has_complained = false;
+            self.alone.take_if(|_| self.reading.is_empty() && now.since(self.active) >= SPANS_IDLE);
+            return false;
+        };
+        self.urgent = now;
+        let stalls = waited.min(now.since(self.advanced.0)).checked_sub(self.policy.supplier_stalls());
+        if stalls
+            .max(waited.checked_sub(self.policy.patience))
+            .is_some_and(|over| over >= self.policy.turn_among_many(self.lot) / 2)
+        {
+            self.alone.get_or_insert(Lane::Prefetch);
+        }
+        stalls.is_some() && !std::mem::replace(&mut self.has_complained, true)
+    }
+
+    /// True while what is unheld needs no other help.
+    pub fn is_supplied(&self, now: Moment) -> bool {
+        let is_recent = |since: &Moment| now.since(*since) < self.policy.ask_after();
+        let is_coming = match self.waits.is_empty() {
+            true => is_recent(&self.advanced.0),
+            false => self.waits.values().all(is_recent),
+        };
+        self.rests.is_empty() && (is_coming || !self.reading.is_empty())
+    }
+
+    /// The chunks to tell the supplier of now, by lane. A word may be lost: the supplier had not opened the layer, or had no lease yet.
+    pub fn take_untold(&mut self, unheld: &Unheld, now: Moment) -> [Vec<u32>; Lane::COUNT] {
+        let untold = std::mem::take(&mut self.untold);
+        Lane::ALL.map(|lane| {
+            let (told, unheld) = (&mut self.told[lane as usize], &unheld[lane as usize]);
+            let again = if lane == Lane::Demand { ASK_AFTER / 4 } else { TELL_AGAIN };
+            if now.since(*told) < again {
+                return untold.iter().copied().filter(|chunk| unheld.contains(chunk)).collect();
+            }
+            *told = now;
+            unheld.iter().copied().collect()
+        })
+    }
+
+    pub fn may_read(&self, lane: Lane) -> bool {
+        self.supplier == Supplier::Myself || self.alone.is_some_and(|least| lane <= least)
+    }
+
+    /// Begins a read of the first of the chunks that are wanted in a lane, and of its neighbours in its blob. A reader's request
+    /// also takes what is `nowhere` and not wanted yet, more behind it than before it.
+    pub fn begin(
+        &mut self,
+        lane: Lane,
+        wanted: &BTreeSet<u32>,
+        nowhere: impl Fn(u32) -> bool,
+        now: Moment,
+    ) -> Option<(Span, Vec<u32>)> {
+        let is_over = |rest: Option<&Rest>| rest.is_none_or(|rest| rest.until <= now);
+        if !self.may_read(lane)
+            || (lane > Lane::Demand && (!is_over(self.bulk_rest.as_ref()) || self.is_full(now)))
+        {
+            return None;
+        }
+        let is_free = |chunk: &u32| !self.reading.contains(chunk) && is_over(self.rests.get(chunk));
+        // One bad chunk is not to stand before all others.
+        let untried = wanted.iter().copied().find(|chunk| is_free(chunk) && !self.rests.contains_key(chunk));
+        let first = untried.or_else(|| wanted.iter().copied().find(is_free))?;
+        let way = self.pace.quickest.unwrap_or_default();
+        let most = self.pace.delivers_in(SPAN_TIME.max(way * 4)).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
+        let unasked =
+            self.pace.delivers_in(way * UNASKED_TRIPS).clamp(UNASKED_BYTES.start, UNASKED_BYTES.end);
+        let unasked = if lane == Lane::Demand { unasked } else { 0 };
+        let (mut span, mut chunks) = (self.places[first as usize], vec![first]);
+        let mut extend = |neighbours: &mut dyn Iterator<Item = u32>, unasked: u64| {
+            for chunk in neighbours.filter(|chunk| !self.places[*chunk as usize].range.is_empty()) {
+                let next = self.places[chunk as usize];
+                let most = if wanted.contains(&chunk) { most.max(unasked) } else { unasked };
+                let most = most.min(span.range.length + next.range.length + SPAN_GAP_BYTES);
+                let joined = span.join(next).filter(|joined| joined.range.length <= most);
+                let Some(joined) = joined.filter(|_| nowhere(chunk) && is_free(&chunk)) else { break };
+                span = joined;
+                chunks.push(chunk);
+            }
+        };
+        extend(&mut (first + 1..self.places.len() as u32), unasked * 2 / 3);
+        extend(&mut (0..first).rev(), unasked);
+        self.reading.extend(&chunks);
+        self.active = now;
+        self.reads[lane as usize] += 1;
+        Some((span, chunks))
+    }
+
+    /// Ends a read of chunks, of which the origin did not give the `failed` ones.
+    pub fn end(&mut self, lane: Lane, chunks: &[u32], failed: &[u32], now: Moment) {
+        self.reads[lane as usize] -= 1;
+        for chunk in chunks {
+            self.reading.remove(chunk);
+            let before = self.rests.remove(chunk);
+            self.rests
+                .extend(failed.contains(chunk).then(|| (*chunk, Rest::after(before, MOST_SILENCE, now))));
+        }
+        self.bulk_rest = (!failed.is_empty()).then(|| Rest::after(self.bulk_rest, MOST_PAUSE, now));
+        self.advanced.1 |= failed.is_empty();
+    }
+
+    pub fn delivered(&mut self, bytes: u64, took: Duration) {
+        let quickest = Some(self.pace.quickest.unwrap_or(took).min(took));
+        self.pace =
+            Pace { bytes: self.pace.bytes / 8 * 7 + bytes, time: self.pace.time / 8 * 7 + took, quickest };
+    }
+
+    /// Somebody asks for it: what failed before is tried now.
+    pub fn read_alone(&mut self, now: Moment) {
+        (self.alone, self.active, self.bulk_rest) = (Some(Lane::Background), now, None);
+    }
+}

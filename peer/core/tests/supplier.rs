@@ -1,0 +1,178 @@
+//! Chunks of a seekable layer that no parent holds, as scripts: at so many milliseconds this happens, and the planner says that.
+
+use std::time::Duration;
+
+use d7y_peer_core::{Bits, LayerKey, Limits, ParentId, Planner, Policy, SpanAction, Supplier};
+use d7y_types::rendezvous::NameHash;
+use d7y_types::{ByteRange, Lane, Moment, Role, Sha256Digest, Span};
+
+const LAYER: LayerKey = Sha256Digest([7; 32]);
+const SEED: ParentId = ParentId(0);
+/// Fifty chunks in each of two blobs.
+const CHUNKS: u32 = 100;
+const CHUNK_BYTES: u32 = 128 << 10;
+
+enum Event {
+    Wants(Lane, std::ops::Range<u32>),
+    Reads(u32),
+    Lease(Supplier),
+    SeedHas(u32),
+    /// To the oldest request.
+    OriginGives,
+    OriginFails,
+    DiskIsFull,
+    Nothing,
+}
+use Event::*;
+
+fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
+    let (mut planner, mut reads) = (Planner::new(Limits::default(), NameHash::of("me")), Vec::new());
+    planner.add_layer(LAYER, vec![CHUNK_BYTES; CHUNKS as usize], &Bits::new(CHUNKS));
+    let span = |n: u32| Span {
+        blob: n as u16 / 50,
+        range: ByteRange::new((n % 50 * CHUNK_BYTES).into(), CHUNK_BYTES.into()),
+    };
+    planner.add_spans(
+        LAYER,
+        (0..CHUNKS).map(span).collect(),
+        Policy { patience: Duration::from_secs(10) },
+        Moment::START,
+    );
+    planner.add_parent(SEED, Role::Seed, NameHash::of("seed"));
+    planner.set_holding(LAYER, SEED, Bits::new(CHUNKS));
+    planner.set_supplier(LAYER, supplier);
+    let list = |chunks: &[u32]| format!("{}+{}", chunks.iter().min().unwrap_or(&0), chunks.len());
+    for (ms, event, expected) in script {
+        let now = Moment::START + Duration::from_millis(*ms);
+        match event {
+            Wants(lane, chunks) => {
+                planner.want_for_another(LAYER, &chunks.clone().collect::<Vec<_>>(), *lane, now)
+            }
+            Reads(chunk) => planner.want(LAYER, [*chunk], Lane::Demand, now),
+            Lease(supplier) => planner.set_supplier(LAYER, *supplier),
+            SeedHas(chunk) => planner.add_holding(LAYER, SEED, [*chunk]),
+            OriginGives | OriginFails => {
+                let read: d7y_peer_core::SpanRead = reads.remove(0);
+                let (failed, given) =
+                    read.chunks.split_at(if matches!(event, OriginFails) { read.chunks.len() } else { 0 });
+                given.iter().for_each(|chunk| planner.arrived(LAYER, *chunk, now));
+                planner.span_read(&read, failed, now);
+            }
+            DiskIsFull => planner.lacks_room(LAYER, now),
+            Nothing => {}
+        }
+        let mut said: Vec<_> =
+            planner.next_requests(now).iter().map(|get| format!("get {}", list(&get.chunks))).collect();
+        for action in planner.next_span_actions(now) {
+            said.push(match action {
+                SpanAction::Tell(wanted) => format!("tell {}", list(&wanted.chunks)),
+                SpanAction::Complain(..) => "complain".into(),
+                SpanAction::Read(read) => {
+                    reads.push(read.clone());
+                    format!("read {}", list(&read.chunks))
+                }
+            });
+        }
+        said.extend(planner.take_forgotten(now).iter().map(|_| "remind".into()));
+        assert_eq!(said.join(", "), *expected, "at {ms} ms");
+    }
+}
+
+#[test]
+fn a_read_takes_neighbours_of_its_blob_that_nobody_has() {
+    let script = [
+        (0, Reads(20), "read 19+3"),
+        (1, Wants(Lane::Demand, 21..22), ""),
+        (2, Reads(49), "read 47+3"),
+        (3, SeedHas(81), ""),
+        (4, Reads(80), "read 78+3"),
+    ];
+    check(Supplier::Myself, &script);
+}
+
+#[test]
+fn the_rest_waits_for_quiet_and_a_reader_does_not_wait_for_the_rest() {
+    let script = [
+        (0, Wants(Lane::Background, 0..CHUNKS), ""),
+        (2000, Nothing, "read 0+8, read 8+8, read 16+8"),
+        (2100, Reads(70), "read 69+3"),
+        (2300, OriginGives, ""),
+        (2300, OriginGives, ""),
+        (2300, OriginGives, ""),
+        (2300, OriginGives, ""),
+        (4300, Nothing, "read 24+19, read 43+7, read 50+19"),
+    ];
+    check(Supplier::Myself, &script);
+}
+
+#[test]
+fn a_node_tells_its_supplier_and_reads_only_while_that_brings_nothing() {
+    let script = [
+        (0, Reads(20), "tell 20+1"),
+        (100, Nothing, ""),
+        (3900, Nothing, "tell 20+1"),
+        (4000, Nothing, "complain"),
+        (9000, Nothing, "tell 20+1, read 19+3"),
+        (9010, Reads(40), "tell 40+1, read 39+3"),
+        (9020, SeedHas(90), ""),
+        (9030, Reads(60), "tell 60+1"),
+        (9040, SeedHas(60), "get 60+1"),
+    ];
+    check(Supplier::Parent(SEED), &script);
+}
+
+#[test]
+fn a_supplier_that_brings_all_but_one_chunk_is_not_waited_for_for_ever() {
+    let script = [
+        (0, Reads(20), "tell 20+1"),
+        (9900, SeedHas(1), "tell 20+1"),
+        (15_000, SeedHas(2), "tell 20+1, read 19+3"),
+    ];
+    check(Supplier::Parent(SEED), &script);
+}
+
+#[test]
+fn what_is_wanted_goes_with_the_lease() {
+    let script = [
+        (0, Reads(20), ""),
+        (10, Lease(Supplier::Parent(SEED)), "tell 20+1"),
+        (20, Lease(Supplier::Myself), "read 19+3"),
+    ];
+    check(Supplier::Nobody, &script);
+}
+
+#[test]
+fn what_the_origin_does_not_give_rests_and_keeps_no_other_reader() {
+    let script = [
+        (0, Reads(20), "read 19+3"),
+        (10, OriginFails, ""),
+        (509, Nothing, ""),
+        (510, Nothing, "read 19+3"),
+        (520, OriginFails, ""),
+        (1510, Reads(60), "read 59+3"),
+        (1520, Nothing, "read 19+3"),
+    ];
+    check(Supplier::Myself, &script);
+}
+
+#[test]
+fn a_full_disk_reads_for_its_own_readers_only() {
+    let script = [
+        (0, DiskIsFull, ""),
+        (10, Wants(Lane::Demand, 5..6), ""),
+        (20, Reads(20), "read 19+3"),
+        (500, Wants(Lane::Demand, 5..6), "read 4+3"),
+    ];
+    check(Supplier::Myself, &script);
+}
+
+#[test]
+fn a_supplier_that_does_not_bring_the_rest_is_reminded_and_nobody_reads_for_that() {
+    let script = [
+        (0, Wants(Lane::Background, 0..9), "tell 0+9"),
+        (30_000, Nothing, "tell 0+9, remind"),
+        (80_000, Nothing, "tell 0+9"),
+        (90_000, Nothing, "tell 0+9, remind"),
+    ];
+    check(Supplier::Parent(SEED), &script);
+}

@@ -1,0 +1,189 @@
+//! The index and the pack of a layer as an artifact in the layer's repository (`docs/formats/published.md`).
+
+use bytes::Bytes;
+use d7y_types::{ByteRange, LayerRef, Sha256Digest};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderValue, Method, StatusCode};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use url::Url;
+
+use super::documents::Document;
+use crate::answer::Speaker;
+use crate::certs::Capability;
+use crate::challenge::Challenge;
+use crate::error::OriginError;
+use crate::fetch::{Object, location};
+use crate::origin::Origin;
+use crate::patience::Patience;
+use crate::refusal::refusal;
+use crate::token::Target;
+use crate::transport::{Ask, Lane, Paused, Reply};
+
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+/// Of the config, which says the type of an artifact to registries of any age.
+const ARTIFACT: &str = "application/vnd.d7y.index.config.v1+json";
+const INDEX: &str = "application/vnd.d7y.index.v1";
+const PACK: &str = "application/vnd.d7y.pack.v1";
+const MAX_MANIFEST_BYTES: usize = 4 << 20;
+
+/// A blob that the registry has.
+#[derive(Debug, Clone, Copy)]
+pub struct Pushed {
+    pub digest: Sha256Digest,
+    pub bytes: u64,
+}
+
+/// One request of a push (distribution specification, "Push").
+struct Upload<'a> {
+    method: Method,
+    url: Url,
+    media_type: &'static str,
+    body: &'a Bytes,
+}
+
+/// A layer may be in many images, and a seed is asked for layers: the artifact is found by the layer alone.
+fn tag(layer: &LayerRef) -> String {
+    format!("d7y-{}", layer.task().to_hex())
+}
+
+impl Origin {
+    /// The published index of a layer, unverified; nothing where there is none of at most so many bytes.
+    ///
+    /// # Errors
+    /// As [`Self::open_blob`].
+    pub async fn published_index(
+        &self,
+        layer: &LayerRef,
+        most_bytes: u64,
+    ) -> Result<Option<Vec<u8>>, OriginError> {
+        let manifest = match self
+            .manifest((&layer.registry, &layer.repository), &tag(layer), MAX_MANIFEST_BYTES)
+            .await
+        {
+            Err(OriginError::NoImage { .. }) => return Ok(None),
+            manifest => manifest?,
+        };
+        let Some(Document::Manifest(manifest)) = Document::parse(&manifest) else { return Ok(None) };
+        let index = manifest
+            .layers
+            .iter()
+            .find(|blob| blob.media_type == INDEX && (1..=most_bytes).contains(&blob.size));
+        let Some(index) = index else { return Ok(None) };
+        let blob = LayerRef { digest: index.digest, size: index.size, ..layer.clone() };
+        self.read_part(&blob, ByteRange::new(0, blob.size)).await.map(Some)
+    }
+
+    /// Pushes a blob into the repository of a layer, in one request.
+    ///
+    /// # Errors
+    /// What retrying did not mend; [`OriginError::Unauthorized`] without the right to push.
+    pub async fn push_blob(&self, beside: &LayerRef, content: Vec<u8>) -> Result<Pushed, OriginError> {
+        let pushed =
+            Pushed { digest: Sha256Digest(Sha256::digest(&content).into()), bytes: content.len() as u64 };
+        self.push(beside, Object::Blob(pushed.digest), content.into()).await.map(|()| pushed)
+    }
+
+    /// Makes an index, whose pack has been pushed in these parts, that of a layer.
+    ///
+    /// # Errors
+    /// As [`Self::push_blob`].
+    pub async fn publish(
+        &self,
+        layer: &LayerRef,
+        index: Vec<u8>,
+        pack: &[Pushed],
+    ) -> Result<(), OriginError> {
+        let descriptor = |media_type, blob: &Pushed| json!({ "mediaType": media_type, "digest": blob.digest, "size": blob.bytes });
+        let config = self.push_blob(layer, json!({ "layer": layer.digest }).to_string().into()).await?;
+        let mut layers = vec![descriptor(INDEX, &self.push_blob(layer, index).await?)];
+        layers.extend(pack.iter().map(|part| descriptor(PACK, part)));
+        let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": descriptor(ARTIFACT, &config), "layers": layers });
+        self.push(layer, Object::Manifest(&tag(layer)), manifest.to_string().into()).await
+    }
+
+    async fn push(&self, beside: &LayerRef, object: Object<'_>, body: Bytes) -> Result<(), OriginError> {
+        let mut route =
+            self.route((&beside.registry, &beside.repository), Capability::Pull).await?.registry_only();
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            match self
+                .push_once(Target { endpoint, repository: &beside.repository }, object, &body, patience)
+                .await
+            {
+                Ok(()) => return Ok(()),
+                Err(error) => route.after(error)?,
+            }
+        }
+    }
+
+    async fn push_once(
+        &self,
+        target: Target<'_>,
+        object: Object<'_>,
+        body: &Bytes,
+        patience: &mut Patience,
+    ) -> Result<(), OriginError> {
+        let url = target.endpoint.url(target.repository, object);
+        let mut put = Upload { method: Method::PUT, url, media_type: MANIFEST, body };
+        if let Object::Blob(digest) = object {
+            put.media_type = "application/octet-stream";
+            let url = put.url.join("uploads/").expect("a relative path");
+            let Reply { headers, host, .. } = self
+                .upload(
+                    target,
+                    Upload { method: Method::POST, url: url.clone(), body: &Bytes::new(), ..put },
+                    patience,
+                )
+                .await?;
+            put.url = location(&url, &headers).map_err(|fault| OriginError::Redirect { host, fault })?;
+            put.url.query_pairs_mut().append_pair("digest", &digest.to_string());
+        }
+        self.upload(target, put, patience).await.map(drop)
+    }
+
+    /// Answers one challenge, which names the right to push.
+    async fn upload(
+        &self,
+        target: Target<'_>,
+        upload: Upload<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        let (tokens, is_registry) = (&self.fetcher.tokens, target.endpoint.owns(&upload.url));
+        let (mut authorization, mut may_renew) = (tokens.current(target), is_registry);
+        loop {
+            let mut headers = tokens.own_headers(target);
+            headers.extend(authorization.iter().map(|known| (AUTHORIZATION, known.header.clone())));
+            if !is_registry {
+                headers.clear();
+            }
+            headers.extend([
+                (CONTENT_TYPE, HeaderValue::from_static(upload.media_type)),
+                (CONTENT_LENGTH, upload.body.len().into()),
+            ]);
+            let (client, method, body) =
+                (&target.endpoint.client, upload.method.clone(), upload.body.clone());
+            let ask = Ask {
+                if_paused: Paused::Wait,
+                lane: Lane::Quick,
+                client,
+                method,
+                url: &upload.url,
+                headers,
+                body,
+            };
+            let reply = self.fetcher.transport.send(ask, patience).await?;
+            match Challenge::choose(&reply.headers) {
+                _ if reply.status.is_success() => return Ok(reply),
+                Some(challenge)
+                    if reply.status == StatusCode::UNAUTHORIZED && std::mem::take(&mut may_renew) =>
+                {
+                    drop(reply);
+                    authorization =
+                        Some(tokens.renew(target, &challenge, authorization.as_ref(), patience).await?);
+                }
+                _ => return Err(refusal(target, Speaker::Registry, reply, patience).await),
+            }
+        }
+    }
+}

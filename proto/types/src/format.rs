@@ -1,0 +1,130 @@
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Sha256Digest;
+
+const NYDUS_BLOB: &str = "application/vnd.oci.image.layer.nydus.blob.v1";
+const NYDUS_BOOTSTRAP: &str = "containerd.io/snapshot/nydus-bootstrap";
+const ESTARGZ_TOC: &str = "containerd.io/snapshot/stargz/toc.digest";
+/// Of containers/storage, and of stargz-snapshotter.
+const ZSTD_CHUNKED: [&str; 2] = ["io.github.containers.zstd-chunked", "io.containers.zstd-chunked"];
+
+/// The format of a layer's blob, by its descriptor in the manifest (`docs/formats`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Format {
+    #[default]
+    Tar,
+    /// A tar with a table of contents, whose JSON has this digest.
+    Estargz { toc: Sha256Digest },
+    /// A tar with a table of contents in a zstd frame: its digest, and its place in the blob in bytes.
+    ZstdChunked { toc: Sha256Digest, offset: u64, length: u64 },
+    /// Data of a Nydus image. Never a task: the bootstrap above it has the files.
+    NydusBlob,
+    /// A tar that holds the metadata of a whole Nydus image.
+    NydusBootstrap,
+    /// An EROFS image.
+    Erofs,
+}
+
+impl Format {
+    /// From a descriptor's media type and annotations. Malformed annotations leave a tar.
+    pub fn of<'a>(
+        media_type: &str,
+        annotation: impl Fn(&str) -> Option<&'a String>,
+    ) -> Result<(Self, Compression), MediaTypeError> {
+        let compression = match media_type {
+            NYDUS_BLOB => return Ok((Self::NydusBlob, Compression::None)),
+            "application/vnd.erofs.layer.v1" => return Ok((Self::Erofs, Compression::None)),
+            "application/vnd.erofs.layer.v1+zstd" => return Ok((Self::Erofs, Compression::Zstd)),
+            tar => Compression::from_media_type(tar)?,
+        };
+        let chunked = |prefix: &&str| {
+            let toc = annotation(&format!("{prefix}.manifest-checksum"))?.parse().ok()?;
+            let mut numbers = annotation(&format!("{prefix}.manifest-position"))?.split(':');
+            let (offset, length) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
+            Some(Self::ZstdChunked { toc, offset, length })
+        };
+        let format = match compression {
+            _ if annotation(NYDUS_BOOTSTRAP).is_some_and(|value| value == "true") => {
+                Some(Self::NydusBootstrap)
+            }
+            Compression::Zstd => ZSTD_CHUNKED.iter().find_map(chunked),
+            Compression::Gzip => {
+                annotation(ESTARGZ_TOC).and_then(|toc| Some(Self::Estargz { toc: toc.parse().ok()? }))
+            }
+            Compression::None => None,
+        };
+        Ok((format.unwrap_or_default(), compression))
+    }
+
+    pub fn is_tar(&self) -> bool {
+        *self == Self::Tar
+    }
+
+    /// True for a tar that is read by its table of contents. Nothing ties that table to the diff id.
+    pub fn has_toc(self) -> bool {
+        matches!(self, Self::Estargz { .. } | Self::ZstdChunked { .. })
+    }
+
+    /// True where the image says in which bytes of its blobs each file lies.
+    pub fn is_seekable(self) -> bool {
+        self.has_toc() || self == Self::NydusBootstrap
+    }
+
+    /// True where containerd can unpack the layer by itself.
+    pub fn unpacks(self) -> bool {
+        self.is_tar() || self.has_toc()
+    }
+
+    /// True where an index of the layer is proof of its diff id.
+    pub fn proves_diff_id(self) -> bool {
+        !self.has_toc() && self != Self::NydusBlob
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Tar => "tar",
+            Self::Estargz { .. } => "estargz",
+            Self::ZstdChunked { .. } => "zstd:chunked",
+            Self::NydusBlob => "nydus blob",
+            Self::NydusBootstrap => "nydus",
+            Self::Erofs => "erofs",
+        })
+    }
+}
+
+/// What a layer blob's bytes are wrapped in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Compression {
+    None,
+    Gzip,
+    Zstd,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("media type {0:?} is not a layer that d7y can mount")]
+pub struct MediaTypeError(String);
+
+impl Compression {
+    /// From a layer's media type (OCI image specification, media-types.md; Docker image manifest v2, schema 2).
+    pub fn from_media_type(media_type: &str) -> Result<Self, MediaTypeError> {
+        match media_type {
+            "application/vnd.oci.image.layer.v1.tar"
+            | "application/vnd.oci.image.layer.nondistributable.v1.tar"
+            | "application/vnd.docker.image.rootfs.diff.tar" => Ok(Self::None),
+            "application/vnd.oci.image.layer.v1.tar+gzip"
+            | "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip"
+            | "application/vnd.docker.image.rootfs.diff.tar.gzip"
+            | "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip" => Ok(Self::Gzip),
+            "application/vnd.oci.image.layer.v1.tar+zstd"
+            | "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd"
+            | "application/vnd.docker.image.rootfs.diff.tar.zstd" => Ok(Self::Zstd),
+            other => Err(MediaTypeError(other.chars().take(128).collect())),
+        }
+    }
+}

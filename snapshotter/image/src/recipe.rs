@@ -1,0 +1,178 @@
+//! The recipe of a chunk of a seekable layer: how a span of a foreign blob becomes a range of the device.
+//!
+//! Nobody has seen such a chunk when its index is made, so the index has the hash of the recipe, and the recipe has the digests that
+//! the image gives. A frame is the recipe's length (u32), the recipe, and the span as the registry has it: whoever has the chunk's record
+//! can verify it.
+//!
+//! A recipe is a row of *members*, each decoded by itself: coding u8, bit u8, byte before u8, then u32 each: start in the span, bytes
+//! stored, bytes decoded, bytes of the window, number of slices; the window; the *slices*. A slice is: offset in what is decoded u32,
+//! bytes u32, offset in the chunk i32, algorithm u8, digest 32. What of a slice lies outside the chunk is hashed and dropped.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use d7y_types::{ChunkHash, Span};
+use sha2::Digest as _;
+
+use crate::build::gzip::{Gzip, Inlet};
+use crate::fields::Fields;
+use crate::index::Chunk;
+
+const MEMBER_BYTES: usize = 23;
+const SLICE_BYTES: usize = 45;
+/// Bytes that one recipe may decode and hash together: both for two of the largest foreign chunks, and some neighbours.
+pub(crate) const MAX_WORK_BYTES: u64 = 72 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Coding {
+    Stored = 0,
+    Lz4Block = 1,
+    Gzip = 2,
+    Zstd = 3,
+    /// Gzip from a [`Resume`] on.
+    Deflate = 4,
+}
+
+/// The state of a gzip decoder between two blocks.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Resume {
+    /// So many bits of `byte`, which stands before the member, are used up; 0 for all.
+    pub bit: u8,
+    pub byte: u8,
+    pub window: Vec<u8>,
+}
+
+/// Bytes of a blob that are decoded as one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub span: Span,
+    pub coding: Coding,
+    /// As far as any slice reaches; of an LZ4 block all.
+    pub decoded_bytes: u32,
+    pub resume: Option<Arc<Resume>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Algorithm {
+    Blake3 = 0,
+    Sha256 = 1,
+}
+
+/// Bytes of a file that have one digest: a chunk, in the words of the foreign formats.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Slice {
+    pub member: Member,
+    pub inner_offset: u32,
+    pub bytes: u32,
+    pub algorithm: Algorithm,
+    pub digest: [u8; 32],
+}
+
+impl Algorithm {
+    pub fn numbered(number: u32) -> Option<Self> {
+        [Self::Blake3, Self::Sha256].get(number as usize).copied()
+    }
+
+    pub fn digest(self, data: &[u8]) -> [u8; 32] {
+        match self {
+            Self::Blake3 => blake3::hash(data).into(),
+            Self::Sha256 => sha2::Sha256::digest(data).into(),
+        }
+    }
+}
+
+impl Coding {
+    pub fn numbered(number: u32) -> Option<Self> {
+        [Self::Stored, Self::Lz4Block, Self::Gzip, Self::Zstd, Self::Deflate].get(number as usize).copied()
+    }
+
+    /// Fills `out` with the first bytes that `stored` decodes to.
+    pub fn decode(self, mut stored: &[u8], resume: Resume, out: &mut [u8]) -> io::Result<()> {
+        match self {
+            Self::Stored => stored.read_exact(out),
+            Self::Lz4Block => match lz4_flex::block::decompress_into(stored, out) {
+                Ok(bytes) if bytes == out.len() => Ok(()),
+                _ => Err(io::ErrorKind::InvalidData.into()),
+            },
+            Self::Gzip => Gzip::new(stored, u64::MAX).read_exact(out),
+            Self::Zstd => zstd::Decoder::with_buffer(stored)?.read_exact(out),
+            Self::Deflate => {
+                let Resume { bit, byte, window } = resume;
+                let before = &[byte][..usize::from(bit > 0)];
+                Gzip::begin_at(before.chain(stored), &Inlet { blob_offset: 0, bit, offset: 0, window })?
+                    .read_exact(out)
+            }
+        }
+    }
+}
+
+/// Never that of a chunk's data.
+pub(crate) fn hash(recipe: &[u8]) -> ChunkHash {
+    ChunkHash(blake3::derive_key("d7y recipe 1", recipe))
+}
+
+/// The recipe of slices, each with its offset on the device, for a chunk and a span that begin at these offsets. `None` for one that
+/// is too much work; else with that work, in bytes.
+pub(crate) fn encode(
+    slices: &[(u64, &Slice)],
+    device_offset: u64,
+    blob_offset: u64,
+) -> Option<(Vec<u8>, u64)> {
+    let (mut out, mut work, none) = (Vec::new(), 0, Resume::default());
+    for slices in slices.chunk_by(|(_, one), (_, next)| one.member == next.member) {
+        let Member { span: Span { range, .. }, coding, decoded_bytes, resume } = &slices[0].1.member;
+        let Resume { bit, byte, window } = resume.as_deref().unwrap_or(&none);
+        out.extend([*coding as u8, *bit, *byte]);
+        let decoded = u64::from(*decoded_bytes);
+        for number in
+            [range.offset - blob_offset, range.length, decoded, window.len() as u64, slices.len() as u64]
+        {
+            out.extend(u32::try_from(number).ok()?.to_le_bytes());
+        }
+        out.extend(window);
+        work += decoded;
+        for (at, slice) in slices {
+            out.extend(slice.inner_offset.to_le_bytes());
+            out.extend(slice.bytes.to_le_bytes());
+            out.extend(i32::try_from(at.checked_signed_diff(device_offset)?).ok()?.to_le_bytes());
+            out.push(slice.algorithm as u8);
+            out.extend(slice.digest);
+            work += u64::from(slice.bytes);
+        }
+    }
+    (work <= MAX_WORK_BYTES).then_some((out, work))
+}
+
+/// The bytes of a chunk of [`Codec::Span`](crate::Codec), verified; `None` for a frame that is not the chunk's.
+pub fn decode_span(chunk: &Chunk, mut frame: &[u8]) -> Option<Vec<u8>> {
+    let length = Fields::take(&mut frame, 4)?.u32(0);
+    let rest = &mut Fields::take(&mut frame, length as usize)?.0;
+    if hash(rest) != chunk.hash {
+        return None;
+    }
+    let (mut data, mut decoded, mut work) = (vec![0; chunk.bytes() as usize], Vec::new(), MAX_WORK_BYTES);
+    while !rest.is_empty() {
+        let member = Fields::take(rest, MEMBER_BYTES)?;
+        let [coding, bit, byte] = member.array(0);
+        let stored = Fields::within(frame, member.u32(3).into(), member.u32(7).into())?;
+        let resume =
+            Resume { bit: bit % 8, byte, window: Fields::take(rest, member.u32(15) as usize)?.0.into() };
+        work = work.checked_sub(member.u32(11).into())?;
+        decoded.resize(member.u32(11) as usize, 0);
+        Coding::numbered(coding.into())?.decode(stored.0, resume, &mut decoded).ok()?;
+        for _ in 0..member.u32(19) {
+            let slice = Fields::take(rest, SLICE_BYTES)?;
+            work = work.checked_sub(slice.u32(4).into())?;
+            let bytes = Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0;
+            if Algorithm::numbered(slice.0[12].into())?.digest(bytes) != slice.array(13) {
+                return None;
+            }
+            let at = slice.u32(8).cast_signed();
+            let from = bytes.get(at.min(0).unsigned_abs() as usize..)?;
+            let to = data.get_mut(at.max(0) as usize..)?;
+            let common = from.len().min(to.len());
+            to[..common].copy_from_slice(&from[..common]);
+        }
+    }
+    Some(data)
+}

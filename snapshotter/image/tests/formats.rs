@@ -1,0 +1,181 @@
+//! Foreign formats give the files that their tars have.
+#![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
+
+mod fixture;
+
+use std::os::unix::fs::FileExt;
+
+use d7y_image::{
+    BuildError, BuildOptions, Codec, Fault, IndexSigner, LayerIndex, NodeKind, build_erofs_layer,
+    decode_span, index_of_rafs, index_of_toc, layer_tree,
+};
+use d7y_types::{ByteRange, Compression, Format, LayerRef};
+use fixture::{Built, Store, build, compress, layer_ref, listing, sha256};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+const TAR: &[u8] = include_bytes!("foreign/files.tar");
+const BOOTSTRAP: &[u8] = include_bytes!("foreign/batch.boot");
+const BLOB: &[u8] = include_bytes!("foreign/batch.blob");
+
+/// As a node has it: from the sealed index, frame by frame.
+fn unpacked(index: &LayerIndex, blob: &[u8]) -> Option<Built> {
+    let sealed = IndexSigner::from_hex(&"1".repeat(64)).unwrap().seal(index).unwrap();
+    let (index, spans, store) =
+        (LayerIndex::decode(&sealed).unwrap(), LayerIndex::spans_in(&sealed), Store::new());
+    store.device.set_len(index.device_bytes()).unwrap();
+    for (number, chunk) in (0..).zip(&index.chunks).filter(|(_, chunk)| chunk.codec != Codec::Zero) {
+        let frame = spans.as_ref().unwrap().frame(number, 0, blob).unwrap();
+        assert_eq!(frame.len(), chunk.frame_bytes as usize);
+        store.device.write_all_at(&decode_span(chunk, &frame)?, chunk.device_range().offset).unwrap();
+    }
+    Some(Built { index, store })
+}
+
+fn of_rafs(bootstrap: &[u8]) -> Result<LayerIndex, BuildError> {
+    let read = &mut |_, range: ByteRange| Ok(BLOB[range.offset as usize..range.end() as usize].to_vec());
+    index_of_rafs(&layer_ref(b"", b"", Compression::None), bootstrap, read, &BuildOptions::default())
+}
+
+fn of_erofs(image: &[u8], diff: &[u8]) -> Result<Built, BuildError> {
+    let (blob, mut store, scratch) =
+        (compress(image, Compression::Zstd), Store::new(), tempfile::tempfile().unwrap());
+    let index = build_erofs_layer(
+        &layer_ref(&blob, diff, Compression::Zstd),
+        &*blob,
+        &scratch,
+        &mut store,
+        &BuildOptions::default(),
+    )?;
+    Ok(Built { index, store })
+}
+
+fn of_toc(entries: &Value, blob_bytes: u64) -> Result<LayerIndex, BuildError> {
+    let format = Format::ZstdChunked { toc: sha256(b""), offset: 0, length: 0 };
+    let spec = LayerRef { format, size: blob_bytes, ..layer_ref(b"", b"", Compression::Zstd) };
+    index_of_toc(
+        &spec,
+        json!({ "version": 1, "entries": entries }).to_string().as_bytes(),
+        &BuildOptions::default(),
+    )
+}
+
+fn content(built: &Built, path: &str) -> Vec<u8> {
+    let tree = layer_tree(&built.index).unwrap();
+    let NodeKind::Regular { device_offset, size } = tree.node(tree.lookup(path.as_bytes()).unwrap()).kind
+    else {
+        panic!("{path}")
+    };
+    built.store.read(device_offset, size)
+}
+
+fn assert_is_the_tar(built: &Built) {
+    let tar = build(TAR).unwrap();
+    // The root is not the layer's to describe.
+    assert_eq!(listing(built)[1..], listing(&tar)[1..]);
+    for path in ["d/1", "d/5", "d/long", "d/zeros"] {
+        assert!(content(built, path) == content(&tar, path), "{path}");
+    }
+}
+
+#[test]
+fn batches_of_nydus_and_an_erofs_image_have_the_files_of_their_tar() {
+    assert_is_the_tar(&unpacked(&of_rafs(BOOTSTRAP).unwrap(), BLOB).unwrap());
+    let image = include_bytes!("foreign/files.erofs");
+    assert_is_the_tar(&of_erofs(image, image).unwrap());
+    assert_eq!(of_erofs(image, TAR).err().unwrap().fault(), Fault::Content);
+}
+
+#[test]
+fn no_bit_of_a_frame_changes_its_chunk_unnoticed() {
+    let index = of_rafs(BOOTSTRAP).unwrap();
+    let (chunk, mut frame) = (&index.chunks[0], index.spans.frame(0, 0, BLOB).unwrap());
+    let right = decode_span(chunk, &frame).unwrap();
+    for at in 0..frame.len() {
+        frame[at] ^= 1 << (at % 8);
+        assert!(decode_span(chunk, &frame).is_none_or(|data| data == right), "{at}");
+        frame[at] ^= 1 << (at % 8);
+    }
+}
+
+#[test]
+fn what_is_not_taken_is_said_by_name() {
+    let file =
+        |size: u64| json!({ "name": "a", "type": "reg", "size": size, "offset": 1, "digest": sha256(b"") });
+    let far = |n: u32| json!({ "name": "a", "type": "reg", "size": 1, "offset": 1 + n % 2 * 9999, "innerOffset": 35 << 20, "digest": sha256(b"") });
+    let xattrs: Value = (0..2000).map(|n| (format!("user.{n}"), "")).collect();
+    let compressed = include_bytes!("foreign/compressed.erofs");
+    let table = [
+        (of_toc(&(0..2000).map(far).collect(), 20_000).err(), "has to be decoded"),
+        (of_toc(&json!([{ "name": "a", "type": "dir", "xattrs": xattrs }]), 99).err(), "malformed"),
+        (of_rafs(include_bytes!("foreign/encrypted.boot")).err(), "encrypted"),
+        (of_rafs(include_bytes!("foreign/files.erofs")).err(), "Nydus v3"),
+        (of_rafs(&BOOTSTRAP[..9000]).err(), "malformed"),
+        (of_erofs(compressed, compressed).err(), "without -z"),
+        (of_toc(&json!([file(18 << 20)]), 99).err(), "larger than 16 MiB"),
+        (of_toc(&json!([file(u64::MAX)]), 99).err(), "larger than 16 MiB"),
+        (of_toc(&json!([file(1)]), 1).err(), "malformed"),
+        (of_toc(&json!([file(9), { "type": "chunk", "chunkOffset": 10 }]), 99).err(), "malformed"),
+        (of_toc(&json!([{ "name": "a", "type": "reg", "size": 1 }]), 99).err(), "without a digest"),
+        (of_toc(&json!([{ "name": "../a", "type": "dir" }]), 99).err(), "out of its root"),
+        (of_toc(&json!(vec![file(16 << 20); 17_000]), 16 << 20).err(), "uncompressed"),
+    ];
+    for (error, words) in table {
+        let error = error.expect(words);
+        assert!(error.fault() == Fault::NotTaken && error.to_string().contains(words), "{words}: {error}");
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Stored {
+    Alone,
+    WithThePartBefore,
+    AsZeros,
+}
+
+/// The table of contents, the blob, and the content of files that are cut into these parts.
+fn chunked(files: &[Vec<(usize, Stored)>]) -> (Value, Vec<u8>, Vec<Vec<u8>>) {
+    let (mut entries, mut blob, mut member, mut contents) = (Vec::new(), Vec::new(), vec![0], Vec::new());
+    for (name, parts) in files.iter().enumerate() {
+        let (size, mut content): (usize, _) = (parts.iter().map(|(bytes, _)| bytes).sum(), Vec::new());
+        for (bytes, stored) in parts {
+            if !matches!(stored, Stored::WithThePartBefore) {
+                blob.extend(zstd::bulk::compress(&std::mem::take(&mut member), 1).unwrap());
+            }
+            let mut data = vec![0; *bytes];
+            let is_zeros = matches!(stored, Stored::AsZeros);
+            if !is_zeros {
+                blake3::Hasher::new().update(&entries.len().to_le_bytes()).finalize_xof().fill(&mut data);
+            }
+            entries.push(json!({
+                "name": name.to_string(), "type": if content.is_empty() { "reg" } else { "chunk" }, "size": size,
+                "offset": blob.len(), "innerOffset": member.len(), "chunkOffset": content.len(),
+                "chunkDigest": sha256(&data), "chunkType": if is_zeros { "zeros" } else { "" },
+            }));
+            member.extend_from_slice(&data);
+            content.extend_from_slice(&data);
+        }
+        contents.push(content);
+    }
+    blob.extend(zstd::bulk::compress(&member, 1).unwrap());
+    (entries.into(), blob, contents)
+}
+
+fn part() -> impl Strategy<Value = (usize, Stored)> {
+    let bytes = prop_oneof![4 => 1..5000_usize, 3 => (1..20_usize).prop_map(|blocks| blocks * 4096), 1 => 1..1_200_000_usize];
+    (bytes, prop::sample::select(&[Stored::Alone, Stored::Alone, Stored::WithThePartBefore, Stored::AsZeros]))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(300))]
+    #[test]
+    fn files_come_out_whole_however_they_were_cut(files in prop::collection::vec(prop::collection::vec(part(), 1..7), 0..7)) {
+        let (entries, blob, contents) = chunked(&files);
+        let index = of_toc(&entries, blob.len() as u64).unwrap();
+        prop_assert!(index == of_toc(&entries, blob.len() as u64).unwrap());
+        let built = unpacked(&index, &blob).unwrap();
+        for (name, expected) in contents.iter().enumerate() {
+            prop_assert!(content(&built, &name.to_string()) == *expected, "file {name}");
+        }
+    }
+}

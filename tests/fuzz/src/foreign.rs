@@ -1,0 +1,130 @@
+//! Nydus bootstraps, tables of contents, EROFS images, recipes: whatever is taken gives an index that every node can open.
+
+use std::cell::RefCell;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+
+use d7y_image::{
+    BuildOptions, Chunk, ChunkSink, Codec, LayerIndex, Limits, build_erofs_layer, decode_span, index_of_rafs,
+    index_of_toc, layer_tree,
+};
+use d7y_types::{ByteRange, ChunkHash, Compression, Format, LayerRef};
+
+use crate::fixture::{layer_ref, sha256};
+use crate::seeds::Seeds;
+
+const BOOTSTRAP: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/batch.boot");
+const BLOB: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/batch.blob");
+const EROFS: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/files.erofs");
+
+fn options() -> BuildOptions {
+    let limits = Limits { metadata_bytes: 1 << 20, uncompressed_bytes: 64 << 20, ..Limits::default() };
+    BuildOptions { limits, ..BuildOptions::default() }
+}
+
+fn assert_opens(index: LayerIndex) {
+    let sealed = [index.encode().expect("it is small"), vec![0; 96]].concat();
+    let decoded = LayerIndex::decode(&sealed).expect("what was made can be decoded");
+    layer_tree(&decoded).expect("and mounted");
+    assert!(
+        decoded.chunks == index.chunks && LayerIndex::spans_in(&sealed).unwrap_or_default() == index.spans
+    );
+}
+
+fn of_rafs(blob: &[u8], bootstrap: &[u8]) -> Option<LayerIndex> {
+    let read = &mut |_, range: ByteRange| {
+        Ok(blob.get(range.offset as usize..range.end() as usize).unwrap_or_default().to_vec())
+    };
+    index_of_rafs(&layer_ref(b"", b"", Compression::None), bootstrap, read, &options()).ok()
+}
+
+pub fn rafs_seeds() -> Seeds {
+    vec![[BLOB, BOOTSTRAP].concat()]
+}
+
+/// A blob, then the bootstrap.
+pub fn rafs(data: &[u8]) {
+    data.split_at_checked(BLOB.len())
+        .and_then(|(blob, bootstrap)| of_rafs(blob, bootstrap))
+        .into_iter()
+        .for_each(assert_opens);
+}
+
+pub fn toc_seeds() -> Seeds {
+    let digest = sha256(b"");
+    let entries = serde_json::json!([
+        { "name": "d/", "type": "dir", "mode": 493, "modtime": "2026-01-02T03:04:05.6+01:00", "xattrs": { "user.a": "Yg==" } },
+        { "name": "d/f", "type": "reg", "size": 3_000_000, "offset": 100, "chunkDigest": digest },
+        { "type": "chunk", "offset": 9000, "chunkOffset": 1_500_001, "chunkType": "zeros" },
+        { "type": "chunk", "offset": 9100, "chunkOffset": 1_600_000, "innerOffset": 7, "chunkDigest": digest },
+        { "name": ".prefetch.landmark", "type": "reg", "size": 1, "offset": 20_000, "digest": digest },
+        { "name": "l", "type": "symlink", "linkName": "d" },
+        { "name": "l/h", "type": "hardlink", "linkName": "d/f", "uid": 1 },
+        { "name": ".wh.c", "type": "char", "devMajor": 1, "devMinor": 3 },
+    ]);
+    vec![format!(r#"{{"version":1,"entries":{entries}}}"#).into()]
+}
+
+pub fn toc(data: &[u8]) {
+    let spec = LayerRef {
+        format: Format::Estargz { toc: sha256(b"") },
+        size: u64::MAX,
+        ..layer_ref(b"", b"", Compression::Gzip)
+    };
+    index_of_toc(&spec, data, &options()).into_iter().for_each(assert_opens);
+}
+
+pub fn erofs_seeds() -> Seeds {
+    vec![EROFS.into()]
+}
+
+pub fn erofs(data: &[u8]) {
+    let (spec, scratch) = (layer_ref(data, data, Compression::None), Memory::default());
+    build_erofs_layer(&spec, data, &scratch, &mut Memory::default(), &options())
+        .into_iter()
+        .for_each(assert_opens);
+}
+
+pub fn recipe_seeds() -> Seeds {
+    let index = of_rafs(BLOB, BOOTSTRAP).expect("a test has read it");
+    (0..index.chunks.len() as u32).filter_map(|chunk| index.spans.frame(chunk, 0, BLOB)).collect()
+}
+
+/// A frame from a peer that has made the chunk's record too.
+pub fn recipe(data: &[u8]) {
+    let Some((length, rest)) = data.split_first_chunk() else { return };
+    let hash = ChunkHash(blake3::derive_key(
+        "d7y recipe 1",
+        rest.get(..u32::from_le_bytes(*length) as usize).unwrap_or_default(),
+    ));
+    let chunk = Chunk {
+        device_block: 0,
+        blocks: 9,
+        pack_offset: 0,
+        frame_bytes: data.len() as u32,
+        codec: Codec::Span,
+        hash,
+    };
+    assert!(decode_span(&chunk, data).is_none_or(|data| data.len() as u64 == chunk.bytes()));
+}
+
+/// A file that is written front to back; as a sink it keeps nothing.
+#[derive(Default)]
+struct Memory(RefCell<Vec<u8>>);
+
+impl FileExt for Memory {
+    fn read_at(&self, out: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.0.borrow().get(offset as usize..).unwrap_or_default().read(out)
+    }
+
+    fn write_at(&self, bytes: &[u8], _: u64) -> io::Result<usize> {
+        self.0.borrow_mut().extend(bytes);
+        Ok(bytes.len())
+    }
+}
+
+impl ChunkSink for Memory {
+    fn chunk(&mut self, _: u32, _: &Chunk, _: &[u8], _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,74 @@
+//! Images in other formats, made by the tools of those formats.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use super::client::{Nerdctl, Reference};
+use super::command::{command, run};
+use super::host::Link;
+use super::lab::Lab;
+use super::node::Node;
+
+/// nerdctl on a node of its own.
+pub struct Converter {
+    node: Node,
+    nerdctl: Nerdctl,
+    builder: String,
+    skopeo: Option<PathBuf>,
+}
+
+impl Converter {
+    /// # Errors
+    /// There is no nerdctl, or containerd does not start.
+    pub fn start(lab: &Lab) -> Result<Self> {
+        let nerdctl =
+            Nerdctl::new(lab.places.nerdctl().context("converting takes nerdctl, which is built with Go")?);
+        let builder =
+            format!("--nydus-builder-path={}", lab.places.nydus_image().unwrap_or_default().display());
+        Ok(Self {
+            node: Node::start(lab, lab.host("converter", Link(None))?, None)?,
+            nerdctl,
+            builder,
+            skopeo: lab.places.recent_skopeo(),
+        })
+    }
+
+    /// Pushes the image anew into a repository. `how` has the options of `nerdctl image convert`, or is `skopeo` for the zstd:chunked of
+    /// containers/storage.
+    ///
+    /// # Errors
+    /// The tool's.
+    pub fn convert(&self, image: &Reference, repository: &str, how: &str) -> Result<Reference> {
+        let converted = Reference { repository: repository.into(), ..image.clone() };
+        let (from, to) = (image.to_string(), converted.to_string());
+        if how == "skopeo" {
+            // By way of a directory: in the same registry it would link the blobs that are there.
+            let between = format!("oci:{}:it", self.node.host.dir.join(repository).display());
+            let skopeo = self.skopeo.as_ref().context("no recent skopeo is installed")?;
+            let copy = || {
+                command(
+                    skopeo,
+                    [
+                        "--insecure-policy",
+                        "copy",
+                        "--quiet",
+                        "--src-tls-verify=false",
+                        "--dest-tls-verify=false",
+                    ],
+                )
+            };
+            run(copy().args(["--dest-compress-format=zstd:chunked", &format!("docker://{from}"), &between]))?;
+            run(copy().args(["--preserve-digests", &between, &format!("docker://{to}")]))?;
+            return Ok(converted);
+        }
+        let nerdctl = || self.nerdctl.command(&self.node);
+        run(nerdctl().args(["pull", "--quiet", "--unpack=false", &from]))?;
+        run(nerdctl()
+            .args(["image", "convert", "--oci", &self.builder])
+            .args(how.split(' '))
+            .args([&from, &to]))?;
+        run(nerdctl().args(["push", "--quiet", &to]))?;
+        Ok(converted)
+    }
+}

@@ -1,0 +1,95 @@
+//! `d7y image index`: does once, where an image is built, what a seed does when it is first asked for a layer.
+
+use std::io;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use d7y_image::{BuildOptions, Chunk, ChunkSink, IndexSigner, LayerIndex, Spans};
+use d7y_origin::image::Pushed;
+use d7y_types::{ByteRange, LayerRef, Span};
+
+use super::registry::Registry;
+use crate::status::table::amount;
+
+/// Of one blob of the pack. It is held in memory, and sent again whole after a failure.
+const PART_BYTES: usize = 16 << 20;
+const NOT_PUSHED: &str = "cannot push to the image's repository";
+
+/// What is to become of an index that a layer has already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    Keep,
+    Replace,
+}
+
+pub fn public_key(signer: &IndexSigner) -> String {
+    signer.public_key().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Says what was done.
+pub fn publish(
+    registry: &Registry,
+    layer: &LayerRef,
+    signer: &IndexSigner,
+    existing: Existing,
+) -> Result<String> {
+    if layer.format.is_seekable() {
+        let own = registry
+            .metadata(layer)?
+            .map_err(|why| anyhow!("{why}; index the image that it was converted from"));
+        return own.map(|_| "has metadata of its own".into());
+    }
+    let Registry { origin, runtime } = registry;
+    if let Some((index, key)) = registry.published(layer).filter(|_| existing == Existing::Keep) {
+        ensure!(
+            key == public_key(signer),
+            "the key {key} has signed its index; --force replaces that, also for clusters that know only that key"
+        );
+        if index
+            .spans
+            .blobs
+            .iter()
+            .all(|blob| runtime.block_on(origin.probe(&LayerRef { digest: *blob, ..layer.clone() })).is_ok())
+        {
+            return Ok("has its index already".into());
+        }
+    }
+    let mut pack = Pack { registry, layer, part: Vec::new(), pushed: Vec::new(), places: Vec::new() };
+    let index = registry.build(layer, &mut pack, &BuildOptions::default())?;
+    if index.pack_bytes() == 0 {
+        return Ok("has no data".into());
+    }
+    pack.push()?;
+    let (pack_bytes, blobs) = (index.pack_bytes(), pack.pushed.iter().map(|part| part.digest).collect());
+    let sealed = signer.seal(&LayerIndex { spans: Spans::of_frames(blobs, pack.places), ..index })?;
+    let said =
+        format!("pushed an index of {} and a pack of {}", amount(sealed.len() as u64), amount(pack_bytes));
+    runtime.block_on(origin.publish(layer, sealed, &pack.pushed)).context(NOT_PUSHED).map(|()| said)
+}
+
+struct Pack<'a> {
+    registry: &'a Registry,
+    layer: &'a LayerRef,
+    part: Vec<u8>,
+    pushed: Vec<Pushed>,
+    places: Vec<Span>,
+}
+
+impl Pack<'_> {
+    fn push(&mut self) -> Result<()> {
+        let pushing = self.registry.origin.push_blob(self.layer, std::mem::take(&mut self.part));
+        self.pushed.push(self.registry.runtime.block_on(pushing).context(NOT_PUSHED)?);
+        Ok(())
+    }
+}
+
+impl ChunkSink for Pack<'_> {
+    fn chunk(&mut self, _: u32, _: &Chunk, frame: &[u8], _: &[u8]) -> io::Result<()> {
+        if self.part.len() + frame.len() > PART_BYTES {
+            self.push().map_err(io::Error::other)?;
+        }
+        let blob = u16::try_from(self.pushed.len()).map_err(io::Error::other)?;
+        self.places.push(Span { blob, range: ByteRange::new(self.part.len() as u64, frame.len() as u64) });
+        self.part.extend_from_slice(frame);
+        Ok(())
+    }
+}
