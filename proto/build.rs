@@ -1,6 +1,7 @@
 use std::error::Error;
 
-const FILES: [&str; 4] = ["scheduler.proto", "local.proto", "manager.proto", "snapshots.proto"];
+const FILES: [&str; 5] =
+    ["observe.proto", "scheduler.proto", "local.proto", "manager.proto", "snapshots.proto"];
 
 /// protox parses the contracts, so this crate needs no `protoc`.
 fn main() -> Result<(), Box<dyn Error>> {
@@ -10,6 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin"];
     tonic_prost_build::configure()
         .skip_debug(masked)
+        .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize)]")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
         .compile_fds(descriptors)?;
     Ok(())

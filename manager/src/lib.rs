@@ -6,6 +6,7 @@
 //! members end without a word about their members, requests under way are answered, drivers of jobs stop between two
 //! steps, and the database is closed last.
 
+mod channels;
 mod clock;
 mod config;
 #[cfg(feature = "fuzzing")]
@@ -19,6 +20,7 @@ mod program;
 mod rest;
 mod secrets;
 pub mod settings;
+mod survey;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -30,7 +32,7 @@ use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::{Action, Daemon, DaemonName, Health, OnEnd, Secret, Tasks};
-use d7y_identity::{Component, Identity, Web};
+use d7y_identity::{Component, Identity};
 use d7y_manager_db::{Database, DbError};
 use d7y_origin::Origin;
 use d7y_proto::gate::{GateLimits, Gated};
@@ -107,11 +109,11 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     let identity =
         Identity::open(&config.cluster, DAEMON.name.as_str(), &[Component::Manager], config.grpc.listen.ip())
             .map_err(Obstacle::configured)?;
-    let web =
-        Web::open(&identity, &config.rest.certificate, &config.rest.key).map_err(Obstacle::configured)?;
+    let web = secrets::web(&config, &identity)?;
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {
         clock,
+        survey: survey::Survey::new(identity.clone()),
         identity,
         spans: Spans::start(&config.tracing, &DAEMON, &grpc_address.to_string(), counts, tasks)?,
         vault: secrets::vault(&config)?,
@@ -191,6 +193,11 @@ fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, door:
     let (renewing, closing) = (door.web.clone().watch(), tasks.shutdown().closing());
     tasks.spawn("certificate for people", OnEnd::Fatal, async move {
         closing.run_until_cancelled(renewing).await;
+        Ok::<_, Infallible>(())
+    });
+    let (surveyor, closing) = (manager.clone(), tasks.shutdown().closing());
+    tasks.spawn("survey", OnEnd::Fatal, async move {
+        closing.run_until_cancelled(surveyor.keep_surveying()).await;
         Ok::<_, Infallible>(())
     });
     let serving = rest::serve(listener, rest::router(manager), door, rest::Limits::default(), tasks.clone());

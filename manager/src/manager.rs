@@ -1,3 +1,4 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::Spans;
@@ -12,9 +13,13 @@ use tokio::sync::Notify;
 use crate::clock::Clock;
 use crate::metrics::Metrics;
 use crate::rest::Logins;
+use crate::survey::{self, Survey};
 
 /// Intervals without a word after which a member is in no view.
 const MISSED_INTERVALS: u32 = 3;
+
+/// As handlers of requests have it.
+pub(crate) type App = Arc<Manager>;
 
 /// What all parts of the daemon share.
 #[derive(Debug)]
@@ -29,6 +34,7 @@ pub(crate) struct Manager {
     pub health: Health,
     pub logins: Logins,
     pub spans: Spans,
+    pub survey: Survey,
     /// There is a new job.
     pub new_job: Notify,
     /// Held by whatever still uses the database.
@@ -62,6 +68,19 @@ impl Manager {
     /// Peers of the schedulers that are not silent.
     pub async fn peers(&self) -> Result<Vec<peer::Model>, DbError> {
         self.db.peers(self.horizon()).await
+    }
+
+    /// For ever.
+    pub async fn keep_surveying(&self) {
+        let mut ticks = tokio::time::interval(survey::EVERY);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            // Whoever asks for a view learns of the database's fault himself.
+            if let Ok(schedulers) = self.alive(Kind::Scheduler).await {
+                self.survey.look(schedulers, self.clock.wall()).await;
+            }
+        }
     }
 
     fn horizon(&self) -> Timestamp {

@@ -1,4 +1,4 @@
-//! The key of stored secrets, and the first user.
+//! The key of stored secrets, the certificate for browsers, and the first user.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use anyhow::Context;
 use d7y_chassis::Secret;
 use d7y_chassis::durable::{self, Readers};
+use d7y_chassis::obstacle::Obstacle;
+use d7y_identity::{Component, Identity, Web};
 use d7y_manager_db::{Database, Timestamp, UserRole, Vault};
 
 use crate::config::Config;
@@ -48,6 +50,22 @@ pub(crate) fn vault(config: &Config) -> anyhow::Result<Vault> {
             path.display()
         )
     })
+}
+
+/// Without `rest.certificate` browsers are shown one that is made once, so that their users accept it once.
+pub(crate) fn web(config: &Config, identity: &Identity) -> anyhow::Result<Web> {
+    let web =
+        Web::open(identity, &config.rest.certificate, &config.rest.key).map_err(Obstacle::configured)?;
+    if !config.rest.certificate.as_os_str().is_empty() || !web.is_encrypted() {
+        return Ok(web);
+    }
+    let path = config.directory.join("browser.pem");
+    let remedy = || format!("cannot use {}; when it is removed, another is made", path.display());
+    if durable::read(&path).with_context(remedy)?.is_none() {
+        durable::replace(&path, Web::self_signed(Component::Manager)?.as_bytes(), Readers::None)
+            .with_context(remedy)?;
+    }
+    web.with_fallback(&path).with_context(remedy)
 }
 
 /// Makes the user `root` when there is no user yet. Returns the password when it was made up here.

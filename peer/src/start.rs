@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
 use crate::care::written;
+use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::config::{Config, FileTrust, IndexTrustConfig, RatesConfig, Role, ScrubConfig, origin_faults};
 use crate::daemon::DAEMON;
@@ -109,6 +110,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     let peer_id: Arc<str> = peer_id(&config)?.into();
     let (registry, peer_metrics, spans) = observed(&config, &peer_id, &tasks)?;
     let (health, store) = (Health::new(), open_store(&config).await?);
+    peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
     let identity = identity(&config, &peer_id)?;
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
@@ -150,7 +152,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
 
     supervise(&tasks, "fetch loop", fetch_loop);
-    let orders = control.begin(&tasks, layers.fetcher.clone());
+    let orders = control.begin(&tasks, Observed { layers: layers.clone(), health: health.clone() });
     let preheater = Arc::new(Preheater::new(config.role, &layers));
     supervise(&tasks, "preheater", preheater.run(orders));
     supervise(&tasks, "layer watch", layers.clone().watch());

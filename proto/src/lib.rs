@@ -4,12 +4,14 @@
 mod convert;
 pub mod gate;
 mod masked;
+mod observed;
 
 pub use convert::{
     ConvertError, digest_from_wire, file_from_wire, file_to_wire, layer_from_wire, layer_to_wire,
 };
 pub use d7y::local::v1 as local;
 pub use d7y::manager::v1 as manager;
+pub use d7y::observe::v1 as observe;
 pub use d7y::scheduler::v1 as scheduler;
 
 /// Nested as the packages are: generated code refers to other packages by relative paths.
@@ -24,6 +26,12 @@ mod d7y {
         /// Manager, schedulers, seed peers and peers: `protos/manager.proto`.
         pub mod v1 {
             tonic::include_proto!("d7y.manager.v1");
+        }
+    }
+    pub mod observe {
+        /// What people see of a cluster: `protos/observe.proto`.
+        pub mod v1 {
+            tonic::include_proto!("d7y.observe.v1");
         }
     }
     pub mod scheduler {

@@ -41,8 +41,8 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
     use wire::peer_message::Message;
     let peer = peer.clone();
     Ok(Some(match message.message {
-        // What peers say of preheats is not the core's.
-        None | Some(Message::PreheatProgress(_)) => return Ok(None),
+        // What peers say of preheats, and for people, is not the core's.
+        None | Some(Message::PreheatProgress(_) | Message::Report(_)) => return Ok(None),
         Some(Message::Announce(_)) => return Err(WireError::SecondAnnounce),
         Some(Message::Open(open)) => Event::TaskOpened { peer, task: digest("OpenTask.task", &open.task)? },
         Some(Message::Close(close)) => {
@@ -123,6 +123,10 @@ pub(crate) fn preheat(order: &wire::Preheat) -> wire::SchedulerMessage {
 
 pub(crate) fn end_preheat(job: &str) -> wire::SchedulerMessage {
     outgoing(wire::scheduler_message::Message::EndPreheat(wire::EndPreheat { job: job.to_owned() }))
+}
+
+pub(crate) fn inspect() -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::Inspect(Default::default()))
 }
 
 fn parent(peer: &PeerInfo) -> wire::Parent {

@@ -4,14 +4,17 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_proto::observe;
 use d7y_proto::scheduler as wire;
 use d7y_scheduler_core::{Action, Event, PeerInfo, Refusal, Scheduler, Settings};
-use d7y_types::{PeerId, Role};
+use d7y_types::{PeerId, Role, Sha256Digest};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::grant::Grant;
 use crate::metrics::Metrics;
+use crate::observed::Observed;
 use crate::outbox::{Outbox, Outgoing};
 use crate::preheats::{PreheatError, Preheats, Wanted};
 use crate::status::SessionEnd;
@@ -37,6 +40,8 @@ struct State {
     crowd: u64,
     sessions: HashMap<PeerId, Session>,
     next_session: u64,
+    of_nodes: observe::Traffic,
+    of_seeds: observe::Traffic,
 }
 
 #[derive(Debug)]
@@ -45,12 +50,14 @@ struct Session {
     outbox: Arc<Outbox>,
     incarnation: String,
     address: String,
+    observed: Observed,
 }
 
 /// A connected peer's place in the hub; worthless once the peer has a newer session.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub peer: PeerId,
+    role: Role,
     number: u64,
 }
 
@@ -58,7 +65,9 @@ impl Hub {
     pub fn new(settle: Duration, metrics: Metrics) -> Self {
         let core = Scheduler::new(Settings { settle });
         let preheats = Preheats::default();
-        let state = State { core, preheats, crowd: 0, sessions: HashMap::new(), next_session: 0 };
+        let (of_nodes, of_seeds) = Default::default();
+        let state =
+            State { core, preheats, crowd: 0, sessions: HashMap::new(), next_session: 0, of_nodes, of_seeds };
         let incarnation = format!("{:016x}", rand::random::<u64>());
         Self { state: Mutex::new(state), started: Instant::now(), settle, incarnation, metrics }
     }
@@ -79,9 +88,15 @@ impl Hub {
             return Err(SessionEnd::Taken { peer: info.id, address: first.address.clone() });
         }
         state.next_session += 1;
-        let member = Member { peer: info.id.clone(), number: state.next_session };
+        let member = Member { peer: info.id.clone(), role: info.role, number: state.next_session };
         let address = info.address.clone();
-        let session = Session { number: member.number, outbox: outbox.clone(), incarnation, address };
+        let session = Session {
+            number: member.number,
+            outbox: outbox.clone(),
+            incarnation,
+            address,
+            observed: Observed::default(),
+        };
         if let Some(older) = state.sessions.insert(info.id.clone(), session) {
             older.outbox.close(SessionEnd::Replaced);
         }
@@ -180,6 +195,61 @@ impl Hub {
         (crowd != Some(state.crowd)).then(|| (state.core.peers().cloned().collect(), state.crowd))
     }
 
+    pub fn beat(&self, member: &Member, vitals: observe::Vitals) {
+        let mut state = self.state.lock();
+        let Some(new) = state.observed(member).map(|observed| observed.beat(vitals, Instant::now())) else {
+            return;
+        };
+        let total = match member.role {
+            Role::Node => &mut state.of_nodes,
+            Role::Seed => &mut state.of_seeds,
+        };
+        *total = total.plus(new);
+    }
+
+    pub fn report(&self, member: &Member, report: &Arc<[u8]>) {
+        if let Some(observed) = self.state.lock().observed(member) {
+            observed.report(report);
+        }
+    }
+
+    pub fn census(&self) -> observe::Census {
+        let state = self.state.lock();
+        let peer = |info: &PeerInfo| {
+            let observed = &state.sessions.get(&info.id)?.observed;
+            Some(observe::Peer {
+                name: info.id.to_string(),
+                is_seed: info.role == Role::Seed,
+                address: info.address.clone(),
+                vitals: observed.vitals.clone(),
+                per_second: Some(observed.per_second),
+            })
+        };
+        observe::Census {
+            peers: state.core.peers().filter_map(peer).collect(),
+            of_nodes: Some(state.of_nodes),
+            of_seeds: Some(state.of_seeds),
+        }
+    }
+
+    /// Asks a peer for its report, if it is connected.
+    pub fn inspect(&self, peer: &PeerId) -> Option<oneshot::Receiver<Arc<[u8]>>> {
+        let mut state = self.state.lock();
+        let session = state.sessions.get_mut(peer)?;
+        session.outbox.push(Outgoing::Inspect);
+        Some(session.observed.inspect())
+    }
+
+    /// Each with whether it has all of the task.
+    pub fn holders(&self, task: &Sha256Digest) -> Vec<(PeerId, Role, bool)> {
+        self.state
+            .lock()
+            .core
+            .holders(task)
+            .map(|(peer, is_complete)| (peer.id.clone(), peer.role, is_complete))
+            .collect()
+    }
+
     fn carry_out(&self, state: &mut State, event: Event) {
         for action in state.core.apply(event, self.started.elapsed()) {
             let (to, message) = match action {
@@ -213,6 +283,13 @@ impl State {
         for session in told.iter().filter_map(|peer| self.sessions.get(peer)) {
             session.outbox.push(Outgoing::Grant(grant.clone()));
         }
+    }
+
+    fn observed(&mut self, member: &Member) -> Option<&mut Observed> {
+        self.sessions
+            .get_mut(&member.peer)
+            .filter(|session| session.number == member.number)
+            .map(|session| &mut session.observed)
     }
 
     fn is_current(&self, member: &Member) -> bool {

@@ -17,6 +17,8 @@ mod grant;
 mod hub;
 mod manager;
 mod metrics;
+mod observation;
+mod observed;
 mod outbox;
 mod placement;
 mod preheats;
@@ -33,6 +35,7 @@ use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::{Daemon, DaemonName, Health, OnEnd, Reloads, Tasks};
 use d7y_proto::gate::{GateLimits, Gated};
+use d7y_proto::observe::observation_server::ObservationServer;
 use d7y_proto::scheduler::placement_server::PlacementServer;
 use d7y_proto::scheduler::scheduler_server::SchedulerServer;
 use d7y_scheduler_core::{MAX_TRACE_BYTES, TICK};
@@ -60,6 +63,8 @@ const MAX_MESSAGE_BYTES: usize = MAX_TRACE_BYTES + 4096;
 /// jobs.
 const PLACEMENTS: GateLimits =
     GateLimits { at_once: 16, at_once_per_address: 8, known_per_address: 128, time: Duration::from_secs(10) };
+/// More than a manager asks at once.
+const OBSERVATIONS: GateLimits = GateLimits { at_once: 32, at_once_per_address: 20, ..PLACEMENTS };
 /// Streams on one connection: a peer needs one, and a second while it reconnects.
 const MAX_STREAMS_PER_CONNECTION: u32 = 16;
 
@@ -97,6 +102,11 @@ pub async fn run(config: Config, tasks: &Tasks) -> anyhow::Result<Addresses> {
         .http2_keepalive_timeout(Some(config.heartbeat.interval.get()))
         .add_service(service)
         .add_service(Gated::new(PlacementServer::new(Placements { hub: hub.clone(), spans }), PLACEMENTS))
+        // A gate of its own: a peer that does not answer holds up no preheat.
+        .add_service(Gated::new(
+            ObservationServer::new(observation::Observations::new(hub.clone())),
+            OBSERVATIONS,
+        ))
         .serve_with_incoming_shutdown(incoming, closing.clone().cancelled_owned());
     tasks.spawn("session acceptor", OnEnd::Fatal, tasks.shutdown().under_way(serving));
     manager::keep_alive(&config, identity.clone(), server_address, &hub, tasks);

@@ -82,6 +82,7 @@ impl Metrics {
             Outgoing::Assignment(_) => self.assignments.inc(),
             Outgoing::Trace { .. } => self.traces_sent.inc(),
             Outgoing::Welcome { .. }
+            | Outgoing::Inspect
             | Outgoing::Grant(_)
             | Outgoing::Preheat(_)
             | Outgoing::EndPreheat { .. } => 0,

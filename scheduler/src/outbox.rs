@@ -28,6 +28,7 @@ pub(crate) enum Outgoing {
     Grant(Arc<Grant>),
     Preheat(Arc<Preheat>),
     EndPreheat { job: String },
+    Inspect,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -38,6 +39,7 @@ enum Key {
     /// Registry and repository.
     Grant(String, String),
     Job(String),
+    Inspect,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +68,7 @@ impl Outgoing {
     fn key(&self) -> Key {
         match self {
             Self::Welcome { .. } => Key::Welcome,
+            Self::Inspect => Key::Inspect,
             Self::Assignment(assignment) => Key::Task(assignment.task),
             Self::Trace { image, .. } => Key::Image(*image),
             Self::Grant(grant) => {
@@ -83,6 +86,7 @@ impl Outgoing {
             Self::Assignment(assignment) => convert::assignment(assignment),
             Self::Trace { image, body } => convert::trace(image, body),
             Self::Grant(grant) => convert::grant(grant),
+            Self::Inspect => convert::inspect(),
             Self::Preheat(order) => convert::preheat(order),
             Self::EndPreheat { job } => convert::end_preheat(job),
         }

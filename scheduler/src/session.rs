@@ -143,14 +143,18 @@ impl Sessions {
                 end = outbox.closed() => return end,
                 message = tokio::time::timeout(patience, inbound.message()) => message,
             };
-            let message = match message {
+            let mut message = match message {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return SessionEnd::Closed,
                 Ok(Err(status)) => return SessionEnd::Broken(status.message().to_owned()),
                 Err(_) => return SessionEnd::Silent(patience),
             };
             self.hub.metrics.messages.inc();
+            if let Some(Message::Heartbeat(heartbeat)) = &mut message.message {
+                self.hub.beat(member, heartbeat.vitals.take().unwrap_or_default());
+            }
             match message.message {
+                Some(Message::Report(report)) => self.hub.report(member, &report.into()),
                 Some(Message::PreheatProgress(said)) => self.hub.preheat_progress(member, said),
                 message => match convert::event(&member.peer, PeerMessage { message }) {
                     Ok(Some(event)) => self.hub.apply(member, event),

@@ -110,6 +110,11 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         let (layers, peer) = (Arc::clone(&snapshotter.image_layers), peer.clone());
         async move { layers.tell(&peer).await }
     });
+    supervise(
+        &tasks,
+        "starts",
+        why::offer(peer.clone(), Arc::clone(&snapshotter.starts), Arc::clone(&layers)),
+    );
     supervise(&tasks, "peer watch", watch_peer(peer.clone(), config.peer.socket));
     supervise(&tasks, "peer link", follow_peer(peer, Arc::clone(&session), layers));
     watch_session(&tasks, session);

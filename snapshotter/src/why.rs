@@ -1,12 +1,15 @@
-//! `GET /starts`: the last starts as timelines, for `d7y why`.
+//! `GET /starts`: the last starts as timelines, for `d7y why`; the same by way of the peer for the console.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use d7y_chassis::spans::About;
+use d7y_peer_client::{Link, LocalClient};
 use d7y_types::Sha256Digest;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
 
 use crate::error::SnapshotError;
 use crate::keys::is_container;
@@ -18,6 +21,10 @@ use crate::status::chain as causes;
 
 /// A container started this long after the last Prepare of its image was pulled for; time counts from the pull.
 const SAME_RUN: Duration = Duration::from_secs(60);
+/// To a peer that is too old to know the offer.
+const OFFER_EVERY: Duration = Duration::from_secs(5);
+/// So that they fit into a message to the scheduler.
+const STARTS_OFFERED: usize = 16;
 
 /// Times are milliseconds since the first Prepare that belongs to the start.
 #[derive(Debug, Serialize, Deserialize)]
@@ -136,10 +143,68 @@ impl Snapshotter {
 
 /// What is remembered, the last start first. Reads the bootstraps of layers whose files are to be named: blocks.
 pub fn view(starts: &Starts, layers: &Layers) -> Vec<StartView> {
-    starts.all().into_iter().map(|(start, pull)| start_view(start, pull, layers)).collect()
+    views(starts.all(), layers, &mut Names::new())
 }
 
-fn start_view(start: Start, pull: Option<Pull>, layers: &Layers) -> StartView {
+/// Of the files at offsets of layers' devices.
+type Names = HashMap<(Sha256Digest, u64), Option<String>>;
+
+/// Reads each bootstrap once, and only for names that were not needed the last time.
+fn views(starts: Vec<(Start, Option<Pull>)>, layers: &Layers, names: &mut Names) -> Vec<StartView> {
+    let places: HashSet<_> = starts
+        .iter()
+        .flat_map(|(start, _)| &start.reads.slowest)
+        .map(|wait| (wait.layer, wait.range.offset))
+        .collect();
+    names.retain(|place, _| places.contains(place));
+    let mut unnamed: HashMap<_, Vec<_>> = HashMap::new();
+    for (layer, offset) in places.into_iter().filter(|place| !names.contains_key(place)) {
+        unnamed.entry(layer).or_default().push(offset);
+    }
+    for (layer, offsets) in unnamed {
+        let mut found = layers.files_at(layer, &offsets);
+        // Nothing at all where the layer is not mounted just now.
+        if !found.is_empty() {
+            names.extend(offsets.into_iter().map(|offset| ((layer, offset), found.remove(&offset))));
+        }
+    }
+    starts.into_iter().map(|(start, pull)| start_view(start, pull, names)).collect()
+}
+
+/// Tells the peer the last starts whenever it asks, for ever.
+pub(crate) async fn offer(peer: LocalClient, starts: Arc<Starts>, layers: Arc<Layers>) {
+    let (mut link, mut names) = (peer.link(), Names::new());
+    loop {
+        let _ = link.wait_for(|link| matches!(link, Link::Up(_))).await;
+        if let Ok(socket) = peer.offer_starts(OFFER_EVERY).await
+            && let Err(error) = answer(socket, &starts, &layers, &mut names).await
+        {
+            tracing::debug!(%error, "the peer asks for starts no more");
+        }
+        tokio::time::sleep(OFFER_EVERY).await;
+    }
+}
+
+async fn answer(
+    mut socket: UnixStream,
+    starts: &Starts,
+    layers: &Arc<Layers>,
+    names: &mut Names,
+) -> std::io::Result<()> {
+    loop {
+        socket.read_u8().await?;
+        let (mut last, layers, mut known) = (starts.all(), Arc::clone(layers), std::mem::take(names));
+        last.truncate(STARTS_OFFERED);
+        let (views, known) =
+            tokio::task::spawn_blocking(move || (views(last, &layers, &mut known), known)).await?;
+        *names = known;
+        let json = serde_json::to_vec(&views)?;
+        socket.write_u32(json.len() as u32).await?;
+        socket.write_all(&json).await?;
+    }
+}
+
+fn start_view(start: Start, pull: Option<Pull>, names: &Names) -> StartView {
     let pull = pull.filter(|pull| {
         let end = pull.steps.last().map_or(pull.began, |step| step.began + step.took);
         pull.began <= start.began && start.began < end + SAME_RUN
@@ -149,7 +214,7 @@ fn start_view(start: Start, pull: Option<Pull>, layers: &Layers) -> StartView {
     StartView {
         unix_ms: start.at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_millis() as u64),
         steps: steps.map(|step| step_view(step, zero)).collect(),
-        reads: reads_view(&start.reads, zero, layers),
+        reads: reads_view(&start.reads, zero, names),
         container: start.container,
         image: start.reference,
         manifest: start.manifest.to_string(),
@@ -174,13 +239,7 @@ fn step_view(step: &Step, zero: Instant) -> StepView {
     StepView { what: what.into(), layer, at_ms: since(zero, step.began), took_ms: ms(step.took), detail }
 }
 
-fn reads_view(reads: &Reads, zero: Instant, layers: &Layers) -> ReadsView {
-    let mut offsets: HashMap<Sha256Digest, Vec<u64>> = HashMap::new();
-    for wait in &reads.slowest {
-        offsets.entry(wait.layer).or_default().push(wait.range.offset);
-    }
-    let names: HashMap<_, _> =
-        offsets.into_iter().map(|(layer, offsets)| (layer, layers.files_at(layer, &offsets))).collect();
+fn reads_view(reads: &Reads, zero: Instant, names: &Names) -> ReadsView {
     let by_source = reads.by_source.iter().map(|by| BySourceView {
         source: source_name(by.source).into(),
         reads: by.reads,
@@ -189,7 +248,7 @@ fn reads_view(reads: &Reads, zero: Instant, layers: &Layers) -> ReadsView {
     });
     let wait_view = |wait: &Wait| WaitView {
         layer: wait.layer.to_string(),
-        path: names[&wait.layer].get(&wait.range.offset).cloned(),
+        path: names.get(&(wait.layer, wait.range.offset)).cloned().flatten(),
         device_offset: wait.range.offset,
         bytes: wait.range.length,
         at_ms: since(zero, wait.began),

@@ -7,6 +7,8 @@ use d7y_identity::{ClusterConfig, Component, Identity, channel};
 use d7y_peer::Role;
 use d7y_proto::manager::manager_client::ManagerClient;
 use d7y_proto::manager::{DiscoverRequest, Kind, MemberMessage, Register, member_message};
+use d7y_proto::observe::observation_client::ObservationClient;
+use d7y_proto::observe::{InspectRequest, LocateRequest, SurveyRequest};
 use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{self as wire, Announce, PeerMessage, PreheatRequest, peer_message};
@@ -67,6 +69,16 @@ async fn asks(what: &str, me: &Identity, ports: &Ports) -> bool {
             }
             None => None,
         },
+        "what peers hold and have started" => {
+            let Some(channel) = to(ports.scheduler, Component::Scheduler).await else { return false };
+            let mut client = ObservationClient::new(channel);
+            return client.survey(SurveyRequest {}).await.is_ok()
+                || client.locate(LocateRequest::default()).await.is_ok()
+                || client
+                    .inspect(InspectRequest::default())
+                    .await
+                    .is_err_and(|status| status.code() == Code::NotFound);
+        }
         "where scheduler and seeds are" => match to(ports.manager, Component::Manager).await {
             Some(channel) => {
                 Some(ManagerClient::new(channel).discover(DiscoverRequest::default()).await.map(drop))
@@ -120,7 +132,7 @@ async fn each_may_ask_what_the_table_says() {
     let mut rows = DOCUMENT.lines().skip_while(|line| !line.starts_with("| Port |"));
     let columns = cells(rows.next().unwrap());
     let rows: Vec<_> = rows.skip(1).take_while(|line| line.starts_with('|')).map(cells).collect();
-    assert_eq!(rows.len(), 7);
+    assert_eq!(rows.len(), 8);
     for row in rows {
         for (column, cell) in columns.iter().zip(&row).skip(2) {
             let heard = asks(row[1], &who(column, directory.path()), &ports).await;

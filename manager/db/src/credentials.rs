@@ -6,7 +6,7 @@ use crate::entity::credential::{ActiveModel, Column, Entity};
 use crate::vault::{RegistryLogin, Vault};
 
 /// The place of credentials that every job may use.
-const ANY_JOB: i64 = 0;
+pub const ANY_JOB: i64 = 0;
 
 /// Whose credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@
 //! No clock of its own: callers say what time it is. What the wall's clock says is for people; what is decided by time is
 //! decided by clocks that only go forward.
 
+mod audits;
 mod clusters;
 mod credentials;
 mod database;
@@ -16,11 +17,12 @@ mod jobs;
 mod lease;
 mod members;
 mod migration;
+mod sessions;
 mod users;
 mod vault;
 
 pub use clusters::{ClusterChange, DEFAULT_CLUSTER};
-pub use credentials::{AnyJob, CredentialName};
+pub use credentials::{ANY_JOB, AnyJob, CredentialName};
 pub use database::{Database, DbError, Timestamp};
 pub use entity::{job::State as JobState, member::Kind, placement::State as PlacementState};
 pub use entity::{peer::Role as PeerRole, user::Role as UserRole};

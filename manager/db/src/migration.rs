@@ -17,7 +17,12 @@ pub(crate) struct Migrator;
 #[async_trait::async_trait]
 impl MigratorTrait for Migrator {
     fn migrations() -> Vec<Box<dyn MigrationTrait>> {
-        vec![Box::new(First), Box::new(SettingsAndUsers), Box::new(TokensOfTokens)]
+        vec![
+            Box::new(First),
+            Box::new(SettingsAndUsers),
+            Box::new(TokensOfTokens),
+            Box::new(SessionsAndAudit),
+        ]
     }
 }
 
@@ -140,6 +145,65 @@ impl MigrationTrait for TokensOfTokens {
 
     async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
         manager.alter_table(Table::alter().table(TOKENS).drop_column("made_with").take()).await
+    }
+}
+
+/// Who is signed in at the console, and who changed what.
+struct SessionsAndAudit;
+
+impl MigrationName for SessionsAndAudit {
+    fn name(&self) -> &str {
+        "0004_sessions_and_audit"
+    }
+}
+
+#[async_trait::async_trait]
+impl MigrationTrait for SessionsAndAudit {
+    async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
+        let session = table(
+            "session",
+            [
+                big_pk_auto("id"),
+                big_integer("user_id"),
+                string_uniq("hash"),
+                string("address"),
+                big_integer("created_at"),
+                big_integer("expires_at"),
+            ],
+        );
+        let audit = table(
+            "audit",
+            [
+                big_pk_auto("id"),
+                big_integer("created_at"),
+                string("actor"),
+                string("credential"),
+                string("address"),
+                string("method"),
+                string("path"),
+                integer("status"),
+                text("change"),
+            ],
+        );
+        // A manager that was killed in the middle of this begins it anew.
+        for mut table in [part_of(session, "user_id", "user"), audit] {
+            manager.create_table(table.if_not_exists().take()).await?;
+        }
+        manager
+            .create_index(
+                Index::create()
+                    .if_not_exists()
+                    .name("audit_created_at")
+                    .table("audit")
+                    .col("created_at")
+                    .take(),
+            )
+            .await
+    }
+
+    async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
+        manager.drop_table(Table::drop().table("audit").take()).await?;
+        manager.drop_table(Table::drop().table("session").take()).await
     }
 }
 

@@ -6,6 +6,7 @@ use sea_orm::{
 
 use crate::database::{Database, DbError, Timestamp, taken};
 use crate::entity::{token, user};
+use crate::sessions;
 
 /// A token to keep; its text is known to nobody but the caller.
 #[derive(Debug, Clone)]
@@ -75,16 +76,23 @@ impl Database {
         if roots.count(&transaction).await? == 0 {
             return Err(DbError::LastRoot);
         }
+        if row.disabled {
+            sessions::end(&transaction, id, None).await?;
+        }
         transaction.commit().await?;
         Ok(Some(row))
     }
 
-    /// Whether there was such a user.
+    /// Ends the user's sessions. Whether there was such a user.
     pub async fn set_password(&self, id: i64, password_hash: &str) -> Result<bool, DbError> {
         let update = user::Entity::update_many()
             .col_expr(user::Column::PasswordHash, Expr::value(password_hash))
             .filter(user::Column::Id.eq(id));
-        Ok(update.exec(&self.connection).await?.rows_affected == 1)
+        let transaction = self.connection.begin().await?;
+        sessions::end(&transaction, id, None).await?;
+        let changed = update.exec(&transaction).await?.rows_affected == 1;
+        transaction.commit().await?;
+        Ok(changed)
     }
 
     /// Gives this user a password and all rights, whatever it had; made when there is none.
@@ -100,7 +108,8 @@ impl Database {
         let same = OnConflict::column(user::Column::Name)
             .update_columns([user::Column::PasswordHash, user::Column::Role, user::Column::Disabled])
             .to_owned();
-        user::Entity::insert(row).on_conflict(same).exec_without_returning(&self.connection).await?;
+        let root = user::Entity::insert(row).on_conflict(same).exec_with_returning(&self.connection).await?;
+        sessions::end(&self.connection, root.id, None).await?;
         Ok(())
     }
 
@@ -145,8 +154,26 @@ impl Database {
         Ok(user.map(|user| (token, user)))
     }
 
+    pub async fn token_by_id(&self, id: i64) -> Result<Option<token::Model>, DbError> {
+        Ok(token::Entity::find_by_id(id).one(&self.connection).await?)
+    }
+
     pub async fn tokens(&self) -> Result<Vec<token::Model>, DbError> {
         Ok(token::Entity::find().order_by_asc(token::Column::Id).all(&self.connection).await?)
+    }
+
+    /// A page, from 1, of a user's tokens; and how many those are.
+    pub async fn tokens_of(
+        &self,
+        user: i64,
+        page: u64,
+        size: u64,
+    ) -> Result<(Vec<token::Model>, u64), DbError> {
+        let pages = token::Entity::find()
+            .filter(token::Column::UserId.eq(user))
+            .order_by_asc(token::Column::Id)
+            .paginate(&self.connection, size.max(1));
+        Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
     }
 
     /// With those that were made with it. Whether there was one, of this user where one is named.

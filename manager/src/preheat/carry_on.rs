@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use super::access::Access;
 use super::place::{Answer, Schedulers, Seen, Wanted};
 use super::request::PreheatArgs;
-use super::resolve::chain;
 use super::spread::Crowd;
+use crate::channels::chain;
 use crate::manager::Manager;
 use crate::metrics::{ByKind, ByState};
 

@@ -1,26 +1,16 @@
 //! The schedulers' side of a job: what is asked of them, and what they answer.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
-use d7y_identity::{Component, Identity, lazy_channel};
+use d7y_identity::Identity;
 use d7y_manager_db::{Placement, PlacementState, Timestamp};
 use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_types::{LayerRef, Sha256Digest};
-use parking_lot::Mutex;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::request::Scope;
-use super::resolve::chain;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A scheduler answers from memory.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Progress of a whole cluster: 100 bytes for each layer on each of some 100,000 peers.
-const MAX_REPORT_BYTES: usize = 64 << 20;
-/// Connections kept; one per scheduler.
-const MAX_CHANNELS: usize = 1024;
+use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
 
 /// One job in one cluster.
 pub(super) struct Wanted<'a> {
@@ -53,14 +43,11 @@ pub(super) struct Answer {
 
 /// Ways to schedulers, by address.
 #[derive(Debug)]
-pub(super) struct Schedulers {
-    identity: Identity,
-    channels: Mutex<HashMap<String, Channel>>,
-}
+pub(super) struct Schedulers(Channels);
 
 impl Schedulers {
     pub fn new(identity: Identity) -> Self {
-        Self { identity, channels: Mutex::default() }
+        Self(Channels::new(identity))
     }
 
     /// Says what is wanted, and hears how far it is. `rows` are this cluster's.
@@ -99,22 +86,7 @@ impl Schedulers {
     }
 
     fn client(&self, scheduler: &str) -> Result<PlacementClient<Channel>, String> {
-        let mut channels = self.channels.lock();
-        if channels.len() >= MAX_CHANNELS {
-            channels.clear();
-        }
-        let channel = match channels.get(scheduler) {
-            Some(channel) => channel.clone(),
-            None => {
-                let endpoint = Endpoint::from_shared(format!("http://{scheduler}"));
-                let endpoint = endpoint.map_err(|error| chain(&error))?;
-                let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(ANSWER_TIMEOUT);
-                let channel = lazy_channel(&endpoint, &self.identity, Component::Scheduler);
-                channels.insert(scheduler.to_owned(), channel.clone());
-                channel
-            }
-        };
-        Ok(PlacementClient::new(channel).max_decoding_message_size(MAX_REPORT_BYTES))
+        Ok(PlacementClient::new(self.0.to(scheduler)?).max_decoding_message_size(MAX_ANSWER_BYTES))
     }
 }
 
@@ -183,13 +155,6 @@ fn state(state: wire::PreheatState) -> PlacementState {
 
 fn bytes(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
-fn said(status: &tonic::Status) -> String {
-    match std::error::Error::source(status) {
-        Some(cause) => chain(cause),
-        None => status.message().to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@ use d7y_origin::image::{Image, ImageError, ImageName, Platform};
 use d7y_origin::{Login, Origin, OriginError, PullAccess};
 use d7y_types::Sha256Digest;
 
+use crate::channels::chain;
 use crate::manager::Manager;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ResolveError {
+pub(crate) enum ResolveError {
     #[error(transparent)]
     Image(#[from] ImageError),
     #[error("the registry's stored credential cannot be used")]
@@ -45,17 +46,8 @@ impl ResolveError {
     }
 }
 
-/// An error and all its causes in one line.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
-    // A transparent error says the same as its source.
-    texts.dedup();
-    texts.join(": ")
-}
-
 impl Manager {
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         &self,
         job: i64,
         name: &ImageName,

@@ -7,13 +7,14 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use d7y_manager_db::entity::{cluster, member, peer};
 use d7y_manager_db::{ClusterChange, Kind, PeerRole, Timestamp};
-use http::{StatusCode, Uri};
+use http::Uri;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::PageQuery;
-use super::routes::App;
+use super::pages::{PageQuery, time};
+use crate::manager::App;
 use crate::settings::{self, Of};
 
 const MAX_NAME_CHARS: usize = 64;
@@ -55,7 +56,7 @@ pub(super) struct ClusterPatch {
 
 pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
     let clusters = app.db.clusters().await?;
-    Ok(page.cut(&uri, clusters.into_iter().map(ClusterView::from).collect()))
+    Ok(page.cut(&uri, clusters.into_iter().map(ClusterView::from)))
 }
 
 pub(super) async fn get(
@@ -70,14 +71,14 @@ pub(super) async fn get(
 pub(super) async fn create(
     State(app): State<App>,
     Json(new): Json<NewCluster>,
-) -> Result<(StatusCode, Json<impl Serialize>), ApiError> {
+) -> Changed<Json<impl Serialize>> {
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
         return Err(ApiError::bad("a cluster's name has 1 to 64 letters, digits, '.', '_' and '-'"));
     }
     check_bio(&new.bio)?;
     let cluster = app.db.add_cluster(&new.name, &new.bio, app.clock.wall()).await?;
-    Ok((StatusCode::OK, Json(ClusterView::from(cluster))))
+    Ok((audit::made(audited(&cluster)), Json(ClusterView::from(cluster))))
 }
 
 /// Sets what the cluster's daemons take over while they run. Keys that are not named stay as they are.
@@ -85,7 +86,7 @@ pub(super) async fn change(
     State(app): State<App>,
     Path(id): Path<i64>,
     Json(wanted): Json<ClusterPatch>,
-) -> Result<Json<impl Serialize>, ApiError> {
+) -> Changed<Json<impl Serialize>> {
     wanted.bio.as_deref().map_or(Ok(()), check_bio)?;
     let parse = |of, config: &BTreeMap<String, Value>| settings::parse(of, config).map_err(ApiError::bad);
     let change = ClusterChange {
@@ -93,6 +94,7 @@ pub(super) async fn change(
         scheduler_config: parse(Of::Scheduler, &wanted.scheduler_cluster_config)?,
         bio: wanted.bio,
     };
+    let before = app.db.cluster(id).await?.as_ref().map(audited);
     let changed = app.db.change_cluster(id, change, app.clock.wall()).await?;
     let changed = changed.ok_or_else(|| ApiError::not_found(format!("there is no cluster {id}")))?;
     tracing::info!(
@@ -101,7 +103,17 @@ pub(super) async fn change(
         schedulers = changed.scheduler_config,
         "a cluster is set otherwise"
     );
-    Ok(Json(ClusterView::from(changed)))
+    Ok((audit::changed(before, audited(&changed)), Json(ClusterView::from(changed))))
+}
+
+fn audited(row: &cluster::Model) -> Value {
+    json!({ "name": row.name, "bio": row.bio, "peers": row.peer_settings(), "schedulers": row.scheduler_settings() })
+}
+
+/// The keys that [`change`] takes.
+pub(super) async fn keys() -> Json<Value> {
+    let (peers, schedulers) = (settings::keys(Of::Peer), settings::keys(Of::Scheduler));
+    Json(json!({ "peer_cluster_config": peers, "scheduler_cluster_config": schedulers }))
 }
 
 fn check_bio(bio: &str) -> Result<(), ApiError> {
@@ -123,7 +135,7 @@ pub(super) async fn schedulers(
         view["features"] = json!(["schedule", "preheat"]);
         view
     };
-    Ok(page.cut(&uri, alive.into_iter().map(view).collect()))
+    Ok(page.cut(&uri, alive.into_iter().map(view)))
 }
 
 pub(super) async fn seed_peers(
@@ -138,7 +150,7 @@ pub(super) async fn seed_peers(
         view["type"] = json!("super");
         view
     };
-    Ok(page.cut(&uri, alive.into_iter().map(view).collect()))
+    Ok(page.cut(&uri, alive.into_iter().map(view)))
 }
 
 pub(super) async fn peers(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
@@ -155,7 +167,7 @@ pub(super) async fn peers(State(app): State<App>, page: PageQuery, uri: Uri) -> 
             "created_at": time(row.created_at),
         })
     };
-    Ok(page.cut(&uri, app.peers().await?.into_iter().map(view).collect()))
+    Ok(page.cut(&uri, app.peers().await?.into_iter().map(view)))
 }
 
 /// Only those who are active are ever shown.
@@ -199,10 +211,4 @@ impl From<cluster::Model> for ClusterView {
 fn host_and_port(address: &str) -> (&str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
-}
-
-/// RFC 3339, UTC, milliseconds.
-pub(super) fn time(millis: i64) -> String {
-    let since = std::time::Duration::from_millis(u64::try_from(millis).unwrap_or(0));
-    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + since).to_string()
 }

@@ -9,10 +9,10 @@ use http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::clusters::time;
+use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::PageQuery;
-use super::routes::App;
+use super::pages::{PageQuery, time};
+use crate::manager::App;
 
 #[derive(Deserialize)]
 pub(super) struct NewCredential {
@@ -24,13 +24,10 @@ pub(super) struct NewCredential {
 
 pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
     let view = |name: d7y_manager_db::CredentialName| json!({ "id": name.id, "registry": name.registry, "updated_at": time(name.updated_at.0) });
-    Ok(page.cut(&uri, app.db.credentials().await?.into_iter().map(view).collect()))
+    Ok(page.cut(&uri, app.db.credentials().await?.into_iter().map(view)))
 }
 
-pub(super) async fn keep(
-    State(app): State<App>,
-    Json(new): Json<NewCredential>,
-) -> Result<StatusCode, ApiError> {
+pub(super) async fn keep(State(app): State<App>, Json(new): Json<NewCredential>) -> Changed<StatusCode> {
     // A host that can stand in an image's name.
     let host: Result<ImageName, _> = format!("{}/x", new.registry).parse();
     let registry = host.ok().map(|name| name.registry).filter(|host| *host == new.registry);
@@ -41,12 +38,14 @@ pub(super) async fn keep(
     let login = RegistryLogin::password(new.username, new.password);
     let place = (registry.to_ascii_lowercase(), AnyJob::Yes);
     app.db.keep_credential(&app.vault, (&place.0, place.1), &login, app.clock.wall()).await?;
-    Ok(StatusCode::OK)
+    Ok((audit::made(json!({ "registry": registry })), StatusCode::OK))
 }
 
-pub(super) async fn delete(State(app): State<App>, Path(id): Path<i64>) -> Result<StatusCode, ApiError> {
+pub(super) async fn delete(State(app): State<App>, Path(id): Path<i64>) -> Changed<StatusCode> {
+    let registry =
+        app.db.credentials().await?.into_iter().find(|name| name.id == id).map(|name| name.registry);
     match app.db.remove_credential(id).await? {
-        true => Ok(StatusCode::OK),
+        true => Ok((audit::changed(json!({ "registry": registry }), ()), StatusCode::OK)),
         false => Err(ApiError::not_found(format!("there is no registry credential {id}"))),
     }
 }

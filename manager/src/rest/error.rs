@@ -75,7 +75,7 @@ impl From<IdentityError> for ApiError {
     }
 }
 
-fn internal(error: &dyn std::error::Error) -> ApiError {
+pub(super) fn internal(error: &dyn std::error::Error) -> ApiError {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let chain = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
     tracing::error!("a request failed: {chain}");

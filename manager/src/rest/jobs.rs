@@ -15,10 +15,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::access::Caller;
-use super::clusters::time;
+use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::PageQuery;
-use super::routes::App;
+use super::pages::{PageQuery, time};
+use crate::manager::App;
 use crate::preheat::{OUT_OF_TIME, PreheatArgs, Scope};
 
 /// As Dragonfly has it.
@@ -113,19 +113,15 @@ pub(crate) fn exercise(body: &[u8]) {
 
 pub(super) async fn create(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Json(request): Json<JobRequest>,
-) -> Result<Json<Value>, ApiError> {
-    Ok(Json(view(&add(&app, caller, request).await?, &[])))
+) -> Changed<Json<Value>> {
+    let view = view(&add(&app, caller, request).await?, &[]);
+    Ok((audit::made(json!({ "id": view["id"], "args": view["args"] })), Json(view)))
 }
 
 /// Makes a job that begins at once.
-pub(super) async fn add(
-    app: &App,
-    caller: Option<Caller>,
-    request: JobRequest,
-) -> Result<job::Model, ApiError> {
-    let caller = caller.ok_or_else(|| ApiError::unauthorized("log in first"))?;
+pub(super) async fn add(app: &App, caller: Caller, request: JobRequest) -> Result<job::Model, ApiError> {
     let Wanted { args, bio, timeout, login } = request.check()?;
     let clusters = clusters(app, &request).await?;
     let now = app.clock.wall();
@@ -165,12 +161,11 @@ pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<J
 /// Ends a job that is under way: peers keep what has come. One that has ended stays as it is.
 pub(super) async fn end(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
 ) -> Result<StatusCode, ApiError> {
-    let caller = caller.ok_or_else(|| ApiError::unauthorized("log in first"))?;
     let job = find(&app, id).await?;
-    let by = app.db.user(caller.user_id).await?.map_or_else(String::new, |user| user.name);
+    let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
     app.db.end_job(job.id, JobState::Failure, &format!("ended by {by}"), now).await?;
     tracing::info!(job = id, by, "a job is ended");
@@ -294,7 +289,9 @@ fn result(
 
 /// How far each layer is on each peer.
 fn progress(layers: &[LayerRef], placements: &[placement::Model]) -> Value {
-    let layers = layers.iter().map(|layer| json!({ "digest": layer.digest, "size": layer.size }));
+    let layers = layers
+        .iter()
+        .map(|layer| json!({ "task": layer.task(), "digest": layer.digest, "size": layer.size }));
     let placements = placements.iter().map(|row| {
         json!({
             "scheduler_cluster_id": row.cluster_id,

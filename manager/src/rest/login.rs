@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::user;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::audit::Record;
 use super::error::ApiError;
+use super::pace::Pace;
 use super::throttle::{Charge, Line, Throttle, Try};
 use crate::identity::{Hashing, IdentityError, Lane};
 use crate::manager::Manager;
@@ -25,6 +27,7 @@ const BUSY_FOR: Duration = Duration::from_secs(1);
 pub(crate) struct Logins {
     throttle: Mutex<Throttle>,
     pub hashing: Hashing,
+    pub pace: Pace,
 }
 
 /// The user of this name, if it is there, enabled, and has this password.
@@ -48,9 +51,24 @@ pub(super) async fn check(
         }
         Err(other) => return Err(other.into()),
     };
+    // A name that nobody has may be a password in the wrong field.
+    let name = if user.is_some() { name } else { "an unknown user" };
     let user = user.filter(|user| fits && !user.disabled);
-    app.logins.note(app, charge, (source, name), user.is_some());
+    if let Some(line) = app.logins.note(app, charge, (source, name), user.is_some()) {
+        let status = match line {
+            Line::Begins => StatusCode::UNAUTHORIZED,
+            Line::Throttled => StatusCode::TOO_MANY_REQUESTS,
+        };
+        Record::of(&Method::POST, "login", source)
+            .by("", format!("password of {name}"))
+            .refused(app, status)
+            .await;
+    }
     Ok(user)
+}
+
+pub(super) fn wrong() -> ApiError {
+    ApiError::unauthorized("user or password is wrong, or the user is disabled")
 }
 
 impl Logins {
@@ -63,12 +81,19 @@ impl Logins {
         })
     }
 
-    fn note(&self, app: &Manager, charge: Charge, (source, name): (IpAddr, &str), right: bool) {
+    fn note(
+        &self,
+        app: &Manager,
+        charge: Charge,
+        (source, name): (IpAddr, &str),
+        right: bool,
+    ) -> Option<Line> {
         let now = Instant::now();
         let result = if right { "right" } else { "wrong" };
         app.metrics.logins.get_or_create(&ByResult { result }).inc();
         if right {
-            return self.throttle.lock().succeeded(charge, now);
+            self.throttle.lock().succeeded(charge, now);
+            return None;
         }
         let line = self.throttle.lock().failed(charge, now);
         // Debug, which escapes what a terminal would obey.
@@ -82,5 +107,6 @@ impl Logins {
             }
             None => {}
         }
+        line
     }
 }

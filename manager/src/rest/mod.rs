@@ -5,16 +5,21 @@
 //! [`routes`] says who may ask.
 
 mod access;
+mod audit;
 mod clusters;
+mod console;
 mod credentials;
 mod error;
 mod jobs;
+mod live;
 mod login;
+mod pace;
 mod pages;
 mod permission;
 mod preheats;
 mod routes;
 mod serve;
+mod sessions;
 mod throttle;
 mod tokens;
 mod users;
@@ -23,13 +28,16 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
+use axum::response::Redirect;
 
 use crate::manager::Manager;
 #[cfg(feature = "fuzzing")]
 pub(crate) use jobs::exercise as exercise_job;
 pub(crate) use login::Logins;
 use permission::Permission::{Open, Own, Read, Write};
-use permission::Resource::{Clusters, Credentials, Jobs, Peers, Schedulers, SeedPeers, Tokens, Users};
+use permission::Resource::{
+    Audits, Clusters, Credentials, Jobs, Peers, Schedulers, SeedPeers, Tasks, Tokens, Users,
+};
 use routes::Routes;
 pub(crate) use serve::{Door, Limits, serve};
 
@@ -65,7 +73,25 @@ fn routes(manager: Arc<Manager>) -> Routes {
         .delete("/api/v1/personal-access-tokens/{id}", Own(Tokens), tokens::delete)
         .get("/api/v1/registry-credentials", Read(Credentials), credentials::list)
         .post("/api/v1/registry-credentials", Write(Credentials), credentials::keep)
-        .delete("/api/v1/registry-credentials/{id}", Write(Credentials), credentials::delete);
+        .delete("/api/v1/registry-credentials/{id}", Write(Credentials), credentials::delete)
+        .get("/", Open, || async { Redirect::temporary("/console/") })
+        .get("/console", Open, console::page)
+        .get("/console/", Open, console::page)
+        .get("/console/{*page}", Open, console::page)
+        .get("/console/assets/{id}", Open, console::asset)
+        .post("/api/v1/sessions", Open, sessions::create)
+        .get("/api/v1/sessions", Own(Users), sessions::list)
+        .delete("/api/v1/sessions/{id}", Own(Users), sessions::delete)
+        .get("/api/v1/user", Own(Users), users::own)
+        .get("/api/v1/user/personal-access-tokens", Own(Tokens), tokens::own)
+        .get("/api/v1/audits", Read(Audits), audit::list)
+        .get("/api/v1/cluster-keys", Read(Clusters), clusters::keys)
+        .get("/api/v1/images", Write(Jobs), live::image)
+        .get("/api/v1/live/overview", Read(Peers), live::overview)
+        .get("/api/v1/live/throughput", Read(Peers), live::throughput)
+        .get("/api/v1/live/peers", Read(Peers), live::peers)
+        .get("/api/v1/live/peers/{id}/{name}", Read(Tasks), live::peer)
+        .get("/api/v1/live/holders", Read(Tasks), live::holders);
     // The same for programs, where Harbor's Dragonfly driver looks for it.
     routes
         .get("/oapi/v1/clusters", Read(Clusters), clusters::list)

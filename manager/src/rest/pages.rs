@@ -12,6 +12,12 @@ use super::error::ApiError;
 const DEFAULT_PER_PAGE: u64 = 10;
 const MAX_PER_PAGE: u64 = 10_000;
 
+/// RFC 3339, UTC, milliseconds.
+pub(super) fn time(millis: i64) -> String {
+    let since = std::time::Duration::from_millis(u64::try_from(millis).unwrap_or(0));
+    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + since).to_string()
+}
+
 /// `?page=1&per_page=10`.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 struct PageParameters {
@@ -60,24 +66,36 @@ impl PageQuery {
     }
 
     /// The page of a list that is at hand.
-    pub fn cut<T: Serialize>(self, uri: &Uri, all: Vec<T>) -> Response {
-        let total = all.len() as u64;
-        let skipped = usize::try_from((self.number() - 1).saturating_mul(self.size())).unwrap_or(usize::MAX);
-        let size = usize::try_from(self.size()).unwrap_or(usize::MAX);
-        let page: Vec<T> = all.into_iter().skip(skipped).take(size).collect();
-        self.answer(uri, &page, total)
+    pub fn cut<T: Serialize>(self, uri: &Uri, all: impl Iterator<Item = T>) -> Response {
+        let all: Vec<T> = all.collect();
+        self.answer(uri, self.of(&all), all.len() as u64)
+    }
+
+    pub fn of<T>(self, all: &[T]) -> &[T] {
+        let end_of = |page: u64| usize::try_from(page * self.size).unwrap_or(usize::MAX).min(all.len());
+        &all[end_of(self.number - 1)..end_of(self.number)]
     }
 
     /// A page, with links to the others as GitHub has them (RFC 8288).
     pub fn answer<T: Serialize>(self, uri: &Uri, page: &[T], total: u64) -> Response {
         let mut response = Json(page).into_response();
-        if let Ok(links) = HeaderValue::from_str(&self.links(uri.path(), total)) {
+        response.headers_mut().insert("x-total-count", total.into());
+        if let Ok(links) = HeaderValue::from_str(&self.links(uri, total)) {
             response.headers_mut().insert(header::LINK, links);
         }
         response
     }
 
-    fn links(self, path: &str, total: u64) -> String {
+    fn links(self, uri: &Uri, total: u64) -> String {
+        let is_filter = |pair: &&str| !matches!(pair.split('=').next(), Some("" | "page" | "per_page"));
+        let filters: String = uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter(is_filter)
+            .flat_map(|pair| [pair, "&"])
+            .collect();
+        let path = uri.path();
         let (at, size) = (self.number(), self.size());
         let last = total.div_ceil(size).max(1);
         let links = [
@@ -89,7 +107,8 @@ impl PageQuery {
         let known = links.into_iter().filter_map(|(relation, page)| Some((relation, page?)));
         known.fold(String::new(), |mut text, (relation, page)| {
             let separator = if text.is_empty() { "" } else { ", " };
-            let _ = write!(text, r#"{separator}<{path}?page={page}&per_page={size}>; rel="{relation}""#);
+            let _ =
+                write!(text, r#"{separator}<{path}?{filters}page={page}&per_page={size}>; rel="{relation}""#);
             text
         })
     }
@@ -103,7 +122,7 @@ mod tests {
     fn links_lead_to_the_other_pages() {
         let query = |page, per_page| PageQuery::try_from(PageParameters { page, per_page }).expect("a page");
         let relations = |query: PageQuery, total| {
-            let links = query.links("/x", total);
+            let links = query.links(&Uri::from_static("/x"), total);
             links
                 .split(", ")
                 .map(|link| link.replace("</x?page=", "").replace("; rel=", " "))

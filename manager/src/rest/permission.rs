@@ -14,6 +14,9 @@ pub(crate) enum Resource {
     Users,
     Tokens,
     Credentials,
+    Audits,
+    /// What peers hold, and the containers that they have started.
+    Tasks,
 }
 
 /// Who may use a route.
@@ -27,7 +30,7 @@ pub(crate) enum Permission {
     Own(Resource),
 }
 
-const NAMES: [(Resource, &str); 8] = [
+const NAMES: [(Resource, &str); 10] = [
     (Resource::Clusters, "clusters"),
     (Resource::Schedulers, "schedulers"),
     (Resource::SeedPeers, "seed-peers"),
@@ -36,6 +39,8 @@ const NAMES: [(Resource, &str); 8] = [
     (Resource::Users, "users"),
     (Resource::Tokens, "personal-access-tokens"),
     (Resource::Credentials, "registry-credentials"),
+    (Resource::Audits, "audits"),
+    (Resource::Tasks, "tasks"),
 ];
 
 impl Permission {
@@ -53,9 +58,10 @@ impl Permission {
         match (self, role) {
             (Self::Open | Self::Own(_), _) | (_, UserRole::Root) => true,
             // Names of tokens and credentials say much about an organisation.
-            (Self::Read(Resource::Tokens | Resource::Credentials | Resource::Users), UserRole::Guest) => {
-                false
-            }
+            (
+                Self::Read(Resource::Tokens | Resource::Credentials | Resource::Users | Resource::Audits),
+                UserRole::Guest,
+            ) => false,
             (Self::Read(_), UserRole::Guest) => true,
             (Self::Write(_), UserRole::Guest) => false,
         }

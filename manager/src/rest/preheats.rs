@@ -10,10 +10,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::access::Caller;
-use super::clusters::time;
+use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::jobs::{self, JobRequest};
-use super::routes::App;
+use super::pages::time;
+use crate::manager::App;
 
 /// An image has more keys there: its parts, which the URL names, too.
 #[derive(Deserialize)]
@@ -26,11 +27,12 @@ pub(super) struct Image {
 
 pub(super) async fn create(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Json(image): Json<Image>,
-) -> Result<Json<Value>, ApiError> {
+) -> Changed<Json<Value>> {
     let job = jobs::add(&app, caller, JobRequest::preheat(image.url, image.headers)).await?;
-    Ok(Json(json!({ "ID": job.id.to_string() })))
+    let args: Value = serde_json::from_str(&job.args).unwrap_or_default();
+    Ok((audit::made(json!({ "id": job.id, "args": args })), Json(json!({ "ID": job.id.to_string() }))))
 }
 
 pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Json<Value>, ApiError> {

@@ -1,7 +1,5 @@
 //! Routes that cannot be without a permission: the only way to add one asks for it.
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::handler::Handler;
 use axum::middleware::from_fn_with_state;
@@ -11,9 +9,7 @@ use http::Method;
 use super::access::{Guard, guard};
 use super::error::ApiError;
 use super::permission::Permission;
-use crate::manager::Manager;
-
-pub(super) type App = Arc<Manager>;
+use crate::manager::App;
 
 pub(super) struct Routes {
     app: App,

@@ -171,7 +171,7 @@ impl Server {
             Ok(Ok(answer)) => answer,
             Ok(Err(never)) => match never {},
             Err(_) => {
-                let problem = "the request did not come whole in time; send it again";
+                let problem = "the request did not come whole in time, or is still being done; look before you send it again";
                 ApiError::new(StatusCode::REQUEST_TIMEOUT, problem).into_response()
             }
         }

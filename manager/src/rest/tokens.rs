@@ -9,13 +9,13 @@ use http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::access::Caller;
-use super::clusters::time;
+use super::access::{Caller, Credential};
+use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::PageQuery;
+use super::pages::{PageQuery, time};
 use super::permission::Resource;
-use super::routes::App;
 use crate::identity;
+use crate::manager::App;
 
 const MAX_NAME_CHARS: usize = 64;
 
@@ -30,24 +30,35 @@ pub(super) struct TokenRequest {
 }
 
 pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
-    Ok(page.cut(&uri, app.db.tokens().await?.iter().map(view).collect()))
+    Ok(page.cut(&uri, app.db.tokens().await?.iter().map(view)))
+}
+
+pub(super) async fn own(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    page: PageQuery,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    let (tokens, total) = app.db.tokens_of(caller.user_id, page.number(), page.size()).await?;
+    Ok(page.answer(&uri, &tokens.iter().map(view).collect::<Vec<_>>(), total))
 }
 
 pub(super) async fn create(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Json(request): Json<TokenRequest>,
-) -> Result<(StatusCode, Json<Value>), ApiError> {
-    let caller = caller.ok_or_else(|| ApiError::unauthorized("log in first"))?;
+) -> Changed<Json<Value>> {
     if request.name.is_empty() || request.name.chars().count() > MAX_NAME_CHARS {
         return Err(ApiError::bad("a token's name has 1 to 64 characters"));
     }
-    let scopes: Vec<Resource> = request
+    let mut scopes: Vec<Resource> = request
         .scopes
         .iter()
         .map(|scope| scope.parse())
         .collect::<Result<_, String>>()
         .map_err(ApiError::bad)?;
+    let mut named = std::collections::HashSet::new();
+    scopes.retain(|scope| named.insert(*scope));
     let beyond = |scope: &Resource| !caller.scopes.is_empty() && !caller.scopes.contains(scope);
     if scopes.iter().any(beyond) || (scopes.is_empty() && !caller.scopes.is_empty()) {
         let problem = "a token can only make tokens for what it is good for itself; name the scopes";
@@ -65,27 +76,31 @@ pub(super) async fn create(
         hash: identity::token_hash(token.expose()),
         scopes: scopes.iter().map(ToString::to_string).collect(),
         expires_at,
-        made_with: caller.token,
+        made_with: match caller.credential {
+            Credential::Token(id) => Some(id),
+            Credential::Password | Credential::Session(_) => None,
+        },
     };
     let kept = app.db.add_token(new, app.clock.wall()).await?;
     let mut view = view(&kept);
+    let made = audit::made(&view);
     view["token"] = json!(token.expose());
-    Ok((StatusCode::OK, Json(view)))
+    Ok((made, Json(view)))
 }
 
 /// Of somebody else only for who may do everything.
 pub(super) async fn delete(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
-) -> Result<StatusCode, ApiError> {
-    let caller = caller.ok_or_else(|| ApiError::unauthorized("log in first"))?;
+) -> Changed<StatusCode> {
     let of = match caller.role {
         UserRole::Root => None,
         UserRole::Guest => Some(caller.user_id),
     };
+    let before = app.db.token_by_id(id).await?.as_ref().map(view);
     match app.db.remove_token(id, of).await? {
-        true => Ok(StatusCode::OK),
+        true => Ok((audit::changed(before, ()), StatusCode::OK)),
         false => Err(ApiError::not_found(format!("there is no personal access token {id}"))),
     }
 }

@@ -11,13 +11,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::access::Caller;
-use super::clusters::time;
+use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::login;
-use super::pages::PageQuery;
-use super::routes::App;
+use super::pages::{PageQuery, time};
 use crate::config::MIN_PASSWORD_CHARS;
 use crate::identity;
+use crate::manager::App;
 
 const MAX_NAME_CHARS: usize = 64;
 /// Hashing takes as long as the password is.
@@ -64,7 +64,7 @@ pub(super) struct PasswordReset {
 }
 
 pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
-    Ok(page.cut(&uri, app.db.users().await?.iter().map(view).collect()))
+    Ok(page.cut(&uri, app.db.users().await?.iter().map(view)))
 }
 
 pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Json<Value>, ApiError> {
@@ -72,12 +72,19 @@ pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<J
     Ok(Json(view(&user.ok_or_else(|| missing(id))?)))
 }
 
+pub(super) async fn own(
+    app: State<App>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<Value>, ApiError> {
+    get(app, Path(caller.user_id)).await
+}
+
 pub(super) async fn create(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Json(new): Json<NewUser>,
-) -> Result<Json<Value>, ApiError> {
-    check_grant(caller.as_ref(), new.role.into())?;
+) -> Changed<Json<Value>> {
+    check_grant(&caller, new.role.into())?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
     if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
         return Err(ApiError::bad("a user's name has 1 to 64 letters, digits, '.', '_', '-' and '@'"));
@@ -89,42 +96,46 @@ pub(super) async fn create(
     let user = app.db.add_user(&new.name, &hash, new.role.into(), app.clock.wall()).await?;
     tracing::info!(user = user.name, role = ?user.role, "a user was made");
     let mut view = view(&user);
+    let made = audit::made(&view);
     if let Some(password) = made_up {
         view["password"] = json!(password.expose());
     }
-    Ok(Json(view))
+    Ok((made, Json(view)))
 }
 
 pub(super) async fn change(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     Json(wanted): Json<UserPatch>,
-) -> Result<Json<Value>, ApiError> {
+) -> Changed<Json<Value>> {
     if let Some(role) = wanted.role {
-        check_grant(caller.as_ref(), role.into())?;
+        check_grant(&caller, role.into())?;
     }
     if wanted.state == Some(UserState::Enable) {
         // Of the role that the user comes back with.
         let user = app.db.user(id).await?.ok_or_else(|| missing(id))?;
-        check_grant(caller.as_ref(), wanted.role.map_or(user.role, UserRole::from))?;
+        check_grant(&caller, wanted.role.map_or(user.role, UserRole::from))?;
     }
     let disabled = wanted.state.map(|state| state == UserState::Disable);
+    let before = app.db.user(id).await?.as_ref().map(view);
     let changed = app.db.change_user(id, wanted.role.map(UserRole::from), disabled).await?;
     let user = changed.ok_or_else(|| missing(id))?;
     tracing::info!(user = user.name, role = ?user.role, disabled = user.disabled, "a user was changed");
-    Ok(Json(view(&user)))
+    Ok((audit::changed(before, view(&user)), Json(view(&user))))
 }
 
-/// One's own, knowing the old one. Tokens stay good.
+/// One's own, knowing the old one. Sessions end; tokens stay good.
 pub(super) async fn reset_password(
     State(app): State<App>,
-    Extension(caller): Extension<Option<Caller>>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     Json(wanted): Json<PasswordReset>,
 ) -> Result<StatusCode, ApiError> {
     let foreign = || ApiError::new(StatusCode::FORBIDDEN, "everybody changes the own password only");
-    let caller = caller.filter(|caller| caller.user_id == id).ok_or_else(foreign)?;
+    if caller.user_id != id {
+        return Err(foreign());
+    }
     let user = app.db.user(id).await?.ok_or_else(foreign)?;
     if login::check(&app, caller.address, &user.name, wanted.old_password).await?.is_none() {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "the old password is wrong"));
@@ -137,8 +148,8 @@ pub(super) async fn reset_password(
 }
 
 /// Nobody makes somebody who may more.
-fn check_grant(caller: Option<&Caller>, role: UserRole) -> Result<(), ApiError> {
-    if caller.is_some_and(|caller| caller.may_grant(role)) {
+fn check_grant(caller: &Caller, role: UserRole) -> Result<(), ApiError> {
+    if caller.may_grant(role) {
         return Ok(());
     }
     let problem = "a user or token can only give what it has itself; ask a root user, or use a token without scopes and end";

@@ -307,6 +307,14 @@ impl LocalClient {
         }
     }
 
+    /// The socket on which the peer asks for the last starts of containers: `OfferStarts` in `local.proto`.
+    pub async fn offer_starts(&self, deadline: Duration) -> Result<UnixStream, ClientError> {
+        let (ours, theirs) = UnixStream::pair().map_err(ClientError::Descriptor)?;
+        let theirs = Arc::new(theirs.into_std().map_err(ClientError::Descriptor)?.into());
+        let kind = request::Kind::OfferStarts(local::OfferStarts {});
+        self.exchange(Request { kind: Some(kind) }, Some(theirs), deadline).await.map(|_| ours)
+    }
+
     /// A duplicate of a parked descriptor; none when the peer has none of that name.
     pub async fn take_descriptor(
         &self,

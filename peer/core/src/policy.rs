@@ -250,7 +250,7 @@ pub(crate) const SPAN_GAP_BYTES: u64 = 32 << 10;
 /// The supplier is told again of what no reader waits for.
 pub(crate) const TELL_AGAIN: Duration = Duration::from_secs(10);
 /// A reader's request takes neighbours that nobody wants yet: what the origin delivers in so many round trips, within these bounds. About
-/// half of them are read soon. A start of Python that takes 1,100 requests and 65 MB without, takes 300 and 75 MB.
+/// half of them are read soon. A start of Python that takes 1,100 requests and 65 MB without, takes 194 and 81 MB at 100 Mbit/s.
 pub(crate) const UNASKED_TRIPS: u32 = 8;
 pub(crate) const UNASKED_BYTES: Range<u64> = 384 << 10..1536 << 10;
 /// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, a silent supplier is reminded, a

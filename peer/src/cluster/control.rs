@@ -10,11 +10,11 @@ use d7y_proto::manager::{Kind, Register};
 use d7y_proto::scheduler::{self, Announce};
 use tokio::sync::{Notify, mpsc, watch};
 
+use crate::cluster::report::Observed;
 use crate::cluster::session::{Order, Session};
 use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
 use crate::engine::cluster::Cluster;
-use crate::engine::fetch::Fetcher;
 use crate::engine::metrics::Metrics;
 use crate::engine::seeds::Seeds;
 use crate::start::{supervise, supervise_until_closing};
@@ -90,7 +90,7 @@ impl Control {
     }
 
     /// From now on scheduler and manager are spoken with; returns what they order.
-    pub fn begin(self, tasks: &Tasks, fetcher: Fetcher) -> mpsc::Receiver<Order> {
+    pub fn begin(self, tasks: &Tasks, observed: Observed) -> mpsc::Receiver<Order> {
         // There is a scheduler, or somebody who knows one.
         let is_scheduled = self.manager.is_some() || !self.scheduler.is_empty();
         if let Some(Manager { asking, known, member }) = self.manager {
@@ -111,7 +111,8 @@ impl Control {
             let session = Session {
                 identity: self.identity,
                 cluster: self.cluster,
-                fetcher,
+                observed,
+                inspected: Notify::new(),
                 announce: self.announce,
                 scheduler: self.scheduler,
                 discovered: self.discovered,

@@ -13,25 +13,30 @@ use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{
     Announce, EndPreheat, PeerMessage, Preheat, PullGrant, SchedulerMessage, peer_message, scheduler_message,
 };
+use prost::Message;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Interval};
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::cluster::report::Observed;
 use crate::engine::cluster::Cluster;
 use crate::engine::failure::chain;
-use crate::engine::fetch::Fetcher;
 
 /// Messages to the scheduler between the topics and the socket.
 const OUTBOUND_QUEUE: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_FIRST: Duration = Duration::from_millis(200);
 const RECONNECT_MOST: Duration = Duration::from_secs(5);
+/// However many people look at this peer.
+const REPORT_PAUSE: Duration = Duration::from_millis(500);
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
 
 pub struct Session {
     pub identity: Identity,
     pub cluster: Arc<Cluster>,
-    pub fetcher: Fetcher,
+    pub observed: Observed,
+    /// The scheduler wants a report.
+    pub inspected: Notify,
     pub announce: Announce,
     /// host:port of the scheduler; empty to take the manager's word.
     pub scheduler: String,
@@ -140,11 +145,31 @@ impl Session {
         let mut client = SchedulerClient::new(channel);
         let answer = client.session(ReceiverStream::new(outbound)).await?;
         let mut inbound = answer.into_inner();
-        let saying = async { while send.send(message(self.cluster.next_to_say().await)).await.is_ok() {} };
+        let saying = async { while send.send(message(self.next_to_say().await)).await.is_ok() {} };
+        let reporting = async {
+            loop {
+                self.inspected.notified().await;
+                let _ = send
+                    .send(message(peer_message::Message::Report(
+                        self.observed.report().await.encode_to_vec(),
+                    )))
+                    .await;
+                tokio::time::sleep(REPORT_PAUSE).await;
+            }
+        };
         tokio::select! {
             () = saying => Ok(()),
+            () = reporting => Ok(()),
             ended = self.listen(&mut inbound) => ended,
         }
+    }
+
+    async fn next_to_say(&self) -> peer_message::Message {
+        let mut message = self.cluster.next_to_say().await;
+        if let peer_message::Message::Heartbeat(heartbeat) = &mut message {
+            heartbeat.vitals = Some(self.observed.vitals());
+        }
+        message
     }
 
     async fn listen(&self, inbound: &mut tonic::Streaming<SchedulerMessage>) -> Result<(), SessionError> {
@@ -164,6 +189,8 @@ impl Session {
         match message.message {
             Some(scheduler_message::Message::Welcome(welcome)) => {
                 self.cluster.is_heard();
+                // Traffic is counted from the first one on.
+                self.cluster.beat();
                 tracing::info!("scheduler session is up");
                 if welcome.heartbeat_interval_ms == 0 {
                     return;
@@ -173,12 +200,13 @@ impl Session {
             }
             Some(scheduler_message::Message::Assignment(assignment)) => {
                 if let Some((task, parents)) = self.cluster.hear_assignment(assignment) {
-                    self.fetcher.set_parents(task, parents).await;
+                    self.observed.layers.fetcher.set_parents(task, parents).await;
                 }
             }
             Some(scheduler_message::Message::Trace(trace)) => {
                 self.cluster.hear_trace(&trace.image, trace.body);
             }
+            Some(scheduler_message::Message::Inspect(_)) => self.inspected.notify_one(),
             Some(scheduler_message::Message::Grant(grant)) => self.order(Order::Grant(grant)).await,
             Some(scheduler_message::Message::Preheat(order)) => self.order(Order::Preheat(order)).await,
             Some(scheduler_message::Message::EndPreheat(end)) => self.order(Order::End(end)).await,

@@ -25,6 +25,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::engine::metrics::Metrics;
 use crate::engine::seeds::Seeds;
+use crate::engine::starts::Starts;
 
 /// Traces kept from the scheduler's answers; the newest asked for are what counts.
 const MAX_TRACES: usize = 64;
@@ -95,6 +96,7 @@ impl Topics {
 }
 
 pub struct Cluster {
+    pub starts: Starts,
     peer_id: Arc<str>,
     role: Role,
     seeds: Arc<Seeds>,
@@ -119,6 +121,7 @@ impl Cluster {
             known,
             said,
             more_to_say: Notify::new(),
+            starts: Starts::default(),
             connected,
             was_connected,
             left,
@@ -398,7 +401,7 @@ impl Said {
             return Some(match topic {
                 Topic::Heartbeat => {
                     let upload_bytes_total = metrics.uploaded_bytes.get();
-                    Message::Heartbeat(Heartbeat { upload_bytes_total })
+                    Message::Heartbeat(Heartbeat { upload_bytes_total, vitals: None })
                 }
                 Topic::Inventory(layer) => {
                     let state = self.inventory.get(&layer).copied().unwrap_or(State::None);

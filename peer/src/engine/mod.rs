@@ -35,6 +35,7 @@ mod shared_blob;
 mod shown;
 mod slots;
 mod staged;
+pub mod starts;
 pub mod tally;
 pub mod traces;
 pub mod trust;

@@ -65,6 +65,12 @@ impl Handler for LocalService {
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
             Some(request::Kind::GetFile(wanted)) => get::get(&self.layers, &self.checks, wanted).await,
+            Some(request::Kind::OfferStarts(_)) => {
+                match descriptor.map(|socket| self.layers.cluster.starts.offered(socket)) {
+                    Some(Ok(())) => done(),
+                    _ => Answer::failure(Reason::Invalid, "OfferStarts came without a socket"),
+                }
+            }
             Some(request::Kind::ListTasks(_)) => tasks::list(&self.layers),
             Some(request::Kind::ChangeTask(change)) => tasks::change(&self.layers, change).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),

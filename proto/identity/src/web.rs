@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
 use crate::component::Component;
 use crate::identity::{Identity, speaks_tls};
@@ -26,6 +26,8 @@ pub struct Web {
     /// Certificate and key.
     files: Option<[PathBuf; 2]>,
     own: RwLock<Option<Own>>,
+    /// For clients that cannot check a signature of the key that they would be shown.
+    fallback: Option<TlsAcceptor>,
 }
 
 struct Own {
@@ -39,7 +41,22 @@ impl Web {
         let named = !certificate.as_os_str().is_empty();
         let files = named.then(|| [certificate.to_owned(), key.to_owned()]);
         let own = files.as_ref().map(Own::read).transpose()?;
-        Ok(Self { identity: identity.clone(), files, own: RwLock::new(own) })
+        Ok(Self { identity: identity.clone(), files, own: RwLock::new(own), fallback: None })
+    }
+
+    /// A new certificate that has signed itself, and its key, in PEM. ECDSA P-256: a cluster's keys are Ed25519, which no browser speaks.
+    pub fn self_signed(component: Component) -> io::Result<String> {
+        let key = rcgen::KeyPair::generate().map_err(io::Error::other)?;
+        let mut wanted =
+            rcgen::CertificateParams::new([component.name().to_owned()]).map_err(io::Error::other)?;
+        wanted.distinguished_name.push(rcgen::DnType::CommonName, component.name());
+        wanted.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth);
+        Ok(wanted.self_signed(&key).map_err(io::Error::other)?.pem() + &key.serialize_pem())
+    }
+
+    /// Shows the certificate in this file, which has its key too, to those who could not speak TLS here otherwise.
+    pub fn with_fallback(self, file: &Path) -> Result<Self, IdentityError> {
+        Ok(Self { fallback: Some(Own::read(&[file.to_owned(), file.to_owned()])?.acceptor), ..self })
     }
 
     /// Whether TLS can be spoken here.
@@ -58,7 +75,12 @@ impl Web {
             return Ok(Stream::Plain(socket));
         }
         let acceptor = self.acceptor().ok_or(io::ErrorKind::Unsupported)?;
-        Ok(Stream::Tls(Box::new(acceptor.accept(socket).await?.into())))
+        let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+        let shown = acceptor.config().cert_resolver.resolve(begun.client_hello());
+        let fits = shown
+            .is_some_and(|shown| shown.key.choose_scheme(begun.client_hello().signature_schemes()).is_some());
+        let config = self.fallback.as_ref().filter(|_| !fits).unwrap_or(&acceptor).config().clone();
+        Ok(Stream::Tls(Box::new(begun.into_stream(config).await?.into())))
     }
 
     /// Takes over renewed files, for as long as it is polled.

@@ -104,6 +104,12 @@ impl Scheduler {
         self.peers.iter().map(|peer| &*peer.info)
     }
 
+    /// Who is recommended for a task, in no order, and whether he has all of it.
+    pub fn holders(&self, task: &Sha256Digest) -> impl Iterator<Item = (&PeerInfo, bool)> {
+        let holders = self.tasks.get(task).into_iter().flat_map(|task| task.holders.iter());
+        holders.filter_map(|(slot, class)| Some((&*self.peers.get(slot)?.info, class.is_complete())))
+    }
+
     pub fn stats(&self) -> Stats {
         Stats {
             nodes: self.peers.count(Role::Node),

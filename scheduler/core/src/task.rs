@@ -79,6 +79,10 @@ impl Holders {
         true
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = (Slot, Class)> {
+        self.places.iter().map(|(slot, (class, _))| (*slot, *class))
+    }
+
     pub fn any_complete(&self) -> bool {
         !self.of(Class::CompleteNode).is_empty() || !self.of(Class::CompleteSeed).is_empty()
     }

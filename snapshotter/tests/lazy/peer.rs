@@ -268,6 +268,7 @@ impl Handler for FakePeer {
                 Answer { descriptor: Some(there.into_std().unwrap().into()), ..done() }
             }
             request::Kind::PutLogin(_) => done(),
+            request::Kind::OfferStarts(_) => Answer::failure(Reason::Invalid, "this peer is too old"),
             request::Kind::GetFile(_) | request::Kind::ListTasks(_) | request::Kind::ChangeTask(_) => {
                 Answer::failure(Reason::NotTaken, "nobody here gets files")
             }

@@ -354,7 +354,12 @@ impl<'a> Stage<'a> {
 
     fn say_how_to_preheat(&self) -> Result<()> {
         let manager = self.manager()?;
-        println!("manager             http://{}, root's password {}", manager.rest(), manager.password());
+        println!(
+            "console             https://{}, user root, password {}",
+            manager.rest(),
+            manager.password()
+        );
+        println!("  Overview: what the registry was spared. Peers, then a node: each start as a waterfall.");
         println!("  a token of root's {}", manager.token());
         let image = self.images.last().context("no image")?;
         let line = manager.preheat(&self.lab.places, &self.reference(image)?)?;

@@ -81,7 +81,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     }
     if args.is(Role::Manager) {
         eprintln!(
-            "Its first user is root; the password, from the first start: journalctl -u d7y-manager | grep password"
+            "The console: port 8080, HTTPS. Its first user is root; the password, from the first start: journalctl -u d7y-manager | grep password"
         );
     }
     if !args.has_peer() {

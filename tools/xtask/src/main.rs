@@ -2,6 +2,7 @@
 //!
 //! Built from std and anyhow alone, because it has to run before anything else is installed.
 
+mod console;
 mod deny;
 mod fuzz;
 mod nightly;
@@ -36,6 +37,7 @@ cargo xtask COMMAND
       --seed S               repeat an earlier run's order and times
       --process NAME         this one alone
   nightly                    what is too long for test: demo, chaos and fuzzing (root)
+  console                    build the manager's console, for the next build of d7y-manager (npm)
   tidy                       check what holds the house: crate directions, sizes, circles, promises, documents
   setup                      install what the others need (root), and nothing else
 ";
@@ -60,6 +62,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(test::Plan::parse(rest)?),
         "nightly" => nightly::run(),
+        "console" => console::build().map(|()| ExitCode::SUCCESS),
         "tidy" => tidy::run(),
         "setup" => setup::everything().map(|()| ExitCode::SUCCESS),
         "help" | "--help" | "-h" => {

@@ -39,6 +39,9 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
     }
     if !wants_help {
         everything()?;
+        if let Err(error) = run::step("build the console", crate::console::build) {
+            eprintln!("The manager will have no console: {error:#}");
+        }
     }
     if args.first().is_some_and(|bench| bench == "proxy") && !wants_help {
         packages::ensure(&["curl", "nginx", "squid", "wrk"])?;

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use d7y_skip::{Extent, Skipped};
 
-use crate::{deny, packages, run, setup, tidy};
+use crate::{console, deny, packages, run, setup, tidy};
 
 /// Tests that need root have this word in their path (a module or a function name).
 const PRIVILEGED: &str = "privileged";
 /// Enough to see that seeds and mutations near them are borne; `cargo xtask fuzz` looks further.
 const FUZZ_SECONDS: u32 = 1;
 
+const CONSOLE: &str = "the console: build, types, formatting";
 const CARGO_DENY: &str = "cargo-deny: bans, licenses, sources";
 
 /// How many tests of a binary run at a time; the harness's own variable.
@@ -76,6 +77,10 @@ pub fn run(plan: Plan) -> Result<ExitCode> {
     tally.check("formatting", || run::to_end(run::cargo().args(["fmt", "--all", "--check"])));
     tally.check("tidy", || tidy::run().map(drop));
     tally.check("build everything, with clippy's lints", || run::to_end(&mut build()));
+    match console::has_node() {
+        true => tally.check(CONSOLE, console::check),
+        false => tally.skip(CONSOLE, console::NEEDS),
+    }
     joined(installing);
     // Tests wait more than they work: this takes what they leave of the processor.
     let (fuzzing, denying) = (std::thread::spawn(fuzz_aside), std::thread::spawn(deny::install));
@@ -155,6 +160,7 @@ fn prepare(scope: Scope) -> Result<()> {
 /// Programs that only tests need. Their downloads leave the processor to the build, and the build's last crates leave a core to them.
 fn install_tools(scope: Scope) {
     if scope == Scope::All {
+        console::browser();
         setup::nerdctl();
         setup::containerd();
         setup::nydus_image();

@@ -1,5 +1,6 @@
 //! The rows, one file per table. Times are milliseconds since 1970, UTC.
 
+pub mod audit;
 pub mod cluster;
 pub mod credential;
 pub mod job;
@@ -7,5 +8,6 @@ pub mod layer;
 pub mod member;
 pub mod peer;
 pub mod placement;
+pub mod session;
 pub mod token;
 pub mod user;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// The text files of the work tree that git does not ignore, by their path from its root.
+/// The files of the work tree that git does not ignore, by their path from its root; those that are no text are empty.
 pub struct Tree(BTreeMap<String, String>);
 
 impl Tree {
@@ -18,7 +18,12 @@ impl Tree {
             bail!("git ls-files: {}", String::from_utf8_lossy(&listed.stderr).trim());
         }
         let names = String::from_utf8(listed.stdout).context("a file's name is no UTF-8")?;
-        let text = |name: &str| Some((name.to_owned(), std::fs::read_to_string(root.join(name)).ok()?));
+        let text = |name: &str| {
+            Some((
+                name.to_owned(),
+                String::from_utf8(std::fs::read(root.join(name)).ok()?).unwrap_or_default(),
+            ))
+        };
         Ok(Self(names.split('\0').filter(|name| !name.is_empty()).filter_map(text).collect()))
     }
 

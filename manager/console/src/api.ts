@@ -1,0 +1,105 @@
+import useSWR, { mutate, type SWRConfiguration } from "swr";
+import { useSearchParams } from "wouter";
+import { t } from "./i18n";
+import type { Overview, User } from "./types";
+
+const SESSION = "d7y.session";
+const REFRESH_MS = 3000;
+/** Longer than the manager takes for any request. */
+const TIMEOUT_MS = 35_000;
+export const PER_PAGE = 50;
+
+/** The half of the session that is no cookie. When it changes, here or in another tab, the page is loaded anew: nothing of one user stays for the next. */
+export const session: { id: number; csrf_token: string } | null = JSON.parse(localStorage.getItem(SESSION) ?? "null");
+addEventListener("storage", (event) => event.key === SESSION && location.reload());
+
+export function setSession(next: typeof session) {
+  localStorage.setItem(SESSION, JSON.stringify(next));
+  location.reload();
+}
+
+/** The manager has not answered at all. */
+export class Unreachable extends Error {}
+
+export async function request<T>(method: string, path: string, body?: unknown): Promise<{ data: T; total: number }> {
+  const headers = { "X-CSRF-Token": session?.csrf_token ?? "none", "Content-Type": "application/json" };
+  const unreachable = () => Promise.reject(new Unreachable(t("The manager does not answer.")));
+  const answer = await fetch(`/api/v1/${path}`, {
+    method,
+    headers,
+    body: JSON.stringify(body),
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  }).catch(unreachable);
+  // Another tab may have signed in anew meanwhile.
+  if (answer.status === 401 && session && localStorage.getItem(SESSION) === JSON.stringify(session)) setSession(null);
+  const text = await answer.text().catch(unreachable);
+  const data = answer.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : undefined;
+  if (!answer.ok) throw new Error(data?.message ?? `${answer.status} ${text.slice(0, 200)}`);
+  return { data, total: Number(answer.headers.get("X-Total-Count")) };
+}
+
+/** A change; whatever is shown is asked for anew. */
+export async function change<T>(method: string, path: string, body?: unknown): Promise<T> {
+  const { data } = await request<T>(method, path, body);
+  void mutate((key) => !String(key).startsWith("images?"));
+  return data;
+}
+
+export const query = (values: Record<string, string | number>) =>
+  new URLSearchParams(Object.entries(values).flatMap(([key, value]) => (value === "" ? [] : [[key, String(value)]])));
+
+export type Live<T> = { data?: T; total?: number; error?: Error };
+
+/** Asked again and again while the tab is visible; after a failure the last answer stays. */
+export function useLive<T>(path: string | null, options?: SWRConfiguration): Live<T> {
+  const { data, error } = useSWR(path, (path: string) => request<T>("GET", path), {
+    refreshInterval: REFRESH_MS,
+    onErrorRetry: (_error, _key, _config, again, how) => void setTimeout(again, REFRESH_MS, how),
+    ...options,
+  });
+  return { ...data, error };
+}
+
+/** For what costs a request to a registry. */
+export const ONCE: SWRConfiguration = {
+  refreshInterval: 0,
+  shouldRetryOnError: false,
+  revalidateOnFocus: false,
+  revalidateOnReconnect: false,
+};
+
+/** State that stands in the address, so that a link shows the same. Any change begins at the first page. */
+export function useParam(name: string): [string, (value: string) => void] {
+  const [params, set] = useSearchParams();
+  const others = () => Object.fromEntries(new URLSearchParams(location.search));
+  return [params.get(name) ?? "", (value) => set(query({ ...others(), page: "", [name]: value }), { replace: true })];
+}
+
+export const usePage = () => Math.max(1, parseInt(useParam("page")[0]) || 1);
+
+export function usePaged<T>(path: string, filters: Record<string, string> = {}, options?: SWRConfiguration): Live<T> {
+  return useLive<T>(`${path}?${query({ ...filters, page: usePage(), per_page: PER_PAGE })}`, {
+    keepPreviousData: true,
+    ...options,
+  });
+}
+
+export const useUser = () => useLive<User>("user", { refreshInterval: 30_000 }).data;
+export const useIsRoot = () => useUser()?.role === "root";
+export const useOverview = () => useLive<Overview>("live/overview");
+
+/** Every row of a list. */
+export async function everything<T>(path: string, filters: Record<string, string> = {}): Promise<T[]> {
+  const rows: T[] = [];
+  for (let page = 1; ; page++) {
+    const { data } = await request<T[]>("GET", `${path}?${query({ ...filters, page, per_page: 1000 })}`);
+    if (data.length === 0) return rows;
+    rows.push(...data);
+  }
+}
+
+export function download(name: string, text: string) {
+  const href = URL.createObjectURL(new Blob([text]));
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}

@@ -1,0 +1,166 @@
+import {
+  Alert,
+  AppShell,
+  Box,
+  Burger,
+  Button,
+  Code,
+  Group,
+  NavLink,
+  Stack,
+  Text,
+  TextInput,
+  Title,
+  useComputedColorScheme,
+  useMantineColorScheme,
+} from "@mantine/core";
+import { useDisclosure, useMediaQuery } from "@mantine/hooks";
+import { Link, Route, Switch, useLocation } from "wouter";
+import { request, session, setSession, useOverview, useUser } from "./api";
+import { language, switchLanguage, t } from "./i18n";
+import { AuditPage } from "./pages/audit";
+import { ClusterPage } from "./pages/cluster";
+import { ImagesPage } from "./pages/images";
+import { OverviewPage } from "./pages/overview";
+import { PeerPage, PeersPage } from "./pages/peers";
+import { AccountPage, TokensPage, UsersPage } from "./pages/people";
+import { NewPreheatPage, PreheatPage, PreheatsPage } from "./pages/preheats";
+import { RegistriesPage } from "./pages/registries";
+import { Form, IN_ROW } from "./parts/forms";
+import { Contained, Note, Page, Section } from "./parts/layout";
+import logo from "./logo.svg";
+
+const FOR_ALL = {
+  "/": t("Overview"),
+  "/peers": t("Peers"),
+  "/images": t("Images"),
+  "/preheats": t("Preheats"),
+  "/tokens": t("Tokens"),
+};
+const FOR_ROOT = { "/registries": t("Registries"), "/users": t("Users"), "/audit": t("Audit") };
+
+function Brand() {
+  return (
+    <Group gap="xs">
+      <img src={logo} alt="" width={28} height={28} />
+      <Text fw={700} size="xl">
+        d7y
+      </Text>
+    </Group>
+  );
+}
+
+function Preferences() {
+  const [{ toggleColorScheme }, scheme] = [useMantineColorScheme({ keepTransitions: true }), useComputedColorScheme()];
+  return (
+    <>
+      <Button {...IN_ROW} onClick={switchLanguage} lang={language === "en" ? "zh" : "en"}>
+        {language === "en" ? "中文" : "English"}
+      </Button>
+      <Button {...IN_ROW} onClick={toggleColorScheme}>
+        {scheme === "dark" ? t("Light") : t("Dark")}
+      </Button>
+    </>
+  );
+}
+
+/** At whatever address was asked for, which is shown afterwards. */
+export function SignIn() {
+  return (
+    <Stack component="main" maw={400} mx="auto" p="md" pt="16vh">
+      <Group justify="space-between">
+        <Brand />
+        <Group gap="xs">
+          <Preferences />
+        </Group>
+      </Group>
+      <Section>
+        <Title size="h4">{t("Sign in")}</Title>
+        <Form
+          verb={t("Sign in")}
+          submit={async (fields) => setSession((await request<typeof session>("POST", "sessions", fields)).data)}
+        >
+          <TextInput name="name" label={t("User")} autoComplete="username" autoCapitalize="none" required autoFocus />
+          <TextInput type="password" name="password" label={t("Password")} autoComplete="current-password" required />
+        </Form>
+      </Section>
+      <Note>
+        {t("The first user is root. For a new password, on the manager's host:")}
+        <br />
+        <Code>d7y-manager --config /etc/d7y/manager.yaml --reset-root-password</Code>
+      </Note>
+    </Stack>
+  );
+}
+
+export function Frame() {
+  const [[path], [isOpen, menu], overview, user] = [useLocation(), useDisclosure(), useOverview(), useUser()];
+  const isNarrow = useMediaQuery("(max-width: 47.99em)");
+  const links = { ...FOR_ALL, ...(user?.role === "root" && FOR_ROOT), "/account": t("Account") };
+  const here = `/${path.split("/")[1]}`.replace("/clusters", "/");
+  const signOut = () => request("DELETE", `sessions/${session?.id}`).finally(() => setSession(null));
+  const trouble = overview.error?.message ?? overview.data?.unhealthy;
+  return (
+    <AppShell
+      header={{ height: 56 }}
+      navbar={{ width: 200, breakpoint: "sm", collapsed: { mobile: !isOpen } }}
+      padding={{ base: "sm", sm: "lg" }}
+      transitionDuration={0}
+    >
+      <AppShell.Header>
+        <Group h="100%" px="md" gap="xs" wrap="nowrap">
+          <Burger opened={isOpen} onClick={menu.toggle} hiddenFrom="sm" size="sm" aria-label={t("Menu")} aria-expanded={isOpen} />
+          <Brand />
+          <Box flex={1} />
+          <Preferences />
+          <Button {...IN_ROW} onClick={signOut}>
+            {t("Sign out")}
+          </Button>
+        </Group>
+      </AppShell.Header>
+      <AppShell.Navbar p="xs" inert={isNarrow && !isOpen}>
+        {Object.entries(links).map(([href, label]) => (
+          <NavLink
+            key={href}
+            component={Link}
+            href={href}
+            label={label}
+            aria-current={href === here ? "page" : undefined}
+            onClick={menu.close}
+            bdrs="md"
+          />
+        ))}
+        <Text size="xs" c="dimmed" mt="auto" p="xs">
+          {user?.name} · d7y {overview.data?.version}
+        </Text>
+      </AppShell.Navbar>
+      <AppShell.Main>
+        {trouble && (
+          <Alert color="red" mb="md" title={trouble}>
+            {t("What is shown may be old. Containers start without the manager.")}
+          </Alert>
+        )}
+        <Contained key={path}>
+          <Switch>
+            <Route path="/" component={OverviewPage} />
+            <Route path="/clusters/:id" component={ClusterPage} />
+            <Route path="/peers" component={PeersPage} />
+            <Route path="/peers/one" component={PeerPage} />
+            <Route path="/images" component={ImagesPage} />
+            <Route path="/preheats" component={PreheatsPage} />
+            <Route path="/preheats/new" component={NewPreheatPage} />
+            <Route path="/preheats/:id" component={PreheatPage} />
+            <Route path="/tokens" component={TokensPage} />
+            <Route path="/registries" component={RegistriesPage} />
+            <Route path="/users" component={UsersPage} />
+            <Route path="/audit" component={AuditPage} />
+            <Route path="/account" component={AccountPage} />
+            <Route>
+              <Page title={t("There is no such page")} />
+            </Route>
+          </Switch>
+        </Contained>
+      </AppShell.Main>
+    </AppShell>
+  );
+}

@@ -1,0 +1,182 @@
+import { Alert, Group, NativeSelect } from "@mantine/core";
+import { query, useLive, useOverview, usePaged, useParam } from "../api";
+import { bytes, date, percent, rate, short } from "../format";
+import { t } from "../i18n";
+import { Dot, Figures, Loaded, Note, Page, Rows, Search, Section, To, ToPeer, useCut } from "../parts/layout";
+import { Health, Problems } from "../parts/problems";
+import { Legend, Shares, Strip, received } from "../parts/traffic";
+import { Waterfall } from "../parts/waterfall";
+import type { Inspected, Peer, Start, Task } from "../types";
+
+export const roleOf = (peer: { is_seed: boolean }) => (peer.is_seed ? t("Seed") : t("Node"));
+
+export function useClusterChoices() {
+  const clusters = useOverview().data?.clusters ?? [];
+  return [{ value: "", label: t("All clusters") }, ...clusters.map(({ id, name }) => ({ value: String(id), label: name }))];
+}
+
+export function PeersPage() {
+  const [[search], [cluster, setCluster], [sort, setSort]] = [useParam("search"), useParam("cluster"), useParam("sort")];
+  const [peers, clusters] = [usePaged<Peer[]>("live/peers", { search, cluster, sort }), useClusterChoices()];
+  const orders = {
+    "": t("State"),
+    name: t("Name"),
+    store: t("Cache"),
+    download: t("Receiving now"),
+    upload: t("Sending now"),
+    waiting: t("Waiting reads"),
+  };
+  return (
+    <Page title={t("Peers")} about={t("Nodes and seeds that are connected to a scheduler.")} actions={<Legend />}>
+      <Section>
+        <Group>
+          <Search hint={t("Name, address or version")} />
+          <NativeSelect
+            label={t("Cluster")}
+            data={clusters}
+            value={cluster}
+            onChange={({ target }) => setCluster(target.value)}
+          />
+          <NativeSelect
+            label={t("Sort by")}
+            data={Object.entries(orders).map(([value, label]) => ({ value, label }))}
+            value={sort}
+            onChange={({ target }) => setSort(target.value)}
+          />
+        </Group>
+        <Loaded of={peers}>
+          {(rows) => (
+            <Rows
+              rows={rows}
+              total={peers.total}
+              empty={
+                search ? undefined : t("No peer is connected. On each node: d7y setup node --manager {0}", location.hostname)
+              }
+              columns={[
+                [t("Name"), (row) => <ToPeer cluster={row.cluster_id} name={row.name} />],
+                [
+                  t("State"),
+                  (row) => (row.vitals?.version ? <Health problems={row.problems} /> : <Dot tone="step">{t("Unknown")}</Dot>),
+                ],
+                [t("Role"), roleOf],
+                [t("Cluster"), (row) => clusters.find(({ value }) => value === String(row.cluster_id))?.label],
+                [t("Version"), (row) => row.vitals?.version],
+                [
+                  t("Cache"),
+                  ({ vitals }) => vitals?.version && `${bytes(vitals.store_bytes)} / ${bytes(vitals.store_limit_bytes)}`,
+                ],
+                [t("Receiving now"), (row) => row.vitals?.version && rate(received(row.per_second))],
+                [t("Sending now"), (row) => row.vitals?.version && rate(row.per_second.uploaded_bytes)],
+                [t("Waiting reads"), (row) => row.vitals?.waiting_reads],
+                [t("From"), (row) => <Shares traffic={row.vitals?.traffic} />],
+              ]}
+            />
+          )}
+        </Loaded>
+      </Section>
+    </Page>
+  );
+}
+
+export function PeerPage() {
+  const [[cluster], [name]] = [useParam("cluster"), useParam("name")];
+  const live = useLive<Inspected>(`live/peers/${Number(cluster)}/${encodeURIComponent(name)}`);
+  return (
+    <Page
+      title={name}
+      about={live.data && [roleOf(live.data), live.data.address, live.data.vitals?.version].filter(Boolean).join(" · ")}
+      actions={<Legend />}
+    >
+      <Loaded of={live}>
+        {({ vitals, problems, ...peer }) => (
+          <>
+            <Problems cluster={{ id: peer.cluster_id, name, problems, problem_count: problems.length }} />
+            {vitals?.version && (
+              <Figures
+                figures={[
+                  [
+                    t("Receiving now"),
+                    rate(received(peer.per_second)),
+                    t("{0} since its start", bytes(received(vitals.traffic))),
+                  ],
+                  [
+                    t("Sending now"),
+                    rate(peer.per_second.uploaded_bytes),
+                    t("{0} since its start", bytes(vitals.traffic?.uploaded_bytes)),
+                  ],
+                  [t("Cache"), bytes(vitals.store_bytes), t("limit {0}", bytes(vitals.store_limit_bytes))],
+                  [t("Waiting reads"), vitals.waiting_reads],
+                ]}
+              />
+            )}
+            {peer.parents.length > 0 && (
+              <Group gap="xs" fz="sm">
+                <Note>{t("Fetches from")}</Note>
+                {peer.parents.map((name) => (
+                  <ToPeer key={name} cluster={peer.cluster_id} name={name} />
+                ))}
+              </Group>
+            )}
+            {peer.silent ? (
+              <Alert color="red">{peer.silent}</Alert>
+            ) : (
+              <>
+                {(peer.starts || !peer.is_seed) && (
+                  <Section title={t("Starts of containers")}>
+                    <Starts starts={peer.starts} />
+                  </Section>
+                )}
+                <Tasks tasks={peer.tasks} count={peer.task_count} />
+              </>
+            )}
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+function Starts({ starts }: { starts: Start[] | null }) {
+  const [chosen, choose] = useParam("start");
+  if (!starts) return <Note>{t("Its snapshotter does not answer, or it has none.")}</Note>;
+  if (starts.length === 0) return <Note>{t("No container has started lazily since its snapshotter began.")}</Note>;
+  const key = (start: Start) => `${start.container}@${start.unixMs}`;
+  const label = (start: Start) => `${date(start.unixMs)} · ${start.image} · ${start.container.split("/").at(-1)?.slice(0, 12)}`;
+  const start = starts.find((start) => key(start) === chosen) ?? starts[0];
+  return (
+    <>
+      {chosen && chosen !== key(start) && <Alert>{t("That start is remembered no more; this is the last one.")}</Alert>}
+      <NativeSelect
+        aria-label={t("Container")}
+        data={starts.map((start) => ({ value: key(start), label: label(start) }))}
+        value={key(start)}
+        onChange={({ target }) => choose(target.value)}
+      />
+      <Waterfall start={start} />
+    </>
+  );
+}
+
+function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
+  return (
+    <Section
+      title={t("Layers and files")}
+      aside={count > tasks.length && <Note>{t("the {0} of {1} that were used last", tasks.length, count)}</Note>}
+    >
+      <Rows
+        {...useCut(tasks)}
+        columns={[
+          [t("Task"), (row) => <To href={`/images?${query({ name: row.id })}`}>{short(row.id)}</To>],
+          [t("Origin"), (row) => (row.is_layer ? row.name : t("a file of {0}", row.name))],
+          [t("Size"), (row) => bytes(row.bytes)],
+          [
+            t("Pieces"),
+            (row) => <Strip cells={row.strip.map((share) => share / 100)} label={`${row.pieces_present} / ${row.pieces}`} />,
+          ],
+          [t("Present"), (row) => percent(row.pieces_present, row.pieces)],
+          [t("From"), (row) => <Shares traffic={row.traffic} />],
+        ]}
+      />
+    </Section>
+  );
+}

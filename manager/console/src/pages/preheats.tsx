@@ -1,0 +1,262 @@
+import { Alert, Box, Button, NativeSelect, Text, TextInput } from "@mantine/core";
+import { useState } from "react";
+import { Link, useLocation } from "wouter";
+import { ONCE, change, query, useIsRoot, useLive, useOverview, usePaged, useParam } from "../api";
+import { bytes, date, duration, percent, sum } from "../format";
+import { t } from "../i18n";
+import { PlatformInput } from "./images";
+import { useClusterChoices } from "./peers";
+import { Ask, Form, QUIET } from "../parts/forms";
+import { Dot, Figures, Loaded, Page, Rows, Section, To, ToPeer, type Tone, useCut } from "../parts/layout";
+import { Strip } from "../parts/traffic";
+import type { Image, Job, LiveCluster, Placement } from "../types";
+
+const SCOPES: Record<string, string> = {
+  single_seed_peer: t("One seed"),
+  all_seed_peers: t("All seeds"),
+  all_peers: t("All nodes and seeds"),
+  share: t("A share of the nodes"),
+};
+const STATES: Record<Job["state"], [Tone, string]> = {
+  PENDING: ["seed", t("Under way")],
+  SUCCESS: ["node", t("Done")],
+  FAILURE: ["failed", t("Failed")],
+};
+
+const stateOf = ({ state }: Pick<Job, "state">) => <Dot tone={STATES[state][0]}>{STATES[state][1]}</Dot>;
+const scopeOf = ({ args }: Job) => (args.percentage ? t("{0} % of the nodes", args.percentage) : SCOPES[args.scope]);
+const tookOf = (job: Job) => (job.state === "PENDING" ? "–" : duration(Date.parse(job.updated_at) - Date.parse(job.created_at)));
+
+function useBegin() {
+  const [, navigate] = useLocation();
+  return async (args: object, clusters: number[]) => {
+    const job = await change<Job>("POST", "jobs", { type: "preheat", args, scheduler_cluster_ids: clusters });
+    navigate(`/preheats/${job.id}`);
+  };
+}
+
+export function PreheatsPage() {
+  const jobs = usePaged<Job[]>("jobs");
+  return (
+    <Page
+      title={t("Preheats")}
+      about={t("Images on the disks before a rollout.")}
+      actions={
+        useIsRoot() && (
+          <Button component={Link} href="/preheats/new">
+            {t("New preheat")}
+          </Button>
+        )
+      }
+    >
+      <Section>
+        <Loaded of={jobs}>
+          {(rows) => (
+            <Rows
+              rows={rows}
+              total={jobs.total}
+              columns={[
+                ["#", (row) => row.id],
+                [
+                  t("Image"),
+                  (row) => (
+                    <div className="wrap">
+                      <To href={`/preheats/${row.id}`}>{row.args.url}</To>
+                    </div>
+                  ),
+                ],
+                [t("State"), stateOf],
+                [t("Where"), scopeOf],
+                [t("Created"), (row) => date(row.created_at)],
+                [t("Took"), tookOf],
+              ]}
+            />
+          )}
+        </Loaded>
+      </Section>
+    </Page>
+  );
+}
+
+export function NewPreheatPage() {
+  const [fields, setFields] = useState({
+    url: useParam("image")[0],
+    platform: useParam("platform")[0],
+    cluster: "",
+    scope: "all_peers",
+    share: "25",
+  });
+  const [named, setNamed] = useState<string | null>(null);
+  const bound = (key: keyof typeof fields) => ({
+    value: fields[key],
+    onChange: ({ target }: { target: { value: string } }) => {
+      setFields({ ...fields, [key]: target.value.trim() });
+      if (key === "url" || key === "platform") setNamed(null);
+    },
+  });
+  const { url, platform, cluster, scope, share } = fields;
+  const [begin, image] = [useBegin(), useLive<Image>(named, ONCE)];
+  const clusters = useOverview().data?.clusters.filter(({ id }) => !cluster || id === Number(cluster)) ?? [];
+  const targets = ({ seeds, nodes }: LiveCluster) =>
+    ({ single_seed_peer: Math.min(1, seeds.count), all_seed_peers: seeds.count, all_peers: seeds.count + nodes.count })[scope] ??
+    Math.ceil((nodes.count * Number(share)) / 100);
+  const estimate = ({ layers }: Image) => {
+    const [size, peers] = [sum(layers, (layer) => layer.size), sum(clusters, targets)];
+    return (
+      <Alert>
+        {t(
+          "Layers: {0}, {1}. Peers: {2}. About {3} cross the network, less what they have already.",
+          layers.length,
+          bytes(size),
+          peers,
+          bytes(size * peers),
+        )}
+      </Alert>
+    );
+  };
+  return (
+    <Page title={t("New preheat")}>
+      <Box maw={640}>
+        <Section>
+          <Form
+            verb={t("Start")}
+            submit={() =>
+              begin({ url, platform, scope: scope === "share" ? `${share}%` : scope }, cluster ? [Number(cluster)] : [])
+            }
+          >
+            <TextInput
+              label={t("Image")}
+              placeholder="registry.example/app:1.2"
+              description={t("A private one needs a login under Registries.")}
+              required
+              {...bound("url")}
+            />
+            <PlatformInput {...bound("platform")} />
+            <NativeSelect label={t("Cluster")} data={useClusterChoices()} {...bound("cluster")} />
+            <NativeSelect
+              label={t("Where")}
+              data={Object.entries(SCOPES).map(([value, label]) => ({ value, label }))}
+              {...bound("scope")}
+            />
+            {scope === "share" && <TextInput type="number" min={1} max={100} label={t("Percent")} required {...bound("share")} />}
+            {named ? (
+              <Loaded of={image}>{estimate}</Loaded>
+            ) : (
+              <Button {...QUIET} disabled={!url} onClick={() => setNamed(`images?${query({ name: url, platform })}`)}>
+                {t("Estimate")}
+              </Button>
+            )}
+          </Form>
+        </Section>
+      </Box>
+    </Page>
+  );
+}
+
+const shareOf = (row: Placement) => (row.state === "done" ? 1 : row.bytes_total && row.bytes_done / row.bytes_total);
+
+/** Those who failed first, then the slowest. */
+function byPeer({ layers, placements }: NonNullable<Job["progress"]>) {
+  const groups = new Map<string, Placement[]>();
+  for (const row of placements) {
+    const id = `${row.scheduler_cluster_id} ${row.peer}`;
+    groups.set(id, [...(groups.get(id) ?? []), row]);
+  }
+  const peers = [...groups].map(([id, rows]) => ({
+    id,
+    rows,
+    done: rows.every((row) => row.state === "done"),
+    failed: rows.some((row) => row.state === "failed"),
+    bytes: sum(rows, (row) => shareOf(row) * layers[row.layer].size),
+  }));
+  return peers.sort((a, b) => Number(b.failed) - Number(a.failed) || a.bytes - b.bytes);
+}
+
+export function PreheatPage({ params: { id } }: { params: { id: string } }) {
+  const path = `jobs/${Number(id)}`;
+  const live = useLive<Job>(path, { refreshInterval: whileUnderWay });
+  const [job, begin, isRoot] = [live.data, useBegin(), useIsRoot()];
+  const progress = job?.progress ?? { layers: [], placements: [] };
+  const [peers, size] = [byPeer(progress), sum(progress.layers, (layer) => layer.size)];
+  const page = useCut(peers);
+  const action =
+    job?.state === "PENDING" ? (
+      <Ask key="stop" verb={t("Stop")} look={QUIET} danger submit={() => change("DELETE", path)}>
+        <Text>{t("Peers keep what has come.")}</Text>
+      </Ask>
+    ) : (
+      job && (
+        <Ask
+          key="again"
+          verb={t("Run again")}
+          look={QUIET}
+          submit={() =>
+            begin(
+              job.args,
+              job.scheduler_clusters.map(({ id }) => id),
+            )
+          }
+        >
+          <Text>
+            {t("A new preheat of the same name and scope, with the login under Registries. Peers fetch only what they lack.")}
+          </Text>
+        </Ask>
+      )
+    );
+  return (
+    <Page title={t("Preheat {0}", id)} about={job && `${job.args.url} · ${job.args.platform}`} actions={isRoot && action}>
+      <Loaded of={live}>
+        {(job) => (
+          <>
+            {job.note && job.state !== "SUCCESS" && <Alert color={job.state === "FAILURE" ? "red" : undefined}>{job.note}</Alert>}
+            <Figures
+              figures={[
+                [
+                  t("State"),
+                  STATES[job.state][1],
+                  percent(
+                    sum(peers, (peer) => peer.bytes),
+                    size * peers.length,
+                  ),
+                ],
+                [t("Peers done"), `${peers.filter((peer) => peer.done).length} / ${peers.length}`, scopeOf(job)],
+                [t("Size"), bytes(size), t("layers: {0}", progress.layers.length)],
+                [t("Took"), tookOf(job), date(job.created_at)],
+              ]}
+            />
+            <Section
+              title={t("Progress")}
+              aside={
+                size > 0 && (
+                  <Text size="sm">
+                    <To href={`/images?${query({ name: progress.layers.map((layer) => layer.task).join() })}`}>
+                      {t("Who has it now")}
+                    </To>
+                  </Text>
+                )
+              }
+            >
+              <Rows
+                {...page}
+                columns={[
+                  [t("Name"), ({ rows: [first] }) => <ToPeer cluster={first.scheduler_cluster_id} name={first.peer} />],
+                  [t("State"), (peer) => stateOf({ state: peer.failed ? "FAILURE" : peer.done ? "SUCCESS" : job.state })],
+                  [
+                    t("Layers"),
+                    ({ rows }) => (
+                      <Strip cells={rows.map(shareOf)} label={rows.map((row) => percent(shareOf(row), 1)).join(", ")} />
+                    ),
+                  ],
+                  [t("Present"), (peer) => percent(peer.bytes, size)],
+                  [t("Note"), ({ rows }) => <div className="wrap">{rows.find((row) => row.error)?.error}</div>],
+                ]}
+              />
+            </Section>
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+const whileUnderWay = (last?: { data: Job }) => (!last || last.data.state === "PENDING" ? 2000 : 0);

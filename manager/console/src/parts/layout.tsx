@@ -1,0 +1,228 @@
+import {
+  Alert,
+  Anchor,
+  Group,
+  Pagination,
+  Paper,
+  SimpleGrid,
+  Skeleton,
+  Stack,
+  Table,
+  Text,
+  TextInput,
+  Title,
+} from "@mantine/core";
+import { useDebouncedCallback, useDocumentTitle } from "@mantine/hooks";
+import { Component, type ReactNode, useEffect, useRef, useState } from "react";
+import { Link } from "wouter";
+import { type Live, PER_PAGE, Unreachable, query, usePage, useParam } from "../api";
+import { t } from "../i18n";
+
+export function Page({
+  title,
+  about,
+  actions,
+  children,
+}: {
+  title: string;
+  about?: ReactNode;
+  actions?: ReactNode;
+  children?: ReactNode;
+}) {
+  useDocumentTitle(`${title} · d7y`);
+  // Keyboards and screen readers go on from here.
+  const heading = useRef<HTMLHeadingElement>(null);
+  useEffect(() => heading.current?.focus(), []);
+  return (
+    <Stack maw={1280} mx="auto">
+      <Group justify="space-between">
+        <div>
+          <Title size="h3" ref={heading} tabIndex={-1}>
+            {title}
+          </Title>
+          {about && <Note>{about}</Note>}
+        </div>
+        <Group gap="xs">{actions}</Group>
+      </Group>
+      {children}
+    </Stack>
+  );
+}
+
+export function Section({ title, aside, children }: { title?: string; aside?: ReactNode; children: ReactNode }) {
+  return (
+    <Paper component="section" aria-label={title} withBorder p="md" miw={0}>
+      <Stack gap="sm">
+        {title && (
+          <Group justify="space-between">
+            <Title order={2} size="h5">
+              {title}
+            </Title>
+            {aside}
+          </Group>
+        )}
+        <Contained>{children}</Contained>
+      </Stack>
+    </Paper>
+  );
+}
+
+/** Peers say what they like: what cannot be shown takes no other section with it. */
+export class Contained extends Component<{ children: ReactNode }, { error?: Error }> {
+  state: { error?: Error } = {};
+  static getDerivedStateFromError = (error: Error) => ({ error });
+  componentDidUpdate(before: { children: ReactNode }, was: { error?: Error }) {
+    if (was.error && this.state.error && before.children !== this.props.children) this.setState({ error: undefined });
+  }
+  render = () => (this.state.error ? <Failure error={this.state.error} /> : this.props.children);
+}
+
+export function Note({ children }: { children: ReactNode }) {
+  return (
+    <Text size="sm" c="dimmed">
+      {children}
+    </Text>
+  );
+}
+
+export function Failure({ error }: { error?: Error }) {
+  return error && <Alert color="red">{error.message}</Alert>;
+}
+
+export function Loaded<T>({ of, children }: { of: Live<T>; children: (data: T) => ReactNode }) {
+  // The frame says it once for the whole page.
+  const error = of.error instanceof Unreachable ? undefined : of.error;
+  return (
+    <>
+      <Failure error={error} />
+      {of.data === undefined ? !of.error && <Skeleton h={120} aria-busy /> : children(of.data)}
+    </>
+  );
+}
+
+export function Figures({ figures }: { figures: [name: string, value: ReactNode, note?: string][] }) {
+  return (
+    <SimpleGrid cols={{ base: 2, md: 4 }}>
+      {figures.map(([name, value, note]) => (
+        <Paper key={name} role="group" aria-label={name} withBorder p="md">
+          <Note>{name}</Note>
+          <Text fz={{ base: 20, md: 26 }} fw={600}>
+            {value}
+          </Text>
+          <Text size="xs" c="dimmed">
+            {note}
+          </Text>
+        </Paper>
+      ))}
+    </SimpleGrid>
+  );
+}
+
+export type Tone = "origin" | "seed" | "node" | "failed" | "step";
+
+export function Dot({ tone, children }: { tone: Tone; children: ReactNode }) {
+  return (
+    <Text span size="sm">
+      <span className="dot" style={{ background: `var(--${tone})` }} />
+      {children}
+    </Text>
+  );
+}
+
+export function To({ href, children }: { href: string; children: ReactNode }) {
+  return (
+    <Anchor component={Link} href={href} inherit fw={500}>
+      {children}
+    </Anchor>
+  );
+}
+
+export function ToPeer({ cluster, name }: { cluster: number; name: string }) {
+  return <To href={`/peers/one?${query({ cluster, name })}`}>{name}</To>;
+}
+
+type Column<T> = [heading: string, cell: (row: T, place: number) => ReactNode];
+
+/** With `total`, `rows` are one page of so many. */
+export function Rows<T extends object>({
+  rows,
+  columns,
+  total,
+  empty,
+}: {
+  rows: T[];
+  columns: Column<T>[];
+  total?: number;
+  empty?: string;
+}) {
+  const [page, [, setPage]] = [usePage(), useParam("page")];
+  return (
+    <>
+      {rows.length === 0 ? (
+        <Note>{empty ?? t("Nothing here.")}</Note>
+      ) : (
+        <div className="scroll" tabIndex={0}>
+          <Table highlightOnHover>
+            <Table.Thead>
+              <Table.Tr>
+                {columns.map(([heading]) => (
+                  <Table.Th key={heading} fw={600}>
+                    {heading}
+                  </Table.Th>
+                ))}
+              </Table.Tr>
+            </Table.Thead>
+            <Table.Tbody>
+              {rows.map((row, place) => (
+                <Table.Tr key={"id" in row ? String(row.id) : place}>
+                  {columns.map(([heading, cell]) => (
+                    <Table.Td key={heading}>{cell(row, place)}</Table.Td>
+                  ))}
+                </Table.Tr>
+              ))}
+            </Table.Tbody>
+          </Table>
+        </div>
+      )}
+      {total !== undefined && (total > PER_PAGE || page > 1) && (
+        <Group justify="space-between">
+          <Note>{t("{0} in all", total)}</Note>
+          <Pagination
+            size="sm"
+            withControls={false}
+            value={page}
+            total={Math.ceil(total / PER_PAGE)}
+            onChange={(page) => setPage(String(page))}
+          />
+        </Group>
+      )}
+    </>
+  );
+}
+
+/** The page of a list that is at hand. */
+export function useCut<T>(all: T[]) {
+  const page = usePage();
+  return { rows: all.slice((page - 1) * PER_PAGE, page * PER_PAGE), total: all.length };
+}
+
+/** Keeps `search` of the address. */
+export function Search({ hint }: { hint: string }) {
+  const [search, setSearch] = useParam("search");
+  const [typed, setTyped] = useState(search);
+  const later = useDebouncedCallback(setSearch, 250);
+  useEffect(() => setTyped(search), [search]);
+  return (
+    <TextInput
+      type="search"
+      label={t("Search")}
+      placeholder={hint}
+      value={typed}
+      flex="1 1 14rem"
+      onChange={({ target }) => {
+        setTyped(target.value);
+        later(target.value);
+      }}
+    />
+  );
+}

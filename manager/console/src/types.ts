@@ -1,0 +1,122 @@
+// The manager's answers, as far as the console reads them: docs/manager.md.
+
+export type Traffic = { origin_bytes: number; seed_bytes: number; node_bytes: number; uploaded_bytes: number };
+export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic };
+export type Sample = [unixMs: number, origin: number, seed: number, node: number];
+export type Trouble =
+  "no_scheduler" | "scheduler_unreachable" | "no_seed" | "unhealthy" | "untrusted_seed" | "damaged_disk" | "version_skew";
+export type Problem = { kind: Trouble; peer: string | null; detail: string };
+export type LiveCluster = {
+  id: number;
+  name: string;
+  schedulers: { name: string; address: string; version: string }[];
+  seeds: Sum;
+  nodes: Sum;
+  problems: Problem[];
+  problem_count: number;
+};
+export type Overview = { version: string; unhealthy: string | null; clusters: LiveCluster[] };
+export type Daemons = "peer_cluster_config" | "scheduler_cluster_config";
+export type Cluster = { bio: string } & Record<Daemons, Record<string, string | undefined>>;
+
+export type Peer = {
+  cluster_id: number;
+  name: string;
+  is_seed: boolean;
+  address: string;
+  per_second: Traffic;
+  problems: Problem[];
+  vitals: {
+    version: string;
+    traffic: Traffic | null;
+    store_bytes: number;
+    store_limit_bytes: number;
+    waiting_reads: number;
+  } | null;
+};
+export type Task = {
+  id: string;
+  is_layer: boolean;
+  name: string;
+  bytes: number;
+  pieces: number;
+  pieces_present: number;
+  strip: number[];
+  traffic: Traffic | null;
+};
+export type Inspected = Peer & {
+  silent: string | null;
+  parents: string[];
+  tasks: Task[];
+  task_count: number;
+  starts: Start[] | null;
+};
+export type Span = { atMs: number; tookMs: number };
+export type Start = {
+  container: string;
+  image: string;
+  unixMs: number;
+  steps: (Span & { what: string; layer?: string; detail?: string })[];
+  reads: {
+    missed: number;
+    failed: number;
+    waitedMs: number;
+    firstAtMs: number | null;
+    lastAtMs: number | null;
+    bySource: { source: string; reads: number; bytes: number }[];
+    slowest: (Span & { layer: string; path?: string; source: string; parent?: string; requestId: string; failed: boolean })[];
+  };
+};
+
+export type Layer = { task: string; digest: string; size: number };
+export type Image = { name: string; manifest: string; layers: Layer[] };
+export type Holders = {
+  holders: { cluster_id: number; name: string; is_seed: boolean; complete: number[]; partial: number[] }[];
+  count: number;
+  whole: number;
+  copies: number[];
+  silent: string[];
+};
+export type Placement = {
+  scheduler_cluster_id: number;
+  peer: string;
+  layer: number;
+  state: "waiting" | "fetching" | "done" | "failed";
+  bytes_done: number;
+  bytes_total: number;
+  error: string;
+};
+export type Job = {
+  id: number;
+  state: "PENDING" | "SUCCESS" | "FAILURE";
+  note: string;
+  created_at: string;
+  updated_at: string;
+  args: { url: string; platform: string; scope: string; percentage?: number };
+  scheduler_clusters: { id: number }[];
+  progress?: { layers: Layer[]; placements: Placement[] };
+};
+
+export type User = { id: number; name: string; role: "root" | "guest"; state: "enable" | "disable"; created_at: string };
+export type Token = {
+  id: number;
+  name: string;
+  user_id: number;
+  scopes: string[];
+  expired_at: string | null;
+  created_at: string;
+};
+export type Session = { id: number; address: string; created_at: string; expired_at: string };
+export type Credential = { id: number; registry: string; updated_at: string };
+export type Audit = {
+  id: number;
+  created_at: string;
+  actor: string;
+  credential: string;
+  address: string;
+  method: string;
+  path: string;
+  status: number | null;
+  before: object | null;
+  after: object | null;
+};

@@ -1,0 +1,250 @@
+// Run by tests/e2e/privileged/console.rs, which has the cluster. With D7Y_SCREENSHOTS=DIRECTORY it keeps a picture of each page.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { AxeBuilder } from "@axe-core/playwright";
+import { chromium } from "playwright-core";
+
+const [executablePath, baseURL, image] = process.argv.slice(2);
+const { D7Y_PASSWORD, D7Y_SCREENSHOTS } = process.env;
+/** Only a failure waits so long. */
+const PATIENCE_MS = 120_000;
+
+process.stdin.on("end", () => process.exit(1)).resume();
+const browser = await chromium.launch({ executablePath, args: ["--no-proxy-server"] });
+const context = await browser.newContext({
+  baseURL,
+  ignoreHTTPSErrors: true,
+  locale: "en-GB",
+  reducedMotion: "reduce",
+  viewport: { width: 1440, height: 900 },
+});
+context.setDefaultTimeout(PATIENCE_MS);
+const page = await context.newPage();
+const [faults, visited] = [[], new Map()];
+page.on("pageerror", (error) => faults.push(error.message));
+page.on(
+  "console",
+  (line) => line.type() === "error" && !line.text().startsWith("Failed to load resource") && faults.push(line.text()),
+);
+
+const dialog = page.getByRole("dialog");
+const role = (kind, name, within = page) => within.getByRole(kind, { name, exact: true }).first();
+const see = (text, within = page) => within.getByText(text).first().waitFor();
+const row = (hasText) => page.getByRole("row").filter({ hasText });
+const follow = (name) => role("link", name).click();
+const press = (name, within) => role("button", name, within).click();
+const rig = async (order) => {
+  console.log(order);
+  await once(process.stdin, "data");
+};
+
+async function submit(within, fields) {
+  if (within === dialog) await dialog.locator("[data-autofocus]:focus").waitFor();
+  for (const [name, value] of Object.entries(fields)) await within.locator(`input[name=${name}]`).fill(value);
+  await within.locator("[type=submit]").click();
+}
+
+async function secretOf(button, fields) {
+  await press(button);
+  await submit(dialog, fields);
+  const secret = await dialog.locator("code").innerText();
+  await press("Close");
+  return secret;
+}
+
+/** What holds for every page. */
+async function judge(name) {
+  await page.locator("h1").waitFor();
+  await page.waitForFunction(
+    () => !document.querySelector("[aria-busy], [data-loading]") && document.getAnimations().length === 0,
+  );
+  const { violations } = await new AxeBuilder({ page })
+    .setLegacyMode()
+    .options({ preload: false, resultTypes: ["violations"] })
+    .analyze();
+  const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
+  faults.push(...serious.map(({ id, nodes: [first] }) => `${name}: ${id}: ${first.html} ${first.failureSummary}`));
+  if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth))
+    faults.push(`${name} is wider than the screen`);
+  if (D7Y_SCREENSHOTS) await page.screenshot({ path: `${D7Y_SCREENSHOTS}/${name}.png`, fullPage: true, caret: "initial" });
+}
+
+async function visit(name) {
+  visited.set(name, page.url());
+  await judge(name);
+}
+
+async function signInByADeepLink() {
+  await page.goto("/console/peers?search=node-");
+  await submit(page, { name: "root", password: "not the password" });
+  await see("user or password is wrong");
+  await judge("sign-in");
+  await submit(page, { password: D7Y_PASSWORD });
+  await see("Healthy", row("node-1"));
+  await see("Healthy", row("node-2"));
+  assert.equal(await row("Seed").count(), 0);
+  await page.getByLabel("Search").fill("");
+  await see("Healthy", row("Seed"));
+  await visit("peers");
+}
+
+async function seeWhyAStartWasSlow() {
+  await follow("node-2");
+  await see(/\d+ reads waited.*; 0 failed/);
+  await see(/^\/\S+ ((node|seed) · [\d.]+:\d+|origin)/);
+  await see(/MB since its start/);
+  await visit("peer");
+  await role("region", "Layers and files").getByRole("link").first().click();
+  await see("node-1", role("region", "Who has it"));
+  await visit("task");
+}
+
+async function preheat() {
+  await follow("Images");
+  await submit(page, { name: `${image}-absent` });
+  await page.getByRole("alert").waitFor();
+  await submit(page, { name: image });
+  await see("all of it: 0,");
+  await judge("image");
+  await follow("Preheat it");
+  await press("Estimate");
+  await see("Peers: 3.");
+  await visit("new-preheat");
+  await press("Start");
+  await see("3 / 3");
+  await see("Done", role("group", "State"));
+  await visit("preheat");
+  await follow("Who has it now");
+  await see("all of it: 3,");
+  await follow("Preheats");
+  await see("Done", row(image));
+  await visit("preheats");
+}
+
+async function configure() {
+  await follow("Overview");
+  await see(/^[\d.]+ MB to nodes for [\d.]+ MB/, role("group", "Registry traffic saved"));
+  await visit("overview");
+  await follow("default");
+  const set = async (value) => {
+    await page.getByLabel("rates.upload").fill(value);
+    await press("Review changes");
+    await see(`rates.upload: not set → ${value}`);
+    await press("Apply");
+  };
+  await set("1KiB");
+  await see("must be at least 1MiB");
+  await press("Close");
+  await set("200MiB");
+  await dialog.waitFor({ state: "hidden" });
+  await visit("cluster");
+  await follow("Registries");
+  await press("Store a login");
+  await submit(dialog, { registry: "registry.example", username: "robot", password: D7Y_PASSWORD });
+  await row("registry.example").waitFor();
+  await visit("registries");
+}
+
+async function keepTokens() {
+  await follow("Tokens");
+  const name = "<img src=x onerror=alert(1)>";
+  const headers = { Authorization: `Bearer ${await secretOf("New token", { name })}` };
+  const status = (path) =>
+    page.evaluate(
+      async ([path, headers]) => (await fetch(`/api/v1/${path}`, { headers, credentials: "omit" })).status,
+      [path, headers],
+    );
+  assert.deepEqual([await status("jobs"), await status("users")], [200, 403]);
+  await press("Revoke", row(name));
+  await judge("dialog");
+  await press("Revoke", dialog);
+  await row(name).waitFor({ state: "hidden" });
+  assert.equal(await status("jobs"), 401);
+  await visit("tokens");
+}
+
+async function readTheAudit() {
+  await follow("Audit");
+  await see("peers.rates.upload: not set → 200MiB");
+  await see("403", row("GET users"));
+  await visit("audit");
+  for (const [link, button, word] of [
+    ["Audit", "Export", "registry.example"],
+    ["Overview", "Support bundle", "node-2"],
+  ]) {
+    await follow(link);
+    await press(button);
+    const [file] = await Promise.all([page.waitForEvent("download"), press("Download")]);
+    const text = readFileSync(await file.path(), "utf8");
+    assert(text.includes(word) && !text.includes(D7Y_PASSWORD) && !text.includes("d7y_"), text);
+  }
+}
+
+async function outliveFaults() {
+  await rig("kill the manager");
+  await see("The manager does not answer.");
+  await judge("no-manager");
+  await rig("start the manager");
+  await rig("kill the seed");
+  await see("Start d7y-peer with role: seed");
+  await see(/for [\d.]+ MB from origins/);
+  await judge("no-seed");
+}
+
+async function lookInChineseInTheDarkOnAPhone() {
+  await press("Dark");
+  await press("中文");
+  await role("button", "English").waitFor();
+  await page.setViewportSize({ width: 390, height: 844 });
+  for (const [name, url] of visited) {
+    await page.goto(url);
+    await judge(`${name}-phone`);
+  }
+  await press("English");
+  await role("button", "中文").waitFor();
+  await page.setViewportSize({ width: 1440, height: 900 });
+}
+
+async function beAGuest(password) {
+  await press("Sign out");
+  await submit(page, { name: "ann", password });
+  await see("ann · d7y");
+  await follow("Preheats");
+  await row(image).waitFor();
+  assert.equal(await page.getByRole("link", { name: /New preheat|Audit/ }).count(), 0);
+  await follow("Account");
+  await press("Change password");
+  await submit(dialog, { old_password: password, new_password: D7Y_PASSWORD, again: D7Y_PASSWORD });
+  await role("heading", "Sign in").waitFor();
+}
+
+try {
+  await signInByADeepLink();
+  await seeWhyAStartWasSlow();
+  await preheat();
+  await configure();
+  await keepTokens();
+  await follow("Users");
+  const password = await secretOf("New user", { name: "ann" });
+  for (const verb of ["Disable", "Enable"]) {
+    await press(verb, row("ann"));
+    await press(verb, dialog);
+    await see(`${verb}d`, row("ann"));
+  }
+  await visit("users");
+  await follow("Account");
+  await see("This one");
+  await visit("account");
+  await readTheAudit();
+  await lookInChineseInTheDarkOnAPhone();
+  await follow("Overview");
+  await outliveFaults();
+  await beAGuest(password);
+} catch (error) {
+  faults.push(error.stack, `${page.url()} shows:\n${await page.locator("body").innerText()}`);
+}
+await browser.close();
+faults.forEach((fault) => console.error(fault));
+process.exit(faults.length ? 1 : 0);

@@ -1,0 +1,118 @@
+//! Who changed what, and who was refused. A record is written before the change, so that there is no change without one.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::{Query, State};
+use axum::response::Response;
+use d7y_manager_db::entity::audit;
+use http::{Method, StatusCode, Uri};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::error::{ApiError, internal};
+use super::pages::{PageQuery, time};
+use crate::manager::{App, Manager};
+
+/// By age alone, so that nobody can push a record out.
+const KEEP: Duration = Duration::from_secs(90 * 24 * 3600);
+const MAX_PATH_CHARS: usize = 255;
+
+/// What a handler adds to the record of its request. No secrets.
+#[derive(Debug, Clone)]
+pub(super) struct Change(Value);
+
+/// An answer with that.
+pub(super) type Changed<T> = Result<(Extension<Change>, T), ApiError>;
+
+pub(super) fn changed(before: impl Serialize, after: impl Serialize) -> Extension<Change> {
+    Extension(Change(json!({ "before": before, "after": after })))
+}
+
+pub(super) fn made(what: impl Serialize) -> Extension<Change> {
+    changed((), what)
+}
+
+/// A record that is not written yet.
+pub(super) struct Record(audit::Model);
+
+impl Record {
+    pub fn of(method: &Method, path: &str, address: IpAddr) -> Self {
+        let path = path.chars().take(MAX_PATH_CHARS).collect();
+        Self(audit::Model {
+            method: method.to_string(),
+            path,
+            address: address.to_canonical().to_string(),
+            ..Default::default()
+        })
+    }
+
+    pub fn by(self, actor: &str, credential: impl std::fmt::Display) -> Self {
+        Self(audit::Model { actor: actor.to_owned(), credential: credential.to_string(), ..self.0 })
+    }
+
+    /// A refusal stands also when it cannot be written down.
+    pub async fn refused(mut self, app: &Manager, status: StatusCode) {
+        self.0.status = status.as_u16().into();
+        let _ = self.write(app).await;
+    }
+
+    /// Does the work, unless the record cannot be written; to its end, so that who hangs up hides nothing.
+    pub async fn around(
+        self,
+        app: App,
+        work: impl Future<Output = Response> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        let id = self.write(&app).await?;
+        tokio::spawn(Self::finish(id, app, work)).await.map_err(|panic| internal(&panic))
+    }
+
+    async fn finish(id: i64, app: App, work: impl Future<Output = Response>) -> Response {
+        let mut answer = work.await;
+        let change =
+            answer.extensions_mut().remove().map(|Change(change)| change.to_string()).unwrap_or_default();
+        if let Err(error) = app.db.finish_audit(id, answer.status().as_u16().into(), change).await {
+            tracing::warn!(id, "an audit record lacks its outcome: {error}");
+        }
+        answer
+    }
+
+    async fn write(self, app: &Manager) -> Result<i64, ApiError> {
+        Ok(app.db.add_audit(audit::Model { created_at: app.clock.wall().0, ..self.0 }, KEEP).await?)
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Which {
+    search: Option<String>,
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    Query(which): Query<Which>,
+    page: PageQuery,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    let search = which
+        .search
+        .filter(|text| !text.is_empty())
+        .map(|text| text.chars().take(MAX_PATH_CHARS).collect::<String>());
+    let (rows, total) = app.db.audits(search.as_deref(), page.number(), page.size()).await?;
+    let view = |row: audit::Model| {
+        let change: Value = serde_json::from_str(&row.change).unwrap_or_default();
+        json!({
+            "id": row.id,
+            "created_at": time(row.created_at),
+            "actor": row.actor,
+            "credential": row.credential,
+            "address": row.address,
+            "method": row.method,
+            "path": row.path,
+            "status": Some(row.status).filter(|status| *status != 0),
+            "before": change["before"],
+            "after": change["after"],
+        })
+    };
+    Ok(page.answer(&uri, &rows.into_iter().map(view).collect::<Vec<_>>(), total))
+}

@@ -1,0 +1,70 @@
+//! How often a user may ask for what costs others something: the generic cell rate algorithm (ITU-T I.371).
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use http::StatusCode;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::error::ApiError;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Cost {
+    /// An audit record: a write, and room for months.
+    Record,
+    /// A question to schedulers or a peer.
+    Question,
+}
+
+impl Cost {
+    /// So many at once, then one so often.
+    fn allowance(self) -> (u32, Duration) {
+        match self {
+            Self::Record => (1000, Duration::from_secs(1)),
+            Self::Question => (20, Duration::from_millis(300)),
+        }
+    }
+}
+
+/// All tokens of a user count together, and apart from the user, who can always take back one that runs wild.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Payer {
+    User(i64),
+    TokensOf(i64),
+}
+
+/// When each has paid off what he has asked for.
+#[derive(Debug, Default)]
+pub(crate) struct Pace(Mutex<HashMap<(Payer, Cost), Instant>>);
+
+impl Pace {
+    pub(super) fn admit(&self, payer: Payer, cost: Cost) -> Result<(), ApiError> {
+        let ((burst, every), now, mut all) = (cost.allowance(), Instant::now(), self.0.lock());
+        let paid = all.entry((payer, cost)).or_insert(now);
+        let next = now.max(*paid) + every;
+        if next > now + every * burst {
+            return Err(ApiError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "this user asks too often; try again in a second",
+            )
+            .retry_after(every));
+        }
+        *paid = next;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_that_runs_wild_does_not_shut_its_user_out() {
+        let pace = Pace::default();
+        let admitted = |payer| (0..2000).filter(|_| pace.admit(payer, Cost::Record).is_ok()).count();
+        assert_eq!([admitted(Payer::TokensOf(1)), admitted(Payer::User(1))], [1000, 1000]);
+        tokio::time::advance(Duration::from_secs(3)).await;
+        assert_eq!(admitted(Payer::TokensOf(1)), 3);
+    }
+}

@@ -1,0 +1,96 @@
+use super::*;
+
+/// The whole list: a new route stands here with its permission, or this test fails.
+const ROUTES: &[&str] = &[
+    "GET /healthy: open",
+    "GET /api/v1/clusters: read clusters",
+    "POST /api/v1/clusters: write clusters",
+    "GET /api/v1/clusters/{id}: read clusters",
+    "PATCH /api/v1/clusters/{id}: write clusters",
+    "GET /api/v1/schedulers: read schedulers",
+    "GET /api/v1/seed-peers: read seed-peers",
+    "GET /api/v1/peers: read peers",
+    "GET /api/v1/jobs: read jobs",
+    "POST /api/v1/jobs: write jobs",
+    "GET /api/v1/jobs/{id}: read jobs",
+    "DELETE /api/v1/jobs/{id}: write jobs",
+    "GET /api/v1/users: read users",
+    "POST /api/v1/users: write users",
+    "GET /api/v1/users/{id}: read users",
+    "PATCH /api/v1/users/{id}: write users",
+    "POST /api/v1/users/{id}/reset_password: keep own users",
+    "GET /api/v1/personal-access-tokens: read personal-access-tokens",
+    "POST /api/v1/personal-access-tokens: keep own personal-access-tokens",
+    "DELETE /api/v1/personal-access-tokens/{id}: keep own personal-access-tokens",
+    "GET /api/v1/registry-credentials: read registry-credentials",
+    "POST /api/v1/registry-credentials: write registry-credentials",
+    "DELETE /api/v1/registry-credentials/{id}: write registry-credentials",
+    "GET /: open",
+    "GET /console: open",
+    "GET /console/: open",
+    "GET /console/{*page}: open",
+    "GET /console/assets/{id}: open",
+    "POST /api/v1/sessions: open",
+    "GET /api/v1/sessions: keep own users",
+    "DELETE /api/v1/sessions/{id}: keep own users",
+    "GET /api/v1/user: keep own users",
+    "GET /api/v1/user/personal-access-tokens: keep own personal-access-tokens",
+    "GET /api/v1/audits: read audits",
+    "GET /api/v1/cluster-keys: read clusters",
+    "GET /api/v1/images: write jobs",
+    "GET /api/v1/live/overview: read peers",
+    "GET /api/v1/live/throughput: read peers",
+    "GET /api/v1/live/peers: read peers",
+    "GET /api/v1/live/peers/{id}/{name}: read tasks",
+    "GET /api/v1/live/holders: read tasks",
+    "GET /oapi/v1/clusters: read clusters",
+    "GET /oapi/v1/clusters/{id}: read clusters",
+    "GET /oapi/v1/jobs: read jobs",
+    "POST /oapi/v1/jobs: write jobs",
+    "GET /oapi/v1/jobs/{id}: read jobs",
+    "GET /_ping: open",
+    "POST /preheats: write jobs",
+    "GET /preheats/{id}: read jobs",
+];
+
+#[tokio::test]
+async fn every_route_has_its_permission_and_refuses_all_others() {
+    let api = Api::new().await;
+    let routes = routes(api.manager.clone());
+    let listed: Vec<_> =
+        routes.table().iter().map(|(method, path, need)| format!("{method} {path}: {need}")).collect();
+    assert_eq!(listed, ROUTES);
+    let root = api.token(1, &[]).await;
+    let guest = api.token(2, &[]).await;
+    let elsewhere = api.token(1, &["schedulers"]).await;
+    let forged = format!("Bearer d7y_{}", "0".repeat(64));
+    for (method, path, need) in routes.table() {
+        let path = path.replace("{id}", "999");
+        let status = async |login: Option<&str>| api.ask(method.clone(), &path, login, &json!({})).await.0;
+        let let_in = |status: StatusCode| !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        if *need == Open {
+            assert!(let_in(status(None).await), "{path}");
+            continue;
+        }
+        for nobody in [None, Some(forged.as_str()), Some("Bearer"), Some("Digest x"), Some("Basic cm9vdDp4")]
+        {
+            let refused = status(nobody).await;
+            let throttled = refused == StatusCode::TOO_MANY_REQUESTS && nobody == Some("Basic cm9vdDp4");
+            assert!(
+                refused == StatusCode::UNAUTHORIZED || throttled,
+                "{method} {path} as {nobody:?}: {refused}"
+            );
+        }
+        let may_guest =
+            matches!(need, Read(Clusters | Schedulers | SeedPeers | Peers | Jobs | Tasks) | Own(_));
+        // 422: the route's own checks come after the door.
+        assert_eq!(let_in(status(Some(&guest)).await), may_guest, "{method} {path} as guest");
+        let in_scope = matches!(need, Read(Schedulers));
+        assert_eq!(let_in(status(Some(&elsewhere)).await), in_scope, "{method} {path} out of scope");
+        assert!(let_in(status(Some(&root)).await), "{method} {path} as root");
+    }
+    let unknown = api.ask(Method::GET, "/api/v1/secrets", Some(&root), &Value::Null).await;
+    assert_eq!(unknown.0, StatusCode::NOT_FOUND);
+    let method = api.ask(Method::DELETE, "/api/v1/jobs", None, &Value::Null).await;
+    assert_eq!(method.0, StatusCode::METHOD_NOT_ALLOWED);
+}

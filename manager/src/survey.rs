@@ -1,0 +1,317 @@
+//! What the schedulers say of their peers, asked again and again, and the last hour of each cluster's traffic. In memory only.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use d7y_identity::Identity;
+use d7y_manager_db::Timestamp;
+use d7y_manager_db::entity::member;
+use d7y_proto::observe::observation_client::ObservationClient;
+use d7y_proto::observe::{
+    Census, Holder, InspectRequest, LocateRequest, Peer, Report, SurveyRequest, Traffic,
+};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::Semaphore;
+use tonic::transport::Channel;
+
+use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
+
+/// As often as peers beat by default.
+pub(crate) const EVERY: Duration = Duration::from_secs(5);
+/// An hour.
+const SAMPLES: usize = 720;
+/// Of people, to schedulers, at once.
+const QUESTIONS: usize = 16;
+
+#[derive(Debug)]
+pub(crate) struct Survey {
+    channels: Channels,
+    questions: Semaphore,
+    began: Instant,
+    clusters: Mutex<Arc<BTreeMap<i64, Cluster>>>,
+}
+
+/// A cluster at the last look.
+#[derive(Debug, Default)]
+pub(crate) struct Cluster {
+    pub schedulers: Vec<member::Model>,
+    /// By name; each with the place of its scheduler.
+    pub peers: Vec<(Peer, usize)>,
+    pub nodes: Sum,
+    pub seeds: Sum,
+    pub problems: Vec<Problem>,
+    pub history: VecDeque<Sample>,
+}
+
+/// Of all connected peers of a role; `traffic` is since their schedulers started.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub(crate) struct Sum {
+    count: u64,
+    store_bytes: u64,
+    traffic: Traffic,
+    per_second: Traffic,
+}
+
+/// Unix milliseconds; bytes a second from origins, from seeds, from nodes.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(crate) struct Sample(i64, u64, u64, u64);
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Problem {
+    pub kind: Trouble,
+    pub peer: Option<String>,
+    pub detail: String,
+}
+
+/// The worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Trouble {
+    NoScheduler,
+    SchedulerUnreachable,
+    NoSeed,
+    Unhealthy,
+    UntrustedSeed,
+    DamagedDisk,
+    VersionSkew,
+}
+
+impl Survey {
+    pub fn new(identity: Identity) -> Self {
+        Self {
+            channels: Channels::new(identity),
+            questions: Semaphore::new(QUESTIONS),
+            began: Instant::now(),
+            clusters: Mutex::default(),
+        }
+    }
+
+    /// By id: those that have had a scheduler since the start.
+    pub fn clusters(&self) -> Arc<BTreeMap<i64, Cluster>> {
+        self.clusters.lock().clone()
+    }
+
+    /// Whether schedulers may still be on their way back to a manager that has just started.
+    pub fn is_settling(&self) -> bool {
+        self.began.elapsed() < EVERY * 3
+    }
+
+    pub async fn look(&self, schedulers: Vec<member::Model>, now: Timestamp) {
+        let answers = join_all(schedulers.iter().map(|scheduler| self.census(scheduler))).await;
+        let anew = |(id, before): (&i64, &Cluster)| {
+            (*id, Cluster { history: before.history.clone(), ..Cluster::default() })
+        };
+        let mut clusters: BTreeMap<_, _> = self.clusters().iter().map(anew).collect();
+        for (scheduler, answer) in schedulers.into_iter().zip(answers) {
+            clusters.entry(scheduler.cluster_id).or_default().hear(scheduler, answer);
+        }
+        clusters.values_mut().for_each(|cluster| cluster.sum_up(now));
+        let _before = std::mem::replace(&mut *self.clusters.lock(), Arc::new(clusters));
+    }
+
+    pub async fn inspect(&self, scheduler: &member::Model, peer: String) -> Result<Report, String> {
+        let _turn = self.questions.acquire().await;
+        Ok(self
+            .client(scheduler)?
+            .inspect(InspectRequest { peer })
+            .await
+            .map_err(|status| said(&status))?
+            .into_inner())
+    }
+
+    pub async fn locate(
+        &self,
+        scheduler: &member::Model,
+        tasks: Vec<Vec<u8>>,
+    ) -> Result<Vec<Holder>, String> {
+        let _turn = self.questions.acquire().await;
+        Ok(self
+            .client(scheduler)?
+            .locate(LocateRequest { tasks })
+            .await
+            .map_err(|status| said(&status))?
+            .into_inner()
+            .holders)
+    }
+
+    async fn census(&self, scheduler: &member::Model) -> Result<Census, String> {
+        match tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await {
+            Ok(Ok(census)) => Ok(census.into_inner()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                Err("it is older than the manager".into())
+            }
+            Ok(Err(status)) => Err(said(&status)),
+            Err(_) => Err(format!("no answer in {EVERY:?}")),
+        }
+    }
+
+    fn client(&self, scheduler: &member::Model) -> Result<ObservationClient<Channel>, String> {
+        Ok(ObservationClient::new(self.channels.to(&scheduler.address)?)
+            .max_decoding_message_size(MAX_ANSWER_BYTES))
+    }
+}
+
+impl Cluster {
+    /// One that no scheduler has been seen of, although there was time.
+    pub fn unseen() -> Self {
+        let mut cluster = Self::default();
+        cluster.has(Trouble::NoScheduler, String::new());
+        cluster
+    }
+
+    pub fn peer(&self, name: &str) -> Option<(&Peer, &member::Model)> {
+        let (peer, scheduler) =
+            &self.peers[self.peers.binary_search_by_key(&name, |(peer, _)| &peer.name).ok()?];
+        Some((peer, &self.schedulers[*scheduler]))
+    }
+
+    fn hear(&mut self, scheduler: member::Model, answer: Result<Census, String>) {
+        match answer {
+            Ok(Census { peers, of_nodes, of_seeds }) => {
+                self.peers.extend(peers.into_iter().map(|peer| (peer, self.schedulers.len())));
+                self.nodes.traffic = self.nodes.traffic.plus(of_nodes.unwrap_or_default());
+                self.seeds.traffic = self.seeds.traffic.plus(of_seeds.unwrap_or_default());
+            }
+            Err(error) => self.has(
+                Trouble::SchedulerUnreachable,
+                format!("{} ({}): {error}", scheduler.name, scheduler.address),
+            ),
+        }
+        self.schedulers.push(scheduler);
+    }
+
+    fn sum_up(&mut self, now: Timestamp) {
+        if self.schedulers.is_empty() {
+            return self.has(Trouble::NoScheduler, String::new());
+        }
+        let is_whole = self.problems.is_empty();
+        // A peer that has just moved is with two schedulers.
+        self.peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        self.peers.dedup_by(|(a, _), (b, _)| a.name == b.name);
+        let mut versions: BTreeSet<_> =
+            self.schedulers.iter().map(|scheduler| scheduler.version.as_str()).collect();
+        for (peer, _) in &self.peers {
+            if peer.is_seed { &mut self.seeds } else { &mut self.nodes }.add(peer);
+            versions.extend(
+                peer.vitals
+                    .as_ref()
+                    .map(|vitals| if vitals.version.is_empty() { "older" } else { &vitals.version }),
+            );
+            self.problems.extend(problems_of(peer));
+        }
+        if versions.len() > 1 {
+            self.has(Trouble::VersionSkew, versions.into_iter().take(8).collect::<Vec<_>>().join(", "));
+        }
+        if is_whole {
+            if self.seeds.count == 0 {
+                self.has(Trouble::NoSeed, String::new());
+            }
+            let all = self.nodes.per_second.plus(self.seeds.per_second);
+            self.history.drain(..self.history.len().saturating_sub(SAMPLES - 1));
+            self.history.push_back(Sample(now.0, all.origin_bytes, all.seed_bytes, all.node_bytes));
+        }
+        self.problems.sort_by_key(|problem| problem.kind);
+    }
+
+    fn has(&mut self, kind: Trouble, detail: String) {
+        self.problems.push(Problem { kind, peer: None, detail });
+    }
+}
+
+impl Sum {
+    fn add(&mut self, peer: &Peer) {
+        self.count += 1;
+        self.per_second = self.per_second.plus(peer.per_second.unwrap_or_default());
+        let Some(vitals) = &peer.vitals else { return };
+
+        self.store_bytes = self.store_bytes.saturating_add(vitals.store_bytes);
+    }
+}
+
+/// The sum of the clusters' histories, the oldest first.
+pub(crate) fn throughput<'a>(clusters: impl Iterator<Item = &'a Cluster>) -> Vec<Sample> {
+    let mut sums = BTreeMap::new();
+    for Sample(at, origin, seed, node) in clusters.flat_map(|cluster| cluster.history.iter().copied()) {
+        let sum = sums.entry(at).or_insert(Sample(at, 0, 0, 0));
+        *sum =
+            Sample(at, sum.1.saturating_add(origin), sum.2.saturating_add(seed), sum.3.saturating_add(node));
+    }
+    let older = sums.len().saturating_sub(SAMPLES);
+    sums.into_values().skip(older).collect()
+}
+
+pub(crate) fn problems_of(peer: &Peer) -> Vec<Problem> {
+    let Some(vitals) = &peer.vitals else { return Vec::new() };
+    let damaged = if vitals.damaged_chunks > 0 { vitals.damaged_chunks.to_string() } else { String::new() };
+    [
+        (Trouble::Unhealthy, &vitals.unhealthy),
+        (Trouble::UntrustedSeed, &vitals.untrusted_seed),
+        (Trouble::DamagedDisk, &damaged),
+    ]
+    .into_iter()
+    .filter(|(_, detail)| !detail.is_empty())
+    .map(|(kind, detail)| Problem { kind, peer: Some(peer.name.clone()), detail: detail.clone() })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use d7y_manager_db::Kind;
+    use d7y_proto::observe::Vitals;
+
+    use super::*;
+
+    fn heard(answers: Vec<Result<Vec<Peer>, String>>) -> (Cluster, Vec<Trouble>) {
+        let mut cluster = Cluster::default();
+        for answer in answers {
+            let [name, address, version] = ["s", "s:1", "1"].map(String::from);
+            cluster.hear(
+                member::Model {
+                    id: 1,
+                    kind: Kind::Scheduler,
+                    cluster_id: 1,
+                    name,
+                    address,
+                    version,
+                    last_keep_alive_at: 0,
+                    created_at: 0,
+                    updated_at: 0,
+                },
+                answer.map(|peers| Census { peers, ..Census::default() }),
+            );
+        }
+        cluster.sum_up(Timestamp(0));
+        let troubles = cluster.problems.iter().map(|problem| problem.kind).collect();
+        (cluster, troubles)
+    }
+
+    #[test]
+    fn what_is_not_known_is_neither_a_missing_seed_nor_a_quiet_moment() {
+        assert_eq!(heard(vec![]).1, [Trouble::NoScheduler]);
+        let (cluster, troubles) = heard(vec![Err("refused".into()), Ok(vec![])]);
+        assert_eq!((troubles, cluster.history.len()), (vec![Trouble::SchedulerUnreachable], 0));
+    }
+
+    #[test]
+    fn each_peer_counts_once_whatever_it_says() {
+        let peer = |name: &str, version: &str, unhealthy: &str| Peer {
+            name: name.into(),
+            vitals: Some(Vitals {
+                version: version.into(),
+                unhealthy: unhealthy.into(),
+                store_bytes: u64::MAX,
+                ..Vitals::default()
+            }),
+            ..Peer::default()
+        };
+        let (cluster, troubles) = heard(vec![
+            Ok(vec![peer("b", "1", "full"), peer("a", "2", "")]),
+            Ok(vec![peer("b", "1", "full")]),
+        ]);
+        assert_eq!(troubles, [Trouble::NoSeed, Trouble::Unhealthy, Trouble::VersionSkew]);
+        assert!(cluster.nodes.count == 2 && cluster.peer("a").is_some() && cluster.peer("c").is_none());
+    }
+}
