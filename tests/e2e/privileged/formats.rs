@@ -18,7 +18,7 @@ use http::StatusCode;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::images::{Data, Files, STAY, everything, over_busybox, portable, with_media_type};
+use crate::images::{Data, Files, STAY, everything, portable, with_media_type};
 use crate::stage::{UNLIMITED, in_lab, metric, node, options, push, start, start_with};
 use crate::tar::Tar;
 
@@ -296,7 +296,10 @@ fn native_erofs_layers_show_the_tree_that_the_kernel_shows() -> Result<()> {
 fn a_published_index_makes_the_first_start_of_a_plain_image_lazy() -> Result<()> {
     in_lab(|lab| {
         let (data, mut cluster) = (Data::idle(lab, "data", 40, 1 << 20)?, Cluster::start(lab, UNLIMITED)?);
-        let stranger = over_busybox(lab, "stranger", Content::Tar(&Tar::default().file(b"a", b"b").end()))?;
+        // Two trees of busybox may come out as the same layer, which has one index.
+        let base = busybox(lab, "stranger")?;
+        fs::write(base.join("stranger"), "no layer in common")?;
+        let stranger = assemble(lab, "stranger", &STAY, &[Content::Tree(&base)])?;
         let (wanted, of_stranger) = (push(&cluster, &data.image)?, push(&cluster, &stranger)?);
         fs::write(lab.dir().join("stranger.key"), "7".repeat(64))?;
         let index = |image: &Wanted, key: &str| {
