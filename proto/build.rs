@@ -1,7 +1,7 @@
 use std::error::Error;
 
-const FILES: [&str; 5] =
-    ["observe.proto", "scheduler.proto", "local.proto", "manager.proto", "snapshots.proto"];
+const FILES: [&str; 6] =
+    ["dfdaemon.proto", "observe.proto", "scheduler.proto", "local.proto", "manager.proto", "snapshots.proto"];
 
 /// protox parses the contracts, so this crate needs no `protoc`.
 fn main() -> Result<(), Box<dyn Error>> {

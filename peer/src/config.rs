@@ -1,6 +1,8 @@
 mod proxy;
+mod s3;
 
 pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
+pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -67,6 +69,7 @@ pub struct Config {
     pub mirror: MirrorConfig,
     pub proxy: ProxyConfig,
     pub hub: HubConfig,
+    pub s3: S3Config,
     pub index_trust: IndexTrustConfig,
     pub fetch: FetchConfig,
     pub rates: RatesConfig,
@@ -339,6 +342,7 @@ impl Validate for Config {
         faults.extend(self.manager.validate().into_iter().map(|fault| fault.within("manager")));
         faults.extend(self.proxy.validate().into_iter().map(|fault| fault.within("proxy")));
         faults.extend(self.hub.validate().into_iter().map(|fault| fault.within("hub")));
+        faults.extend(self.s3.validate().into_iter().map(|fault| fault.within("s3")));
         faults.extend(self.rates.validate().into_iter().map(|fault| fault.within("rates")));
         let addresses = [
             ("scheduler.address", &self.scheduler.address),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use d7y_types::Sha256Digest;
 
 use crate::engine::traces::{MAX_TRACE_CHUNKS, chunks, decode};
-use crate::front::{mirror, proxy};
+use crate::front::{mirror, proxy, s3};
 
 /// An access trace of an image that has these layers, each with so many chunks.
 pub fn trace(body: &[u8], layers: &HashMap<Sha256Digest, u32>) {
@@ -22,11 +22,22 @@ pub fn asked_of_mirror(text: &str) {
 
 /// A request's target, and in each further line a header.
 pub fn asked_of_proxy(text: &str) {
+    if let Some((uri, headers)) = request(text) {
+        proxy::exercise(&uri, headers);
+    }
+}
+
+/// The same, and behind an empty line a body.
+pub async fn asked_of_s3(text: &str) {
+    let (head, body) = text.split_once("\n\n").unwrap_or((text, ""));
+    if let Some((uri, headers)) = request(head) {
+        s3::exercise(&uri, headers, body.into()).await;
+    }
+}
+
+fn request(text: &str) -> Option<(http::Uri, http::HeaderMap)> {
     let mut lines = text.lines();
-    let Some(uri) = lines.next().and_then(|line| line.parse().ok()) else { return };
+    let uri = lines.next()?.parse().ok()?;
     let headers = lines.take(100).filter_map(|line| line.split_once(": "));
-    proxy::exercise(
-        &uri,
-        headers.filter_map(|(name, value)| name.parse().ok().zip(value.parse().ok())).collect(),
-    );
+    Some((uri, headers.filter_map(|(name, value)| name.parse().ok().zip(value.parse().ok())).collect()))
 }

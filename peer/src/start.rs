@@ -59,6 +59,7 @@ pub struct Running {
     pub mirror: Option<SocketAddr>,
     pub proxy: Option<SocketAddr>,
     pub hub: Option<SocketAddr>,
+    pub s3: Option<SocketAddr>,
     /// The key that this peer signs its indexes with, in hex: what others put under indexTrust.publicKeys.
     pub public_key: String,
     store: Arc<Store>,
@@ -122,6 +123,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
         mirror: doors.bound(config.mirror.listen),
         proxy: doors.bound(config.proxy.listen),
         hub: doors.bound(config.hub.listen),
+        s3: doors.bound(config.s3.listen),
         public_key: trust.public_key_hex(),
         store: store.clone(),
         rates: Arc::default(),

@@ -32,6 +32,7 @@ pub fn layer_to_wire(layer: &LayerRef) -> local::Layer {
         }
         Format::NydusBlob => (local::Format::NydusBlob, None, 0, 0),
         Format::NydusBootstrap => (local::Format::NydusBootstrap, None, 0, 0),
+        Format::File => (local::Format::File, None, 0, 0),
         Format::Erofs => (local::Format::Erofs, None, 0, 0),
     };
     local::Layer {
@@ -66,6 +67,7 @@ pub fn layer_from_wire(layer: local::Layer) -> Result<LayerRef, ConvertError> {
             local::Format::NydusBlob => Format::NydusBlob,
             local::Format::NydusBootstrap => Format::NydusBootstrap,
             local::Format::Erofs => Format::Erofs,
+            local::Format::File => Format::File,
         };
     if layer.registry.is_empty() {
         return Err(ConvertError::Empty("registry"));

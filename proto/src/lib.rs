@@ -46,3 +46,8 @@ mod d7y {
 pub mod snapshots {
     tonic::include_proto!("containerd.services.snapshots.v1");
 }
+
+/// Dragonfly's clients and `d7y dfdaemon`: `protos/dfdaemon.proto`.
+pub mod dfdaemon {
+    tonic::include_proto!("dfdaemon.v2");
+}

@@ -53,7 +53,7 @@ impl Manager {
         name: &ImageName,
         platform: &Platform,
     ) -> Result<Image, ResolveError> {
-        Ok(self.origin_for(job, name).await?.image(name, platform).await?)
+        Ok(self.origin_for(job, name).await?.image_or_files(name, platform).await?)
     }
 
     /// What others need to read the layers of the image.

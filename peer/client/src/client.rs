@@ -1,5 +1,6 @@
+mod files;
+
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -240,28 +241,6 @@ impl LocalClient {
         stream.map_err(ClientError::Descriptor)
     }
 
-    /// Has the peer bring a file; returns how far it is after `wait` at most, and its bytes once it is whole. Finding out which
-    /// version the origin has may take until the deadline.
-    pub async fn get_file(
-        &self,
-        file: local::GetFile,
-        wait: Duration,
-        deadline: Duration,
-    ) -> Result<(local::FileProgress, Option<File>), ClientError> {
-        let is_ahead = file.ahead;
-        let kind = request::Kind::GetFile(local::GetFile { deadline_ms: millis(wait), ..file });
-        let (response, descriptor) =
-            self.exchange(Request { kind: Some(kind) }, None, deadline.max(wait + ANSWER_GRACE)).await?;
-        match response.kind {
-            Some(response::Kind::FileProgress(progress))
-                if progress.done == descriptor.is_some() || (is_ahead && !progress.done) =>
-            {
-                Ok((*progress, descriptor.map(File::from)))
-            }
-            _ => Err(ClientError::Malformed),
-        }
-    }
-
     /// Tells how the repository of an image is opened.
     pub async fn put_login(&self, login: local::PutLogin, deadline: Duration) -> Result<(), ClientError> {
         self.done(request::Kind::PutLogin(login), deadline).await
@@ -272,24 +251,6 @@ impl LocalClient {
             response::Kind::Status(status) => Ok(status),
             _ => Err(ClientError::Malformed),
         }
-    }
-
-    /// All files and layers in the store.
-    pub async fn tasks(&self, deadline: Duration) -> Result<Vec<local::Task>, ClientError> {
-        match self.kind(request::Kind::ListTasks(local::ListTasks {}), deadline).await? {
-            response::Kind::Tasks(all) => Ok(all.tasks),
-            _ => Err(ClientError::Malformed),
-        }
-    }
-
-    pub async fn change_task(
-        &self,
-        task: &local::Task,
-        change: local::Change,
-        deadline: Duration,
-    ) -> Result<(), ClientError> {
-        let change = local::ChangeTask { id: task.id.clone(), change: change.into() };
-        self.done(request::Kind::ChangeTask(change), deadline).await
     }
 
     /// Parks a duplicate of the descriptor with the peer.

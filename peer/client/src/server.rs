@@ -15,8 +15,8 @@ use crate::socket::{FrameReader, write_frame};
 /// Requests of one connection that may be in the handler at once; further ones wait in the socket. Page faults
 /// of a whole node come over one connection, so this bounds how many can wait for the swarm together.
 const MAX_IN_FLIGHT: usize = 1024;
-/// Connections at once: one snapshotter and a few tools.
-const MAX_CONNECTIONS: usize = 64;
+/// Connections at once: one snapshotter, a few tools, and one for each `d7y mount`.
+const MAX_CONNECTIONS: usize = 4096;
 
 /// What a request is answered with.
 #[derive(Debug)]

@@ -10,12 +10,14 @@
 //! - [`Relay`]: who gives a task to whom while it is still being read.
 //! - [`BackToSource`]: who reads an origin again for pieces that no peer holds.
 //! - [`Supplier`]: who reads the spans of a seekable layer.
+//! - [`Detours`]: which reads of a mounted file go to its origin.
 //! - [`policy`]: every wait, with its reason.
 
 mod back_to_source;
 mod bits;
 mod bulk;
 mod delivery;
+mod detours;
 mod hedge;
 mod layer;
 mod layers;
@@ -35,6 +37,7 @@ mod turn;
 pub use back_to_source::{Act, BackToSource, End, Holders, Reason, act, is_alone};
 pub use bits::Bits;
 pub use delivery::{Await, Delivery, Stall};
+pub use detours::{Detour, Detours, Miss};
 pub use links::Links;
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;

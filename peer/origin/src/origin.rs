@@ -1,4 +1,5 @@
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use http::StatusCode;
@@ -19,6 +20,9 @@ use crate::route::Route;
 use crate::stats::{Hosts, OriginStats};
 use crate::token::{Target, Tokens};
 use crate::transport::Transport;
+
+/// A header does not say how long its token lives; this is what most registries give.
+const LENT_FOR: Duration = Duration::from_secs(300);
 
 /// A client of registries: one per daemon, cheap to clone. Connections, tokens and counters are shared.
 #[derive(Debug, Clone)]
@@ -228,6 +232,14 @@ impl Origin {
     pub fn grant_if_none(&self, registry: &str, repository: &str, token: PullToken) {
         if !self.fetcher.tokens.is_granted(registry, repository) {
             self.grant(registry, repository, token);
+        }
+    }
+
+    /// Takes the `Authorization` with which the registry has just let a program of this node into a repository.
+    pub fn lend(&self, (registry, repository): (&str, &str), authorization: &str) {
+        match PullToken::new(authorization, LENT_FOR) {
+            Some(token) => self.grant(registry, repository, token),
+            None => self.log_in(registry, repository, Login::Authorization(authorization.to_owned())),
         }
     }
 

@@ -34,6 +34,8 @@ pub struct Deliveries {
     silent: Mutex<LruCache<String, Instant>>,
     /// Files of which a program was sent bytes that turned out not to have their digest.
     spoiled: Mutex<LruCache<TaskId, ()>>,
+    /// Files whose beginning a program has asked for. Who asks for a part far ahead then wants all parts, side by side, as S3's clients do.
+    wanted_whole: Mutex<LruCache<TaskId, ()>>,
 }
 
 /// The reasons for which the swarm is not asked at all.
@@ -50,7 +52,14 @@ impl Deliveries {
         let patience = layers.config.policy().patience_of_programs();
         let (silent, spoiled) =
             (Mutex::new(LruCache::new(MAX_FAULTS)), Mutex::new(LruCache::new(MAX_FAULTS)));
-        Arc::new(Self { layers, forwarder, patience, silent, spoiled })
+        Arc::new(Self {
+            layers,
+            forwarder,
+            patience,
+            silent,
+            spoiled,
+            wanted_whole: Mutex::new(LruCache::new(MAX_FAULTS)),
+        })
     }
 
     /// A range of a file whose URL leads to it without a redirect. A whole file whose digest is known ends with an error instead of
@@ -61,6 +70,9 @@ impl Deliveries {
         access: FileAccess,
         range: ByteRange,
     ) -> BoxStream<'static, io::Result<Bytes>> {
+        if range.offset == 0 && range.length >= GLANCE_BYTES && Some(range.length) < file.version.bytes {
+            self.wanted_whole.lock().put(file.task(), ());
+        }
         let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
         let mut download = Download {
             all: self.clone(),
@@ -172,7 +184,8 @@ impl Download {
                 }
                 return Some(new);
             }
-            Event::Swarm(Some(Ok(Part::FarAhead))) if self.has_begun => {}
+            Event::Swarm(Some(Ok(Part::FarAhead)))
+                if self.has_begun || self.all.wanted_whole.lock().get(&self.file.task()).is_some() => {}
             Event::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => self.delivery.stalled(Stall::Silent),
             Event::Swarm(ended) => {
                 let error = ended.and_then(Result::err).map(|failure| failure.message);

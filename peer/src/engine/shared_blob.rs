@@ -51,7 +51,7 @@ impl Layers {
     }
 
     /// Whoever reads the origin may do so for others first, and says that he is at work. Once the table is here other pieces may come first.
-    pub(super) fn signs_of(self: &Arc<Self>, task: TaskId) -> IsAlive {
+    pub fn signs_of(self: &Arc<Self>, task: TaskId) -> IsAlive {
         let (layers, mut seen) = (self.clone(), (0, 0));
         Box::new(move || {
             let running = layers.openings.running(task);

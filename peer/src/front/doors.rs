@@ -1,4 +1,4 @@
-//! The HTTP listeners for programs of this node. Mirror, proxy and the hub's endpoint may share one: the form of a request says
+//! The HTTP listeners for programs of this node. Mirror, proxy, the hub's endpoint and the S3 gateway may share one: the form of a request says
 //! which of them is meant.
 
 use std::convert::Infallible;
@@ -24,6 +24,7 @@ use crate::front::gateway::Gateway;
 use crate::front::hub::HubEndpoint;
 use crate::front::mirror::Mirror;
 use crate::front::proxy::Proxy;
+use crate::front::s3::{self, S3Gateway};
 use crate::front::web::{self, Answer, Visit};
 
 /// Of one listener, tunnels included; more wait in the kernel's queue.
@@ -41,15 +42,19 @@ struct Doors {
     mirror: Option<Mirror>,
     proxy: Option<Arc<Proxy>>,
     hub: Option<HubEndpoint>,
+    s3: Option<Arc<S3Gateway>>,
 }
 
 impl Listeners {
     pub async fn bind(config: &Config) -> anyhow::Result<Self> {
         let mut listeners = Self(Vec::new());
-        let Config { mirror, proxy, hub, .. } = config;
-        for (key, address) in
-            [("mirror.listen", mirror.listen), ("proxy.listen", proxy.listen), ("hub.listen", hub.listen)]
-        {
+        let Config { mirror, proxy, hub, s3, .. } = config;
+        for (key, address) in [
+            ("mirror.listen", mirror.listen),
+            ("proxy.listen", proxy.listen),
+            ("hub.listen", hub.listen),
+            ("s3.listen", s3.listen),
+        ] {
             if let (Some(address), None) = (address, listeners.bound(address)) {
                 listeners.0.push((address, listen::bind(address, key).await?));
             }
@@ -68,8 +73,12 @@ impl Listeners {
         config: &Config,
         layers: &Arc<Layers>,
     ) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
-        let gateway = config.proxy.listen.or(config.hub.listen).map(|_| Gateway::new(layers).map(Arc::new));
-        let gateway = gateway.transpose().map_err(Obstacle::configured)?;
+        let forwarder =
+            config.proxy.listen.or(config.hub.listen).map(|_| layers.origin_reads.origin.guarded_forwarder());
+        let gateway = forwarder
+            .transpose()
+            .map_err(Obstacle::configured)?
+            .map(|forwarder| Arc::new(Gateway::new(layers, forwarder)));
         let mut serving = Vec::new();
         for (address, listener) in self.0 {
             let gateway_at = |listen| gateway.clone().filter(|_| listen == Some(address));
@@ -77,7 +86,10 @@ impl Listeners {
             let hub = gateway_at(config.hub.listen).map(|gateway| HubEndpoint::new(gateway, &config.hub));
             let mirror = (config.mirror.listen == Some(address))
                 .then(|| Mirror::new(layers.clone(), config.mirror.clone()));
-            let doors = Doors { mirror, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
+            let s3 = (config.s3.listen == Some(address))
+                .then(|| S3Gateway::new(layers, &config.s3))
+                .transpose()?;
+            let doors = Doors { mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
             serving.push(Arc::new(doors).serve(listener, layers.tasks.clone()));
         }
         Ok(serving)
@@ -118,6 +130,11 @@ impl Doors {
         match self {
             Self { proxy: Some(proxy), .. } if is_of_proxy => proxy.answer(request, visit).await,
             _ if is_of_proxy => not_here("d7y: there is no proxy at this address; see proxy.listen\n"),
+            Self { s3: Some(s3), hub, .. }
+                if s3::is_signed(&request) || (hub.is_none() && !is_of_registry) =>
+            {
+                s3.answer(request, visit).await
+            }
             Self { mirror: Some(mirror), hub, .. } if is_of_registry || hub.is_none() => {
                 mirror.answer(&request).await
             }

@@ -1,11 +1,11 @@
-//! The three ends of a request to the proxy or the hub's endpoint: a file of the swarm, the origin's own answer, or a refusal.
+//! The three ends of a request to the proxy, the hub's endpoint or the S3 gateway: a file of the swarm, the origin's own answer, or a refusal.
 //!
 //! Each is counted, and named to the client in `Cache-Status` (RFC 9211).
 
 use std::io;
 use std::sync::Arc;
 
-use d7y_origin::{ConfigError, FileAccess, Forwarder, OriginError};
+use d7y_origin::{FileAccess, Forwarder, OriginError};
 use d7y_types::FileRef;
 use futures_util::StreamExt;
 use http::header::{
@@ -45,6 +45,12 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bypass(pub &'static str);
 
+impl Bypass {
+    pub fn first_of<const N: usize>(reasons: [(&'static str, bool); N]) -> Result<(), Self> {
+        reasons.into_iter().find(|(_, holds)| *holds).map_or(Ok(()), |(reason, _)| Err(Self(reason)))
+    }
+}
+
 /// A file that the origin has just said this client may have.
 pub struct Offer {
     /// With its length.
@@ -64,15 +70,15 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new(layers: &Arc<Layers>) -> Result<Self, ConfigError> {
-        let forwarder = Arc::new(layers.origin_reads.origin.guarded_forwarder()?);
-        Ok(Self {
+    pub fn new(layers: &Arc<Layers>, forwarder: Forwarder) -> Self {
+        let forwarder = Arc::new(forwarder);
+        Self {
             deliveries: Deliveries::new(layers.clone(), forwarder.clone()),
             forwarder,
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
             metrics: layers.metrics.clone(),
             via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
-        })
+        }
     }
 
     /// Answers a GET that has these headers.

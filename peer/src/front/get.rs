@@ -1,4 +1,4 @@
-//! Files for people and programs of this node (`d7y get`).
+//! Files for people and programs of this node (`d7y get`, `d7y mount`).
 //!
 //! Each question finds out with the caller's own headers which version the origin has, unless it names one, and joins the work
 //! on that. The caller asks again until the file is whole; killed meanwhile, it finds what has come when it asks the next time.
@@ -10,12 +10,12 @@ use std::time::{Duration, SystemTime};
 
 use d7y_origin::{FileAccess, OriginError, file_url};
 use d7y_peer_client::Answer;
-use d7y_proto::local::{FileProgress, GetFile, Priority, response};
+use d7y_proto::local::{FileBytes, FileProgress, GetFile, Priority, ReadFile, Reason, response};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode, FileRef, FileVersion, Lane, PackId, Sha256Digest, TaskId};
-use futures_util::FutureExt;
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Sha256Digest, TaskId};
 use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt, TryStreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 use crate::engine::failure::{OpenFailure, of_origin, reason};
 use crate::engine::layers::{Layers, Open};
 use crate::engine::openings::{self, Outcome};
+use crate::engine::reader::{self, Part};
 
 /// Hashed at once.
 const READ_BYTES: usize = 1 << 20;
@@ -64,18 +65,19 @@ impl Checks {
 pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answer {
     let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
     let (rate, lane) = (NonZeroU64::new(wanted.rate), lane(wanted.priority()));
-    let is_ahead = wanted.ahead;
+    let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
     let (file, access, stale) = match resolve(layers, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
-    if file.version.bytes > Some(layers.store.usage().limit_bytes)
-        && layers.store.layer(file.task()).is_none()
-    {
+    if is_too_large(layers, &file) {
         return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
-    let was_here = is_first && layers.store.layer(file.task()).is_some_and(|task| task.readable().is_full());
+    let is_here = layers.store.layer(file.task()).is_some_and(|task| task.readable().is_full());
+    if only_here && !is_here {
+        return Answer::failure(Reason::NotFound, "the file is not on this node");
+    }
     let content = Content::File(file);
     layers.rates.set(content.task(), rate);
     match tokio::time::timeout(deadline, whole(layers, checks, &content, (access, lane))).await {
@@ -102,7 +104,7 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
                     digest: task.content_digest().0.to_vec(),
                     ..progress(layers, &content, stale)
                 };
-                if was_here {
+                if is_first && is_here {
                     (done.origin_bytes, done.seed_bytes, done.node_bytes) = (0, 0, 0);
                 }
                 let answer = Answer::of(response::Kind::FileProgress(done.into()));
@@ -113,12 +115,71 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
     }
 }
 
+pub async fn read(
+    layers: &Arc<Layers>,
+    ReadFile { wanted, offset, length, waits_far_ahead }: ReadFile,
+) -> Answer {
+    let wanted = wanted.unwrap_or_default();
+    let deadline = Duration::from_millis(wanted.deadline_ms.into());
+    let (file, access, _) = match resolve(layers, wanted).await {
+        Ok(resolved) => resolved,
+        Err(failure) => return refuse(&failure),
+    };
+    if offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size) {
+        return Answer::failure(Reason::Invalid, "the range lies outside the file");
+    }
+    let (mut is_alive, no_room) =
+        (layers.signs_of(file.task()), || OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
+    is_alive();
+    let gathering = async {
+        if is_too_large(layers, &file) {
+            return Err(no_room());
+        }
+        let (mut parts, mut bytes) = (
+            reader::read(layers.clone(), Content::File(file), access, ByteRange::new(offset, length)),
+            Vec::new(),
+        );
+        while let Some(part) = parts.try_next().await? {
+            match part {
+                Part::Bytes(_, part) => {
+                    bytes.reserve_exact(length as usize - bytes.len());
+                    bytes.extend_from_slice(&part);
+                }
+                Part::FarAhead if waits_far_ahead => {}
+                Part::FarAhead => break,
+                Part::NoRoom => return Err(no_room()),
+            }
+        }
+        Ok(bytes)
+    };
+    let refusal = match tokio::time::timeout(deadline, gathering).await {
+        Ok(Ok(bytes)) => return Answer::of(response::Kind::FileBytes(FileBytes { bytes })),
+        Err(_) if is_alive() => return Answer::of(response::Kind::FileBytes(FileBytes::default())),
+        Err(_) => Answer::failure(Reason::Deadline, "the swarm brings nothing of it"),
+        Ok(Err(failure)) => refuse(&failure),
+    };
+    layers.metrics.hedged_downloads.inc();
+    refusal
+}
+
+fn is_too_large(layers: &Layers, file: &FileRef) -> bool {
+    file.version.bytes > Some(layers.store.usage().limit_bytes) && layers.store.layer(file.task()).is_none()
+}
+
 /// The file with its version, and whether that is what the origin had when it could be reached last.
 async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAccess, bool), OpenFailure> {
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
     let is_known = wanted.file.as_ref().is_some_and(|file| file.version.is_some());
     let mut file =
         file_from_wire(wanted.file.unwrap_or_default()).map_err(|error| invalid(error.to_string()))?;
+    if let Some(blob) = file.blob() {
+        if let Some(login) =
+            wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
+        {
+            layers.origin_reads.origin.lend((&blob.registry, &blob.repository), &login.value);
+        }
+        return Ok((file, FileAccess::default(), false));
+    }
     let (url, login) = file_url(&file.url).map_err(|error| of_origin(&error))?;
     file.ignored_parameters = FileRef::ignorable(&url, &file.ignored_parameters);
     file.url = url;
@@ -228,7 +289,7 @@ fn check_digest(layers: &Layers, task: &Arc<Layer>) -> Result<(), OpenFailure> {
         return Ok(());
     }
     layers.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
-    Err(OpenFailure::new(FailureCode::Unavailable, "a peer gave other bytes than the digest says; try again"))
+    Err(OpenFailure::new(FailureCode::BadReply, "a peer gave other bytes than the digest says; try again"))
 }
 
 /// The device of a file that is not whole yet; says which of its pieces are there.

@@ -65,6 +65,10 @@ impl Handler for LocalService {
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
             Some(request::Kind::GetFile(wanted)) => get::get(&self.layers, &self.checks, wanted).await,
+            Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
+                get::read(&self.layers, read).await
+            }
+            Some(request::Kind::ReadFile(_)) => Answer::failure(Reason::Invalid, "the range is too long"),
             Some(request::Kind::OfferStarts(_)) => {
                 match descriptor.map(|socket| self.layers.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),

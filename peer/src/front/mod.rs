@@ -10,6 +10,7 @@ pub mod local;
 pub mod mirror;
 pub mod pieces;
 pub mod proxy;
+pub mod s3;
 pub mod status;
 mod tasks;
 mod web;

@@ -16,7 +16,7 @@ use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_peer_core::{Attempts, Lack, Login, Standstill, is_preheat_over};
 use d7y_proto::scheduler::{LayerProgress, Preheat, PreheatState, PullGrant};
 use d7y_store::{Layer, Staging};
-use d7y_types::{FailureCode, LayerRef, Moment};
+use d7y_types::{Content, FailureCode, FileRef, Format, LayerRef, Moment};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -111,8 +111,9 @@ impl Preheater {
     }
 
     fn begin(self: &Arc<Self>, order: Preheat) {
-        let parsed = order.layers.into_iter().map(d7y_proto::layer_from_wire).collect();
-        let Ok(layers): Result<Vec<LayerRef>, _> = parsed else {
+        let parsed =
+            order.layers.into_iter().map(|layer| d7y_proto::layer_from_wire(layer).map(content)).collect();
+        let Ok(layers): Result<Vec<Content>, _> = parsed else {
             tracing::warn!(job = order.job, "an order to preheat names a malformed layer and is dropped");
             return;
         };
@@ -147,10 +148,10 @@ impl Preheater {
     }
 
     /// A layer is done when all are: one that is fetched may evict one that was.
-    async fn fetch_all(&self, job: &Job, layers: Vec<LayerRef>) {
+    async fn fetch_all(&self, job: &Job, layers: Vec<Content>) {
         let teller = |number| Teller { job, number, layers: &self.layers };
-        let mut wanted: Vec<(u32, LayerRef)> = (0..).zip(layers).collect();
-        let mut fetched: HashMap<u32, (LayerRef, u64)> = HashMap::new();
+        let mut wanted: Vec<(u32, Content)> = (0..).zip(layers).collect();
+        let mut fetched: HashMap<u32, (Content, u64)> = HashMap::new();
         for _ in 0..PREHEAT_ROUNDS {
             let fetches = stream::iter(wanted).map(|(number, layer)| async move {
                 let total = self.fetch(&layer, &teller(number)).await;
@@ -180,13 +181,13 @@ impl Preheater {
         }
     }
 
-    fn is_here(&self, layer: &LayerRef) -> bool {
+    fn is_here(&self, layer: &Content) -> bool {
         let layer = self.layers.store.layer(layer.task());
         layer.is_some_and(|layer| (0..layer.chunk_count()).all(|number| self.has(&layer, number)))
     }
 
     /// Until the layer is here: how many bytes that are; nothing when it never will be.
-    async fn fetch(&self, layer: &LayerRef, teller: &Teller<'_>) -> Option<u64> {
+    async fn fetch(&self, layer: &Content, teller: &Teller<'_>) -> Option<u64> {
         let mut attempts = Attempts::new(teller.job.login);
         self.layers.begin_anew(layer.task());
         loop {
@@ -198,15 +199,15 @@ impl Preheater {
                 teller.tell(PreheatState::Failed, (0, 0), &why);
                 return None;
             };
-            tracing::debug!(layer = %layer.digest, why, "a layer to preheat is not here yet");
+            tracing::debug!(layer = %layer.task(), why, "a layer to preheat is not here yet");
             teller.tell(PreheatState::Fetching, teller.bytes(), &why);
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Opens the layer and waits for all of it; returns how many bytes that are.
-    async fn attempt(&self, layer: &LayerRef, teller: &Teller<'_>) -> Result<u64, Missing> {
-        let ready = match self.layers.open(&layer.into(), Asker::Local).await.map_err(Missing::from)? {
+    async fn attempt(&self, layer: &Content, teller: &Teller<'_>) -> Result<u64, Missing> {
+        let ready = match self.layers.open(layer, Asker::Local).await.map_err(Missing::from)? {
             Open::Ready(ready) => ready,
             Open::Following(progress) => follow(progress, teller).await?,
         };
@@ -372,6 +373,10 @@ impl Job {
     fn say(&self, layers: &Layers, progress: LayerProgress) {
         layers.cluster.preheat_progress(&self.name, progress);
     }
+}
+
+fn content(layer: LayerRef) -> Content {
+    if layer.format == Format::File { Content::File(FileRef::of_blob(&layer)) } else { Content::Layer(layer) }
 }
 
 fn progress(layer: u32, state: PreheatState) -> LayerProgress {

@@ -26,6 +26,8 @@ pub enum Format {
     NydusBootstrap,
     /// An EROFS image.
     Erofs,
+    /// A file of an artifact, such as the weights of a model. Only preheats name it so: its task is that of a blob as it is.
+    File,
 }
 
 impl Format {
@@ -80,7 +82,7 @@ impl Format {
 
     /// True where an index of the layer is proof of its diff id.
     pub fn proves_diff_id(self) -> bool {
-        !self.has_toc() && self != Self::NydusBlob
+        !self.has_toc() && !matches!(self, Self::NydusBlob | Self::File)
     }
 }
 
@@ -93,6 +95,7 @@ impl fmt::Display for Format {
             Self::NydusBlob => "nydus blob",
             Self::NydusBootstrap => "nydus",
             Self::Erofs => "erofs",
+            Self::File => "file",
         })
     }
 }

@@ -27,7 +27,7 @@ impl LayerRef {
         let toc = match self.format {
             Format::Tar => return self.digest,
             Format::Estargz { toc } | Format::ZstdChunked { toc, .. } => toc.to_string(),
-            Format::NydusBlob | Format::NydusBootstrap | Format::Erofs => String::new(),
+            Format::NydusBlob | Format::NydusBootstrap | Format::Erofs | Format::File => String::new(),
         };
         let Self { format, digest, diff_id, size, registry, .. } = self;
         let fields: [&dyn ToString; 7] =

@@ -29,6 +29,8 @@ pub enum Privileges {
     Sealed,
     /// A root file system for containers: everything an image may hold, for all users, guarded by its permissions.
     Container,
+    /// Plain files for all users: no set-user-id, no devices.
+    Files,
 }
 
 impl FuseDevice {
@@ -88,6 +90,9 @@ impl MountOptions {
             Privileges::Sealed => {
                 let sealed = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
                 ("fuse.d7y-devices", read_only | sealed, owner)
+            }
+            Privileges::Files => {
+                ("fuse.d7y", read_only | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, owner + ",allow_other")
             }
             Privileges::Container => ("fuse.d7y-tree", read_only, owner + ",allow_other"),
         }

@@ -12,7 +12,7 @@ use crate::process;
 use crate::protocol::{
     self, ABI_MAJOR, Header, InitRequest, ListRequest, MAX_READ_BYTES, MIN_KERNEL_MINOR, Operation,
 };
-use crate::reply::{ReadReply, Reply};
+use crate::reply::{OpenReply, ReadReply, Reply};
 
 /// Turns requests into calls of the filesystem, and its results into replies.
 pub(crate) struct Dispatcher {
@@ -99,9 +99,14 @@ impl Dispatcher {
                 }
             }
             Operation::Init(request) => self.init(&request, reply),
-            Operation::Release => reply.data(&[]),
+            Operation::Open => filesystem.open(node, OpenReply(reply)),
+            Operation::Release => {
+                reply.data(&[]);
+                filesystem.released(node);
+            }
+            Operation::End => reply.data(&[]),
             Operation::Modify => reply.error(Errno::READ_ONLY),
-            Operation::Open | Operation::Unsupported => reply.error(Errno::NO_SYSTEM_CALL),
+            Operation::OpenDirectory | Operation::Unsupported => reply.error(Errno::NO_SYSTEM_CALL),
             Operation::Forget { .. } | Operation::BatchForget(_) => unreachable!("have no reply"),
         }
     }
@@ -128,7 +133,8 @@ impl Dispatcher {
     }
 
     fn init(&self, request: &InitRequest, reply: Reply) {
-        let (payload, agreed) = protocol::init_reply(request, process::page_bytes());
+        let also = if self.filesystem.passes_through() { protocol::Capabilities::PASSTHROUGH } else { 0 };
+        let (payload, agreed) = protocol::init_reply(request, process::page_bytes(), also);
         if request.major != ABI_MAJOR || request.minor < MIN_KERNEL_MINOR {
             let InitRequest { major, minor, .. } = request;
             tracing::error!(major, minor, "the kernel's FUSE is too old");

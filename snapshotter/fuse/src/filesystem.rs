@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use d7y_types::ByteRange;
 
 use crate::protocol::{DirectoryRecord, Listing, Plus};
-use crate::reply::ReadReply;
+use crate::reply::{OpenReply, ReadReply};
 
 /// A read-only filesystem that the kernel asks about.
 ///
@@ -34,6 +34,19 @@ pub trait Filesystem: Send + Sync + 'static {
     /// Lists a directory from `offset`: 0, or the [`DirectoryEntry::next`] of the last entry that the kernel took.
     /// Adds entries, `.` and `..` included, until the directory ends or the sink breaks.
     fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno>;
+
+    /// True for one that answers opens through [`crate::Opens`]. The kernel then counts it as a stacked filesystem.
+    fn passes_through(&self) -> bool {
+        false
+    }
+
+    /// By default the kernel is told not to ask again, and keeps the pages of all files.
+    fn open(&self, _node: NodeId, reply: OpenReply) {
+        reply.0.error(Errno::NO_SYSTEM_CALL);
+    }
+
+    /// An open has ended, and the kernel has its answer.
+    fn released(&self, _node: NodeId) {}
 
     fn read_link(&self, _node: NodeId) -> Result<Cow<'_, [u8]>, Errno> {
         Err(Errno::INVALID)

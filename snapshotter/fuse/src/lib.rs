@@ -33,6 +33,7 @@ pub mod inherited;
 mod ledger;
 mod mount_table;
 pub mod mounts;
+mod passthrough;
 mod probe;
 pub mod process;
 mod protocol;
@@ -44,6 +45,7 @@ pub use filesystem::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Statistics,
     Timestamp, XattrNames,
 };
+pub use passthrough::Opens;
 pub use protocol::MAX_READ_BYTES;
-pub use reply::{ReadReply, Unread};
+pub use reply::{OpenReply, ReadReply, Unread};
 pub use session::{Counters, Session, SessionEnd, SessionError, Start, Stopped};

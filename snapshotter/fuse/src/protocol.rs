@@ -61,6 +61,7 @@ impl Capabilities {
     const CACHE_SYMLINKS: u64 = 1 << 23;
     const NO_OPENDIR_SUPPORT: u64 = 1 << 24;
     const INIT_EXT: u64 = 1 << 30;
+    pub(crate) const PASSTHROUGH: u64 = 1 << 37;
     const HAS_RESEND: u64 = 1 << 39;
 
     const WANTED: u64 = Self::ASYNC_READ
@@ -119,9 +120,9 @@ pub(crate) enum Operation<'a> {
     BatchForget(Forgets<'a>),
     GetAttributes,
     ReadLink,
-    /// OPEN and OPENDIR, answered ENOSYS once: the kernel then opens without asking, keeps pages across opens and
-    /// caches directories.
     Open,
+    /// Answered ENOSYS: the kernel then stops asking, and caches directories.
+    OpenDirectory,
     Read {
         offset: u64,
         size: u32,
@@ -135,8 +136,9 @@ pub(crate) enum Operation<'a> {
     ListXattr {
         size: u32,
     },
-    /// RELEASE and RELEASEDIR; DESTROY: nothing to do, but they want an answer.
     Release,
+    /// RELEASEDIR and DESTROY: nothing to do, but they want an answer.
+    End,
     /// Would change something.
     Modify,
     /// ACCESS, FLUSH and INTERRUPT among them: ENOSYS switches these off for the whole connection.
@@ -190,7 +192,8 @@ impl Header {
             2 => Operation::Forget { lookups: body.u64()? },
             3 => Operation::GetAttributes,
             5 => Operation::ReadLink,
-            14 | 27 => Operation::Open,
+            14 => Operation::Open,
+            27 => Operation::OpenDirectory,
             15 => {
                 let (offset, size) = body.read_arguments()?;
                 Operation::Read { offset, size }
@@ -207,7 +210,8 @@ impl Header {
                 let listing = if self.opcode == 44 { Listing::Plus } else { Listing::Plain };
                 Operation::ReadDirectory(ListRequest { offset, size, listing })
             }
-            18 | 29 | 38 => Operation::Release,
+            18 => Operation::Release,
+            29 | 38 => Operation::End,
             42 => Operation::BatchForget(body.forgets()?),
             // SETATTR, SYMLINK, MKNOD, MKDIR, UNLINK, RMDIR, RENAME, LINK, WRITE, SETXATTR, REMOVEXATTR, CREATE,
             // FALLOCATE, RENAME2, COPY_FILE_RANGE, TMPFILE
@@ -280,8 +284,12 @@ pub(crate) fn out_header(unique: u64, error: i32, payload_bytes: usize) -> [u8; 
 }
 
 /// `fuse_init_out`, and what both sides agreed on. The kernel counts what it reads at once in its own pages.
-pub(crate) fn init_reply(request: &InitRequest, page_bytes: u32) -> ([u8; INIT_REPLY_BYTES], Capabilities) {
-    let flags = request.flags & Capabilities::WANTED;
+pub(crate) fn init_reply(
+    request: &InitRequest,
+    page_bytes: u32,
+    also: u64,
+) -> ([u8; INIT_REPLY_BYTES], Capabilities) {
+    let flags = request.flags & (Capabilities::WANTED | also);
     let mut out = [0; INIT_REPLY_BYTES];
     Encoder::new(&mut out)
         .u32(ABI_MAJOR)
@@ -294,7 +302,8 @@ pub(crate) fn init_reply(request: &InitRequest, page_bytes: u32) -> ([u8; INIT_R
         .u32(1) // time granularity, ns
         .u16((MAX_READ_BYTES / page_bytes) as u16)
         .u16(0) // map_alignment: DAX, not ours
-        .u32((flags >> 32) as u32);
+        .u32((flags >> 32) as u32)
+        .u32((flags & Capabilities::PASSTHROUGH != 0).into()); // max_stack_depth
     (out, Capabilities(flags))
 }
 

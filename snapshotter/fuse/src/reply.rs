@@ -66,6 +66,10 @@ impl Drop for Reply {
     }
 }
 
+/// The answer to one OPEN, for [`crate::Opens`]. May be kept, as a [`ReadReply`] may.
+#[must_use = "a dropped reply answers EIO"]
+pub struct OpenReply(pub(crate) Reply);
+
 /// The answer to one READ. May be kept, sent to another thread, and used once.
 ///
 /// Dropping it answers EIO, unless the session is stopping: then the request stays in the kernel, unanswered, for the

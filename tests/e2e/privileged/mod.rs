@@ -18,6 +18,7 @@ mod gone;
 mod killed;
 mod kubelet;
 mod mirror;
+mod models;
 mod preheat;
 mod requests;
 mod secrets;

@@ -31,10 +31,10 @@ const PREHEATED: Duration = Duration::from_secs(3600);
 pub struct Options {
     /// Each node's link, in Mbit/s
     #[arg(long, value_name = "MBIT", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
-    rate: u32,
+    pub rate: u32,
     /// The seed peer's link, in Mbit/s
     #[arg(long, value_name = "MBIT", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
-    seed_rate: u32,
+    pub seed_rate: u32,
     /// Run this image, which has to print something, instead: a local OCI layout DIR:TAG, or whatever skopeo reads (docker://..., docker-archive:FILE)
     #[arg(long, value_name = "REF")]
     image: Option<String>,
@@ -44,6 +44,9 @@ pub struct Options {
     /// Leave everything running until Ctrl-C, and print how to look around and to preheat
     #[arg(long)]
     keep: bool,
+    /// Instead, have two nodes load a model from `d7y mount`
+    #[arg(long, conflicts_with_all = ["image", "client", "keep"])]
+    pub models: bool,
 }
 
 /// A way to drive containerd.

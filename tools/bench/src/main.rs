@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{cold_start, files, idle, proxy, spread, warm, warm_start};
+use d7y_bench::bench::{cold_start, files, idle, models, proxy, spread, warm, warm_start};
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo};
 
@@ -16,6 +16,7 @@ enum Command {
     ColdStart(cold_start::Options),
     Files(files::Options),
     Idle(idle::Options),
+    Models(models::Options),
     Proxy(proxy::Options),
     Spread(spread::Options),
     Warm(warm::Options),
@@ -24,11 +25,15 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Command::parse() {
+        Command::Demo(demo::Options { models: true, rate, seed_rate, .. }) => {
+            models::run(&models::Options { nodes: 2, tensors: 16, rate, seed_rate, rounds: 0 })
+        }
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
         Command::ColdStart(options) => cold_start::run(&options),
         Command::Files(options) => files::run(&options),
         Command::Idle(options) => idle::run(&options),
+        Command::Models(options) => models::run(&options),
         Command::Proxy(options) => proxy::run(&options),
         Command::Spread(options) => spread::run(&options),
         Command::Warm(options) => warm::run(&options),

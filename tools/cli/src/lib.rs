@@ -3,9 +3,11 @@
 //! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not done within `--timeout` (get, preheat). What a command prints for
 //! programs or for pipes goes to standard output, everything said to the person goes to standard error.
 
+mod cache;
 mod cluster;
 mod config_reference;
 mod containerd;
+mod dfdaemon;
 mod doctor;
 mod get;
 mod http;
@@ -15,11 +17,14 @@ mod login;
 mod manager;
 mod metrics_reference;
 mod mirror;
+mod mount;
 mod node_peer;
 mod output;
 mod preheat;
 mod proxy;
 mod setup;
+mod signals;
+mod source;
 mod status;
 mod task;
 mod why;
@@ -47,6 +52,8 @@ enum Command {
     /// Print docs/metrics.md, all metrics of all daemons
     #[command(hide = true)]
     MetricsReference,
+    /// Answer on the socket of Dragonfly's daemon, for modctl and model-csi-driver
+    Dfdaemon(dfdaemon::Args),
     /// Check whether this node can start containers through d7y, and say how to mend what it cannot
     Doctor(doctor::Args),
     /// Get files, models and objects through the swarm
@@ -55,6 +62,8 @@ enum Command {
     Login(login::Args),
     /// Have other programs of this node pull whole images through its peer
     Mirror(mirror::Args),
+    /// Mount a model, or any files, and read them before they have arrived
+    Mount(Box<mount::Args>),
     /// Put images on the disks of a cluster's peers before anybody starts them
     Preheat(preheat::Args),
     /// Have other programs of this node download through its peer
@@ -65,7 +74,7 @@ enum Command {
     Image(image::Args),
     /// Show this node at a glance: images, downloads, cache, errors
     Status(status::NodeArgs),
-    /// List, pin and remove what this node holds
+    /// List, pin and remove what this node holds; push and pull cache directories
     #[command(visible_alias = "cache")]
     Task(task::Args),
     /// Show why containers took as long to start as they did
@@ -82,11 +91,13 @@ pub fn main() -> ExitCode {
         Command::Cluster(args) => cluster::run(&args),
         Command::Containerd(args) => containerd::run(args),
         Command::ConfigReference => config_reference::run(),
+        Command::Dfdaemon(args) => dfdaemon::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Get(args) => get::run(&args),
         Command::Login(args) => login::run(&args),
         Command::MetricsReference => metrics_reference::run(),
         Command::Mirror(args) => mirror::run(args),
+        Command::Mount(args) => mount::run(&args),
         Command::Preheat(args) => preheat::run(&args),
         Command::Proxy(args) => proxy::run(&args),
         Command::Task(args) => task::run(&args),

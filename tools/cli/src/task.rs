@@ -4,9 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use d7y_peer_client::LocalClient;
 use d7y_proto::local::{Change, Task};
 use serde_json::json;
 
+use crate::cache;
 use crate::node_peer::{self, NodePeer};
 use crate::output::Output;
 use crate::status::table::{Table, amount, percent, short};
@@ -39,6 +41,10 @@ enum Command {
     Pin(Named),
     /// Let pinned files make room again
     Unpin(Named),
+    /// Put a directory, such as one of compiled kernels, into a registry; only what has changed is sent
+    Push(cache::Args),
+    /// Add the files of such a directory to one here, through the swarm
+    Pull(cache::Args),
 }
 
 #[derive(clap::Args, Debug)]
@@ -49,18 +55,33 @@ struct Named {
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
+    match &args.command {
+        Command::Ls => with_tasks(args, async |_, all| show(all, args.output, table)),
+        Command::Stat(named) => {
+            with_tasks(args, async |_, all| show(&named.among(all)?, args.output, details))
+        }
+        Command::Rm(named) => change(args, named, Change::Remove, "removed"),
+        Command::Pin(named) => change(args, named, Change::Pin, "pinned"),
+        Command::Unpin(named) => change(args, named, Change::Unpin, "unpinned"),
+        Command::Push(directory) => cache::push(directory, &args.peer),
+        Command::Pull(directory) => cache::pull(directory, &args.peer),
+    }
+}
+
+fn with_tasks(
+    args: &Args,
+    work: impl AsyncFnOnce(&LocalClient, &[Task]) -> Result<ExitCode>,
+) -> Result<ExitCode> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client =
             node_peer::connect(&args.peer.config()?.local.socket).await.map_err(anyhow::Error::msg)?;
-        let all = client.tasks(ANSWER_WITHIN).await?;
-        let (named, change, done) = match &args.command {
-            Command::Ls => return show(&all, args.output, table),
-            Command::Stat(named) => return show(&named.among(&all)?, args.output, details),
-            Command::Rm(named) => (named, Change::Remove, "removed"),
-            Command::Pin(named) => (named, Change::Pin, "pinned"),
-            Command::Unpin(named) => (named, Change::Unpin, "unpinned"),
-        };
-        for task in named.among(&all)? {
+        work(&client, &client.tasks(ANSWER_WITHIN).await?).await
+    })
+}
+
+fn change(args: &Args, named: &Named, change: Change, done: &str) -> Result<ExitCode> {
+    with_tasks(args, async |client, all| {
+        for task in named.among(all)? {
             client.change_task(&task, change, ANSWER_WITHIN).await?;
             eprintln!("{done} {} {}", short(&task.id), task.name);
         }

@@ -25,12 +25,13 @@ cargo xtask COMMAND
       --image REF            a local OCI layout DIR:TAG, or a reference that skopeo can read
       --client nerdctl|api   what drives containerd, default nerdctl where it could be built
       --keep                 leave everything running until Ctrl-C
+      --models               instead, two nodes load a model from `d7y mount`
   test [OPTIONS]             every check and test, and where the time went
       --unprivileged         without those that need root
       --timings              each test binary's time too
   fuzz [TARGET...]           feed mutated input to the parsers of tests/fuzz
       --seconds N            for so long each, default 60
-  bench NAME ...             measure: cold-start, files, idle, proxy, spread, warm or warm-start, each with --help (root)
+  bench NAME ...             measure: cold-start, files, idle, models, proxy, spread, warm or warm-start, each with --help (root)
   chaos [OPTIONS]            kill -9 each process at random moments while containers read and preheats run (root)
       --times N              each, default 20
       --fault F,...          instead of kill: stop, drip, partition, corrupt

@@ -16,9 +16,11 @@ const CONTAINERD: &str = "2.4.2+unknown";
 const RUNC: &str = "1.3.3";
 
 const NYDUS: &str = "nydus-rs@2.2.0";
-const HUB_CLIENT: &str = "huggingface_hub==2.8.0";
+/// The clients of hubs and of S3, and the loaders of models.
+const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0";
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
-const OF_CONDA: [(&str, &str); 2] = [("rclone", "1.73"), ("skopeo", "1.22")];
+const OF_CONDA: [(&str, &str); 4] =
+    [("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];
 
 /// Installs and builds all that demo, bench and test need, except d7y itself.
 ///
@@ -45,6 +47,10 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
     }
     if args.first().is_some_and(|bench| bench == "proxy") && !wants_help {
         packages::ensure(&["curl", "nginx", "squid", "wrk"])?;
+    }
+    if args.iter().any(|arg| arg == "models" || arg == "--models") && !wants_help {
+        packages::ensure(&["curl", "python3-venv"])?;
+        python()?;
     }
     run::step("build the daemons and the rig (release)", build)?;
     let mut bench = Command::new(run::target_dir().join("release/d7y-bench"));
@@ -113,20 +119,26 @@ pub fn containerd() {
     .ensure();
 }
 
-/// Installs the hub's own client from PyPI, and an S3 server and skopeo from conda-forge where micromamba is present. Tests that lack one are
-/// counted as skipped.
-pub fn judges() {
+fn python() -> Result<()> {
     let python = run::tools_dir().join("python");
-    if !python.join("bin/hf").exists() {
-        let _ = run::step("pip install", || {
-            run::to_end(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(&python))?;
-            let install = ["install", "--quiet", "--cert", "/etc/ssl/certs/ca-certificates.crt", HUB_CLIENT];
-            run::to_end(Command::new(python.join("bin/pip")).args(install))
-        });
+    if std::fs::read_to_string(python.join("installed")).is_ok_and(|installed| installed == OF_PYPI) {
+        return Ok(());
     }
+    run::step("pip install", || {
+        run::to_end(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(&python))?;
+        let install = ["install", "--quiet", "--no-compile", "--cert", "/etc/ssl/certs/ca-certificates.crt"];
+        run::to_end(Command::new(python.join("bin/pip")).args(install).args(OF_PYPI.split(' ')))?;
+        Ok(std::fs::write(python.join("installed"), OF_PYPI)?)
+    })
+}
+
+/// Installs clients from PyPI, and S3 servers, oras and skopeo from conda-forge where micromamba is present. Tests that lack one are counted as
+/// skipped.
+pub fn judges() {
+    let _ = python();
     for (name, version) in OF_CONDA {
         let (prefix, package) = (run::tools_dir().join(name), format!("{name}={version}"));
-        if !prefix.join("bin").join(name).exists() && run::in_path("micromamba") {
+        if !prefix.join("bin").exists() && run::in_path("micromamba") {
             let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", &package, "--prefix"];
             let _ = run::step("micromamba create", || {
                 run::to_end(Command::new("micromamba").args(create).arg(&prefix))

@@ -13,7 +13,7 @@ pub use stream::FileStream;
 
 use std::sync::Arc;
 
-use d7y_types::{FileRef, FileVersion};
+use d7y_types::{ByteRange, FileRef, FileVersion};
 use http::header::{
     ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
     IF_UNMODIFIED_SINCE, RANGE, TRANSFER_ENCODING,
@@ -174,6 +174,20 @@ impl Origin {
         access: &FileAccess,
     ) -> Result<FileStream, OriginError> {
         Ok(FileStream::new(self.file_client(url, access)?, version, 0))
+    }
+
+    /// A range of this version of a file, which has to fit in memory.
+    ///
+    /// # Errors
+    /// As [`Self::open_file`]; and the origin has to give ranges.
+    pub async fn read_file_part(
+        &self,
+        url: &str,
+        version: FileVersion,
+        access: &FileAccess,
+        part: ByteRange,
+    ) -> Result<Vec<u8>, OriginError> {
+        stream::part(self.file_client(url, access)?, version, part.offset..part.end()).await
     }
 
     fn file_client(&self, url: &str, access: &FileAccess) -> Result<FileClient, OriginError> {

@@ -252,6 +252,16 @@ impl Connected {
     }
 }
 
+pub(super) async fn part(
+    client: FileClient,
+    version: FileVersion,
+    missing: Range<u64>,
+) -> Result<Vec<u8>, OriginError> {
+    let (to, mut gathered) = unbounded_channel();
+    Span { client, version, missing, to }.read().await;
+    Ok(std::iter::from_fn(|| gathered.try_recv().ok()).collect::<Result<Vec<_>, _>>()?.concat())
+}
+
 /// One part of a file, over as many connections as it takes.
 struct Span {
     client: FileClient,
@@ -282,7 +292,7 @@ impl Span {
         let Self { client, version, missing, to } = self;
         let (reply, start) =
             check(client.ask(Part::Range(missing.clone()), patience).await?, client, version)?;
-        if reply.status.as_u16() != 206 {
+        if reply.status.as_u16() != 206 && Some(missing.end - missing.start) != version.bytes {
             return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange });
         }
         if start != missing.start {

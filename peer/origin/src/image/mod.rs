@@ -1,5 +1,6 @@
 //! From an image's name to its layers: index, manifest and config, each checked against its digest.
 
+mod artifact;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod documents;
 #[cfg(not(feature = "fuzzing"))]
@@ -8,6 +9,7 @@ mod name;
 mod published;
 mod resolve;
 
+pub use artifact::{ArtifactLayer, TITLE};
 pub use documents::{Platform, PlatformError};
 pub use name::{ImageName, NameError, Version};
 pub use published::Pushed;

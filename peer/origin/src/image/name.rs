@@ -44,7 +44,7 @@ impl FromStr for ImageName {
         } else if let Some(url) = text.strip_prefix("http://") {
             Self::from_url(url, 80)
         } else {
-            Self::from_reference(text)
+            Self::from_reference(text.strip_prefix("oci://").unwrap_or(text))
         };
         name.filter(Self::is_sound).ok_or_else(refuse)
     }

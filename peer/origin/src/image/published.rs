@@ -20,7 +20,7 @@ use crate::refusal::refusal;
 use crate::token::Target;
 use crate::transport::{Ask, Lane, Paused, Reply};
 
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// Of the config, which says the type of an artifact to registries of any age.
 const ARTIFACT: &str = "application/vnd.d7y.index.config.v1+json";
 const INDEX: &str = "application/vnd.d7y.index.v1";
@@ -102,7 +102,12 @@ impl Origin {
         self.push(layer, Object::Manifest(&tag(layer)), manifest.to_string().into()).await
     }
 
-    async fn push(&self, beside: &LayerRef, object: Object<'_>, body: Bytes) -> Result<(), OriginError> {
+    pub(super) async fn push(
+        &self,
+        beside: &LayerRef,
+        object: Object<'_>,
+        body: Bytes,
+    ) -> Result<(), OriginError> {
         let mut route =
             self.route((&beside.registry, &beside.repository), Capability::Pull).await?.registry_only();
         loop {

@@ -76,7 +76,7 @@ impl Origin {
 
     /// The manifest for the platform, through indexes of indexes, depth first and in the order in which
     /// [`documents::candidates`] has the entries; and its config, where that had to tell the platform.
-    async fn find(
+    pub(super) async fn find(
         &self,
         name: &ImageName,
         platform: &Platform,
@@ -185,7 +185,7 @@ impl Origin {
 }
 
 /// A blob by its descriptor, as it lies.
-fn blob(name: &ImageName, descriptor: &Descriptor) -> LayerRef {
+pub(super) fn blob(name: &ImageName, descriptor: &Descriptor) -> LayerRef {
     LayerRef {
         registry: name.registry.clone(),
         repository: name.repository.clone(),

@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use d7y_origin::{Login, Origin, PullToken};
+use d7y_origin::{Login, Origin};
 use d7y_types::Sha256Digest;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -61,10 +61,7 @@ impl Admissions {
     pub fn admit(&self, client: &Client, origin: &Origin) {
         self.admitted.lock().put(self.key(client), Instant::now());
         let Some(header) = &client.authorization else { return };
-        match PullToken::new(header, ADMITTED_FOR) {
-            Some(token) => origin.grant(&client.registry, &client.repository, token),
-            None => origin.log_in(&client.registry, &client.repository, Login::Authorization(header.clone())),
-        }
+        origin.lend((&client.registry, &client.repository), header);
     }
 
     /// The length of a blob of which the registry need not be asked.

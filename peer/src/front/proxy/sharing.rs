@@ -69,7 +69,7 @@ impl Sharing {
             }
         };
         head.suits(asked)?;
-        first_of([("no-version", !is_immutable && !head.has_version())])?;
+        Bypass::first_of([("no-version", !is_immutable && !head.has_version())])?;
         let mut headers = head.headers.clone();
         let age: u64 = web::text(&headers, AGE).and_then(|age| age.parse().ok()).unwrap_or_default();
         headers.insert(AGE, age.saturating_add(head.came.elapsed().as_secs()).into());
@@ -109,7 +109,7 @@ impl Head {
         let (version, now) = (version_of(status, &headers), SystemTime::now());
         let policy = policy(&headers, now);
         let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-        first_of([
+        Bypass::first_of([
             ("status", ![StatusCode::OK, StatusCode::PARTIAL_CONTENT].contains(&status)),
             ("private", !policy.is_storable() || headers.contains_key(SET_COOKIE)),
             ("varies", headers.contains_key(CONTENT_ENCODING)),
@@ -146,13 +146,13 @@ impl Head {
             "accept" => asked.get_all(name).iter().any(|kinds| kinds != "*/*"),
             _ => asked.contains_key(name),
         };
-        first_of([("varies", web::list(&self.headers, VARY).iter().any(differs))])
+        Bypass::first_of([("varies", web::list(&self.headers, VARY).iter().any(differs))])
     }
 }
 
 fn is_anybodys(asked: &HeaderMap) -> Result<(), Bypass> {
     let has = |names: &[_]| names.iter().any(|name| asked.contains_key::<&http::HeaderName>(name));
-    first_of([
+    Bypass::first_of([
         (
             "private",
             has(&[AUTHORIZATION, COOKIE]) || web::list(asked, CACHE_CONTROL).contains(&"no-store".into()),
@@ -184,10 +184,6 @@ fn policy(headers: &HeaderMap, now: SystemTime) -> CachePolicy {
         ..CacheOptions::default()
     };
     CachePolicy::new_options(&Request::new(()), &answer, now, options)
-}
-
-fn first_of<const N: usize>(reasons: [(&'static str, bool); N]) -> Result<(), Bypass> {
-    reasons.into_iter().find(|(_, holds)| *holds).map_or(Ok(()), |(reason, _)| Err(Bypass(reason)))
 }
 
 fn key(target: &Target) -> blake3::Hash {

@@ -4,6 +4,7 @@ pub mod cold_start;
 pub mod files;
 pub mod idle;
 mod kernels;
+pub mod models;
 pub mod proxy;
 pub mod spread;
 pub mod warm;

@@ -4,22 +4,15 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use d7y_origin::{FileAccess, Origin, file_url};
+use d7y_origin::Origin;
 use d7y_types::Sha256Digest;
+use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::args::Download;
 use super::output::Target;
-
-/// The URL as it is sent, and what goes with it.
-pub fn request(download: &Download) -> Result<(String, FileAccess)> {
-    let (url, login) = file_url(&download.url)?;
-    let login = login.as_deref().map(|login| ("Authorization", login));
-    let headers = download.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
-    Ok((url, FileAccess::with_headers(login.into_iter().chain(headers))?))
-}
+use crate::source::Download;
 
 /// Reads the file as curl would, at `rate` bytes a second unless that is 0, and checks the digest that the user gave.
 pub async fn get(
@@ -29,10 +22,24 @@ pub async fn get(
     target: &Target,
     bar: &ProgressBar,
 ) -> Result<()> {
-    let (url, access) = request(download)?;
-    let version = origin.find_file(&url, &access).await?;
-    bar.set_length(version.bytes.unwrap_or_default());
-    let mut stream = origin.open_version(&url, version, &access)?;
+    let mut stream = match download.blob() {
+        Some(blob) => {
+            bar.set_length(blob.size);
+            stream::unfold(origin.open_blob(&blob, 0).await?, async |mut parts| {
+                Some((parts.next().await?, parts))
+            })
+            .boxed_local()
+        }
+        None => {
+            let (url, access) = download.request()?;
+            let version = origin.find_file(&url, &access).await?;
+            bar.set_length(version.bytes.unwrap_or_default());
+            stream::unfold(origin.open_version(&url, version, &access)?, async |mut parts| {
+                Some((parts.next().await?, parts))
+            })
+            .boxed_local()
+        }
+    };
     let (mut draft, mut hash, mut paid) = (target.begin()?, Sha256::new(), Instant::now());
     while let Some(bytes) = stream.next().await {
         let bytes = bytes?;

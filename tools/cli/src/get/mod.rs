@@ -5,13 +5,9 @@
 
 mod ahead;
 mod args;
-mod bucket;
 mod direct;
-mod found;
-mod hub;
-mod listing;
 mod output;
-mod source;
+mod unpack;
 
 pub use args::Args;
 
@@ -22,19 +18,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Origin, OriginError, file_url};
 use d7y_peer_client::ClientError;
-use d7y_proto::local::{self, File, FileProgress, GetFile, Reason};
-use d7y_types::Sha256Digest;
+use d7y_proto::local::{self, FileProgress, GetFile, Reason};
 use futures_util::{StreamExt, stream};
 use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressStyle};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::OnceCell;
 
 use self::ahead::Ahead;
-use self::args::{Download, Priority};
-use self::found::{Checksums, Found};
-use self::output::{Draft, Target, name_of};
-use self::source::Source;
-use crate::node_peer;
+use self::args::Priority;
+use self::output::{Draft, Target};
+use crate::source::found::{Checksums, Found, agreed, name_of};
+use crate::source::{self, Download, Source, listing};
+use crate::{node_peer, signals};
 
 /// How often the peer says how far it is.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -76,7 +70,7 @@ struct Getter<'a> {
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let headers = match args::headers(&args.header) {
+    let headers = match source::args::headers(&args.choice.header) {
         Ok(headers) => headers,
         Err(problem) => {
             eprintln!("d7y: {problem:#}");
@@ -85,16 +79,19 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
-        let config = args.peer.config().inspect_err(|error| eprintln!("d7y: {error:#}; going by the defaults")).unwrap_or_default();
-        let source = Source::new(args, headers, &config)?;
-        let checksums = args.checksums.as_deref().map(|path| Checksums::parse(&args::read(path)?)).transpose()?;
-        let one = source.file().filter(|_| !args.recursive);
+        let config = args.choice.peer.config().inspect_err(|error| eprintln!("d7y: {error:#}; going by the defaults")).unwrap_or_default();
+        let source = match &args.input_file {
+Some(list) => Source::List(source::args::read(list)?, headers),
+None => Source::new(args.url(), &args.choice, headers, &config)?,
+};
+let checksums = args.choice.checksums()?;
+let one = source.file().filter(|_| !args.choice.recursive);
         let target = one.as_ref().map(|_| Target::new(args.output.as_deref(), args.url())).transpose()?;
         let getter = Getter { args, source, checksums, config, bars: MultiProgress::new(), origin: OnceCell::new() };
         let getting = async {
             match one.zip(target.as_ref()) {
                 None => getter.get_all().await,
-                Some((name, target)) => getter.get_one(name, target).await,
+                Some((name, target)) => getter.get(&getter.source.find(name, args.url(), &args.choice).await?, target).await,
             }
         };
         let limit = args.timeout.unwrap_or(Duration::MAX);
@@ -109,7 +106,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
                     Ok(ExitCode::from(OVERDUE))
                 }
             },
-            number = ended_by_signal(), if has_drafts => Ok(ExitCode::from(SIGNALLED + number?)),
+            number = signals::ended(), if has_drafts => Ok(ExitCode::from(SIGNALLED + number?)),
         }
     });
     // A name that is being looked up would be waited for.
@@ -117,29 +114,35 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     ended
 }
 
-impl Getter<'_> {
-    async fn get_one(&self, name: String, target: &Target) -> Result<()> {
-        let Args { include, exclude, digest, .. } = self.args;
-        ensure!(
-            include.is_empty() && exclude.is_empty(),
-            "--include and --exclude choose among many files; add -r"
-        );
-        let path = name_of(self.args.url()).unwrap_or_default().into();
-        self.get(&Found { name, path, digest: *digest }, target).await
-    }
+/// One file that is located already, to `--output`.
+pub async fn one(args: &Args, download: &Download) -> Result<()> {
+    let (source, config) =
+        (Source::Web(Download::new(download.url.clone(), Vec::new())), args.choice.peer.config()?);
+    let getter =
+        Getter { args, source, checksums: None, config, bars: MultiProgress::new(), origin: OnceCell::new() };
+    getter
+        .download(
+            &Found::new(download.url.clone(), PathBuf::new()),
+            download,
+            &Target::new(args.output.as_deref(), args.url())?,
+        )
+        .await
+}
 
+impl Getter<'_> {
     /// One that fails keeps no other.
     async fn get_all(&self) -> Result<()> {
-        ensure!(self.args.digest.is_none(), "--digest is of one file; for many there is --checksums");
         let directory = directory(self.args)?;
-        let files =
-            found::choose(self.source.list(&self.config).await?, &self.args.include, &self.args.exclude)?;
+        let files = self.source.choose(&self.args.choice, &self.config).await?;
         let getting = files.iter().map(async |file| {
             let path = directory.join(&file.path);
             let got = async {
                 let parent = path.parent().unwrap_or(&directory);
                 std::fs::create_dir_all(parent)
                     .with_context(|| format!("cannot make {}", parent.display()))?;
+                if file.is_archive {
+                    return self.get_archive(file, &directory).await;
+                }
                 ensure!(!path.is_dir(), "a directory has this name");
                 self.get(file, &Target::new(Some(&path), "")?).await
             };
@@ -154,13 +157,29 @@ impl Getter<'_> {
         }
     }
 
+    async fn get_archive(&self, file: &Found, directory: &Path) -> Result<()> {
+        let aside = tempfile::Builder::new()
+            .prefix(".d7y-get-")
+            .tempdir_in(directory)
+            .with_context(|| format!("cannot write into {}", directory.display()))?;
+        let (archive, directory) =
+            (aside.path().join(file.path.file_name().unwrap_or_default()), directory.to_owned());
+        self.get(file, &Target::new(Some(&archive), "")?).await?;
+        tokio::task::spawn_blocking(move || unpack::unpack(&archive, &directory)).await?
+    }
+
     async fn get(&self, file: &Found, target: &Target) -> Result<()> {
         let summed = self.checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?;
-        let download = self.source.locate(&file.name).await?;
-        let download = Download { digest: agreed([summed, file.digest, download.digest])?, ..download };
+        let download = self.source.locate(file).await?;
+        let download = Download { digest: agreed([summed, download.digest])?, ..download };
+        self.download(file, &download, target).await
+    }
+
+    async fn download(&self, file: &Found, download: &Download, target: &Target) -> Result<()> {
         let (bar, began) = (self.bars.add(bar(target)), Instant::now());
         let ahead = matches!(target, Target::File { .. });
-        let wanted = GetFile { ahead, ..wanted(self.args, &self.source, &file.name, &download) };
+        let wanted =
+            GetFile { ahead, ..wanted(self.args, self.source.wanted(file, download, &self.args.choice)) };
         let failed = match from_peer(wanted, &self.config.local.socket, target, &bar).await {
             Ok(Brought { progress, whole, begun }) => {
                 bar.finish_and_clear();
@@ -175,6 +194,8 @@ impl Getter<'_> {
                 self.bars.suspend(|| say(target, &progress, began.elapsed()));
                 return Ok(());
             }
+            // The peer has its own logins for registries.
+            Err(Failed::Denied(problem)) if download.blob().is_some() => problem,
             Err(Failed::Denied(problem)) => return Err(self.source.denied(problem)),
             Err(Failed::File(problem)) => bail!("{problem}"),
             Err(Failed::Peer(problem)) => problem,
@@ -185,12 +206,12 @@ impl Getter<'_> {
             source::origin(&self.config)
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
-        direct::get(&download, self.args.rate.as_u64(), origin, target, &bar).await.map_err(|error| {
-            match error.downcast_ref() {
+        direct::get(download, self.args.rate.as_u64(), origin, target, &bar).await.map_err(
+            |error| match error.downcast_ref() {
                 Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
                 _ => error,
-            }
-        })
+            },
+        )
     }
 }
 
@@ -206,16 +227,6 @@ fn directory(args: &Args) -> Result<PathBuf> {
             Ok(listing::file_name(&name.context("the URL names no directory; say where to put it with -o")?)
                 .into())
         }
-    }
-}
-
-/// The digest of a file, of which the user, a list and its origin may each have said one.
-fn agreed(said: [Option<Sha256Digest>; 3]) -> Result<Option<Sha256Digest>> {
-    let mut said = said.into_iter().flatten();
-    let Some(first) = said.next() else { return Ok(None) };
-    match said.find(|other| *other != first) {
-        Some(other) => bail!("the file is listed with the digest {other}, and {first} was asked for"),
-        None => Ok(Some(first)),
     }
 }
 
@@ -275,7 +286,7 @@ async fn from_peer(
 fn failed(error: ClientError) -> Failed {
     match error {
         ClientError::Refused { reason: Reason::Unauthorized, message } => Failed::Denied(message),
-        ClientError::Refused { reason: Reason::NotFound | Reason::Misnamed | Reason::BadReply, message } => {
+        ClientError::Refused { reason: Reason::NotFound | Reason::Misnamed, message } => {
             Failed::File(message)
         }
         ClientError::Refused { message, .. } => Failed::Peer(message),
@@ -283,29 +294,13 @@ fn failed(error: ClientError) -> Failed {
     }
 }
 
-fn wanted(args: &Args, source: &Source, name: &str, download: &Download) -> GetFile {
-    let file = File {
-        url: download.url.clone(),
-        ignored_parameters: args.filter_query.clone(),
-        tag: if args.tag.is_empty() { source.tag() } else { &args.tag }.to_owned(),
-        application: args.application.clone(),
-        digest: download.digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
-        version: None,
-        title: source.title(name).unwrap_or_default(),
-    };
+fn wanted(args: &Args, file: GetFile) -> GetFile {
     let priority = match args.priority {
         Priority::High => local::Priority::High,
         Priority::Normal => local::Priority::Normal,
         Priority::Low => local::Priority::Low,
     };
-    GetFile {
-        file: Some(file),
-        headers: download.headers.clone(),
-        fresh: args.no_cache,
-        rate: args.rate.as_u64(),
-        priority: priority.into(),
-        ..GetFile::default()
-    }
+    GetFile { fresh: args.no_cache, rate: args.rate.as_u64(), priority: priority.into(), ..file }
 }
 
 fn say(target: &Target, progress: &FileProgress, took: Duration) {
@@ -330,16 +325,6 @@ fn hex(bytes: &[u8]) -> String {
 fn public(url: &str) -> String {
     let url = file_url(url).map_or_else(|_| "the file".to_owned(), |(url, _)| url);
     url.split('?').next().unwrap_or_default().to_owned()
-}
-
-async fn ended_by_signal() -> Result<u8> {
-    let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
-    let (mut interrupted, mut terminated) = (signal(interrupt)?, signal(terminate)?);
-    let by = tokio::select! {
-        _ = interrupted.recv() => interrupt,
-        _ = terminated.recv() => terminate,
-    };
-    Ok(by.as_raw_value() as u8)
 }
 
 fn bar(target: &Target) -> ProgressBar {

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use tempfile::TempPath;
 
+use crate::source::found::name_of;
+
 /// Copied between two looks at whether somebody has ended the command.
 const STEP_BYTES: u64 = 16 << 20;
 
@@ -133,20 +135,6 @@ async fn copy(mut from: File, bytes: u64, mut to: impl Write) -> io::Result<()> 
         tokio::task::yield_now().await;
     }
     to.flush()
-}
-
-/// What comes last in the path of a URL.
-pub fn name_of(url: &str) -> Result<String> {
-    let path = url.split(['?', '#']).next().unwrap_or_default();
-    let name =
-        path.split_once("://").and_then(|(_, rest)| rest.split('/').skip(1).last()).unwrap_or_default();
-    match name {
-        _ if !path.contains("://") => bail!("{path:?} is no URL: it begins with http:// or https://"),
-        "" | "." | ".." => {
-            bail!("the URL names no file; -r fetches all that is listed there, and -o says where to put it")
-        }
-        name => Ok(name.to_owned()),
-    }
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ const USES: &[(&str, &[&str])] = &[
             "origin",
             "peer",
             "peer-client",
+            "peer-core",
             "proto",
             "scheduler",
             "snapshotter",

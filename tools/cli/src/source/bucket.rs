@@ -3,36 +3,25 @@
 //! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
 //! from there on it is a file like any other.
 
-use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_origin::{Forwarder, OriginError};
+use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport};
+use d7y_types::FileVersion;
 use futures_util::TryStreamExt;
 use http::Method;
-use http_body_util::{BodyExt, Limited};
+use object_store::ObjectStore;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::signer::Signer;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
-use super::args::{Download, Storage};
+use super::args::Storage;
+use super::download::Download;
 use super::found::{Found, MOST_ENTRIES, below};
 
 pub const SCHEMES: [&str; 5] = ["s3", "gs", "gcs", "abs", "az"];
-/// A file has to be read within this time: a terabyte at 400 Mbit/s.
-const SIGNED_FOR: Duration = Duration::from_secs(6 * 3600);
-/// Of a page of a listing, or of credentials.
-const MAX_ANSWER_BYTES: usize = 32 << 20;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Without credentials a cloud's metadata is asked, which elsewhere never answers.
-const RETRY_FOR: Duration = Duration::from_secs(5);
 
 pub struct Bucket {
     store: Box<dyn Store>,
@@ -52,11 +41,11 @@ impl Bucket {
     pub fn new(scheme: &str, name: &str, flags: &Storage, forwarder: Arc<Forwarder>) -> Result<Self> {
         let (bucket, key) = name.split_once('/').unwrap_or((name, ""));
         ensure!(!bucket.is_empty() && !bucket.contains([':', '@']), "write {scheme}://BUCKET/KEY");
-        let retry = RetryConfig { retry_timeout: RETRY_FOR, ..RetryConfig::default() };
+        let retry = StoreTransport::retry();
         // The three builders have the same methods, and no trait.
         macro_rules! build {
             ($builder:expr, $($key:literal => $flag:ident),*) => {{
-                let mut builder = $builder.with_http_connector(Transport(forwarder)).with_retry(retry);
+                let mut builder = $builder.with_http_connector(StoreTransport(forwarder)).with_retry(retry);
                 $(if let Some(value) = &flags.$flag {
                     builder = builder.with_config($key.parse()?, value);
                 })*
@@ -113,7 +102,12 @@ impl Bucket {
             let path = name
                 .strip_prefix(prefix.as_ref())
                 .context("the store lists an object outside of the prefix")?;
-            files.push(Found { path: below(path.trim_start_matches('/'))?, name, digest: None });
+            let version = FileVersion {
+                entity_tag: object.e_tag.unwrap_or_default(),
+                bytes: Some(object.size),
+                ..FileVersion::default()
+            };
+            files.push(Found { version, ..Found::new(name.clone(), below(path.trim_start_matches('/'))?) });
         }
         Ok(files)
     }
@@ -133,7 +127,7 @@ impl Bucket {
             !(is_azures && url.path().contains('%')),
             "a blob with a space, #, % or a letter beyond ASCII in its name cannot be signed for here; get it by a SAS URL"
         );
-        Ok(Download { url: url.into(), headers: Vec::new(), digest: None })
+        Ok(Download::new(url.into(), Vec::new()))
     }
 
     pub fn advice(&self) -> &'static str {
@@ -144,37 +138,4 @@ impl Bucket {
 /// The crate's errors repeat their causes in their own text.
 fn advised(error: &object_store::Error, advice: &str) -> anyhow::Error {
     anyhow::anyhow!("{error}\n{advice}")
-}
-
-/// The way to origins that the peer has, with its proxies and certificate authorities.
-#[derive(Debug, Clone)]
-struct Transport(Arc<Forwarder>);
-
-impl HttpConnector for Transport {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.clone()))
-    }
-}
-
-#[async_trait::async_trait]
-impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let exchange = async {
-            let answer = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
-            let (head, body) = answer.map_err(unanswered)?.into_parts();
-            let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
-            let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
-            Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
-        };
-        tokio::time::timeout(ANSWER_TIMEOUT, exchange)
-            .await
-            .map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))?
-    }
-}
-
-fn unanswered(error: OriginError) -> HttpError {
-    HttpError::new(
-        HttpErrorKind::Connect,
-        io::Error::other(anyhow::Error::new(error).root_cause().to_string()),
-    )
 }

@@ -4,24 +4,70 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_types::Sha256Digest;
+use d7y_types::{FileVersion, Sha256Digest};
 use globset::{Glob, GlobSet};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A listing without end ends here.
 pub const MOST_ENTRIES: usize = 100_000;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// Its URL; in a bucket its key.
     pub name: String,
     /// Below the directory that is filled.
+    #[serde(serialize_with = "write_path", deserialize_with = "read_path")]
     pub path: PathBuf,
     pub digest: Option<Sha256Digest>,
+    /// As far as the listing says.
+    pub version: FileVersion,
+    /// A tar of the files that are meant.
+    pub is_archive: bool,
+}
+
+impl Found {
+    pub fn new(name: String, path: PathBuf) -> Self {
+        Self { name, path, digest: None, version: FileVersion::default(), is_archive: false }
+    }
+}
+
+/// It need not be UTF-8.
+fn write_path<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
+    path.as_os_str().serialize(to)
+}
+
+fn read_path<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
+    std::ffi::OsString::deserialize(from).map(PathBuf::from)
+}
+
+/// What comes last in the path of a URL.
+pub fn name_of(url: &str) -> Result<String> {
+    let path = url.split(['?', '#']).next().unwrap_or_default();
+    let name =
+        path.split_once("://").and_then(|(_, rest)| rest.split('/').skip(1).last()).unwrap_or_default();
+    match name {
+        _ if !path.contains("://") => bail!("{path:?} is no URL: it begins with http:// or https://"),
+        "" | "." | ".." => {
+            bail!("the URL names no file; -r fetches all that is listed there, and -o says where to put it")
+        }
+        name => Ok(name.to_owned()),
+    }
+}
+
+/// The digest of a file, of which the user, a list and its origin may each have said one.
+pub fn agreed(said: [Option<Sha256Digest>; 2]) -> Result<Option<Sha256Digest>> {
+    let mut said = said.into_iter().flatten();
+    let Some(first) = said.next() else { return Ok(None) };
+    match said.find(|other| *other != first) {
+        Some(other) => bail!("the file is listed with the digest {other}, and {first} was asked for"),
+        None => Ok(Some(first)),
+    }
 }
 
 /// A path that somebody else has chosen, if it stays below the directory that it is put into.
-pub fn below(path: &str) -> Result<PathBuf> {
-    let parts: Vec<_> = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
+pub fn below(path: impl AsRef<Path>) -> Result<PathBuf> {
+    let path = path.as_ref();
+    let parts: Vec<_> = path.components().filter(|part| *part != Component::CurDir).collect();
     let is_below = !parts.is_empty() && parts.iter().all(|part| matches!(part, Component::Normal(_)));
     ensure!(is_below, "{path:?} is no name of a file below the output directory");
     Ok(parts.into_iter().collect())

@@ -5,13 +5,16 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_origin::{Hub, Resolved};
 use d7y_proto::local::Header;
+use d7y_types::FileVersion;
 use http::{HeaderValue, Method, Response};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use url::Url;
 
-use super::args::{Args, Download};
+use super::args::Choice;
+use super::download::Download;
 use super::found::{Found, below};
 
 /// The description of a repository names all its files.
@@ -25,13 +28,13 @@ pub struct Repository {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Name {
-    kind: &'static str,
-    owner: String,
-    repository: String,
-    revision: String,
+pub struct Name {
+    pub kind: &'static str,
+    pub owner: String,
+    pub repository: String,
+    pub revision: String,
     /// Of a file or a directory; empty for all.
-    path: String,
+    pub path: String,
 }
 
 #[derive(Deserialize)]
@@ -43,10 +46,16 @@ struct Info {
 #[derive(Deserialize)]
 struct Sibling {
     rfilename: String,
+    size: Option<u64>,
 }
 
 impl Name {
-    fn parse(text: &str, revision: &str) -> Option<Self> {
+    /// Empty, or with a slash at its end.
+    pub fn directory(&self) -> String {
+        if self.path.is_empty() { String::new() } else { format!("{}/", self.path.trim_end_matches('/')) }
+    }
+
+    pub fn parse(text: &str, revision: &str) -> Option<Self> {
         let kinds = ["models", "datasets", "spaces"].into_iter();
         let mut named = kinds.filter_map(|kind| Some((kind, text.strip_prefix(kind)?.strip_prefix('/')?)));
         let (kind, text) = named.next().unwrap_or(("models", text));
@@ -62,7 +71,7 @@ impl Name {
 
 impl Repository {
     /// `name` is what follows `hf://`.
-    pub fn new(hub: Hub, name: &str, args: &Args) -> Result<Self> {
+    pub fn new(hub: Hub, name: &str, args: &Choice) -> Result<Self> {
         let name = Name::parse(name, &args.hf_revision)
             .context("write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let token = args.hf_token.clone().or_else(kept_token).filter(|token| !token.trim().is_empty());
@@ -81,24 +90,19 @@ impl Repository {
     }
 
     pub async fn list(&self) -> Result<Vec<Found>> {
-        let Name { kind, owner, repository, revision, path } = &self.name;
-        let url = self.url(["api", kind, owner, repository, "revision", revision]);
+        let Name { kind, owner, repository, revision, .. } = &self.name;
+        let mut url = self.url(["api", kind, owner, repository, "revision", revision]);
+        // With the sizes.
+        url.set_query(Some("blobs=true"));
         let (_, answer) = self.hub.ask(Method::GET, url, self.authorization.as_ref()).await?;
         self.check(&answer)?;
-        let info =
-            tokio::time::timeout(INFO_TIMEOUT, Limited::new(answer.into_body(), MAX_INFO_BYTES).collect())
-                .await;
-        let info = info
-            .context("the hub's list of files does not end")?
-            .map_err(|error| anyhow!("the hub's list of files: {error}"))?;
-        let info: Info =
-            serde_json::from_slice(&info.to_bytes()).context("hub.endpoint does not answer as a hub does")?;
+        let info: Info = document(answer).await?;
         eprintln!("{owner}/{repository}: {revision} is commit {}", info.sha.escape_debug());
-        let directory =
-            if path.is_empty() { String::new() } else { format!("{}/", path.trim_end_matches('/')) };
-        let files = info.siblings.iter().filter_map(|Sibling { rfilename }| {
+        let directory = self.name.directory();
+        let files = info.siblings.iter().filter_map(|Sibling { rfilename, size }| {
             let path = below(rfilename.strip_prefix(&directory)?);
-            Some(path.map(|path| Found { name: self.file_url(&info.sha, rfilename), path, digest: None }))
+            let version = FileVersion { bytes: *size, ..FileVersion::default() };
+            Some(path.map(|path| Found { version, ..Found::new(self.file_url(&info.sha, rfilename), path) }))
         });
         files.collect()
     }
@@ -113,7 +117,7 @@ impl Repository {
         let token = self.authorization.iter().filter(|_| needs_token).filter_map(|value| value.to_str().ok());
         let headers =
             token.map(|value| Header { name: "Authorization".into(), value: value.into() }).collect();
-        Ok(Download { url, headers, digest })
+        Ok(Download { digest, ..Download::new(url, headers) })
     }
 
     fn check<B>(&self, answer: &Response<B>) -> Result<()> {
@@ -141,6 +145,18 @@ impl Repository {
         url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(parts);
         url
     }
+}
+
+/// A hub's list of files.
+pub async fn document<T: DeserializeOwned>(
+    answer: Response<impl BodyExt<Error: std::error::Error + Send + Sync + 'static>>,
+) -> Result<T> {
+    let text =
+        tokio::time::timeout(INFO_TIMEOUT, Limited::new(answer.into_body(), MAX_INFO_BYTES).collect()).await;
+    let text = text
+        .context("the hub's list of files does not end")?
+        .map_err(|error| anyhow!("the hub's list of files: {error}"))?;
+    serde_json::from_slice(&text.to_bytes()).context("the endpoint does not answer as a hub does")
 }
 
 /// As `hf auth login` leaves it.

@@ -11,14 +11,13 @@ use html5gum::{Token, Tokenizer};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use super::args::Download;
-use super::direct;
+use super::download::Download;
 use super::found::{Found, MOST_ENTRIES};
 
 const MOST_PAGE_BYTES: usize = 32 << 20;
 
 pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Found>> {
-    let (url, access) = direct::request(directory)?;
+    let (url, access) = directory.request()?;
     let mut top = Url::parse(&url)?;
     if !top.path().ends_with('/') {
         top.set_path(&format!("{}/", top.path()));
@@ -42,7 +41,7 @@ pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Fo
             }
             match link.path().ends_with('/') {
                 true => directories.push(link),
-                false => files.push(Found { path: path_below(&top, &link), name: link.into(), digest: None }),
+                false => files.push(Found::new(link.to_string(), path_below(&top, &link))),
             }
         }
     }

@@ -1,0 +1,63 @@
+//! The calls about files.
+
+use std::fs::File;
+use std::time::Duration;
+
+use d7y_proto::local::{self, Request, request, response};
+
+use super::{ANSWER_GRACE, ClientError, LocalClient, millis};
+
+impl LocalClient {
+    /// Has the peer bring a file; returns how far it is after `wait` at most, and its bytes once it is whole. Finding out which
+    /// version the origin has may take until the deadline.
+    pub async fn get_file(
+        &self,
+        file: local::GetFile,
+        wait: Duration,
+        deadline: Duration,
+    ) -> Result<(local::FileProgress, Option<File>), ClientError> {
+        let is_ahead = file.ahead;
+        let kind = request::Kind::GetFile(local::GetFile { deadline_ms: millis(wait), ..file });
+        let (response, descriptor) =
+            self.exchange(Request { kind: Some(kind) }, None, deadline.max(wait + ANSWER_GRACE)).await?;
+        match response.kind {
+            Some(response::Kind::FileProgress(progress))
+                if progress.done == descriptor.is_some() || (is_ahead && !progress.done) =>
+            {
+                Ok((*progress, descriptor.map(File::from)))
+            }
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    /// A range of a file, within `wait`: `ReadFile` in `local.proto`.
+    pub async fn read_file(
+        &self,
+        mut read: local::ReadFile,
+        wait: Duration,
+    ) -> Result<local::FileBytes, ClientError> {
+        read.wanted.iter_mut().for_each(|wanted| wanted.deadline_ms = millis(wait));
+        match self.kind(request::Kind::ReadFile(read), wait + ANSWER_GRACE.max(wait / 4)).await? {
+            response::Kind::FileBytes(bytes) => Ok(bytes),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    /// All files and layers in the store.
+    pub async fn tasks(&self, deadline: Duration) -> Result<Vec<local::Task>, ClientError> {
+        match self.kind(request::Kind::ListTasks(local::ListTasks {}), deadline).await? {
+            response::Kind::Tasks(all) => Ok(all.tasks),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    pub async fn change_task(
+        &self,
+        task: &local::Task,
+        change: local::Change,
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        let change = local::ChangeTask { id: task.id.clone(), change: change.into() };
+        self.done(request::Kind::ChangeTask(change), deadline).await
+    }
+}

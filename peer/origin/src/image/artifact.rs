@@ -1,0 +1,115 @@
+//! Artifacts: manifests whose layers are files (OCI image specification 1.1, "Guidelines for Artifact Usage").
+
+use std::collections::HashMap;
+
+use d7y_types::{Format, LayerRef, Sha256Digest};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::documents::{Descriptor, Platform};
+use super::name::ImageName;
+use super::published::{MANIFEST, Pushed};
+use super::resolve::{Image, ImageError, blob};
+use crate::error::OriginError;
+use crate::fetch::Object;
+use crate::origin::Origin;
+
+/// The annotations that name a layer's file: ModelPack's, its forerunner's, and that of the OCI image specification.
+const NAMES: [&str; 3] = ["org.cncf.model.filepath", "org.cnai.model.filepath", TITLE];
+pub const TITLE: &str = "org.opencontainers.image.title";
+
+#[derive(Debug, Clone)]
+pub struct ArtifactLayer {
+    pub blob: LayerRef,
+    pub media_type: String,
+    pub annotations: HashMap<String, String>,
+}
+
+impl ArtifactLayer {
+    /// As its maker has written it: it may lead anywhere.
+    pub fn path(&self) -> Option<&String> {
+        NAMES.iter().find_map(|key| self.annotations.get(*key))
+    }
+}
+
+impl Origin {
+    /// As [`Self::image`]; or the files of an artifact all of whose layers have names.
+    ///
+    /// # Errors
+    /// As [`Self::image`].
+    pub async fn image_or_files(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
+        let no_image = match self.image(name, platform).await {
+            Err(error @ (ImageError::Malformed { document: "config", .. } | ImageError::Layer { .. })) => {
+                error
+            }
+            other => return other,
+        };
+        let (manifest, layers) = self.artifact(name, platform).await?;
+        if layers.is_empty() || layers.iter().any(|layer| layer.path().is_none()) {
+            return Err(no_image);
+        }
+        let files = layers.into_iter().map(|layer| LayerRef { format: Format::File, ..layer.blob });
+        Ok(Image { manifest, layers: files.filter(|file| file.size > 0).collect() })
+    }
+
+    /// The digest of the manifest that a name means now, and its layers: 500 at most.
+    ///
+    /// # Errors
+    /// As [`Self::image`].
+    pub async fn artifact(
+        &self,
+        name: &ImageName,
+        platform: &Platform,
+    ) -> Result<(Sha256Digest, Vec<ArtifactLayer>), ImageError> {
+        let (digest, manifest, _) = self.find(name, platform).await?;
+        let layer = |of: Descriptor| ArtifactLayer {
+            blob: blob(name, &of),
+            media_type: of.media_type,
+            annotations: of.annotations.unwrap_or_default(),
+        };
+        Ok((digest, manifest.layers.into_iter().map(layer).collect()))
+    }
+
+    /// Pushes a blob unless the repository has it, and says whether it had.
+    ///
+    /// # Errors
+    /// As [`Self::push_blob`].
+    pub async fn push_missing(
+        &self,
+        name: &ImageName,
+        content: Vec<u8>,
+    ) -> Result<(Pushed, bool), OriginError> {
+        let place = place(name, &content);
+        let was_there = self.probe(&place).await.is_ok();
+        if !was_there {
+            self.push(&place, Object::Blob(place.digest), content.into()).await?;
+        }
+        Ok((Pushed { digest: place.digest, bytes: place.size }, was_there))
+    }
+
+    /// Gives the name to a manifest of these descriptors, with an empty config of this media type. Says its digest.
+    ///
+    /// # Errors
+    /// As [`Self::push_blob`].
+    pub async fn push_artifact(
+        &self,
+        name: &ImageName,
+        kind: &str,
+        layers: Vec<Value>,
+    ) -> Result<Sha256Digest, OriginError> {
+        let (config, _) = self.push_missing(name, "{}".into()).await?;
+        let config = json!({ "mediaType": kind, "digest": config.digest, "size": config.bytes });
+        let manifest =
+            json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers })
+                .to_string();
+        let place = place(name, manifest.as_bytes());
+        self.push(&place, Object::Manifest(&name.version.to_string()), manifest.into())
+            .await
+            .map(|()| place.digest)
+    }
+}
+
+fn place(name: &ImageName, content: &[u8]) -> LayerRef {
+    let (digest, size) = (Sha256Digest(Sha256::digest(content).into()), content.len() as u64);
+    blob(name, &Descriptor { media_type: String::new(), digest, size, annotations: None })
+}

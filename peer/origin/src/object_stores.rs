@@ -1,0 +1,62 @@
+//! HTTP for the crate object_store, which lists buckets and finds the credentials of clouds.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Limited};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use object_store::{ClientOptions, RetryConfig};
+
+use crate::error::OriginError;
+use crate::forward::Forwarder;
+
+/// A file has to be read within this time: a terabyte at 400 Mbit/s.
+pub const SIGNED_FOR: Duration = Duration::from_secs(6 * 3600);
+/// Of a page of a listing, or of credentials.
+const MAX_ANSWER_BYTES: usize = 32 << 20;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Without credentials a cloud's metadata is asked, which elsewhere never answers.
+const RETRY_FOR: Duration = Duration::from_secs(5);
+
+/// The way to origins that the peer has, with its proxies and certificate authorities.
+#[derive(Debug, Clone)]
+pub struct StoreTransport(pub Arc<Forwarder>);
+
+impl StoreTransport {
+    pub fn retry() -> RetryConfig {
+        RetryConfig { retry_timeout: RETRY_FOR, ..RetryConfig::default() }
+    }
+}
+
+impl HttpConnector for StoreTransport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for StoreTransport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let exchange = async {
+            let answer = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
+            let (head, body) = answer.map_err(unanswered)?.into_parts();
+            let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
+            let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
+            Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
+        };
+        tokio::time::timeout(ANSWER_TIMEOUT, exchange)
+            .await
+            .map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))?
+    }
+}
+
+fn unanswered(error: OriginError) -> HttpError {
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+    HttpError::new(
+        HttpErrorKind::Connect,
+        io::Error::other(causes.last().map(ToString::to_string).unwrap_or_default()),
+    )
+}

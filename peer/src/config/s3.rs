@@ -1,0 +1,155 @@
+//! The keys of the S3 gateway.
+
+use std::collections::HashSet;
+use std::net::SocketAddr;
+
+use d7y_chassis::config::{Fault, HumanDuration, Secret, Validate};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+/// Among buckets: all that are not named.
+pub const ANY_BUCKET: &str = "*";
+/// One signed URL is enough to try secrets against at leisure.
+const LEAST_SECRET_BYTES: usize = 16;
+
+/// An S3 endpoint in front of object stores: objects are read through the swarm, and all else is done by the store.
+#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct S3Config {
+    /// Such as `127.0.0.1:4001`; null for nowhere. Plain HTTP, with the bucket in the path.
+    pub listen: Option<SocketAddr>,
+    /// The access keys of clients. They are the gateway's own: no store knows them.
+    pub keys: Vec<S3Key>,
+    /// The stores behind the gateway.
+    pub stores: Vec<S3Store>,
+}
+
+#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct S3Key {
+    /// Letters, digits, `-` and `_`.
+    pub access_key_id: String,
+    /// At least 16 characters.
+    pub secret_access_key: Secret,
+    /// `read` lists and gets; `write` also puts, copies and deletes objects, and creates buckets; `admin` may do all that the store's
+    /// credentials may, such as making a bucket public.
+    pub access: S3Access,
+    /// The buckets that it opens; `*` for all of the gateway.
+    pub buckets: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum S3Access {
+    #[default]
+    Read,
+    Write,
+    Admin,
+}
+
+#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct S3Store {
+    /// Its buckets; `*` for all that no other store names.
+    pub buckets: Vec<String>,
+    /// Such as `http://minio.example:9000`, or `https://{bucket}.store.example` where the bucket belongs into the host; Amazon's when empty.
+    pub endpoint: String,
+    /// As the store wants it in signatures.
+    pub region: String,
+    /// When empty, `AWS_*` in the peer's environment or the role of the machine or pod opens the store.
+    pub access_key_id: String,
+    /// Never leaves this peer: the seed is given a URL that is signed for one object.
+    pub secret_access_key: Secret,
+    /// For this long an object is given again without asking the store whether it has changed. Writes through this peer are seen at once.
+    pub revalidate_after: HumanDuration,
+    /// Fetch each object that was written through this peer, so that the seed and this node have it before anybody asks.
+    pub preheat_writes: bool,
+}
+
+impl Default for S3Store {
+    fn default() -> Self {
+        let (buckets, endpoint, access_key_id, secret_access_key) = Default::default();
+        let (region, revalidate_after) = ("us-east-1".into(), HumanDuration::from_secs(0));
+        Self {
+            buckets,
+            endpoint,
+            region,
+            access_key_id,
+            secret_access_key,
+            revalidate_after,
+            preheat_writes: false,
+        }
+    }
+}
+
+impl S3Key {
+    pub fn opens(&self, bucket: &str) -> bool {
+        self.buckets.iter().any(|name| name == bucket || name == ANY_BUCKET)
+    }
+}
+
+/// As S3 has ever allowed them. Such a name means nothing else in a path, a host or XML.
+pub fn is_bucket(name: &str) -> bool {
+    name.len() <= 255 && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.split('.').all(is_word)
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn is_endpoint(text: &str) -> bool {
+    let is_plain = |url: Url| matches!(url.scheme(), "http" | "https") && url.path() == "/";
+    let text = text.replace("://{bucket}.", "://");
+    text.is_empty() || (!text.contains(['@', '?', '#', '{']) && Url::parse(&text).is_ok_and(is_plain))
+}
+
+impl Validate for S3Config {
+    fn validate(&self) -> Vec<Fault> {
+        let (mut faults, mut ids, mut buckets) = (Vec::new(), HashSet::new(), HashSet::new());
+        let mut need =
+            |holds: bool, key, problem: &str| faults.extend((!holds).then(|| Fault::new(key, problem)));
+        let are_buckets = |names: &[String]| {
+            !names.is_empty() && names.iter().all(|name| name == ANY_BUCKET || is_bucket(name))
+        };
+        let name_buckets = "each needs buckets: their names, or \"*\"";
+        need(
+            self.listen.is_none() || !self.keys.is_empty(),
+            "keys",
+            "without one nobody can use the gateway",
+        );
+        need(
+            self.listen.is_none() || !self.stores.is_empty(),
+            "stores",
+            "the gateway keeps no objects of its own; name a store",
+        );
+        for key in &self.keys {
+            let is_new = is_word(&key.access_key_id) && ids.insert(&key.access_key_id);
+            need(is_new, "keys", "each needs an accessKeyId of its own, of letters, digits, - and _");
+            let is_long = key.secret_access_key.expose().len() >= LEAST_SECRET_BYTES;
+            need(
+                is_long,
+                "keys",
+                "a secretAccessKey has at least 16 characters; `openssl rand -hex 20` makes one",
+            );
+            need(are_buckets(&key.buckets), "keys", name_buckets);
+        }
+        for store in &self.stores {
+            need(are_buckets(&store.buckets), "stores", name_buckets);
+            need(
+                store.buckets.iter().all(|name| buckets.insert(name)),
+                "stores",
+                "a bucket, or \"*\", is named twice",
+            );
+            need(
+                is_endpoint(&store.endpoint),
+                "stores",
+                "an endpoint is http(s)://HOST[:PORT], without login and path",
+            );
+            need(is_word(&store.region), "stores", "a region is a word such as eu-west-1");
+            let is_pair = store.access_key_id.is_empty() == store.secret_access_key.is_empty();
+            need(is_pair, "stores", "set both accessKeyId and secretAccessKey, or neither");
+        }
+        faults
+    }
+}

@@ -1,0 +1,362 @@
+//! An S3 endpoint in front of object stores (`docs/models.md`, `docs/adr/0017`).
+//!
+//! A call is decoded (`call`), its signature checked (`authentication`), and its key's `rights`. GetObject is answered from the swarm, in
+//! the version that the store has named. Every other call is signed anew and sent to the `store`, whose answer the client gets: nothing
+//! is acknowledged here.
+
+mod authentication;
+mod call;
+mod error;
+mod heads;
+mod rights;
+mod signature;
+mod store;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub use authentication::is_signed;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use d7y_origin::{FileAccess, StreamedBody, version_of};
+use d7y_types::{Content, FileRef, Lane};
+use futures_util::TryStreamExt;
+use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
+use http::{HeaderMap, Method, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio_util::io::StreamReader;
+
+use self::call::{Call, Query, Resource};
+use self::error::{Code, S3Error, xml};
+use self::heads::Heads;
+use self::store::{Store, of_upload};
+use self::upload::Upload;
+use crate::config::{ANY_BUCKET, S3Config, S3Key};
+use crate::engine::layers::{Layers, Open};
+use crate::engine::metrics::Way;
+use crate::engine::openings::{self, Outcome};
+use crate::front::gateway::{Bypass, Gateway, Offer, end_to_end};
+use crate::front::web::{self, Answer, Visit};
+
+const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
+/// The headers of S3's own that change nothing of an object's bytes, or of who gets them.
+const HARMLESS: [&str; 4] = [signature::CONTENT_SHA256, CHECKSUM_MODE, "x-amz-api-version", "x-amz-te"];
+/// Paths at which stores have other APIs. As buckets they have to be named.
+const STORES_OWN: [&str; 5] = ["admin", "buckets", "minio", "namespaces", "tables"];
+/// Of an error, and of the 1,000 keys of DeleteObjects.
+const MAX_XML_BYTES: usize = 2 << 20;
+/// Then the call itself is passed on.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
+/// Of written objects at once; further ones come when they are first read.
+const MAX_PREHEATS: usize = 64;
+
+pub struct S3Gateway {
+    gateway: Gateway,
+    layers: Arc<Layers>,
+    keys: Vec<S3Key>,
+    stores: Vec<Store>,
+    heads: Mutex<Heads>,
+    preheats: Semaphore,
+}
+
+impl S3Gateway {
+    pub fn new(layers: &Arc<Layers>, config: &S3Config) -> anyhow::Result<Arc<Self>> {
+        // The configuration names the hosts, and no client.
+        let gateway = Gateway::new(layers, layers.origin_reads.origin.forwarder()?);
+        let stores = config.stores.iter().map(|store| Store::new(store.clone(), gateway.forwarder.clone()));
+        Ok(Arc::new(Self {
+            stores: stores.collect::<Result<_, _>>()?,
+            gateway,
+            layers: layers.clone(),
+            keys: config.keys.clone(),
+            heads: Mutex::new(Heads::new()),
+            preheats: Semaphore::new(MAX_PREHEATS),
+        }))
+    }
+
+    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> Answer {
+        let (expects, is_empty) =
+            (request.headers().contains_key(EXPECT), hyper::body::Body::is_end_stream(request.body()));
+        let answering = async { without_credentials(self.carry_out(request, visit).await?).await };
+        let mut answer = answering.await.unwrap_or_else(|error| {
+            self.gateway.count(if error.0 == Code::ServiceUnavailable { Way::failed } else { Way::refused });
+            error.answer()
+        });
+        // botocore misreads the next answer on a connection on which it has waited for a 100 Continue in vain, as for an empty file.
+        if expects && (is_empty || !answer.status().is_success()) {
+            answer.headers_mut().insert(CONNECTION, web::value("close"));
+        }
+        answer
+    }
+
+    async fn carry_out(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        visit: &Visit,
+    ) -> Result<Answer, S3Error> {
+        let (head, body) = request.into_parts();
+        let mut call = Call::parse(head.method, &head.uri, head.headers)?;
+        let (key, chain) =
+            authentication::authenticate(&mut call, head.uri.path(), &self.keys, SystemTime::now())?;
+        let source = rights::check(&mut call, key)?;
+        if call.resource.bucket.is_empty()
+            && !(key.opens("") && self.stores.len() == 1 && self.store("").is_ok())
+        {
+            return Ok(self.named_buckets(key));
+        }
+        let store = self.store(&call.resource.bucket)?;
+        if let Some(source) = source {
+            let is_same = std::ptr::eq(store, self.store(&source.bucket)?);
+            S3Error(Code::NotImplemented, "these buckets are in two stores; get the object and put it")
+                .unless(is_same)?;
+        }
+        let why = match self.object(store, &call).await {
+            Ok(answer) => return Ok(answer),
+            Err(why) => why,
+        };
+        let body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
+        let body = web::begun(Upload::new(body, &mut call.headers, chain)?.parts()).await;
+        let body = body.map_err(|error| of_upload(&error).expect("an upload has no other errors"))?;
+        if call.is_read() {
+            return Ok(self.gateway.pass_back(store.send(call, body).await?, why));
+        }
+        let body = if call.query.get("delete").is_some() { deletions(&call, body).await? } else { body };
+        let is_preheated = store.config.preheat_writes && makes_object(&call);
+        let mut write = Write { s3: self.clone(), resource: call.resource.clone(), preheat: None };
+        let answer = self.gateway.pass_back(store.send(call, body).await?, why);
+        write.preheat = (is_preheated && answer.status().is_success()).then(|| visit.clone());
+        write.forget();
+        Ok(answer.map(|body| body.inspect_frame(move |_| write.forget()).boxed_unsync()))
+    }
+
+    fn store(&self, bucket: &str) -> Result<&Store, S3Error> {
+        let naming =
+            |name| self.stores.iter().find(|store| store.config.buckets.iter().any(|known| known == name));
+        naming(bucket)
+            .or(naming(ANY_BUCKET).filter(|_| !STORES_OWN.contains(&bucket)))
+            .ok_or(S3Error(Code::NoSuchBucket, "no store under s3.stores has this bucket"))
+    }
+
+    /// ListBuckets, where no one store's answer is the right one.
+    fn named_buckets(&self, key: &S3Key) -> Answer {
+        let named = self.stores.iter().flat_map(|store| &store.config.buckets).chain(&key.buckets);
+        let open: BTreeSet<_> =
+            named.filter(|name| *name != ANY_BUCKET && key.opens(name) && self.store(name).is_ok()).collect();
+        let entry = |name| {
+            format!(
+                "<Bucket><Name>{name}</Name><CreationDate>1970-01-01T00:00:00.000Z</CreationDate></Bucket>"
+            )
+        };
+        let (owner, buckets) = (&key.access_key_id, open.into_iter().map(entry).collect::<String>());
+        xml(
+            StatusCode::OK,
+            &format!(
+                "<ListAllMyBucketsResult><Owner><ID>{owner}</ID></Owner><Buckets>{buckets}</Buckets></ListAllMyBucketsResult>"
+            ),
+        )
+    }
+
+    /// GetObject and HeadObject, as far as they succeed with nothing but the object. The store words every refusal.
+    async fn object(&self, store: &Store, call: &Call) -> Result<Answer, Bypass> {
+        is_plain_read(call)?;
+        let range = web::text(&call.headers, RANGE);
+        if call.method == Method::HEAD && (range.is_some() || store.config.revalidate_after.get().is_zero()) {
+            return Err(Bypass("method"));
+        }
+        // They are of the whole object.
+        let checksums = call.headers.contains_key(CHECKSUM_MODE) && range.is_none();
+        let offer = self.offer(store, (call.resource.clone(), checksums), &call.query).await?;
+        let size = offer.file.version.bytes.unwrap_or_default();
+        if call.headers.get_all(IF_MATCH).iter().any(|tag| Some(tag) != offer.headers.get(ETAG)) {
+            self.heads.lock().forget(&call.resource);
+            return Err(Bypass("conditional"));
+        }
+        if range.is_some_and(|range| web::part_of(range, size).is_none()) {
+            return Err(Bypass("ranges"));
+        }
+        if call.method == Method::HEAD {
+            self.gateway.count(Way::passed);
+            return Ok(web::ranged(&call.headers, offer.headers, size).0);
+        }
+        self.gateway
+            .give(&call.headers, offer)
+            .await
+            .inspect_err(|_| self.heads.lock().forget(&call.resource))
+    }
+
+    async fn offer(&self, store: &Store, asked: heads::Asked, query: &Query) -> Result<Offer, Bypass> {
+        let fresh_for =
+            Some(store.config.revalidate_after.get()).filter(|time| !time.is_zero() && query.0.is_empty());
+        let headers = match fresh_for.and_then(|time| self.heads.lock().get(&asked, time)) {
+            Some(known) => known,
+            None => {
+                let (since, head) = (Instant::now(), head(store, &asked, query).await?);
+                if fresh_for.is_some() {
+                    self.heads.lock().put(asked.clone(), since, &head);
+                }
+                head
+            }
+        };
+        let version = version_of(StatusCode::OK, &headers);
+        Bypass::first_of([
+            ("no-version", version.entity_tag.is_empty()),
+            ("no-length", version.bytes.is_none()),
+            // Some stores decode it for a reader that does not ask for the coding.
+            ("varies", headers.contains_key(CONTENT_ENCODING)),
+        ])?;
+        let title = format!("s3://{}/{}", asked.0.bucket, asked.0.key);
+        let url = store.presign(asked.0, query.clone()).await.map_err(|_| Bypass("failed"))?;
+        let file = FileRef {
+            title,
+            ignored_parameters: FileRef::ignorable(&url, &[]),
+            ..FileRef::new(url, version)
+        };
+        Ok(Offer { file, access: FileAccess::default(), headers })
+    }
+
+    /// Nothing where it fails: the object then comes when it is read.
+    async fn preheat(&self, resource: Resource) -> Option<()> {
+        let _place = self.preheats.try_acquire().ok()?;
+        let Offer { file, access, .. } = self
+            .offer(self.store(&resource.bucket).ok()?, (resource, false), &Query::default())
+            .await
+            .ok()?;
+        file.version.bytes.filter(|bytes| *bytes <= self.layers.store.usage().limit_bytes)?;
+        let task = match self.layers.open_file(&Content::File(file), access).await.ok()? {
+            Open::Ready(task) => task,
+            Open::Following(progress) => match openings::outcome(progress).await {
+                Outcome::Ready(task) => task,
+                Outcome::Failed(_) => return None,
+            },
+        };
+        self.layers.make_whole(&task, Lane::Background).await.ok().map(drop)
+    }
+}
+
+/// A call that changes something, until its answer has ended: a store says 200 to a copy before it has made it.
+struct Write {
+    s3: Arc<S3Gateway>,
+    resource: Resource,
+    preheat: Option<Visit>,
+}
+
+impl Write {
+    fn forget(&self) {
+        self.s3.heads.lock().forget(&self.resource);
+    }
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        self.forget();
+        if let Some(visit) = &self.preheat {
+            let (s3, resource) = (self.s3.clone(), self.resource.clone());
+            visit.spawn("the preheat of a written object", async move {
+                s3.preheat(resource).await.ok_or(io::ErrorKind::Other.into())
+            });
+        }
+    }
+}
+
+async fn deletions(call: &Call, body: StreamedBody) -> Result<StreamedBody, S3Error> {
+    let odd = S3Error(
+        Code::InvalidArgument,
+        "DeleteObjects takes a sound body of 2 MiB at most, without a coding or a trailer",
+    );
+    odd.unless(!call.headers.contains_key(CONTENT_ENCODING) && !call.headers.contains_key("x-amz-trailer"))?;
+    let xml = gathered(body).await.ok_or(odd)?;
+    call::check_deletions(&xml)?;
+    Ok(web::whole(StatusCode::OK, HeaderMap::new(), xml).into_body())
+}
+
+/// A store that refuses a signature quotes it, with the session token.
+async fn without_credentials(answer: Answer) -> Result<Answer, S3Error> {
+    if !matches!(answer.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
+        return Ok(answer);
+    }
+    let ((head, body), refused) = (
+        answer.into_parts(),
+        S3Error(Code::AccessDenied, "the store refuses the gateway's signature; see s3.stores"),
+    );
+    let xml = gathered(body).await.ok_or(refused)?;
+    refused.unless(
+        !["<AWSAccessKeyId", "<CanonicalRequest", "<Token-"]
+            .iter()
+            .any(|tag| String::from_utf8_lossy(&xml).contains(tag)),
+    )?;
+    Ok(web::whole(head.status, head.headers, xml))
+}
+
+async fn gathered(body: StreamedBody) -> Option<bytes::Bytes> {
+    Some(Limited::new(body, MAX_XML_BYTES).collect().await.ok()?.to_bytes())
+}
+
+/// PutObject, CopyObject or CompleteMultipartUpload.
+fn makes_object(Call { method, resource, query, .. }: &Call) -> bool {
+    !resource.key.is_empty()
+        && ((method == Method::PUT && query.0.is_empty())
+            || (method == Method::POST && query.get("uploadId").is_some()))
+}
+
+fn is_plain_read(call: &Call) -> Result<(), Bypass> {
+    let names = || call.headers.keys().map(|name| name.as_str());
+    Bypass::first_of([
+        ("method", !call.is_read() || call.resource.key.is_empty() || !call.query.is_within("versionId")),
+        // Such as the client's own key of an encrypted object.
+        ("private", names().any(|name| name.starts_with("x-amz-") && !HARMLESS.contains(&name))),
+        ("conditional", names().any(|name| name.starts_with("if-") && name != IF_MATCH)),
+    ])
+}
+
+async fn head(
+    store: &Store,
+    (resource, checksums): &heads::Asked,
+    query: &Query,
+) -> Result<HeaderMap, Bypass> {
+    let mut call = Call {
+        method: Method::HEAD,
+        resource: resource.clone(),
+        query: query.clone(),
+        headers: HeaderMap::new(),
+    };
+    if *checksums {
+        call.headers.insert(CHECKSUM_MODE, web::value("ENABLED"));
+    }
+    let answer = tokio::time::timeout(HEAD_TIMEOUT, store.send(call, StreamedBody::default())).await;
+    let (mut head, _) = answer.ok().and_then(Result::ok).ok_or(Bypass("failed"))?.into_parts();
+    end_to_end(&mut head.headers);
+    // Clients set their clocks by it.
+    head.headers.remove(DATE);
+    if head.status == StatusCode::OK { Ok(head.headers) } else { Err(Bypass("status")) }
+}
+
+/// For `crate::fuzzing`: each stage, also where the one before has refused.
+#[cfg(feature = "fuzzing")]
+pub(crate) async fn exercise(uri: &http::Uri, headers: HeaderMap, body: Vec<u8>) {
+    let Ok(mut call) = Call::parse(Method::PUT, uri, headers) else { return };
+    assert_eq!(Resource::parse(&call.resource.path()).as_ref(), Ok(&call.resource));
+    let keys = [S3Key { access_key_id: "id".into(), buckets: vec!["b".into()], ..S3Key::default() }];
+    assert!(authentication::authenticate(&mut call, uri.path(), &keys, SystemTime::UNIX_EPOCH).is_err());
+    assert!(rights::check(&mut call, &keys[0]).is_err());
+    let chain = upload::Chain {
+        signer: signature::Signer::new("", SystemTime::UNIX_EPOCH, ""),
+        previous: String::new(),
+    };
+    if let Ok(upload) = Upload::new(io::Cursor::new(body), &mut call.headers, Some(chain)) {
+        assert!(
+            upload
+                .parts()
+                .try_collect::<Vec<_>>()
+                .await
+                .err()
+                .is_none_or(|error| of_upload(&error).is_some())
+        );
+    }
+}

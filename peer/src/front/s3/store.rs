@@ -1,0 +1,163 @@
+//! An object store behind the gateway, and the credentials that open it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport, StreamedBody};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
+use hyper::body::Incoming;
+use object_store::StaticCredentialProvider;
+use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
+use parking_lot::Mutex;
+use url::{Position, Url};
+
+use super::call::{Call, Query, Resource, encoded_path};
+use super::error::{Code, S3Error};
+use super::signature::{ALGORITHM, CONTENT_SHA256, Signed, Signer, UNSIGNED, canonical};
+use crate::config::S3Store;
+use crate::engine::failure::chain;
+use crate::front::web;
+
+/// The beginnings of the headers that go on. Others may mean something to one make of store that the rights do not know of.
+const PASSED: [&str; 6] = ["x-amz-", "content-", "if-", "range", "cache-control", "expires"];
+/// A store that is away fails thousands of calls.
+const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+const AWAY: S3Error =
+    S3Error(Code::ServiceUnavailable, "the store gives no answer; the log of d7y-peer says why");
+const LOCKED: S3Error = S3Error(
+    Code::ServiceUnavailable,
+    "the gateway has no credentials for the store; see s3.stores and the log of d7y-peer",
+);
+
+pub struct Store {
+    pub config: S3Store,
+    /// Without the bucket.
+    endpoint: Url,
+    credentials: AwsCredentialProvider,
+    forwarder: Arc<Forwarder>,
+    complained: Mutex<Option<Instant>>,
+}
+
+impl Store {
+    pub fn new(config: S3Store, forwarder: Arc<Forwarder>) -> anyhow::Result<Self> {
+        let endpoint = match config.endpoint.as_str() {
+            "" => format!("https://s3.{}.amazonaws.com", config.region),
+            named => named.replace("{bucket}.", ""),
+        };
+        let credentials = if config.access_key_id.is_empty() {
+            let builder = AmazonS3Builder::from_env().with_bucket_name("any").with_region(&config.region);
+            builder
+                .with_retry(StoreTransport::retry())
+                .with_http_connector(StoreTransport(forwarder.clone()))
+                .build()?
+                .credentials()
+                .clone()
+        } else {
+            let (key_id, secret_key) =
+                (config.access_key_id.clone(), config.secret_access_key.expose().to_owned());
+            Arc::new(StaticCredentialProvider::new(AwsCredential { key_id, secret_key, token: None }))
+        };
+        Ok(Self { config, endpoint: endpoint.parse()?, credentials, forwarder, complained: Mutex::default() })
+    }
+
+    /// Waits for as long as the caller does: a copy may take minutes.
+    pub async fn send(&self, mut call: Call, body: StreamedBody) -> Result<Response<Incoming>, S3Error> {
+        let ((credential, signer), (host, path)) = (self.signer().await?, self.place(&call.resource));
+        let passed = call
+            .headers
+            .iter()
+            .filter(|(name, _)| PASSED.iter().any(|beginning| name.as_str().starts_with(beginning)));
+        call.headers = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let payload = web::text(&call.headers, CONTENT_SHA256).unwrap_or(UNSIGNED).to_owned();
+        let token = credential.token.as_ref().map(|token| ("x-amz-security-token", token));
+        for (name, value) in [("host", &host), ("x-amz-date", &signer.time), (CONTENT_SHA256, &payload)]
+            .into_iter()
+            .chain(token)
+        {
+            call.headers.insert(name, HeaderValue::from_str(value).map_err(|_| LOCKED)?);
+        }
+        let mut names: Vec<_> =
+            call.headers.keys().filter(|name| **name != CONTENT_LENGTH).map(HeaderName::as_str).collect();
+        names.sort_unstable();
+        let names = names.join(";");
+        let signature = signer.sign(Signed::Request(&canonical(&call, &path, &names, &payload)));
+        let authorization = format!(
+            "{ALGORITHM} Credential={}/{}, SignedHeaders={names}, Signature={signature}",
+            credential.key_id, signer.scope
+        );
+        call.headers.insert(AUTHORIZATION, authorization.parse().map_err(|_| LOCKED)?);
+
+        let url = format!("{}://{host}{path}?{}", self.endpoint.scheme(), call.query.canonical());
+        let uri = url
+            .trim_end_matches('?')
+            .parse()
+            .map_err(|_| S3Error(Code::InvalidArgument, "the URL is too long"))?;
+        let mut request = Request::new(body);
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
+            (call.method, uri, call.headers);
+        self.forwarder
+            .send(request)
+            .await
+            .map_err(|error| of_upload(&error).unwrap_or_else(|| self.failed(&error, AWAY)))
+    }
+
+    /// A URL that opens this one object to whoever has it.
+    pub async fn presign(&self, resource: Resource, mut query: Query) -> Result<String, S3Error> {
+        let ((credential, signer), (host, path)) = (self.signer().await?, self.place(&resource));
+        let parameters = [
+            ("Algorithm", ALGORITHM.to_owned()),
+            ("Credential", format!("{}/{}", credential.key_id, signer.scope)),
+            ("Date", signer.time.clone()),
+            ("Expires", SIGNED_FOR.as_secs().to_string()),
+            ("SignedHeaders", "host".to_owned()),
+        ];
+        let token = credential.token.clone().map(|token| ("Security-Token", token));
+        query.0.extend(
+            parameters.into_iter().chain(token).map(|(name, value)| (format!("X-Amz-{name}"), value)),
+        );
+        let call = Call {
+            method: Method::GET,
+            resource,
+            query,
+            headers: HeaderMap::from_iter([(HOST, web::value(&host))]),
+        };
+        let signature = signer.sign(Signed::Request(&canonical(&call, &path, "host", UNSIGNED)));
+        Ok(format!(
+            "{}://{host}{path}?{}&X-Amz-Signature={signature}",
+            self.endpoint.scheme(),
+            call.query.canonical()
+        ))
+    }
+
+    async fn signer(&self) -> Result<(Arc<AwsCredential>, Signer), S3Error> {
+        let credential =
+            self.credentials.get_credential().await.map_err(|error| self.failed(&error, LOCKED))?;
+        let signer = Signer::new(&credential.secret_key, SystemTime::now(), &self.config.region);
+        Ok((credential, signer))
+    }
+
+    /// Host and path.
+    fn place(&self, resource: &Resource) -> (String, String) {
+        let host = &self.endpoint[Position::BeforeHost..Position::AfterPort];
+        match self.config.endpoint.contains("{bucket}") && !resource.bucket.is_empty() {
+            true => (format!("{}.{host}", resource.bucket), format!("/{}", encoded_path(&resource.key))),
+            false => (host.to_owned(), resource.path()),
+        }
+    }
+
+    fn failed(&self, error: &(dyn std::error::Error + 'static), refusal: S3Error) -> S3Error {
+        let mut complained = self.complained.lock();
+        if complained.is_none_or(|last| last.elapsed() >= COMPLAIN_EVERY) {
+            *complained = Some(Instant::now());
+            tracing::warn!(store = %self.endpoint, error = chain(error), "calls of the S3 gateway fail");
+        }
+        refusal
+    }
+}
+
+/// The client's own fault, where its body is why a call broke off.
+pub fn of_upload(error: &(dyn std::error::Error + 'static)) -> Option<S3Error> {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes.find_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref().copied())
+}

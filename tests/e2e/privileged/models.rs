@@ -1,0 +1,52 @@
+//! Mounted models, artifacts and the S3 gateway: the scripts of `tests/models`.
+
+use std::process::{Command, Stdio};
+
+const PYTHON: &str = "python/bin/aws";
+
+fn check(script: &str, tools: &[&str]) {
+    let places = d7y_tests::built();
+    if let Some(missing) = tools.iter().find(|tool| !places.tools.join(tool).exists()) {
+        return d7y_skip::test(missing);
+    }
+    let mut bash = Command::new("setpriv");
+    bash.args(["--pdeathsig", "ALRM", "bash"])
+        .arg(format!("{}/models/{script}.sh", env!("CARGO_MANIFEST_DIR")));
+    let ended = bash
+        .env("BIN", &places.binaries)
+        .env("TOOLS", &places.tools)
+        .stdin(Stdio::null())
+        .output()
+        .expect("setpriv starts");
+    assert!(ended.status.success(), "{}\n{}", ended.status, String::from_utf8_lossy(&ended.stderr));
+}
+
+#[test]
+fn weights_are_mapped_on_two_nodes_before_they_have_arrived() {
+    check("mount", &[PYTHON]);
+}
+
+#[test]
+fn no_reader_of_a_mount_notices_a_killed_process() {
+    check("mount-killed", &[]);
+}
+
+#[test]
+fn a_mount_gives_one_version_or_an_error_and_needs_neither_room_nor_peer() {
+    check("mount-faults", &[]);
+}
+
+#[test]
+fn model_packs_cache_directories_and_modelscope_come_once_per_cluster() {
+    check("artifacts", &[PYTHON, "oras/bin/oras"]);
+}
+
+#[test]
+fn five_s3_clients_get_the_stores_answers_and_cost_it_one_copy() {
+    check("s3", &[PYTHON, "rclone/bin/rclone", "seaweedfs/bin/weed"]);
+}
+
+#[test]
+fn a_preheated_model_is_there_for_mounts_and_for_dragonflys_clients() {
+    check("preheat", &["oras/bin/oras"]);
+}

@@ -1,0 +1,35 @@
+# Origins that change or lie, a store that is too small, and no peer at all.
+. "$(dirname "$0")/lab.sh"
+for name in a 'b c%' $'sub/\xff' sub.d/d; do random "www/m/$name" 3000001; done
+random www/large 20000000; random www/bare/a 9; random www/whole/a 3000000
+web; peer seed; STORE=8MiB peer one
+
+at one mount $HTTP/m/ m
+for _ in 1 2; do
+    diff -r m www/m
+    find m -type f -exec dd if={} iflag=nocache count=0 status=none \;
+done
+is "$(du -sm one | cut -f1)" -le 9
+
+at one mount $HTTP/whole/ whole --prefetch
+await at one task stat $HTTP/whole/a
+cmp <(tail -c 9 whole/a) <(tail -c 9 www/whole/a)
+
+at one mount $HTTP/large large
+cmp -n 100000 large/large www/large
+grep -q "raise store.limit" mount.log
+# Never a mixture.
+random www/large 20000000; touch -d 2020-01-01 www/large
+refused "Input/output error" tail -c 9 large/large
+
+refused "neither ETag" at one mount $HTTP/bare/ bare
+wrong=sha256:$(sha256 www/large)
+at one mount $HTTP/m/a first --digest "$wrong" --verify-first
+refused "Input/output error" head -c 1 first/a
+at one mount $HTTP/m/a later --digest "$wrong" --tag other
+refused "Input/output error" head -c 1 later/a
+grep -q "later/a.*another digest" mount.log
+
+crash one; rm one.sock
+at one mount $HTTP/m/ alone
+diff -r alone www/m

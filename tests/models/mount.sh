@@ -1,0 +1,50 @@
+# A gated model is mapped on two nodes while the seed has read little of it.
+. "$(dirname "$0")/lab.sh"
+mkdir -p www/signed www/small/sub
+python - <<'END'
+import gguf, numpy, safetensors.numpy
+tensors = {f"{n:03}": numpy.random.default_rng(n).random(1 << 18, "float32") for n in range(96)}
+safetensors.numpy.save_file(tensors, "www/signed/weights")
+file = gguf.GGUFWriter("www/small/sub/model.gguf", "llama")
+file.add_tensor("a", tensors["007"])
+file.write_header_to_file(), file.write_kv_data_to_file(), file.write_tensors_to_file()
+END
+bytes=$(size www/signed/weights) && touch www/small/empty
+echo '{"sha": "0123abc", "siblings": [{"rfilename": "sub/model.gguf"}, {"rfilename": "empty"}, {"rfilename": "model.safetensors", "size": '"$bytes}]}" >www/info.json
+tensors() {
+    python - "$@" <<'END'
+import sys, safetensors
+mounted, local = (safetensors.safe_open(path, "numpy") for path in (sys.argv[1] + "/model.safetensors", "www/signed/weights"))
+assert all((mounted.get_tensor(name) == local.get_tensor(name)).all() for name in sys.argv[2:] or local.keys())
+END
+}
+web; peer seed "$SLOW"; peer one; peer two
+
+export HF_TOKEN=hf_good
+at one mount hf://org/model a
+at two mount hf://org/model b
+is "$(cd a && find . -type f | sort | xargs)" = "./empty ./model.safetensors ./sub/model.gguf"
+is "$(sent /signed/)" = 0
+tensors a 000 095
+is "$(received seed origin)" -lt $((bytes * 3 / 4))
+hurry seed
+tensors a & tensors b; wait $!
+is "$(received seed origin) $(received one origin) $(received two origin)" = "$bytes 0 0"
+is "$(sent /signed/)" -lt $((bytes + (5 << 20)))
+python -c 'import gguf, numpy; assert (gguf.GGUFReader("b/sub/model.gguf").tensors[0].data == numpy.random.default_rng(7).random(1 << 18, "float32")).all()'
+at one get hf://org/model/model.safetensors 2>&1 | grep "all was here"
+setpriv --reuid 1000 cmp a/model.safetensors - <www/signed/weights
+
+HF_TOKEN=other refused "needs HF_TOKEN" at one mount hf://org/model c
+refused "mounted already" at one mount hf://org/model a
+refused "not empty" at one mount hf://org/model www
+refused Read-only touch a/new
+
+# A hub that lies about a size.
+sed -i "s/$bytes/$((bytes - 1))/" www/info.json
+at one mount hf://org/model c
+refused "Input/output error" cat c/model.safetensors
+grep -q "not what was listed" mount.log
+
+umount a b c
+await sh -c '! pgrep -x d7y'

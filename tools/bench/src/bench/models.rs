@@ -1,0 +1,264 @@
+//! A model that many nodes load with safetensors from `d7y mount`, beside downloading it first, and beside a local file.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::Serialize;
+use serde_json::json;
+
+use super::files::get;
+use super::{Results, median};
+use crate::demo::step;
+use crate::rig::cluster::{Cluster, Peer};
+use crate::rig::command::{command, run as succeed};
+use crate::rig::host::Link;
+use crate::rig::lab::Lab;
+use crate::rig::places::Places;
+use crate::table::Table;
+
+const LOADER: &str = include_str!("../../images/load.py");
+/// A matrix of 4096 x 2048 in half precision.
+const TENSOR_BYTES: u64 = 16 << 20;
+
+/// Measure how soon nodes have the first tensor of a mounted model, and all of them
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
+    pub nodes: u32,
+    /// Of 16 MiB each
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..))]
+    pub tensors: u64,
+    /// Megabits per second of each node's link; 0 for as fast as the machine is
+    #[arg(long, default_value_t = 200)]
+    pub rate: u32,
+    /// The same of the seed's
+    #[arg(long, default_value_t = 1000)]
+    pub seed_rate: u32,
+    /// Of the comparison with a local file, once all is on the node
+    #[arg(long, default_value_t = 5)]
+    pub rounds: u32,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Run {
+    what: &'static str,
+    /// Both of the slowest node, from before `d7y mount`.
+    first_seconds: f64,
+    all_seconds: f64,
+    /// What the tensors take on one link.
+    bound_seconds: f64,
+    /// What the origin sent.
+    copies: f64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    Download,
+    Mount,
+    MountSeeded,
+}
+
+struct Site<'a> {
+    lab: &'a Lab,
+    options: &'a Options,
+    cluster: Cluster,
+    nodes: Vec<Peer>,
+}
+
+struct Loaded {
+    first: f64,
+    all: f64,
+    checksum: String,
+}
+
+/// Runs the bench.
+///
+/// # Errors
+/// A model is not loaded, or has other tensors than the local file.
+pub fn run(options: &Options) -> Result<()> {
+    let lab = Lab::open(Places::find()?)?;
+    lab.keep_logs(measure(&lab, options))
+}
+
+fn measure(lab: &Lab, options: &Options) -> Result<()> {
+    let (results, link) =
+        (Results::new("models", &lab.places)?, |rate| Link(Some(rate).filter(|rate| *rate > 0)));
+    let cluster = step("a cluster", || Cluster::start(lab, link(options.seed_rate)))?;
+    let nodes = (1..=options.nodes)
+        .map(|number| cluster.peer(lab, &format!("node{number}"), link(options.rate)))
+        .collect::<Result<_>>()?;
+    let (site, mut runs) = (Site { lab, options, cluster, nodes }, Vec::new());
+    let mut table =
+        Table::new(&["run", "first tensor s", "all s", "least s", "all / least", "copies from the origin"]);
+    for (what, way, which) in [
+        ("curl, then load", Way::Download, "all"),
+        ("mount, nobody has it", Way::Mount, "all"),
+        ("mount, the seed has it", Way::MountSeeded, "all"),
+        ("the same, one tensor from its middle", Way::MountSeeded, "middle"),
+    ] {
+        let run = step(what, || site.cold(what, way, which))?;
+        let figures = [
+            run.first_seconds,
+            run.all_seconds,
+            run.bound_seconds,
+            run.all_seconds / run.bound_seconds,
+            run.copies,
+        ];
+        let cells =
+            figures.map(|figure| if figure.is_normal() { format!("{figure:.2}") } else { String::new() });
+        table.row([what.to_owned()].into_iter().chain(cells).collect());
+        runs.push(run);
+        results.save(&runs)?;
+    }
+    println!(
+        "\n{table}\n{} nodes, {} MiB. Each has loaded the tensors of the original.",
+        options.nodes,
+        (options.tensors * TENSOR_BYTES) >> 20
+    );
+    if options.rounds > 0 {
+        println!("\n{}", site.present()?);
+    }
+    println!("Kept in {}", results.path().display());
+    Ok(())
+}
+
+impl Site<'_> {
+    /// A new model at the origin: where it lies, and its URL.
+    fn publish(&self) -> Result<(PathBuf, String)> {
+        let tensor = |n| {
+            (
+                format!("{n:05}"),
+                json!({"dtype": "I64", "shape": [TENSOR_BYTES / 8], "data_offsets": [n * TENSOR_BYTES, (n + 1) * TENSOR_BYTES]}),
+            )
+        };
+        let mut header =
+            serde_json::to_vec(&(0..self.options.tensors).map(tensor).collect::<serde_json::Map<_, _>>())?;
+        header.resize(header.len().next_multiple_of(8), b' ');
+        let path = self.lab.dir().join("model.safetensors");
+        let mut file = File::create(&path)?;
+        file.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat())?;
+        std::io::copy(&mut File::open("/dev/urandom")?.take(self.options.tensors * TENSOR_BYTES), &mut file)?;
+        let url = self.cluster.registry.put(&path, "models")?;
+        // It is not to be written while something is measured.
+        succeed(&mut Command::new("sync"))?;
+        Ok((path, url))
+    }
+
+    fn loader(&self, file: &Path, which: &str, first: Option<Command>) -> Command {
+        let mut python = command(self.lab.places.tools.join("python/bin/python"), ["-c", LOADER]);
+        python
+            .arg(file)
+            .arg(which)
+            .args(first.iter().flat_map(|first| [first.get_program()].into_iter().chain(first.get_args())));
+        python
+    }
+
+    /// The command that puts the model on a node, and where it is then.
+    fn provide(&self, node: &Peer, url: &str, way: Way) -> Result<(Command, PathBuf)> {
+        let (directory, copy) = (node.host.dir.join("model"), node.host.dir.join("got"));
+        if way == Way::Download {
+            let mut curl = node.host.command("curl");
+            curl.args(["-fsS", url, "-o"]).arg(&copy);
+            return Ok((curl, copy));
+        }
+        let mut mount = node.host.command(self.lab.places.daemon("d7y")?);
+        mount.args(["mount", url]).arg(&directory).arg("--peer").arg(node.service.config_file());
+        Ok((mount, directory.join(url.rsplit('/').next().unwrap_or_default())))
+    }
+
+    fn cold(&self, what: &'static str, way: Way, which: &str) -> Result<Run> {
+        let ((path, url), sent) = (self.publish()?, || self.cluster.registry.counter.total().body_bytes);
+        let before = sent();
+        if way == Way::MountSeeded {
+            succeed(&mut get(self.lab, &self.cluster.seed, &url)?.0)?;
+        }
+        let loader =
+            |node| self.provide(node, &url, way).map(|(first, file)| self.loader(&file, which, Some(first)));
+        let loaded = load(self.nodes.iter().map(loader).collect::<Result<Vec<_>>>()?)?;
+        let original = load([self.loader(&path, which, None)])?;
+        ensure!(
+            loaded.iter().all(|one| one.checksum == original[0].checksum),
+            "a node has loaded other tensors"
+        );
+        for Peer { host, .. } in &self.nodes {
+            match way {
+                Way::Download => std::fs::remove_file(host.dir.join("got"))?,
+                _ => succeed(&mut command("umount", [host.dir.join("model")]))?,
+            }
+        }
+        let bytes = TENSOR_BYTES * if which == "all" { self.options.tensors } else { 1 };
+        Ok(Run {
+            what,
+            first_seconds: loaded.iter().map(|one| one.first).fold(0.0, f64::max),
+            all_seconds: loaded.iter().map(|one| one.all).fold(0.0, f64::max),
+            bound_seconds: bytes as f64 * 8.0 / (f64::from(self.options.rate) * 1e6),
+            copies: (sent() - before) as f64 / path.metadata()?.len() as f64,
+        })
+    }
+
+    /// A model that is on the node, beside its copy in a plain file.
+    fn present(&self) -> Result<Table> {
+        let (node, (_, url)) = (&self.nodes[0], self.publish()?);
+        let ((mut copying, local), (mut mount, mounted)) =
+            (get(self.lab, node, &url)?, self.provide(node, &url, Way::Mount)?);
+        [&mut copying, &mut mount, &mut Command::new("sync")].into_iter().try_for_each(succeed)?;
+        let mut table = Table::new(&["all on the node", "local file s", "mount s", "local / mount"]);
+        for (what, dropped) in [
+            ("from the disk", Some(&node.host.dir)),
+            ("from the store's page cache", Some(&mounted)),
+            ("from the mount's page cache", None),
+        ] {
+            let mut seconds = [Vec::new(), Vec::new()];
+            for _ in 0..self.options.rounds {
+                if let Some(below) = dropped {
+                    succeed(command("find", [below]).args(
+                        "-type f -size +8M -exec dd if={} iflag=nocache count=0 status=none ;".split(' '),
+                    ))?;
+                }
+                for (file, seconds) in [&local, &mounted].into_iter().zip(&mut seconds) {
+                    seconds.push(load([self.loader(file, "all", None)])?[0].all);
+                }
+            }
+            let [local, mount] = seconds.map(median);
+            table.row(vec![
+                what.to_owned(),
+                format!("{local:.3}"),
+                format!("{mount:.3}"),
+                format!("{:.2}", local / mount),
+            ]);
+        }
+        succeed(&mut command("umount", [node.host.dir.join("model")])).map(|()| table)
+    }
+}
+
+/// All begin at once, when Python has started in each.
+fn load(loaders: impl IntoIterator<Item = Command>) -> Result<Vec<Loaded>> {
+    let mut running = Vec::new();
+    for mut loader in loaders {
+        let mut child = loader
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("cannot start Python")?;
+        BufReader::new(child.stdout.as_mut().context("it has a pipe")?).read_line(&mut String::new())?;
+        running.push(child);
+    }
+    running.iter_mut().for_each(|child| drop(child.stdin.take()));
+    let ended = running.into_iter().map(|child| {
+        let said = child.wait_with_output()?;
+        match String::from_utf8_lossy(&said.stdout).split_whitespace().collect::<Vec<_>>()[..] {
+            [first, all, checksum] => {
+                Ok(Loaded { first: first.parse()?, all: all.parse()?, checksum: checksum.to_owned() })
+            }
+            _ => {
+                bail!("the loader has ended with {}: {}", said.status, String::from_utf8_lossy(&said.stderr))
+            }
+        }
+    });
+    ended.collect()
+}

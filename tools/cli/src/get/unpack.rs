@@ -1,0 +1,122 @@
+//! Layers of artifacts that are archives. They make files and directories, and no links through which a later file would be written.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::fs::{Mode, OFlags, mkdirat, openat};
+use tar::{Archive, EntryType};
+
+use crate::source::found::below;
+
+/// Of a long name or a PAX header, which the crate reads into memory.
+const MAX_HEADER_BYTES: u64 = 1 << 20;
+
+/// Each file takes its place in one step: programs may use the directory meanwhile.
+pub fn unpack(archive: &Path, into: &Path) -> Result<()> {
+    let allowed = std::cell::Cell::new(MAX_HEADER_BYTES);
+    let mut archive = Archive::new(Rationed(decoded(archive)?, &allowed));
+    for entry in archive.entries()? {
+        let mut entry = entry.context("the layer is no sound tar")?;
+        allowed.set(entry.size().saturating_add(MAX_HEADER_BYTES));
+        let name = entry.path()?.into_owned();
+        match entry.header().entry_type() {
+            EntryType::Directory if entry.size() > 0 => bail!("the directory {name:?} has content"),
+            EntryType::Directory if name == Path::new(".") => {}
+            EntryType::Directory => drop(enter(into, &below(&name)?)?),
+            EntryType::Regular => {
+                write(&mut entry, into, &below(&name)?).with_context(|| format!("cannot write {name:?}"))?
+            }
+            other => bail!("{name:?} is of the kind {other:?}; only files and directories are unpacked"),
+        }
+    }
+    Ok(())
+}
+
+/// Makes and opens a directory below `top`, through no link that is there already.
+fn enter(top: &Path, path: &Path) -> Result<OwnedFd> {
+    fs::create_dir_all(top)?;
+    path.iter().try_fold(OwnedFd::from(File::open(top)?), |parent, name| {
+        // It may be there.
+        let _ = mkdirat(&parent, name, Mode::from_raw_mode(0o777));
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        openat(&parent, name, flags, Mode::empty())
+            .with_context(|| format!("{name:?} is no directory, and cannot be made one"))
+    })
+}
+
+fn decoded(archive: &Path) -> Result<Box<dyn Read>> {
+    let mut file = BufReader::new(File::open(archive)?);
+    Ok(match file.fill_buf()? {
+        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(file)?),
+        _ => Box::new(file),
+    })
+}
+
+fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Result<()> {
+    let held = enter(top, path.parent().context("a file has a directory")?)?;
+    let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
+    let path = directory.join(path.file_name().context("a file has a name")?);
+    let mode = Permissions::from_mode(entry.header().mode()? & 0o777);
+    let mut draft = tempfile::Builder::new().prefix(".d7y-get-").permissions(mode).tempfile_in(directory)?;
+    ensure!(io::copy(entry, &mut draft)? == entry.size(), "the layer ends within it");
+    // ninja and Python take a file with another time for changed.
+    let modified = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
+    draft.as_file().set_modified(modified.context("its time is none")?)?;
+    Ok(draft.persist(path).map(drop)?)
+}
+
+/// Gives only so many bytes.
+struct Rationed<'a>(Box<dyn Read>, &'a std::cell::Cell<u64>);
+
+impl Read for Rationed<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.0.read(out)?;
+        self.1.set(
+            self.1
+                .get()
+                .checked_sub(bytes as u64)
+                .ok_or_else(|| io::Error::other("a header has more than 1 MiB"))?,
+        );
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_makes_nothing_but_whole_files_below_its_directory() {
+        for (name, kind, bytes, expected) in [
+            ("a/b", EntryType::Regular, 3, None),
+            ("../b", EntryType::Regular, 3, Some("below the output directory")),
+            ("/b", EntryType::Directory, 0, Some("below the output directory")),
+            ("b", EntryType::Symlink, 0, Some("only files")),
+            ("b", EntryType::Regular, 3 << 20, Some("ends within")),
+            ("b", EntryType::GNULongName, 1 << 40, Some("more than 1 MiB")),
+        ] {
+            let (top, mut header) = (tempfile::tempdir().unwrap(), tar::Header::new_gnu());
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_entry_type(kind);
+            header.set_size(bytes);
+            header.set_mode(0o4700);
+            header.set_cksum();
+            fs::write(top.path().join("tar"), [&header.as_bytes()[..], &vec![0; 2 << 20]].concat()).unwrap();
+            match (unpack(&top.path().join("tar"), &top.path().join("out")), expected) {
+                (Ok(()), None) => {
+                    assert_eq!(top.path().join("out/a/b").metadata().unwrap().permissions().mode(), 0o100_700)
+                }
+                (Err(error), Some(words)) if format!("{error:#}").contains(words) => {
+                    assert!(!top.path().join("out/b").exists())
+                }
+                other => panic!("{name}: {other:?}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The processes of a mount. Each is this program with the same arguments, and inherits `/dev/fuse` as its standard input and the plan as
+//! its standard output. The mount works for as long as one of the two lives.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use d7y_fuse::mounts::{self, MountPoint};
+use d7y_fuse::{FuseDevice, MountOptions, Privileges, Start};
+use serde::{Deserialize, Serialize};
+
+use super::plan::Plan;
+use crate::signals;
+
+const ROLE: &str = "D7Y_MOUNT_ROLE";
+const ROLES: [(&str, Role); 3] = [
+    ("keeper", Role::Keeper),
+    ("server", Role::Server(Start::Fresh)),
+    ("successor", Role::Server(Start::Attached)),
+];
+/// From this byte on, the file of the plan is the servers' own.
+pub const FREE_FROM: u64 = 1 << 32;
+/// After so many servers in a row that have not lived this long, readers get errors rather than wait.
+const MOST_DEATHS: u32 = 20;
+const LIVED: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Keeper,
+    Server(Start),
+}
+
+pub struct Mount {
+    pub device: OwnedFd,
+    pub place: Place,
+    pub plan: Plan,
+    /// Those two, for the next process. In memory only: there may be secrets in it.
+    pub written: File,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Place {
+    pub directory: PathBuf,
+    /// In seconds since 1970.
+    pub mounted: i64,
+    /// Tells the mount from a later one on the same directory.
+    number: Option<(u32, u32)>,
+    /// The directory of the peer's socket.
+    run: PathBuf,
+}
+
+impl Role {
+    pub fn of_process() -> Option<Self> {
+        let said = std::env::var(ROLE).ok()?;
+        let (_, role) = ROLES.into_iter().find(|(name, _)| *name == said)?;
+        // The end of a terminal is not the mount's. Neither fails in a child.
+        let _ = (rustix::process::setsid(), rustix::thread::set_name(c"d7y"));
+        Some(role)
+    }
+}
+
+impl Place {
+    /// Unanswered requests are written down there, before Linux 6.9.
+    pub fn ledger(&self) -> PathBuf {
+        self.run.join(format!("mount-{}.ledger", self.number.unwrap_or_default().1))
+    }
+
+    /// Those who have files open read on.
+    fn unmount(&self) -> Result<()> {
+        if ours_at(&self.directory)?.is_some_and(|found| Some(found.device) == self.number) {
+            mounts::unmount_lazy(&self.directory)?;
+        }
+        Ok(())
+    }
+}
+
+impl Mount {
+    pub fn new(directory: &Path, socket: &Path, plan: Plan) -> Result<Self> {
+        ensure!(rustix::process::geteuid().is_root(), "only root may mount; `d7y get` fetches the files");
+        let run = socket.parent().unwrap_or(socket).to_owned();
+        let is_dead = rustix::fs::statfs(directory).is_err_and(|error| error == rustix::io::Errno::NOTCONN);
+        if is_dead && ours_at(&std::path::absolute(directory)?)?.is_some() {
+            mounts::unmount_lazy(directory)?;
+        }
+        [directory, &run].into_iter().try_for_each(|path| {
+            fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))
+        })?;
+        let directory = directory.canonicalize()?;
+        ensure!(directory.to_str().is_some(), "the directory's path is not UTF-8");
+        ensure!(
+            ours_at(&directory)?.is_none(),
+            "{} is mounted already; umount it first",
+            directory.display()
+        );
+        // The server might look for its own configuration there, and wait for itself.
+        ensure!(directory.read_dir()?.next().is_none(), "{} is not empty", directory.display());
+        let mut written = File::from(rustix::fs::memfd_create("plan", rustix::fs::MemfdFlags::CLOEXEC)?);
+        let mounted = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
+        let device =
+            FuseDevice::mount(&directory, &MountOptions { privileges: Privileges::Files })?.duplicate()?;
+        let place = Place { number: ours_at(&directory)?.map(|found| found.device), directory, mounted, run };
+        written.write_all(&serde_json::to_vec(&(&place, &plan))?)?;
+        Ok(Self { device, place, plan, written })
+    }
+
+    pub fn inherited() -> Result<Self> {
+        let written = File::options().read(true).write(true).open("/proc/self/fd/1")?;
+        let (place, plan) = Deserialize::deserialize(&mut serde_json::Deserializer::from_reader(
+            std::io::BufReader::new(&written),
+        ))
+        .with_context(|| format!("do not set {ROLE}"))?;
+        Ok(Self { device: std::io::stdin().as_fd().try_clone_to_owned()?, place, plan, written })
+    }
+
+    /// Returns once the mount answers.
+    pub fn leave_to_keeper(self) -> Result<()> {
+        let log = self.place.run.join("mount.log");
+        let start = || {
+            anyhow::Ok(
+                self.command(Role::Keeper)?
+                    .stderr(File::options().create(true).append(true).mode(0o600).open(&log)?)
+                    .spawn()?,
+            )
+        };
+        let started = start();
+        drop(self.device);
+        let answered = started.and_then(|_| Ok(rustix::fs::statfs(&self.place.directory)?));
+        if answered.is_err() {
+            self.place.unmount()?;
+        }
+        answered.map(drop).with_context(|| format!("the mount does not answer; see {}", log.display()))
+    }
+
+    /// Until the mount has gone, or a signal says that it is to.
+    pub async fn keep(self) -> Result<()> {
+        let ended = tokio::select! {
+            biased;
+            signalled = signals::ended() => signalled.map(drop),
+            served = self.serve() => match served {
+                // Its number may be another mount's by now.
+                Ok(()) => return Ok(()),
+                failed => failed,
+            },
+        };
+        self.place.unmount().and(ended)
+    }
+
+    async fn serve(&self) -> Result<()> {
+        let (mut start, mut deaths) = (Start::Fresh, 0);
+        while deaths < MOST_DEATHS {
+            let began = Instant::now();
+            let status = tokio::process::Command::from(self.command(Role::Server(start))?).status().await?;
+            if status.success() {
+                return Ok(());
+            }
+            let _ = writeln!(
+                std::io::stderr(),
+                "d7y: the server of {} has ended with {status}; starting another",
+                self.place.directory.display()
+            );
+            (start, deaths) = (Start::Attached, if began.elapsed() < LIVED { deaths + 1 } else { 0 });
+        }
+        Err(anyhow!("no server of {} stays; it is unmounted", self.place.directory.display()))
+    }
+
+    fn command(&self, role: Role) -> Result<Command> {
+        // This very program, also after an upgrade.
+        let mut command = Command::new("/proc/self/exe");
+        command.envs(ROLES.into_iter().filter(|(_, named)| *named == role).map(|(name, _)| (ROLE, name)));
+        command
+            .arg0("d7y")
+            .args(std::env::args_os().skip(1))
+            .stdin(self.device.try_clone()?)
+            .stdout(self.written.try_clone()?);
+        Ok(command)
+    }
+}
+
+fn ours_at(directory: &Path) -> Result<Option<MountPoint>> {
+    let topmost = mounts::mount_points_below(directory)?.into_iter().find(|found| found.path == directory);
+    Ok(topmost.filter(|found| found.file_system == "fuse.d7y"))
+}

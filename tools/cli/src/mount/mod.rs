@@ -1,0 +1,129 @@
+//! `d7y mount`: files of any origin as a read-only directory, to be read and mapped before they have arrived (`docs/adr/0016`).
+//!
+//! The command lists the files and fixes their versions (`plan`), and mounts. A `keeper` process holds the kernel's connection and the plan,
+//! and starts the server again when that dies; readers wait meanwhile. The server shows the `tree`, and has `files` brought by the peer.
+
+mod files;
+mod keeper;
+mod plan;
+mod tree;
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use d7y_fuse::{FuseDevice, Opens, Session, SessionEnd, Start, mounts};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use self::files::{Files, Policy};
+use self::keeper::{Mount, Role};
+use self::plan::Plan;
+use self::tree::{Served, Tree};
+use crate::source::Source;
+use crate::source::args::{Choice, headers};
+
+/// Each copies from the store to the kernel.
+const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
+const MIN_THREADS: NonZeroUsize = NonZeroUsize::new(4).expect("not zero");
+
+#[derive(clap::Args, Debug, Clone)]
+pub struct Args {
+    /// As for `d7y get`: hf://ORG/NAME, ms://ORG/NAME, oci://REFERENCE, s3://BUCKET/PREFIX/, http(s)://HOST/DIRECTORY/, or one file
+    url: String,
+    /// Is made if it is not there; `umount` ends the mount
+    directory: PathBuf,
+    /// Fetch all files at once, in the order of their names; without this each is fetched from its first read on
+    #[arg(long)]
+    prefetch: bool,
+    /// Give no byte of a file with a known sha256 before all of it is here and has that digest
+    #[arg(long)]
+    verify_first: bool,
+    /// Stay, and unmount on SIGTERM or SIGINT; without this problems are written to mount.log beside the peer's socket
+    #[arg(short, long)]
+    foreground: bool,
+    #[command(flatten)]
+    choice: Choice,
+}
+
+pub fn run(args: &Args) -> Result<ExitCode> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let done = runtime.block_on(async {
+        match Role::of_process() {
+            None => mount(args).await,
+            Some(Role::Keeper) => Mount::inherited()?.keep().await,
+            Some(Role::Server(start)) => serve(args, start).await,
+        }
+    });
+    runtime.shutdown_background();
+    done.map(|()| ExitCode::SUCCESS)
+}
+
+async fn mount(args: &Args) -> Result<()> {
+    let (config, headers) = (args.choice.peer.config()?, headers(&args.choice.header)?);
+    let source = Source::new(&args.url, &args.choice, headers.clone(), &config)?;
+    let files = plan::files(&source, &args.url, &args.choice, &config).await?;
+    let said = Tree::new(&files)?.to_string();
+    if let Err(problem) = crate::node_peer::connect(&config.local.socket).await {
+        eprintln!("d7y: {problem}; until one does, the origin is read from here");
+    }
+    let headers = headers.into_iter().map(|header| (header.name, header.value)).collect();
+    let mount = Mount::new(&args.directory, &config.local.socket, Plan { files, headers })?;
+    eprintln!("{}: {said}", args.directory.display());
+    if args.foreground { mount.keep().await } else { mount.leave_to_keeper() }
+}
+
+async fn serve(args: &Args, start: Start) -> Result<()> {
+    let Mount { device, place, plan, written } = Mount::inherited()?;
+    let opens = Arc::new(Opens::new(device.try_clone()?, written, keeper::FREE_FROM));
+    // One for each file that was read in the last seconds.
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
+        .context("cannot raise the limit of open files")?;
+    let config = args.choice.peer.config()?;
+    let source = Source::new(&args.url, &args.choice, plan.headers(), &config)?;
+    let policy = Policy {
+        choice: args.choice.clone(),
+        verifies_first: args.verify_first,
+        directory: place.directory.clone(),
+    };
+    let (tree, files) = (Tree::new(&plan.files)?, Files::new(plan.files, source, policy, &config)?);
+    let served = Arc::new(Served { tree, opens, files: files.clone(), mounted: place.mounted });
+    let threads = std::thread::available_parallelism().unwrap_or(MIN_THREADS).clamp(MIN_THREADS, MAX_THREADS);
+    let session = Arc::new(Session::start(
+        FuseDevice::from_fd(device)?.with_ledger(place.ledger()),
+        served,
+        start,
+        threads,
+    )?);
+    if start == Start::Fresh
+        && let Err(error) = mounts::set_read_ahead_kb(&place.directory, mounts::READ_AHEAD_KB)
+    {
+        eprintln!("d7y: {error}: reads will be slower");
+    }
+    let ending = tokio::task::spawn_blocking({
+        let session = session.clone();
+        move || session.wait()
+    });
+    let forget = async {
+        loop {
+            let (node, session) = (tree::node_of(files.next_spoiled().await), session.clone());
+            // It fails where the kernel has no pages of the file.
+            let _ = tokio::task::spawn_blocking(move || session.invalidate_node(node)).await;
+        }
+    };
+    let prefetch = async {
+        if args.prefetch {
+            files.prefetch().await;
+        }
+    };
+    let end = tokio::select! {
+        end = ending => end?,
+        _ = async { tokio::join!(forget, prefetch) } => unreachable!("the first never ends"),
+    };
+    match end {
+        SessionEnd::Failed(errno) => bail!("the kernel gives no requests any more: {errno:?}"),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,178 @@
+//! The directories of a mount. Node ids follow from the plan alone, and so are the same in every server: even for files, odd for directories.
+
+use std::ffi::{OsStr, OsString};
+use std::fmt;
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use d7y_fuse::{
+    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply, Opens,
+    ReadReply, Statistics, Timestamp,
+};
+use d7y_types::ByteRange;
+
+use super::files::Files;
+use crate::source::found::Found;
+use crate::status::table::amount;
+
+/// Smaller files are rather read than mapped, in small steps: the kernel's cache serves that better.
+const PASSED_THROUGH_BYTES: u64 = 32 << 20;
+const MAX_NAME_BYTES: usize = 255;
+
+pub struct Tree {
+    directories: Vec<Directory>,
+    sizes: Vec<u64>,
+}
+
+struct Directory {
+    parent: NodeId,
+    /// Sorted.
+    entries: Vec<(OsString, NodeId)>,
+}
+
+pub struct Served {
+    pub tree: Tree,
+    pub files: Arc<Files>,
+    pub opens: Arc<Opens>,
+    /// The time of all files, in seconds since 1970: model servers load again what is newer.
+    pub mounted: i64,
+}
+
+pub fn node_of(file: usize) -> NodeId {
+    NodeId(file as u64 * 2 + 2)
+}
+
+fn kind(node: NodeId) -> FileKind {
+    if node.0 % 2 == 1 { FileKind::Directory } else { FileKind::Regular }
+}
+
+/// Among the files, or among the directories.
+fn number(node: NodeId) -> usize {
+    (node.0.wrapping_sub(1) / 2) as usize
+}
+
+impl Tree {
+    /// Of files that are sorted by path.
+    pub fn new(files: &[Found]) -> Result<Self> {
+        let mut directories = vec![Directory { parent: NodeId::ROOT, entries: Vec::new() }];
+        for (file, Found { path, version, .. }) in files.iter().enumerate() {
+            let is_name =
+                |name: &OsStr| name.len() <= MAX_NAME_BYTES && !name.as_encoded_bytes().contains(&0);
+            ensure!(
+                path.iter().all(is_name) && version.bytes < Some(1 << 44),
+                "no file has the name or the length of {path:?}; --exclude it"
+            );
+            let mut parent = NodeId::ROOT;
+            for name in path.parent().into_iter().flatten() {
+                let new = NodeId(directories.len() as u64 * 2 + 1);
+                let entries = &mut directories[number(parent)].entries;
+                if let Some((_, known)) = entries.last().filter(|(last, _)| last == name) {
+                    ensure!(
+                        kind(*known) == FileKind::Directory,
+                        "{name:?} is both a file and the directory of {path:?}; --exclude the second"
+                    );
+                    parent = *known;
+                } else {
+                    entries.push((name.to_owned(), new));
+                    directories
+                        .push(Directory { parent: std::mem::replace(&mut parent, new), entries: Vec::new() });
+                }
+            }
+            directories[number(parent)]
+                .entries
+                .extend(path.file_name().map(|name| (name.to_owned(), node_of(file))));
+        }
+        Ok(Self {
+            directories,
+            sizes: files.iter().map(|file| file.version.bytes.unwrap_or_default()).collect(),
+        })
+    }
+
+    fn directory(&self, node: NodeId) -> Result<&Directory, Errno> {
+        self.directories
+            .get(number(node))
+            .filter(|_| kind(node) == FileKind::Directory)
+            .ok_or(Errno::NOT_A_DIRECTORY)
+    }
+
+    fn size(&self, node: NodeId) -> Option<u64> {
+        self.sizes.get(number(node)).copied().filter(|_| kind(node) == FileKind::Regular)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.sizes.iter().copied().fold(0, u64::saturating_add)
+    }
+}
+
+impl fmt::Display for Tree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} file{}, {}",
+            self.sizes.len(),
+            if self.sizes.len() == 1 { "" } else { "s" },
+            amount(self.bytes())
+        )
+    }
+}
+
+impl Filesystem for Served {
+    fn lookup(&self, parent: NodeId, name: &OsStr) -> Result<Option<Entry>, Errno> {
+        let entries = &self.tree.directory(parent)?.entries;
+        let node =
+            entries.binary_search_by(|(known, _)| known.as_os_str().cmp(name)).ok().map(|at| entries[at].1);
+        node.map(|node| Ok(Entry { node, attributes: self.attributes(node)? })).transpose()
+    }
+
+    fn attributes(&self, node: NodeId) -> Result<Attributes, Errno> {
+        // Copies keep the mode, and are to be changed and removed.
+        let (permissions, size) = self.tree.size(node).map_or((0o755, 0), |size| (0o644, size));
+        let modified = Timestamp { seconds: self.mounted, nanoseconds: 0 };
+        Ok(Attributes { kind: kind(node), permissions, links: 1, uid: 0, gid: 0, rdev: 0, size, modified })
+    }
+
+    fn passes_through(&self) -> bool {
+        true
+    }
+
+    fn open(&self, node: NodeId, reply: OpenReply) {
+        if self.tree.size(node) < Some(PASSED_THROUGH_BYTES) {
+            return self.opens.open(node, None, reply);
+        }
+        let (files, opens) = (self.files.clone(), self.opens.clone());
+        self.files
+            .runtime
+            .spawn(async move { opens.open(node, files.if_here(number(node)).await.as_deref(), reply) });
+    }
+
+    fn released(&self, node: NodeId) {
+        self.opens.released(node);
+    }
+
+    fn read(&self, node: NodeId, range: ByteRange, reply: ReadReply) {
+        match self.tree.size(node).map(|size| range.length.min(size.saturating_sub(range.offset))) {
+            None => reply.error(Errno::IS_A_DIRECTORY),
+            Some(0) => reply.data(&[]),
+            Some(length) => self.files.read(number(node), ByteRange::new(range.offset, length), reply),
+        }
+    }
+
+    fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
+        let Directory { parent, entries } = self.tree.directory(node)?;
+        let dots = [(".".into(), node), ("..".into(), *parent)];
+        let mut rest = dots.iter().chain(entries).enumerate().skip(offset as usize);
+        let _ = rest.try_for_each(|(at, (name, node))| {
+            sink.add(&DirectoryEntry { name, node: *node, kind: kind(*node), next: at as u64 + 1 })
+        });
+        Ok(())
+    }
+
+    fn statfs(&self) -> Result<Statistics, Errno> {
+        let usual = Statistics::default();
+        Ok(Statistics {
+            blocks: self.tree.bytes().div_ceil(usual.block_bytes.into()),
+            files: self.tree.sizes.len() as u64,
+            ..usual
+        })
+    }
+}

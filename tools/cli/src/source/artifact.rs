@@ -1,0 +1,30 @@
+//! `oci://REGISTRY/REPOSITORY[:TAG|@DIGEST]`: the files of an artifact, such as a ModelPack or what `oras push` makes.
+
+use anyhow::{Context, Result};
+use d7y_origin::Origin;
+use d7y_origin::image::{ArtifactLayer, ImageName, Platform};
+use d7y_types::FileRef;
+
+use super::found::{Found, below};
+
+pub const CACHE_LAYER: &str = "application/vnd.d7y.cache.layer.v1.tar+zstd";
+
+pub async fn list(name: &ImageName, origin: &Origin) -> Result<Vec<Found>> {
+    let (digest, layers) = origin.artifact(name, &Platform::own()).await?;
+    eprintln!("{name} is {digest}");
+    let found = |layer: &ArtifactLayer| {
+        let path = layer.path().with_context(|| {
+            format!("a layer of {name} has no file name; an image is run, or mounted as an image volume")
+        })?;
+        let FileRef { url, digest, version, .. } = FileRef::of_blob(&layer.blob);
+        Ok(Found { digest, version, is_archive: is_archive(layer), ..Found::new(url, below(path)?) })
+    };
+    layers.iter().map(found).collect()
+}
+
+/// oras calls every file a tar, and marks the directories.
+fn is_archive(ArtifactLayer { media_type, annotations, .. }: &ArtifactLayer) -> bool {
+    media_type == CACHE_LAYER
+        || (media_type.contains(".model.") && media_type.contains(".v1.tar"))
+        || annotations.get("io.deis.oras.content.unpack").is_some_and(|value| value == "true")
+}

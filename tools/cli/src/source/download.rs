@@ -1,0 +1,48 @@
+//! One file, as an HTTP server or a registry is asked for it.
+
+use anyhow::Result;
+use d7y_origin::{FileAccess, Origin, file_url};
+use d7y_proto::local::Header;
+use d7y_types::{ByteRange, FileRef, FileVersion, LayerRef, Sha256Digest};
+
+pub struct Download {
+    pub url: String,
+    pub headers: Vec<Header>,
+    pub digest: Option<Sha256Digest>,
+    /// Without it the origin is asked which one there is.
+    pub version: Option<FileVersion>,
+}
+
+impl Download {
+    pub fn new(url: String, headers: Vec<Header>) -> Self {
+        Self { url, headers, digest: None, version: None }
+    }
+
+    /// The URL as it is sent, and what goes with it.
+    pub fn request(&self) -> Result<(String, FileAccess)> {
+        let (url, login) = file_url(&self.url)?;
+        let login = login.as_deref().map(|login| ("Authorization", login));
+        let headers = self.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
+        Ok((url, FileAccess::with_headers(login.into_iter().chain(headers))?))
+    }
+
+    pub fn file(&self) -> FileRef {
+        FileRef {
+            digest: self.digest,
+            ..FileRef::new(self.url.clone(), self.version.clone().unwrap_or_default())
+        }
+    }
+
+    pub fn blob(&self) -> Option<LayerRef> {
+        self.file().blob()
+    }
+
+    /// From the origin itself.
+    pub async fn part(&self, origin: &Origin, range: ByteRange) -> Result<Vec<u8>> {
+        if let Some(blob) = self.blob() {
+            return Ok(origin.read_part(&blob, range).await?);
+        }
+        let (url, access) = self.request()?;
+        Ok(origin.read_file_part(&url, self.file().version, &access, range).await?)
+    }
+}

@@ -1,0 +1,190 @@
+//! The kinds of origins. Each lists files, and says for one of them what is asked of an HTTP server.
+
+pub mod args;
+pub mod artifact;
+mod bucket;
+mod download;
+pub mod found;
+mod hub;
+pub mod listing;
+mod modelscope;
+
+pub use download::Download;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use d7y_origin::image::ImageName;
+use d7y_origin::{Hub, Origin, file_url};
+use d7y_peer::Config;
+use d7y_proto::file_to_wire;
+use d7y_proto::local::{File, GetFile, Header};
+
+use self::args::{Choice, digest};
+use self::bucket::{Bucket, SCHEMES};
+use self::found::{Found, agreed, below, lines, name_of};
+use self::hub::Repository;
+use self::modelscope::Model;
+
+pub enum Source {
+    /// A file or a directory of an HTTP server.
+    Web(Download),
+    /// The text of `--input-file`, and the headers for all of it.
+    List(String, Vec<Header>),
+    Hub(Box<Repository>),
+    Bucket(Bucket),
+    ModelScope(Box<Model>),
+    Artifact(ImageName),
+}
+
+impl Source {
+    pub fn new(url: &str, args: &Choice, mut headers: Vec<Header>, config: &Config) -> Result<Self> {
+        let forwarder = || anyhow::Ok(Arc::new(origin(config)?.forwarder()?));
+        let (scheme, name) = url.split_once("://").unwrap_or_default();
+        Ok(match scheme.to_ascii_lowercase().as_str() {
+            "http" | "https" => {
+                // The URLs in a listing are without it.
+                let (url, login) = file_url(url)?;
+                headers.extend(login.map(|value| Header { name: "Authorization".into(), value }));
+                Self::Web(Download::new(url, headers))
+            }
+            "hf" => Self::Hub(Box::new(Repository::new(
+                Hub::new(&config.hub.endpoint, forwarder()?)?,
+                name,
+                args,
+            )?)),
+            "ms" | "modelscope" => {
+                Self::ModelScope(Box::new(Model::new(name, origin(config)?.forwarder()?)?))
+            }
+            "oci" => Self::Artifact(name.parse()?),
+            scheme if SCHEMES.contains(&scheme) => {
+                Self::Bucket(Bucket::new(scheme, name, &args.storage, forwarder()?)?)
+            }
+            _ => bail!(
+                "that is no URL: it begins with http://, https://, hf://, ms://, oci://, s3://, gs:// or abs://"
+            ),
+        })
+    }
+
+    /// The name of the one file that is meant, where the URL may be that of a file.
+    pub fn file(&self) -> Option<String> {
+        match self {
+            Self::Web(download) => Some(download.url.clone()),
+            Self::List(..) | Self::Artifact(_) => None,
+            Self::ModelScope(model) => model.file(),
+            Self::Hub(repository) => repository.file(),
+            Self::Bucket(bucket) => bucket.file(),
+        }
+    }
+
+    /// The file of that name.
+    pub async fn find(&self, name: String, url: &str, choice: &Choice) -> Result<Found> {
+        ensure!(
+            choice.include.is_empty() && choice.exclude.is_empty(),
+            "--include and --exclude choose among many files; add -r"
+        );
+        let found = match self {
+            Self::ModelScope(model) => model.find().await?,
+            _ => Found::new(name, name_of(url).unwrap_or_default().into()),
+        };
+        Ok(Found { digest: agreed([choice.digest, found.digest])?, ..found })
+    }
+
+    /// Those of all files that the flags leave.
+    pub async fn choose(&self, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
+        ensure!(choice.digest.is_none(), "--digest is of one file; for many there is --checksums");
+        found::choose(self.list(config).await?, &choice.include, &choice.exclude)
+    }
+
+    async fn list(&self, config: &Config) -> Result<Vec<Found>> {
+        match self {
+            Self::Web(top) => listing::files_below(top, &origin(config)?).await,
+            Self::List(text, _) => lines(text)
+                .map(|(number, line)| listed(line).with_context(|| format!("line {number} of --input-file")))
+                .collect(),
+            Self::Hub(repository) => repository.list().await,
+            Self::Bucket(bucket) => bucket.list().await,
+            Self::ModelScope(model) => model.list().await,
+            Self::Artifact(name) => artifact::list(name, &origin(config)?).await,
+        }
+    }
+
+    /// To be asked right before the file is read: signatures end.
+    pub async fn locate(&self, Found { name, digest, version, .. }: &Found) -> Result<Download> {
+        let download = match self {
+            Self::Web(Download { headers, .. }) | Self::List(_, headers) => {
+                Download::new(name.clone(), headers.clone())
+            }
+            Self::Hub(repository) => repository.locate(name).await?,
+            Self::Bucket(bucket) => bucket.locate(name).await?,
+            Self::ModelScope(model) => Download::new(name.clone(), model.headers()),
+            Self::Artifact(_) => {
+                Download { version: Some(version.clone()), ..Download::new(name.clone(), Vec::new()) }
+            }
+        };
+        Ok(Download { digest: agreed([*digest, download.digest])?, ..download })
+    }
+
+    /// A file as the peer is asked for it.
+    pub fn wanted(&self, found: &Found, download: &Download, choice: &Choice) -> GetFile {
+        let file = file_to_wire(&download.file());
+        let file = File {
+            ignored_parameters: choice.filter_query.clone(),
+            tag: if choice.tag.is_empty() { self.tag() } else { &choice.tag }.to_owned(),
+            application: choice.application.clone(),
+            title: self.title(found).unwrap_or_default(),
+            version: file.version.filter(|_| download.version.is_some()),
+            ..file
+        };
+        GetFile { file: Some(file), headers: download.headers.clone(), ..GetFile::default() }
+    }
+
+    /// The name under which `d7y task` shows a file, where that is not its URL.
+    fn title(&self, Found { name, path, .. }: &Found) -> Option<String> {
+        match self {
+            Self::Web(_) | Self::List(..) => None,
+            Self::Hub(repository) => repository.hub().title(&name.parse().ok()?),
+            Self::Bucket(bucket) => Some(format!("{}/{name}", bucket.url)),
+            Self::ModelScope(model) => model.title(&name.parse().ok()?),
+            Self::Artifact(artifact) => Some(format!("oci://{artifact}/{}", path.display())),
+        }
+    }
+
+    /// The tag of its files where the user names none. A hub's word on a digest is to open nothing from elsewhere.
+    fn tag(&self) -> &str {
+        match self {
+            Self::Hub(repository) => repository.hub().endpoint(),
+            Self::ModelScope(model) => model.endpoint.as_str(),
+            _ => "",
+        }
+    }
+
+    /// The sentence for a file that its origin has refused in these words.
+    pub fn denied(&self, problem: String) -> anyhow::Error {
+        match self {
+            Self::Bucket(bucket) => anyhow::anyhow!(
+                "the store does not give the object to these credentials\n{}",
+                bucket.advice()
+            ),
+            _ => anyhow::anyhow!(problem),
+        }
+    }
+}
+
+pub fn origin(config: &Config) -> Result<Origin> {
+    Origin::new(config.origins()).context("the peer's configuration is faulty under `origin`")
+}
+
+/// `URL [PATH] [sha256:DIGEST]`.
+fn listed(line: &str) -> Result<Found> {
+    let (line, digest) = match line.rsplit_once(char::is_whitespace) {
+        Some((rest, last)) if last.starts_with("sha256:") => {
+            (rest.trim(), Some(digest(last).map_err(anyhow::Error::msg)?))
+        }
+        _ => (line, None),
+    };
+    let (url, path) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+    ensure!(file_url(url).is_ok(), "it does not begin with an http or https URL");
+    let path = if path.is_empty() { below(name_of(url)?)? } else { below(path.trim())? };
+    Ok(Found { digest, ..Found::new(url.to_owned(), path) })
+}

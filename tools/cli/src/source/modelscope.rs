@@ -1,0 +1,139 @@
+//! `ms://ORG/NAME[@REVISION][/PATH]`: a model at ModelScope. One listing says the sha256 of each file, so all are of one commit.
+
+use anyhow::{Context, Result, bail, ensure};
+use d7y_origin::{Forwarder, Hub};
+use d7y_proto::local::Header;
+use d7y_types::FileVersion;
+use http::header::COOKIE;
+use http::{HeaderMap, Method};
+use serde::Deserialize;
+use url::Url;
+
+use super::found::{Found, below};
+use super::hub::{Name, document};
+
+const ENDPOINT: &str = "https://modelscope.cn";
+/// The hub cuts a longer listing off, and does not say so.
+const MOST_LISTED: usize = 3000;
+
+pub struct Model {
+    pub endpoint: Url,
+    forwarder: Forwarder,
+    cookie: Option<String>,
+    name: Name,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Answer {
+    data: Listing,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    files: Vec<Entry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Entry {
+    r#type: String,
+    path: String,
+    size: u64,
+    sha256: String,
+    /// The commit that has changed it last.
+    revision: String,
+}
+
+impl Model {
+    /// `name` is what follows `ms://`. The variables are those of ModelScope's own client.
+    pub fn new(name: &str, forwarder: Forwarder) -> Result<Self> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let endpoint = Hub::parse(&variable("MODELSCOPE_ENDPOINT").unwrap_or(ENDPOINT.into()))
+            .context("MODELSCOPE_ENDPOINT")?;
+        let name = Name::parse(name, "master")
+            .filter(|name| name.kind == "models")
+            .context("write ms://ORG/NAME[@REVISION][/PATH], of a model")?;
+        Ok(Self {
+            endpoint,
+            forwarder,
+            name,
+            cookie: variable("MODELSCOPE_API_TOKEN").map(|token| format!("m_session_id={}", token.trim())),
+        })
+    }
+
+    /// The path of the one file that is named, unless it is a directory.
+    pub fn file(&self) -> Option<String> {
+        Some(self.name.path.clone()).filter(|path| !path.is_empty() && !path.ends_with('/'))
+    }
+
+    pub async fn find(&self) -> Result<Found> {
+        let (entries, path) = (self.entries().await?, &self.name.path);
+        let entry = entries
+            .iter()
+            .find(|entry| entry.path == *path)
+            .context("the model has no such file; end a directory with /")?;
+        self.found(entry, path.rsplit('/').next().unwrap_or(path))
+    }
+
+    pub async fn list(&self) -> Result<Vec<Found>> {
+        let directory = self.name.directory();
+        self.entries()
+            .await?
+            .iter()
+            .filter_map(|entry| Some(self.found(entry, entry.path.strip_prefix(&directory)?)))
+            .collect()
+    }
+
+    async fn entries(&self) -> Result<Vec<Entry>> {
+        let Name { owner, repository, revision, .. } = &self.name;
+        let mut headers = HeaderMap::new();
+        if let Some(cookie) = &self.cookie {
+            headers.insert(COOKIE, cookie.parse().context("MODELSCOPE_API_TOKEN is more than one line")?);
+        }
+        let url = self.url(&["repo", "files"], [("Revision", revision), ("Recursive", "True")]);
+        let answer = self.forwarder.ask(Method::GET, &url, headers).await?;
+        if !answer.status().is_success() {
+            bail!(
+                "ModelScope answers {} for {owner}/{repository}@{revision}; a private model needs MODELSCOPE_API_TOKEN",
+                answer.status()
+            );
+        }
+        let Answer { data: Listing { files } } = document(answer).await?;
+        ensure!(
+            files.len() != MOST_LISTED,
+            "ModelScope lists only {MOST_LISTED} files, and this model may have more"
+        );
+        Ok(files.into_iter().filter(|entry| entry.r#type != "tree").collect())
+    }
+
+    fn found(&self, entry: &Entry, place: &str) -> Result<Found> {
+        let revision = if entry.revision.is_empty() { &self.name.revision } else { &entry.revision };
+        Ok(Found {
+            digest: format!("sha256:{}", entry.sha256).parse().ok(),
+            version: FileVersion { bytes: Some(entry.size), ..FileVersion::default() },
+            ..Found::new(
+                self.url(&["repo"], [("Revision", revision), ("FilePath", &entry.path)]),
+                below(place)?,
+            )
+        })
+    }
+
+    pub fn headers(&self) -> Vec<Header> {
+        self.cookie.iter().map(|value| Header { name: COOKIE.to_string(), value: value.clone() }).collect()
+    }
+
+    pub fn title(&self, url: &Url) -> Option<String> {
+        let (_, path) = url.query_pairs().last()?;
+        Some(format!("ms://{}/{}/{path}", self.name.owner, self.name.repository))
+    }
+
+    fn url(&self, end: &[&str], query: [(&str, &str); 2]) -> String {
+        let (mut url, model) =
+            (self.endpoint.clone(), ["api", "v1", "models", &self.name.owner, &self.name.repository]);
+        url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(model).extend(end);
+        url.query_pairs_mut().extend_pairs(query);
+        url.into()
+    }
+}
