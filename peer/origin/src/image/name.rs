@@ -138,6 +138,7 @@ mod tests {
             ("nginx", "docker.io/library/nginx:latest".to_owned()),
             ("team/app:1", "docker.io/team/app:1".into()),
             ("localhost/app", "localhost/app:latest".into()),
+            ("oci://r.example/app", "r.example/app:latest".into()),
             ("registry.example:5000/team/app:1.2", "registry.example:5000/team/app:1.2".into()),
             ("127.0.0.1:5000/app", "127.0.0.1:5000/app:latest".into()),
             (&format!("r.example/app:1@{digest}"), format!("r.example/app@{digest}")),
@@ -165,7 +166,7 @@ mod tests {
             "https://r.example/app",
             "https://r.example/v2/app/manifests/",
             "https://u:p@r.example/v2/app/manifests/1",
-            "oci://r.example/app",
+            "ftp://r.example/app",
             &long,
         ] {
             assert!(bad.parse::<ImageName>().is_err(), "{bad:?} was accepted");
