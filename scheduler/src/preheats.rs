@@ -93,11 +93,15 @@ impl Wanted {
         if request.layers.len() > MAX_LAYERS || !request.layers.iter().all(sound) {
             return Err(malformed("layers"));
         }
+        let sound = |file: &d7y_proto::local::File| d7y_proto::file_from_wire(file.clone()).is_ok();
+        if request.files.len() > MAX_LAYERS || !request.files.iter().all(sound) {
+            return Err(malformed("files"));
+        }
         let peers = request.peers.iter().map(|peer| PeerId::new(peer)).collect::<Result<_, _>>();
         let peers = peers.map_err(|_| malformed("peers"))?;
         let granted = request.grant.is_some();
         let grant = request.grant.map(|grant| Grant::parse(grant).ok_or(malformed("grant"))).transpose()?;
-        let order = wire::Preheat { job: request.job, layers: request.layers, granted };
+        let order = wire::Preheat { job: request.job, layers: request.layers, files: request.files, granted };
         Ok(Self { image, scope, peers, grant, order })
     }
 
@@ -125,19 +129,19 @@ impl Preheats {
             if !added.is_empty() {
                 self.version += 1;
             }
-            let entries = vec![Entry::waiting(self.version); job.order.layers.len()];
+            let entries = vec![Entry::waiting(self.version); tasks(&job.order)];
             job.peers.extend(added.iter().map(|peer| (peer.clone(), entries.clone())));
             return Ok(added.into_iter().map(|peer| (peer, job.order.clone())).collect());
         }
         if self.jobs.len() >= MAX_JOBS {
             return Err(PreheatError::TooMany);
         }
-        let (peers_wanted, layers) = (peers.len(), wanted.order.layers.len());
+        let (peers_wanted, layers) = (peers.len(), tasks(&wanted.order));
         if peers_wanted.saturating_mul(layers) > MAX_PLACEMENTS {
             return Err(PreheatError::TooLarge { peers: peers_wanted, layers });
         }
         self.version += 1;
-        let entries = vec![Entry::waiting(self.version); wanted.order.layers.len()];
+        let entries = vec![Entry::waiting(self.version); tasks(&wanted.order)];
         let order = Arc::new(wanted.order);
         let orders = peers.iter().map(|peer| (peer.clone(), order.clone())).collect();
         let peers = peers.into_iter().map(|peer| (peer, entries.clone())).collect();
@@ -233,6 +237,10 @@ impl Preheats {
             self.jobs.iter().filter(|(_, job)| old(job)).map(|(name, _)| name.clone()).collect();
         old.into_iter().map(|name| (name.clone(), self.end(&name))).collect()
     }
+}
+
+fn tasks(order: &wire::Preheat) -> usize {
+    order.layers.len() + order.files.len()
 }
 
 impl Entry {

@@ -1,17 +1,17 @@
-# A ModelPack and a cache directory in a registry, and a model at ModelScope.
+# A ModelPack and a cache directory in a registry.
 . "$(dirname "$0")/lab.sh"
-random model/w.safetensors 5000001; random model/code/a.py 9; random www/signed/weights 3000001
-web; registry; peer seed; peer one; peer two
+random model/w.safetensors 5000001; random model/code/a.py 9
+registry; peer seed; peer one; peer two
 
 kind=application/vnd.cncf.model
 tar czf code -C model code && cp model/w.safetensors w
-echo '{"w": {"org.cncf.model.filepath": "w.safetensors"}}' >names.json
+echo '{"w": {"org.cncf.model.filepath": "w.safetensors", "org.cncf.model.file.metadata+json": "{\"mode\": 493}"}}' >names.json
 oras push --plain-http $REGISTRY/model:1 --artifact-type $kind.manifest.v1+json --annotation-file names.json w:$kind.weight.v1.raw code:$kind.code.v1.tar+gzip
 refused "packed in a tar" at one mount oci://$REGISTRY/model:1 m
 at one mount oci://$REGISTRY/model:1 m --exclude code
 cmp m/w.safetensors w
 at two get oci://$REGISTRY/model:1 -o got
-diff -r got model
+diff -r got model; is -x got/w.safetensors; is -x m/w.safetensors
 is "$(received seed origin) $(received one origin) $(received two origin)" = "$((5000001 + $(size code))) 0 0"
 
 for n in $(seq 100); do random "kernels/$n/$(printf %0120d "$n").so" 200000; done
@@ -31,18 +31,6 @@ mkdir trap victim; ln -s ~/victim trap/1
 refused "is no directory" at one cache pull trap --key "$pinned"
 is -z "$(ls victim)"
 refused kernels at one cache pull none --key $REGISTRY/kernels:b
-
-# Its own client vouches for the hub that nginx plays.
-echo '{"Code": 200, "Success": true, "Data": {"Files": [{"Type": "tree", "Path": "sub"},
-  {"Type": "blob", "Path": "sub/w", "Size": 3000001, "Revision": "0123abc", "Sha256": "'"$(sha256 www/signed/weights)"'"}]}}' >www/files.json
-export MODELSCOPE_ENDPOINT=$HTTP
-at one get ms://org/model -o ms
-at two mount ms://org/model/sub/w mounted
-cmp mounted/w www/signed/weights
-is "$(sent /signed/)" -le 3000003
-python -c 'import modelscope_hub as hub; hub.HubApi().download_repo("org/model", "model", local_dir="theirs")'
-cmp ms/sub/w theirs/sub/w
-refused "no such file" at one get ms://org/model/sub
 
 crash one
 at one get oci://$REGISTRY/model:1 -o alone

@@ -5,6 +5,7 @@ HERE=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 if [ $$ != 1 ]; then
     BIN=$(realpath "${BIN:-$HERE/../../target/debug}") TOOLS=$(realpath "${TOOLS:-$HERE/../../target/tools}")
     exec timeout --foreground -s KILL "${LIMIT:-300}" unshare --net --pid --mount-proc --kill-child env -i LANG=C.UTF-8 HOME=/run/lab \
+        JUDGES="$TOOLS/judges/bin" \
         PATH="$BIN:$TOOLS/python/bin:$TOOLS/rclone/bin:$TOOLS/seaweedfs/bin:$TOOLS/oras/bin:/usr/bin:/usr/sbin" bash "$(realpath "$0")" "$@"
 fi
 trap 'echo "FAILED ${BASH_SOURCE[0]##*/}:$LINENO (${BASH_LINENO[*]}): $BASH_COMMAND" >&2' ERR
@@ -14,7 +15,8 @@ ip link set lo up
 mount -t tmpfs lab /run
 mkdir -p ~/www && cd
 HTTP=http://127.0.0.1:8000 REGISTRY=127.0.0.1:5000
-CLUSTER="cluster: {secretFile: $HERE/../swarm/cluster.secret}"
+d7y cluster init --file ~/keys/cluster.secret &>/dev/null
+CLUSTER="cluster: {secretFile: $HOME/keys/cluster.secret}"
 ORIGINS="origin: {registries: [{host: 127.0.0.1}, {host: $REGISTRY, scheme: http}]}"
 declare -A PORT=([seed]=41 [one]=42 [two]=43) PID
 
@@ -35,15 +37,16 @@ peer() {
     cat >"$1.yaml" <<END
 peerId: $1
 ${MEMBER:-standalone: true}
-$([ "$1" = seed ] && echo "role: seed" || echo "seeds: [127.0.0.1:4100]")
+$([[ $1 != seed* ]] || echo "role: seed")
+$([[ $1 = seed && ! -v SEEDS ]] || echo "seeds: [${SEEDS:-127.0.0.1:4100}]")
 $CLUSTER
-indexTrust: {signingKeyFile: $HOME/index.key}
+indexTrust: {signingKeyFile: $HOME/$([[ $1 != seed* ]] || echo keys/)index.key}
 store: {directory: $HOME/$1, limit: ${STORE:-8GiB}}
 local: {socket: $HOME/$1.sock}
 transfer: {listen: 127.0.0.1:${PORT[$1]}00}
 observability: {listen: [127.0.0.1:${PORT[$1]}02]}
 $ORIGINS
-hub: {endpoint: $HTTP/hub}
+hub: {endpoint: $HTTP/hub, modelscopeEndpoint: $HTTP/ms, ${HUB:-}}
 fetch: {originFallbackAfter: ${PATIENCE:-120s}}
 $(printf '%s\n' "${@:2}")
 END
@@ -84,12 +87,15 @@ registry() {
 store() {
     echo '{"identities": [{"name": "store", "credentials": [{"accessKey": "store", "secretKey": "store-secret-0123456"}], "actions": ["Admin"]}]}' >weed.json
     mkdir -p weed
+    # Not seven volumes for each bucket: the suites make hundreds of buckets.
+    local -x WEED_MASTER_VOLUME_GROWTH_COPY_1=1
     unshare --mount sh -c 'mount -t tmpfs lab /tmp && exec /proc/self/fd/3 "$@"' weed server -dir weed -ip 127.0.0.1 -master.peers none \
         -master.volumeSizeLimitMB 1024 -volume.max 5000 -s3 -s3.config weed.json 3<"$(which weed)" >weed.log 2>&1 &
     PID[store]=$!
     await curl -s 127.0.0.1:8333
-    # For its first 15 s it fails writes to new buckets.
-    await curl -fs '127.0.0.1:9333/dir/assign?collection=ready'
+    # Once it has a volume, it fails writes until it is 15 s old. The first of these makes that volume, and the second waits.
+    await curl -fs '127.0.0.1:9333/dir/assign?collection=first'
+    await curl -fs '127.0.0.1:9333/dir/assign?collection=second'
 }
 # gateway one|two [KEYS OF THE STORE]: at port 4201 or 4301, with the access keys admin, writer and reader.
 gateway() {

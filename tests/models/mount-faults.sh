@@ -22,6 +22,12 @@ grep -q "raise store.limit" mount.log
 random www/large 20000000; touch -d 2020-01-01 www/large
 refused "Input/output error" tail -c 9 large/large
 
+refused "raise store.limit" at one mount $HTTP/m/ none --prefetch
+# A small file has its digest checked without room, and further down without a peer.
+random www/small 9000000
+at one mount $HTTP/small small --digest "sha256:$(sha256 www/small)"
+cmp small/small www/small
+
 refused "neither ETag" at one mount $HTTP/bare/ bare
 wrong=sha256:$(sha256 www/large)
 at one mount $HTTP/m/a first --digest "$wrong" --verify-first
@@ -33,3 +39,7 @@ grep -q "later/a.*another digest" mount.log
 crash one; rm one.sock
 at one mount $HTTP/m/ alone
 diff -r alone www/m
+at one mount $HTTP/m/b%20c%25 right --digest "sha256:$(sha256 'www/m/b c%')"
+cmp {right,www/m}/'b c%'
+at one mount $HTTP/m/a wrong --digest "$wrong"
+refused "Input/output error" timeout 60 head -c 1 wrong/a

@@ -17,7 +17,7 @@ for _ in range(500):
     assert (mapped[at : at + length] if at % 2 else os.pread(file, length, at)) == local[at : at + length], at
 END
 flows() { is "$(received one seed)" -gt "$1"; }
-goes_on() { await flows $(($(received one seed) + 500000)) && kill -0 $readers; }
+goes_on() { await flows $(($(received one seed) + 500000)) && for reader in $readers; do kill -0 "$reader"; done; }
 
 goes_on; kill -9 "$(server)"
 goes_on; crash one; start one

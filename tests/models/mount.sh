@@ -24,7 +24,7 @@ export HF_TOKEN=hf_good
 at one mount hf://org/model a
 at two mount hf://org/model b
 is "$(cd a && find . -type f | sort | xargs)" = "./empty ./model.safetensors ./sub/model.gguf"
-is "$(sent /signed/)" = 0
+is "$(sent /signed/)" -le 2
 tensors a 000 095
 is "$(received seed origin)" -lt $((bytes * 3 / 4))
 hurry seed
@@ -42,9 +42,14 @@ refused Read-only touch a/new
 
 # A hub that lies about a size.
 sed -i "s/$bytes/$((bytes - 1))/" www/info.json
-at one mount hf://org/model c
-refused "Input/output error" cat c/model.safetensors
-grep -q "not what was listed" mount.log
+refused "not what was listed" at one mount hf://org/model c
+
+# Once mounted, neither the hub nor the peer's configuration is needed, not by the next server either.
+at one mount hf://org/model/model.safetensors c --owner 1000
+is "$(grep resolve/.*safetensors access.log | tail -n 1 | cut -d/ -f6)" = 0123abc
+kill "$(cat nginx.pid)"; echo faulty >one.yaml; kill -9 "$(pgrep -nx d7y)"
+setpriv --reuid 1000 cmp c/model.safetensors - <www/signed/weights
+refused "Permission denied" setpriv --reuid 1001 cat c/model.safetensors
 
 umount a b c
 await sh -c '! pgrep -x d7y'

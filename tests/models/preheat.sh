@@ -1,5 +1,7 @@
-# A ModelPack is preheated, and is there for a mount and for Dragonfly's DownloadTask.
+# A ModelPack is preheated, and is there for a mount and for Dragonfly's DownloadTask; then the files of hubs and of a directory.
 . "$(dirname "$0")/lab.sh"
+# The usual port is the manager's here.
+HTTP=http://127.0.0.1:8100
 random w 5000001; touch empty
 registry
 oras push --plain-http $REGISTRY/model:1 --artifact-type application/vnd.cncf.model.manifest.v1+json {w,empty}:application/vnd.cncf.model.weight.v1.raw
@@ -33,3 +35,26 @@ blob=blobs/sha256:$(sha256 w)
 is "$(download "http://$REGISTRY/v2/model/$blob" ~/got) $(download "http://$REGISTRY/v2/other/$blob" ~/none) $(download "http://$REGISTRY/v2/model/$blob" none)" = "0 2 3"
 cmp got w; is ! -e none
 is "$(received one seed) $(received one origin)" = "$before"
+
+random www/signed/weights 3000001; random www/small/config.json 9
+for n in $(seq 257); do random "www/many/$n" 9; done
+echo '{"sha": "0123abc", "siblings": [{"rfilename": "config.json"}, {"rfilename": "model.safetensors", "size": 3000001}]}' >www/info.json
+echo '{"Data": {"Files": [{"Path": "w", "Size": 3000001, "Sha256": "'"$(sha256 www/signed/weights)"'"}]}}' >www/files.json
+web
+refused "needs HF_TOKEN" at one preheat hf://org/model
+export HF_TOKEN=hf_good MODELSCOPE_API_TOKEN=ms_good
+at one preheat hf://org/model ms://org/model $HTTP/many/ -H 'Needless: yes' --scope all-peers 2>preheat.log
+grep -q 'config.json" is left out' preheat.log
+before="$(received one seed) $(received one origin)"
+at one get hf://org/model/model.safetensors; at one get ms://org/model -o ms; at one get -r $HTTP/many/ -o many
+cmp model.safetensors www/signed/weights; cmp ms/w www/signed/weights; diff -r many www/many
+is "$(received one seed) $(received one origin)" = "$before"
+is "$(sent /signed/)" -lt 6000100
+# The cluster has seen no token, and ended jobs have no signature.
+is -z "$(grep -rl 'hf_good\|ms_good' manager* scheduler* seed* || true)"
+cp -r manager copy
+python - copy/*.db <<'END'
+import sqlite3, sys
+rows = str(sqlite3.connect(sys.argv[1]).execute("select reference from job_layer").fetchall())
+assert "/signed/weights" in rows and "Signature=" not in rows
+END

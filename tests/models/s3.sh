@@ -1,7 +1,7 @@
 # The gateways of two nodes in front of SeaweedFS, with the clients that people have.
 . "$(dirname "$0")/lab.sh"
 random m/large 70000001; random 'm/sub/a b+ü%.bin' 100001; touch m/empty
-store; peer seed; gateway one; gateway two 'revalidateAfter: 1h, preheatWrites: true'
+store; peer seed; gateway one; gateway two 'revalidateAfter: 1h, replicas: 1'
 
 as writer 4201
 # On one connection, so that the large file follows the empty one.
@@ -39,6 +39,15 @@ printf 'PUT /%s HTTP/1.1\r\nHost: 127.0.0.1:4201\r\nContent-Length: 70000002\r\n
 crash one; start one
 as reader 4201
 s5cmd cat s3://models/presigned | cmp - m/sub/*
+
+# Two of three seeds take a copy of what is written, for one read of the store.
+(
+    SEEDS=127.0.0.1:4400,127.0.0.1:4500,127.0.0.1:4600 PORT+=([seed2]=44 [seed3]=45 [seed4]=46 [three]=47)
+    peer seed2; peer seed3; peer seed4; gateway three 'replicas: 2'
+    as writer 4701; s5cmd cp m/sub/* s3://models/replicated
+    copies() { is "$(for n in 2 3 4; do echo $(($(received seed$n origin) > 0))$(($(received seed$n seed) > 100000)); done | sort | xargs)" = "$1"; }
+    await copies "00 01 10"
+)
 
 # Without the store: an error that clients try again on, and within revalidateAfter what is here.
 as reader 4301; aws s3 cp --only-show-errors s3://models/preheated before

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use d7y_types::LayerRef;
+use d7y_types::Content;
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
     ActiveValue::Set, ColumnTrait, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, QuerySelect,
@@ -39,6 +39,8 @@ pub struct NewJob {
     pub user_id: i64,
     /// What only this job may log in to a registry with.
     pub login: Option<(String, RegistryLogin)>,
+    /// The name of all its tasks together, and each of them, where they are known already.
+    pub resolved: Option<(String, Vec<Content>)>,
 }
 
 /// How far one layer is on one peer.
@@ -66,6 +68,9 @@ impl Database {
         let job = Entity::insert(row).exec_with_returning(&self.connection).await?;
         if let Some((registry, login)) = &new.login {
             self.keep_credential(vault, (registry, AnyJob::Only(job.id)), login, now).await?;
+        }
+        if let Some((name, tasks)) = &new.resolved {
+            self.keep_layers(job.id, name, tasks, now).await?;
         }
         let free = Entity::update_many().col_expr(Column::LeaseUntil, Expr::value(0));
         free.filter(Column::Id.eq(job.id)).exec(&self.connection).await?;
@@ -156,7 +161,7 @@ impl Database {
         Ok(())
     }
 
-    /// Ends a pending job and forgets the credential that it brought: `now` for people, `ended` of a clock that only goes
+    /// Ends a pending job and forgets the credential and the signatures that it brought: `now` for people, `ended` of a clock that only goes
     /// forward.
     pub async fn end_job(
         &self,
@@ -172,10 +177,19 @@ impl Database {
             .col_expr(Column::LeaseUntil, Expr::value(ended.0))
             .filter(Column::Id.eq(job))
             .filter(Column::State.eq(State::Pending));
+        // A row that cannot be read keeps no job from its end.
+        let tasks = self.layers(job).await.unwrap_or_default();
         // Together: nobody looks after a job that has ended.
         let transaction = self.connection.begin().await?;
         update.exec(&transaction).await?;
         Self::remove_credentials_of(&transaction, job).await?;
+        for (number, task) in (0..).zip(tasks) {
+            if let Content::File(file) = task {
+                layer::Entity::update(layer_row(job, number, &Content::File(file.unsigned())))
+                    .exec(&transaction)
+                    .await?;
+            }
+        }
         Ok(transaction.commit().await?)
     }
 
@@ -204,17 +218,12 @@ impl Database {
         &self,
         job: i64,
         manifest: &str,
-        layers: &[LayerRef],
+        layers: &[Content],
         now: Timestamp,
     ) -> Result<(), DbError> {
         let transaction = self.connection.begin().await?;
         layer::Entity::delete_many().filter(layer::Column::JobId.eq(job)).exec(&transaction).await?;
-        let rows = (0..).zip(layers).map(|(number, reference)| layer::ActiveModel {
-            job_id: Set(job),
-            number: Set(number),
-            reference: Set(serde_json::to_string(reference).expect("a layer reference is plain data")),
-        });
-        let rows: Vec<_> = rows.collect();
+        let rows: Vec<_> = (0..).zip(layers).map(|(number, task)| layer_row(job, number, task)).collect();
         for rows in rows.chunks(ROWS_PER_INSERT) {
             layer::Entity::insert_many(rows.iter().cloned()).exec_without_returning(&transaction).await?;
         }
@@ -226,7 +235,7 @@ impl Database {
     }
 
     /// The job's layers from the bottom up.
-    pub async fn layers(&self, job: i64) -> Result<Vec<LayerRef>, DbError> {
+    pub async fn layers(&self, job: i64) -> Result<Vec<Content>, DbError> {
         let rows = layer::Entity::find().filter(layer::Column::JobId.eq(job));
         let rows = rows.order_by_asc(layer::Column::Number).all(&self.connection).await?;
         let parse = |row: layer::Model| {
@@ -270,6 +279,14 @@ impl Database {
             counts.insert(name, rows.count(&self.connection).await?);
         }
         Ok(counts)
+    }
+}
+
+fn layer_row(job: i64, number: i32, task: &Content) -> layer::ActiveModel {
+    layer::ActiveModel {
+        job_id: Set(job),
+        number: Set(number),
+        reference: Set(serde_json::to_string(task).expect("a reference is plain data")),
     }
 }
 

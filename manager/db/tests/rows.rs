@@ -31,6 +31,7 @@ impl Fixture {
 
     async fn job(&self, login: Option<(String, RegistryLogin)>) -> i64 {
         let new = NewJob {
+            resolved: None,
             kind: "preheat".into(),
             bio: String::new(),
             args: "{}".into(),
@@ -302,7 +303,7 @@ async fn layers_and_placements_survive() {
         compression: Compression::Gzip,
         format: d7y_types::Format::Tar,
     };
-    let layers = [layer(1), layer(2)];
+    let layers = [layer(1), layer(2)].map(d7y_types::Content::Layer);
     fixture.db.keep_layers(job, "sha256:x", &layers, T).await.unwrap();
     let placement = |number, state, bytes_done| Placement {
         job_id: job,

@@ -256,16 +256,18 @@ impl CarryOn {
         let args: Option<PreheatArgs> = serde_json::from_str(&job.args).ok();
         let clusters: Option<Vec<i64>> = serde_json::from_str(&job.clusters).ok();
         let (Some(args), Some(clusters)) = (args, clusters) else { return Ok(broken()) };
-        let (Some(image), Some(platform), Some(scope)) = (args.image(), args.platform(), args.scope()) else {
+        let (image, Some(platform), Some(scope)) = (args.image(), args.platform(), args.scope()) else {
             return Ok(broken());
         };
         let Some(manifest) = &job.manifest else {
+            let Some(image) = image else { return Ok(broken()) };
             return match self.manager.resolve(job.id, &image, &platform).await {
                 Ok(found) => {
+                    let layers: Vec<_> = found.layers.iter().map(Into::into).collect();
                     let manifest = found.manifest.to_string();
                     self.manager
                         .db
-                        .keep_layers(job.id, &manifest, &found.layers, self.manager.clock.wall())
+                        .keep_layers(job.id, &manifest, &layers, self.manager.clock.wall())
                         .await?;
                     Ok(Step::UnderWay)
                 }
@@ -274,7 +276,9 @@ impl CarryOn {
             };
         };
         let Ok(manifest) = manifest.parse::<Sha256Digest>() else { return Ok(broken()) };
-        if let Err(error) = driver.access.keep(&self.manager, job.id, (&image, manifest)).await {
+        if let Some(image) = &image
+            && let Err(error) = driver.access.keep(&self.manager, job.id, (image, manifest)).await
+        {
             match error.is_transient() {
                 // Peers may have the layers from each other, or from before.
                 true if !self.manager.db.placements(job.id).await?.is_empty() => {}
@@ -283,7 +287,7 @@ impl CarryOn {
             }
         }
         let layers = self.manager.db.layers(job.id).await?;
-        let grant = driver.access.grant(&image);
+        let grant = image.as_ref().and_then(|image| driver.access.grant(image));
         let (mut waits, mut given_up) = (None, None);
         for cluster in &clusters {
             let (job, created_at, cluster) = (job.id, job.created_at, *cluster);
@@ -308,7 +312,7 @@ impl CarryOn {
             (Step::Ended, Some(why)) => Step::Fails(why),
             (outcome, _) => outcome,
         };
-        Ok(match (outcome, driver.access.remark(&image)) {
+        Ok(match (outcome, image.and_then(|image| driver.access.remark(&image))) {
             (Step::Fails(why), Some(remark)) => Step::Fails(format!("{why}; {remark}")),
             (outcome, _) => outcome,
         })

@@ -13,4 +13,4 @@ mod resolve;
 mod spread;
 
 pub(crate) use carry_on::{CarryOn, OUT_OF_TIME};
-pub(crate) use request::{PreheatArgs, Scope};
+pub(crate) use request::{Kind, PreheatArgs, Scope};

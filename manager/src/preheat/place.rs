@@ -6,7 +6,7 @@ use d7y_identity::Identity;
 use d7y_manager_db::{Placement, PlacementState, Timestamp};
 use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::placement_client::PlacementClient;
-use d7y_types::{LayerRef, Sha256Digest};
+use d7y_types::{Content, Sha256Digest};
 use tonic::transport::Channel;
 
 use super::request::Scope;
@@ -18,7 +18,7 @@ pub(super) struct Wanted<'a> {
     pub created_at: i64,
     pub cluster: i64,
     pub image: Sha256Digest,
-    pub layers: &'a [LayerRef],
+    pub layers: &'a [Content],
     pub scope: Scope,
     /// Opens the layers.
     pub grant: Option<wire::PullGrant>,
@@ -60,10 +60,18 @@ impl Schedulers {
         let (scope, percent) = wanted.scope.to_wire();
         let mut peers: Vec<String> = rows.iter().map(|row| row.peer.clone()).collect();
         peers.dedup();
+        let (mut layers, mut files) = (Vec::new(), Vec::new());
+        for task in wanted.layers {
+            match task {
+                Content::Layer(layer) => layers.push(d7y_proto::layer_to_wire(layer)),
+                Content::File(file) => files.push(d7y_proto::file_to_wire(file)),
+            }
+        }
         let request = wire::PreheatRequest {
             job: wanted.key(),
             image: wanted.image.0.to_vec(),
-            layers: wanted.layers.iter().map(d7y_proto::layer_to_wire).collect(),
+            layers,
+            files,
             scope: scope.into(),
             percent,
             peers,
@@ -177,7 +185,7 @@ mod tests {
     #[test]
     fn rows_follow_what_the_scheduler_says() {
         use wire::PreheatState::{Done, Fetching};
-        let layer = |n: u8| LayerRef {
+        let layer = |n: u8| d7y_types::LayerRef {
             registry: "r".into(),
             repository: "a".into(),
             digest: Sha256Digest([n; 32]),
@@ -186,7 +194,7 @@ mod tests {
             compression: d7y_types::Compression::None,
             format: d7y_types::Format::Tar,
         };
-        let layers = [layer(1), layer(2)];
+        let layers = [layer(1), layer(2)].map(Content::Layer);
         let image = Sha256Digest([0; 32]);
         let wanted = Wanted {
             job: 1,

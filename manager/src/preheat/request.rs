@@ -8,12 +8,28 @@ use serde::{Deserialize, Serialize};
 /// What a preheat is to do, as its row holds it. No credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PreheatArgs {
-    /// With registry and tag or digest.
+    #[serde(rename = "type", default, skip_serializing_if = "Kind::is_image")]
+    pub kind: Kind,
+    /// An image with registry and tag or digest, or the name of files for people.
     pub url: String,
     pub platform: String,
     pub scope: String,
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub percentage: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    #[default]
+    Image,
+    File,
+}
+
+impl Kind {
+    pub fn is_image(&self) -> bool {
+        *self == Self::Image
+    }
 }
 
 /// Whose disks.
@@ -28,16 +44,22 @@ pub(crate) enum Scope {
 }
 
 impl PreheatArgs {
-    pub fn new(image: &ImageName, platform: &Platform, scope: Scope) -> Self {
+    pub fn new(image: &impl ToString, platform: &Platform, scope: Scope) -> Self {
         let percentage = match scope {
             Scope::Share(percent) => Some(percent),
             _ => None,
         };
-        Self { url: image.to_string(), platform: platform.to_string(), scope: scope.to_string(), percentage }
+        Self {
+            kind: Kind::Image,
+            url: image.to_string(),
+            platform: platform.to_string(),
+            scope: scope.to_string(),
+            percentage,
+        }
     }
 
     pub fn image(&self) -> Option<ImageName> {
-        self.url.parse().ok()
+        self.url.parse().ok().filter(|_| self.kind.is_image())
     }
 
     pub fn platform(&self) -> Option<Platform> {
@@ -145,7 +167,7 @@ mod tests {
             assert_eq!(Scope::parse(text, percentage).ok(), expected, "{text}");
         }
         for scope in [Scope::SingleSeed, Scope::AllSeeds, Scope::AllPeers, Scope::Share(7)] {
-            let args = PreheatArgs::new(&"app".parse().unwrap(), &Platform::own(), scope);
+            let args = PreheatArgs::new(&"app".parse::<ImageName>().unwrap(), &Platform::own(), scope);
             let row: PreheatArgs = serde_json::from_str(&serde_json::to_string(&args).unwrap()).unwrap();
             assert_eq!(row.scope(), Some(scope));
             assert!(row.image().is_some() && row.platform().is_some());

@@ -9,7 +9,7 @@ use axum::{Extension, Json};
 use d7y_manager_db::entity::{job, placement};
 use d7y_manager_db::{JobState, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_origin::image::{ImageName, Platform};
-use d7y_types::LayerRef;
+use d7y_types::{Content, FileRef};
 use http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,9 +17,10 @@ use serde_json::{Value, json};
 use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
+use super::files;
 use super::pages::{PageQuery, time};
 use crate::manager::App;
-use crate::preheat::{OUT_OF_TIME, PreheatArgs, Scope};
+use crate::preheat::{self, OUT_OF_TIME, PreheatArgs, Scope};
 
 /// As Dragonfly has it.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -47,6 +48,9 @@ struct ArgsRequest {
     kind: String,
     /// An image's name, or the URL of its manifest.
     url: String,
+    /// For the type `file`; `url` is then their name for people.
+    #[serde(default)]
+    files: Vec<FileRef>,
     #[serde(default)]
     platform: Option<String>,
     #[serde(default)]
@@ -71,6 +75,7 @@ struct Wanted {
     timeout: Duration,
     /// For which registry.
     login: Option<(String, RegistryLogin)>,
+    resolved: Option<(String, Vec<Content>)>,
 }
 
 impl JobRequest {
@@ -81,10 +86,11 @@ impl JobRequest {
     }
 
     fn check(&self) -> Result<Wanted, ApiError> {
-        if self.kind != "preheat" || !matches!(self.args.kind.as_str(), "image" | "") {
-            return Err(ApiError::bad("only jobs of type preheat with args of type image can be asked for"));
+        if self.kind != "preheat" || !matches!(self.args.kind.as_str(), "image" | "" | "file") {
+            return Err(ApiError::bad(
+                "only jobs of type preheat with args of type image or file can be asked for",
+            ));
         }
-        let image: ImageName = self.args.url.parse().map_err(|error| ApiError::bad(format!("{error}")))?;
         let platform = match self.args.platform.as_deref().filter(|text| !text.is_empty()) {
             Some(text) => text.parse().map_err(|error| ApiError::bad(format!("{error}")))?,
             None => Platform::own(),
@@ -98,8 +104,22 @@ impl JobRequest {
             Duration::ZERO => DEFAULT_TIMEOUT,
             given => given.min(MAX_TIMEOUT),
         };
+        if self.args.kind == "file" {
+            let args = PreheatArgs {
+                kind: preheat::Kind::File,
+                ..PreheatArgs::new(&files::shown(&self.args.url), &platform, scope)
+            };
+            return Ok(Wanted {
+                args,
+                bio,
+                timeout,
+                login: None,
+                resolved: Some(files::tasks(&self.args.files)?),
+            });
+        }
+        let image: ImageName = self.args.url.parse().map_err(|error| ApiError::bad(format!("{error}")))?;
         let login = login(&self.args)?.map(|login| (image.registry.to_ascii_lowercase(), login));
-        Ok(Wanted { args: PreheatArgs::new(&image, &platform, scope), bio, timeout, login })
+        Ok(Wanted { args: PreheatArgs::new(&image, &platform, scope), bio, timeout, login, resolved: None })
     }
 }
 
@@ -122,7 +142,7 @@ pub(super) async fn create(
 
 /// Makes a job that begins at once.
 pub(super) async fn add(app: &App, caller: Caller, request: JobRequest) -> Result<job::Model, ApiError> {
-    let Wanted { args, bio, timeout, login } = request.check()?;
+    let Wanted { args, bio, timeout, login, resolved } = request.check()?;
     let clusters = clusters(app, &request).await?;
     let now = app.clock.wall();
     let new = NewJob {
@@ -133,6 +153,7 @@ pub(super) async fn add(app: &App, caller: Caller, request: JobRequest) -> Resul
         deadline: now.plus(timeout),
         user_id: caller.user_id,
         login,
+        resolved,
     };
     let job = app.db.add_job(&app.vault, new, now).await?;
     app.new_job.notify_one();
@@ -288,10 +309,13 @@ fn result(
 }
 
 /// How far each layer is on each peer.
-fn progress(layers: &[LayerRef], placements: &[placement::Model]) -> Value {
-    let layers = layers
-        .iter()
-        .map(|layer| json!({ "task": layer.task(), "digest": layer.digest, "size": layer.size }));
+fn progress(layers: &[Content], placements: &[placement::Model]) -> Value {
+    let layers = layers.iter().map(|task| match task {
+        Content::Layer(layer) => json!({ "task": layer.task(), "digest": layer.digest, "size": layer.size }),
+        Content::File(file) => {
+            json!({ "task": file.task(), "digest": file.digest, "size": file.version.bytes })
+        }
+    });
     let placements = placements.iter().map(|row| {
         json!({
             "scheduler_cluster_id": row.cluster_id,

@@ -10,6 +10,7 @@ mod clusters;
 mod console;
 mod credentials;
 mod error;
+mod files;
 mod jobs;
 mod live;
 mod login;

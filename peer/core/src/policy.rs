@@ -235,13 +235,18 @@ pub(crate) const ORIGIN_FAILURES: u32 = 12;
 pub(crate) const ORIGIN_FAILURES_ALONE: u32 = 2;
 /// Of a mounted file, from the origin while the swarm is at work: a footer, an index, a first tensor.
 pub(crate) const DETOUR_BYTES: u64 = 16 << 20;
-/// Beyond that a read waits this long for its turn. After 120 s the kernel reports its task as hung.
+/// In so many stretches, within which the kernel's reads lie no further apart than this.
+pub(crate) const DETOUR_PLACES: usize = 2;
+pub(crate) const DETOUR_STEP_BYTES: u64 = 2 << 20;
+/// Who has taken more than one such step in more stretches gives the swarm this long first: a fast origin is there by then.
+pub(crate) const DETOUR_GRACE: Duration = Duration::from_secs(1);
+/// Beyond those bytes a read waits this long for its turn. After 120 s the kernel reports its task as hung.
 pub(crate) const DETOUR_AFTER: Duration = Duration::from_secs(100);
 /// Who has read this much of a mounted file will read all. Nodes that only followed their readers would have nothing to trade; trading from
 /// the first byte on, eight of them had their first tensor after 4.0 s.
 pub(crate) const WANTS_ALL_BYTES: u64 = 32 << 20;
 /// A read of a mounted file that neither swarm nor origin answers fails after this long. The reader of a mapping dies of that.
-pub(crate) const MOUNTED_READ_DEADLINE: Duration = Duration::from_secs(120);
+pub const MOUNTED_READ_DEADLINE: Duration = Duration::from_secs(120);
 /// The same while the swarm is at work: 90 GB at 200 Mbit/s, from an origin that gives no ranges.
 pub(crate) const MOUNTED_READ_LIMIT: Duration = Duration::from_secs(3600);
 /// A file whose opening has failed for a passing reason is opened anew so often for one reader.

@@ -1,4 +1,4 @@
-//! Hubs of models that speak as Hugging Face's does (<https://huggingface.co/docs/hub/api>).
+//! Hubs of models that speak as Hugging Face's does (<https://huggingface.co/docs/hub/api>), and the files of ModelScope.
 //!
 //! The hub says who may have a file, and where its bytes are: for a large one at a signed URL that opens nothing else. Only that
 //! URL goes to other peers; the user's token goes to the hub alone.
@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{AUTHORIZATION, ETAG};
+use http::header::{AUTHORIZATION, ETAG, RANGE};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
 use url::Url;
@@ -19,6 +19,7 @@ use crate::transport::host_and_port;
 
 /// The hub that is meant where nobody names another.
 pub const HUGGING_FACE: &str = "https://huggingface.co";
+pub const MODELSCOPE: &str = "https://modelscope.cn";
 /// A renamed repository leads to its new name, that to the hub's cache.
 const MAX_REDIRECTS: usize = 5;
 
@@ -38,6 +39,8 @@ pub struct HubFile {
     pub commit: HeaderValue,
     /// The name under which clients keep it.
     pub entity_tag: HeaderValue,
+    /// Its name in Xet, if it is kept there.
+    pub xet_hash: Option<HeaderValue>,
 }
 
 /// The hub's word on a file.
@@ -119,10 +122,59 @@ impl Hub {
         Ok(Resolved::File(Box::new(found)))
     }
 
-    /// `hf://ORG/NAME/PATH` for such a URL.
+    /// A GET of one byte, of which no redirect is followed: signed URLs may refuse a HEAD.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn peek(&self, url: &str, mut headers: HeaderMap) -> Result<Response<Incoming>, OriginError> {
+        headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+        self.forwarder.ask(Method::GET, url, headers).await
+    }
+
+    /// The place outside of the hub to which this answer leads.
+    pub fn storage_of<B>(&self, asked: &Url, answer: &Response<B>) -> Option<Url> {
+        location(asked, answer.headers())
+            .ok()
+            .filter(|next| is_redirect(answer.status()) && self.path_of(next).is_none())
+    }
+
+    /// The file at such a place, if that says its length and its sha256, as ModelScope's storage does.
+    pub async fn stored(&self, url: Url) -> Option<FileRef> {
+        let answer = self
+            .peek(url.as_str(), HeaderMap::new())
+            .await
+            .ok()
+            .filter(|answer| answer.status().is_success())?;
+        let (digest, bytes) = (
+            digest_of(answer.headers().get("x-linked-etag")?)?,
+            version_of(answer.status(), answer.headers()).bytes?,
+        );
+        let file = FileRef::new(url.into(), FileVersion { bytes: Some(bytes), ..FileVersion::default() });
+        Some(FileRef { digest: Some(digest), tag: self.endpoint().to_owned(), ..file })
+    }
+
+    /// `ms://ORG/NAME/PATH` for the URL of a file at ModelScope.
+    pub fn title_at_modelscope(&self, url: &Url) -> Option<String> {
+        let repository =
+            self.path_of(url)?.split('?').next()?.strip_prefix("/api/v1/")?.strip_suffix("/repo")?;
+        let (_, path) = url.query_pairs().find(|(name, _)| name == "FilePath")?;
+        Some(format!("ms://{}/{path}", repository.strip_prefix("models/").unwrap_or(repository)))
+    }
+
+    /// `hf://ORG/NAME/PATH` for the URL of a file at Hugging Face.
     pub fn title(&self, url: &Url) -> Option<String> {
         let (repository, rest) = self.path_of(url)?.split('?').next()?.split_once("/resolve/")?;
         Some(format!("hf:/{repository}/{}", rest.split_once('/')?.1))
+    }
+}
+
+impl HubFile {
+    /// The URL or path by which it was found, with the commit in place of a branch.
+    pub fn pin(&self, asked: &str) -> Option<String> {
+        let (repository, rest) = asked.split_once("/resolve/")?;
+        let commit =
+            self.commit.to_str().ok().filter(|commit| commit.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
+        Some(format!("{repository}/resolve/{commit}/{}", rest.split_once('/')?.1))
     }
 }
 
@@ -130,13 +182,16 @@ fn headers(authorization: Option<&HeaderValue>) -> HeaderMap {
     authorization.map(|value| (AUTHORIZATION, value.clone())).into_iter().collect()
 }
 
+fn digest_of(entity_tag: &HeaderValue) -> Option<Sha256Digest> {
+    format!("sha256:{}", entity_tag.to_str().ok()?.trim_matches('"')).parse().ok()
+}
+
 fn file_of(url: Url, answer: &Response<Incoming>, authorization: Option<&HeaderValue>) -> Option<HubFile> {
     let said = answer.headers();
     let commit = said.get("x-repo-commit")?.clone();
     let entity_tag = said.get("x-linked-etag").or_else(|| said.get(ETAG))?.clone();
     // Of files in Git LFS and Xet it is their sha256, of others Git's SHA-1.
-    let digest: Option<Sha256Digest> =
-        format!("sha256:{}", entity_tag.to_str().ok()?.trim_matches('"')).parse().ok();
+    let digest = digest_of(&entity_tag);
     let mut access = FileAccess::of_stranger();
     let (url, version) = match answer.status() {
         StatusCode::OK => {
@@ -155,5 +210,6 @@ fn file_of(url: Url, answer: &Response<Incoming>, authorization: Option<&HeaderV
         access,
         commit,
         entity_tag,
+        xet_hash: said.get("x-xet-hash").cloned(),
     })
 }

@@ -58,7 +58,7 @@ pub use file::{FileAccess, FileStream, HeaderError, file_url, version_of};
 pub use forward::{Forwarder, StreamedBody};
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
-pub use hub::{HUGGING_FACE, Hub, HubFile, Resolved};
+pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use object_stores::{SIGNED_FOR, StoreTransport};
 pub use origin::Origin;
 pub use pace::READ_DEADLINE;

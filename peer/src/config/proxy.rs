@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use d7y_chassis::config::{Fault, Secret, Validate};
+use d7y_chassis::config::{ByteSize, Fault, Secret, Validate};
 use d7y_origin::{HUGGING_FACE, Hub};
 use http::uri::Authority;
 use regex::Regex;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// Packages, archives, disk images, weights, and what is named by its digest. Not everything: the origin is sent a HEAD first, and
 /// that uses up a link which works once.
-const DOWNLOADS: &str = r"\.(7z|apk|bin|bz2|ckpt|conda|crate|deb|gem|gguf|gz|img|iso|jar|onnx|parquet|pt|pth|qcow2|rpm|safetensors|tar|tgz|whl|xz|zip|zst)$|[0-9a-f]{64}";
+const DOWNLOADS: &str = r"\.(7z|apk|bin|bz2|ckpt|conda|crate|deb|gem|gguf|gz|img|iso|jar|mar|onnx|parquet|pt|pth|qcow2|rpm|safetensors|tar|tgz|whl|xz|zip|zst)$|[0-9a-f]{64}";
 
 /// An HTTP proxy, for `http_proxy` and `https_proxy`: downloads come through the swarm, and all else is passed on.
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
@@ -68,6 +68,10 @@ pub struct HubConfig {
     pub listen: Option<SocketAddr>,
     /// The hub itself, or a mirror of it; also for `d7y get hf://`.
     pub endpoint: String,
+    /// The same of ModelScope, whose clients are given `http://LISTEN/-/modelscope` as `MODELSCOPE_ENDPOINT`; also for `d7y get ms://`.
+    pub modelscope_endpoint: String,
+    /// Files from this size on are offered by Xet: huggingface_hub takes none of over 50 GB in another way.
+    pub xet_from: ByteSize,
 }
 
 impl Default for ProxyConfig {
@@ -89,7 +93,12 @@ impl Default for ProxyConfig {
 
 impl Default for HubConfig {
     fn default() -> Self {
-        Self { listen: None, endpoint: HUGGING_FACE.into() }
+        Self {
+            listen: None,
+            endpoint: HUGGING_FACE.into(),
+            modelscope_endpoint: d7y_origin::MODELSCOPE.into(),
+            xet_from: ByteSize::gib(46),
+        }
     }
 }
 
@@ -139,8 +148,12 @@ impl Validate for ProxyConfig {
 
 impl Validate for HubConfig {
     fn validate(&self) -> Vec<Fault> {
-        let fault = |_| Fault::new("endpoint", "must be an http or https URL without login and query");
-        Hub::parse(&self.endpoint).err().map(fault).into_iter().collect()
+        let faulty = [("endpoint", &self.endpoint), ("modelscopeEndpoint", &self.modelscope_endpoint)]
+            .into_iter()
+            .filter(|(_, url)| Hub::parse(url).is_err());
+        faulty
+            .map(|(key, _)| Fault::new(key, "it is an http or https URL, without login and query"))
+            .collect()
     }
 }
 

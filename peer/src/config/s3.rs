@@ -63,23 +63,15 @@ pub struct S3Store {
     pub secret_access_key: Secret,
     /// For this long an object is given again without asking the store whether it has changed. Writes through this peer are seen at once.
     pub revalidate_after: HumanDuration,
-    /// Fetch each object that was written through this peer, so that the seed and this node have it before anybody asks.
-    pub preheat_writes: bool,
+    /// So many seeds, and this node, fetch each object that was written through this peer, before anybody asks for it; 0 for none.
+    pub replicas: u8,
 }
 
 impl Default for S3Store {
     fn default() -> Self {
         let (buckets, endpoint, access_key_id, secret_access_key) = Default::default();
         let (region, revalidate_after) = ("us-east-1".into(), HumanDuration::from_secs(0));
-        Self {
-            buckets,
-            endpoint,
-            region,
-            access_key_id,
-            secret_access_key,
-            revalidate_after,
-            preheat_writes: false,
-        }
+        Self { buckets, endpoint, region, access_key_id, secret_access_key, revalidate_after, replicas: 0 }
     }
 }
 

@@ -71,7 +71,7 @@ impl Deliveries {
         range: ByteRange,
     ) -> BoxStream<'static, io::Result<Bytes>> {
         if range.offset == 0 && range.length >= GLANCE_BYTES && Some(range.length) < file.version.bytes {
-            self.wanted_whole.lock().put(file.task(), ());
+            self.expect_all(file.task());
         }
         let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
         let mut download = Download {
@@ -97,6 +97,11 @@ impl Deliveries {
             download.delivery.stalled(Stall::Silent);
         }
         stream::try_unfold(download, async |mut it| Ok(it.next().await?.map(|bytes| (bytes, it)))).boxed()
+    }
+
+    /// A program is about to ask for all parts of a file, side by side.
+    pub fn expect_all(&self, task: TaskId) {
+        self.wanted_whole.lock().put(task, ());
     }
 
     pub fn unshared(&self, file: &FileRef, range: ByteRange) -> Option<Unshared> {

@@ -262,6 +262,21 @@ impl Upstream {
         }
     }
 
+    /// Has a seed open a task, of which it then fetches all by itself. False where it does not.
+    pub async fn have_opened(&self, seed: &str, content: &Content) -> bool {
+        let open = Open::new(content);
+        let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, CONNECT_TIMEOUT).await else {
+            return false;
+        };
+        loop {
+            match stream.next(IDLE_TIMEOUT).await {
+                Ok(Opened::Index(_)) => return true,
+                Ok(Opened::Failed { .. }) | Err(_) => return false,
+                Ok(_) => {}
+            }
+        }
+    }
+
     /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
     /// damaged.
     pub async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {

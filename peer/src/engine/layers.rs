@@ -27,7 +27,7 @@ use crate::engine::follow::Upstream;
 use crate::engine::haves::Haves;
 use crate::engine::metrics::{Metrics, opened};
 use crate::engine::names::Names;
-use crate::engine::openings::{Asker, Join, Openings, Outcome, Progress, Reporter};
+use crate::engine::openings::{Asker, Join, Open, Openings, Outcome, Progress, Reporter};
 use crate::engine::ranges::Ranges;
 use crate::engine::rates::Rates;
 use crate::engine::recheck::Rechecker;
@@ -73,12 +73,6 @@ pub struct Layers {
     pub cases: Mutex<BackToSource>,
     /// Layers that were hashed because somebody doubted them, and when.
     pub rechecked: Mutex<HashMap<Sha256Digest, Instant>>,
-}
-
-/// What a caller of `open` follows.
-pub enum Open {
-    Ready(Arc<Layer>),
-    Following(watch::Receiver<Progress>),
 }
 
 /// The parts that [`Layers::new`] puts together.

@@ -57,7 +57,9 @@ impl Opening {
             &self.progress.borrow().outcome,
             Some(Outcome::Failed(OpenFailure { code: FailureCode::NotTaken, .. }))
         );
-        self.content.is_same_as(content) && (source(&self.content) == source(content) || of_bytes)
+        self.content.is_same_as(content)
+            && self.content.is_at_same_place(content)
+            && (source(&self.content) == source(content) || of_bytes)
     }
 
     fn is_supplied(&self) -> bool {
@@ -90,6 +92,15 @@ impl Openings {
             opening.failed_until.is_none_or(|until| now < until && !other)
         });
         if let Some(opening) = openings.get(&task) {
+            if !opening.content.is_at_same_place(content) {
+                return Err(OpenFailure {
+                    passing: true,
+                    ..OpenFailure::new(
+                        FailureCode::Unavailable,
+                        "it is being read under another name; ask again",
+                    )
+                });
+            }
             opening.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
             return Ok(Join::Follow(opening.progress.clone()));
         }
@@ -214,6 +225,25 @@ pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Outcome {
     // snapshotter would leave the layer to containerd.
     tokio::time::sleep(policy::CONNECTIONS_CLOSE).await;
     Outcome::Failed(lost())
+}
+
+/// What a caller of `open` follows.
+pub enum Open {
+    Ready(Arc<d7y_store::Layer>),
+    Following(watch::Receiver<Progress>),
+}
+
+impl Open {
+    /// Waits for the task's table.
+    pub async fn ready(self) -> Result<Arc<d7y_store::Layer>, OpenFailure> {
+        match self {
+            Self::Ready(task) => Ok(task),
+            Self::Following(progress) => match outcome(progress).await {
+                Outcome::Ready(task) => Ok(task),
+                Outcome::Failed(failure) => Err(failure),
+            },
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The bytes of a file in order, as soon as they are here: for who cannot wait until it is whole.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -19,8 +20,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::failure::OpenFailure;
 use crate::engine::fetch::{FetchError, Uncached};
-use crate::engine::layers::{Layers, Open};
-use crate::engine::openings::{Outcome, Progress};
+use crate::engine::layers::Layers;
+use crate::engine::openings::{Open, Outcome, Progress};
 
 /// Made readable at once: whole pieces, of whatever length.
 const WINDOW_BYTES: u64 = 1 << 20;
@@ -47,18 +48,7 @@ pub fn read(
     access: FileAccess,
     range: ByteRange,
 ) -> BoxStream<'static, Result<Part, OpenFailure>> {
-    let (rest, buffers) = (range.offset..range.end(), VecDeque::new());
-    let reader = Reader {
-        layers,
-        file,
-        access,
-        rest,
-        buffers,
-        state: State::Closed,
-        failures: 0,
-        may_be_far: true,
-        has_room: true,
-    };
+    let reader = Reader::new(layers, file, access, range);
     // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
     let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
         let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
@@ -75,6 +65,66 @@ pub fn bytes(layers: Arc<Layers>, file: Content, range: ByteRange) -> BoxStream<
         Err(failure) => Some(Err(io::Error::other(failure.message))),
     });
     bytes.boxed()
+}
+
+/// The answer to [`find`].
+pub enum Found {
+    /// At its own offset.
+    In(Arc<File>),
+    Bytes(Vec<u8>),
+    FarAhead,
+    NoRoom,
+}
+
+/// All of a short range, for who can read it from the disk himself: that saves five copies.
+pub async fn find(
+    layers: Arc<Layers>,
+    file: Content,
+    access: FileAccess,
+    range: ByteRange,
+    far: Far,
+) -> Result<Found, OpenFailure> {
+    let mut reader = Reader::new(layers, file, access, range);
+    reader.may_be_far = far == Far::Say;
+    loop {
+        match reader.state.clone() {
+            State::Closed => reader.open().await?,
+            State::Known { task, .. } => {
+                let uncached =
+                    reader.layers.make_readable(&task, range, None).await.map_err(unavailable)?.uncached;
+                let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+                if pieces.all(|number| task.readable().get(number)) {
+                    return Ok(Found::In(task.device_file().clone()));
+                }
+                return assemble(task, range, uncached)
+                    .await
+                    .map(Found::Bytes)
+                    .map_err(|error| OpenFailure::internal(&error));
+            }
+            State::Following(progress) => {
+                // Pieces are proven in their order.
+                reader.rest.start = range.end() - 1;
+                let last = reader.follow(progress.clone()).await?;
+                let staged =
+                    progress.borrow().staging.as_ref().and_then(|staging| staging.proven_at(range.end() - 1));
+                match (last, staged) {
+                    (Some(Part::FarAhead), _) => return Ok(Found::FarAhead),
+                    (Some(Part::NoRoom), _) => return Ok(Found::NoRoom),
+                    (Some(_), Some((_, place))) if place.length > 0 => return Ok(Found::In(place.file)),
+                    // Of zeros nothing is written, so the file may end before them.
+                    (Some(_), Some(_)) => return reader.gather(range).await.map(Found::Bytes),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+/// The answer to a range that is [`Part::FarAhead`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Far {
+    Say,
+    Wait,
 }
 
 struct Reader {
@@ -102,6 +152,21 @@ enum State {
 }
 
 impl Reader {
+    fn new(layers: Arc<Layers>, file: Content, access: FileAccess, range: ByteRange) -> Self {
+        let (rest, buffers) = (range.offset..range.end(), VecDeque::new());
+        Self {
+            layers,
+            file,
+            access,
+            rest,
+            buffers,
+            state: State::Closed,
+            failures: 0,
+            may_be_far: true,
+            has_room: true,
+        }
+    }
+
     async fn next(&mut self) -> Result<Option<Part>, OpenFailure> {
         while !self.rest.is_empty() {
             let part = match self.state.clone() {
@@ -117,6 +182,17 @@ impl Reader {
             return Ok(Some(part));
         }
         Ok(None)
+    }
+
+    async fn gather(mut self, range: ByteRange) -> Result<Vec<u8>, OpenFailure> {
+        self.rest = range.offset..range.end();
+        let mut all = Vec::with_capacity(range.length as usize);
+        while let Some(part) = self.next().await? {
+            if let Part::Bytes(_, bytes) = part {
+                all.extend_from_slice(&bytes);
+            }
+        }
+        Ok(all)
     }
 
     async fn open(&mut self) -> Result<(), OpenFailure> {
@@ -136,7 +212,8 @@ impl Reader {
         let table = self.layers.wake(&task).await.map_err(unavailable)?;
         let wanted = task.chunks_in(self.up_to(u64::MAX)).map_err(|error| OpenFailure::internal(&error))?;
         let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
-        if !missing.is_empty() {
+        // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
+        if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES {
             self.layers.engage(&task).await;
             self.layers.fetcher.complete(task.clone(), missing).await;
         }

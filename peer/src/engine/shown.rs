@@ -45,7 +45,7 @@ impl Shown {
 
     /// Whether the layer came from the registry that is named. Of a file each asker has asked its host.
     pub fn is_by(&self, known: &Layer, content: &Content) -> bool {
-        is_same(known.reference(), content) || self.shown.lock().get(&claim(content)).is_some()
+        is_of_same_registry(known.reference(), content) || self.shown.lock().get(&claim(content)).is_some()
     }
 
     /// Joins the look at a registry; with a reporter, the caller has to look.
@@ -80,8 +80,13 @@ impl Shown {
     }
 }
 
-/// Whether both are said to be at one registry. Files that are no blobs are asked for at their hosts by whoever wants them.
+/// True when what is read under one name may be given under the other before it is whole.
 pub fn is_same(one: &Content, other: &Content) -> bool {
+    is_of_same_registry(one, other) && one.is_at_same_place(other)
+}
+
+/// Whether both are said to be at one registry. Files that are no blobs are asked for at their hosts by whoever wants them.
+fn is_of_same_registry(one: &Content, other: &Content) -> bool {
     match (one, other) {
         (Content::File(one), Content::File(other)) if one.blob().is_none() && other.blob().is_none() => true,
         // Their names come from clients, with the ports.

@@ -34,6 +34,9 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// A client that takes nothing, or whose machine does not answer, for this long is cut off: others wait for its place.
 const STALLED_SECONDS: u32 = 120;
 
+/// For the rest of an upload that was refused.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Each with the address that the configuration names.
 pub struct Listeners(Vec<(SocketAddr, TcpListener)>);
 
@@ -119,8 +122,17 @@ impl Doors {
             // An idle connection is not to hold the room of an answer.
             Box::pin(async move { Ok::<_, Infallible>(this.answer(request, &visit).await) })
         });
-        let served = web::http1().serve_connection(TokioIo::new(stream), service).with_upgrades();
-        served.await.map_err(io::Error::other)
+        let mut served = web::http1().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        (&mut served).await.map_err(io::Error::other)?;
+        // Closed with input unread it would be reset, and a client that is still sending would not see why it was refused (RFC 9112, section 9.6).
+        if let Some(parts) = served.into_parts() {
+            tokio::time::timeout(
+                LINGER_TIMEOUT,
+                tokio::io::copy(&mut parts.io.into_inner(), &mut tokio::io::sink()),
+            )
+            .await??;
+        }
+        Ok(())
     }
 
     async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> Answer {
@@ -133,7 +145,7 @@ impl Doors {
             Self { s3: Some(s3), hub, .. }
                 if s3::is_signed(&request) || (hub.is_none() && !is_of_registry) =>
             {
-                s3.answer(request, visit).await
+                s3.answer(request).await
             }
             Self { mirror: Some(mirror), hub, .. } if is_of_registry || hub.is_none() => {
                 mirror.answer(&request).await

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use d7y_origin::{FileAccess, Forwarder, OriginError};
-use d7y_types::FileRef;
+use d7y_types::{ByteRange, FileRef, TaskId};
 use futures_util::StreamExt;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
@@ -103,6 +103,15 @@ impl Gateway {
         });
         let body = web::begun(parts.boxed()).await.map_err(|_| Bypass("failed"))?;
         Ok(self.ended(head.map(|_| body), way, status))
+    }
+
+    pub fn has_room_for(&self, file: &FileRef) -> bool {
+        self.deliveries.unshared(file, ByteRange::new(0, 0)) != Some(Unshared::TooLarge)
+    }
+
+    /// As [`Deliveries::expect_all`].
+    pub fn expect_all(&self, task: TaskId) {
+        self.deliveries.expect_all(task);
     }
 
     /// Sends a request with an absolute URI on, and its answer back.

@@ -14,16 +14,16 @@ use d7y_proto::local::{FileBytes, FileProgress, GetFile, Priority, ReadFile, Rea
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Sha256Digest, TaskId};
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use futures_util::{FutureExt, TryStreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use crate::engine::failure::{OpenFailure, of_origin, reason};
-use crate::engine::layers::{Layers, Open};
-use crate::engine::openings::{self, Outcome};
-use crate::engine::reader::{self, Part};
+use crate::engine::layers::Layers;
+
+use crate::engine::reader::{self, Far, Found};
 
 /// Hashed at once.
 const READ_BYTES: usize = 1 << 20;
@@ -125,7 +125,8 @@ pub async fn read(
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
-    if offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size) {
+    if length == 0 || offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size)
+    {
         return Answer::failure(Reason::Invalid, "the range lies outside the file");
     }
     let (mut is_alive, no_room) =
@@ -135,25 +136,22 @@ pub async fn read(
         if is_too_large(layers, &file) {
             return Err(no_room());
         }
-        let (mut parts, mut bytes) = (
-            reader::read(layers.clone(), Content::File(file), access, ByteRange::new(offset, length)),
-            Vec::new(),
-        );
-        while let Some(part) = parts.try_next().await? {
-            match part {
-                Part::Bytes(_, part) => {
-                    bytes.reserve_exact(length as usize - bytes.len());
-                    bytes.extend_from_slice(&part);
-                }
-                Part::FarAhead if waits_far_ahead => {}
-                Part::FarAhead => break,
-                Part::NoRoom => return Err(no_room()),
-            }
+        let far = if waits_far_ahead { Far::Wait } else { Far::Say };
+        let with = |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
+        match reader::find(layers.clone(), Content::File(file), access, ByteRange::new(offset, length), far)
+            .await?
+        {
+            Found::In(file) => Ok(Answer {
+                descriptor: Some(file.try_clone().map_err(|error| OpenFailure::internal(&error))?.into()),
+                ..with(Vec::new())
+            }),
+            Found::Bytes(bytes) => Ok(with(bytes)),
+            Found::FarAhead => Ok(with(Vec::new())),
+            Found::NoRoom => Err(no_room()),
         }
-        Ok(bytes)
     };
     let refusal = match tokio::time::timeout(deadline, gathering).await {
-        Ok(Ok(bytes)) => return Answer::of(response::Kind::FileBytes(FileBytes { bytes })),
+        Ok(Ok(answer)) => return answer,
         Err(_) if is_alive() => return Answer::of(response::Kind::FileBytes(FileBytes::default())),
         Err(_) => Answer::failure(Reason::Deadline, "the swarm brings nothing of it"),
         Ok(Err(failure)) => refuse(&failure),
@@ -252,13 +250,7 @@ async fn whole(
     file: &Content,
     (access, lane): (FileAccess, Lane),
 ) -> Result<Arc<Layer>, OpenFailure> {
-    let task = match layers.open_file(file, access).await? {
-        Open::Ready(task) => task,
-        Open::Following(progress) => match openings::outcome(progress).await {
-            Outcome::Ready(task) => task,
-            Outcome::Failed(failure) => return Err(failure),
-        },
-    };
+    let task = layers.open_file(file, access).await?.ready().await?;
     let brought = layers.make_whole(&task, lane).await;
     let brought = brought.map_err(|error| OpenFailure::new(FailureCode::Unavailable, error.to_string()))?;
     if !brought.uncached.is_empty() {

@@ -2,7 +2,10 @@
 //!
 //! Every request goes to the hub with the client's own token, so the hub alone says who gets what. The bytes of files come through
 //! the swarm. Clients would fetch them elsewhere if they learnt where: so no redirect to the hub's storage reaches them, and no
-//! hash of Xet, neither in a header nor in a listing.
+//! hash of Xet but with this peer as its server (`xet`). Paths below `/-/` are this peer's own; one of them is `modelscope`.
+
+mod modelscope;
+mod xet;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -27,8 +30,6 @@ use crate::engine::metrics::Way;
 use crate::front::gateway::{Bypass, Gateway, Offer};
 use crate::front::web::{self, Answer, Visit};
 
-/// huggingface_hub takes a larger file by Xet only (`MAX_HTTP_DOWNLOAD_SIZE`): it is left to the hub.
-const MAX_FILE_BYTES: u64 = 50_000_000_000;
 /// A page of a listing has 1,000 entries of some hundred bytes.
 const MAX_LISTING_BYTES: usize = 8 << 20;
 /// Of all listings that are held in memory.
@@ -44,6 +45,9 @@ type Question = (Url, Option<blake3::Hash>);
 pub struct HubEndpoint {
     gateway: Arc<Gateway>,
     hub: Hub,
+    modelscope: Hub,
+    xet_from: u64,
+    tickets: xet::Tickets,
     resolved: Mutex<LruCache<Question, (Instant, Box<HubFile>)>>,
     listings: Arc<Semaphore>,
 }
@@ -59,6 +63,9 @@ impl HubEndpoint {
     pub fn new(gateway: Arc<Gateway>, config: &HubConfig) -> Result<Self, OriginError> {
         let hub = Hub::new(&config.endpoint, gateway.forwarder.clone())?;
         Ok(Self {
+            modelscope: Hub::new(&config.modelscope_endpoint, gateway.forwarder.clone())?,
+            xet_from: config.xet_from.as_u64(),
+            tickets: xet::Tickets::default(),
             gateway,
             hub,
             resolved: Mutex::new(LruCache::new(MAX_RESOLVED)),
@@ -66,7 +73,21 @@ impl HubEndpoint {
         })
     }
 
-    pub async fn answer(&self, mut request: Request<Incoming>, visit: &Visit) -> Answer {
+    pub async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> Answer {
+        let path = request.uri().to_string();
+        if let Some(path) = path.strip_prefix(modelscope::PREFIX) {
+            modelscope::answer(&self.gateway, &self.modelscope, path, request, visit).await
+        } else if let Some(path) = path.strip_prefix(xet::PREFIX) {
+            self.xet(path, request.headers()).await
+        } else if path.starts_with("/-/") || path.starts_with("/api/v1/") {
+            // Its token is none of Hugging Face's business.
+            self.gateway.refuse(StatusCode::BAD_REQUEST, "MODELSCOPE_ENDPOINT ends with /-/modelscope")
+        } else {
+            self.hugging_face(request, visit).await
+        }
+    }
+
+    async fn hugging_face(&self, mut request: Request<Incoming>, visit: &Visit) -> Answer {
         let url = request.uri().path_and_query().and_then(|path| self.hub.url(path.as_str()));
         let Some((uri, url)) = url.and_then(|url| Some((url.as_str().parse().ok()?, url))) else {
             return self.gateway.refuse(StatusCode::BAD_REQUEST, "this is no path of the hub");
@@ -95,7 +116,7 @@ impl HubEndpoint {
     }
 
     async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<Answer, Bypass> {
-        let HubFile { file, access, commit, entity_tag } = match self.resolve(request, url).await {
+        let found = match self.resolve(request.method(), url, request.headers().get(AUTHORIZATION)).await {
             Ok(Resolved::File(found)) => *found,
             // Loaders look for many files that a model need not have.
             Ok(Resolved::Other(answer))
@@ -106,23 +127,31 @@ impl HubEndpoint {
             Ok(Resolved::Other(_)) => return Err(Bypass("status")),
             Err(error) => return Ok(self.gateway.fail(&error)),
         };
-        let size = file.version.bytes.filter(|size| *size <= MAX_FILE_BYTES).ok_or(Bypass("too-large"))?;
-        let headers = HeaderMap::from_iter([
+        let size = found.file.version.bytes.ok_or(Bypass("no-length"))?;
+        let by_xet =
+            if size >= self.xet_from { self.offer_by_xet(request, &found).await? } else { HeaderMap::new() };
+        let HubFile { file, access, commit, entity_tag, .. } = found;
+        let mut headers = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
             (ETAG, entity_tag),
             (HeaderName::from_static("x-repo-commit"), commit),
         ]);
         if request.method() == Method::HEAD {
             self.gateway.count(Way::passed);
+            headers.extend(by_xet);
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
         self.gateway.give(request.headers(), Offer { file, access, headers }).await
     }
 
-    async fn resolve(&self, request: &Request<Incoming>, url: &Url) -> Result<Resolved, OriginError> {
-        let token = request.headers().get(AUTHORIZATION);
+    async fn resolve(
+        &self,
+        method: &Method,
+        url: &Url,
+        token: Option<&HeaderValue>,
+    ) -> Result<Resolved, OriginError> {
         let question = (url.clone(), token.map(|token| blake3::hash(token.as_bytes())));
-        if request.method() == Method::GET
+        if method == Method::GET
             && let Some((when, file)) = self.resolved.lock().get(&question)
             && when.elapsed() < RESOLVED_STANDS
         {
@@ -182,8 +211,7 @@ impl AsRef<[u8]> for Page {
 
 fn without_xet(page: Bytes) -> Bytes {
     let Ok(Value::Array(mut entries)) = serde_json::from_slice(&page) else { return page };
-    let given_here = entries.iter_mut().filter(|entry| entry["size"].as_u64() <= Some(MAX_FILE_BYTES));
-    given_here.filter_map(Value::as_object_mut).for_each(|entry| drop(entry.remove("xetHash")));
+    entries.iter_mut().filter_map(Value::as_object_mut).for_each(|entry| drop(entry.remove("xetHash")));
     Value::Array(entries).to_string().into()
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::failure::OpenFailure;
-use crate::engine::layers::{self, Layers};
+use crate::engine::layers::Layers;
 use crate::engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
 use d7y_types::FailureCode;
 
@@ -53,11 +53,11 @@ impl Provider for Uploads {
                 layers.take_grant(&open.content, grant);
             }
             let last = match layers.open(&open.content, Asker::Peer).await {
-                Ok(layers::Open::Ready(ready)) => match open.purpose {
+                Ok(openings::Open::Ready(ready)) => match open.purpose {
                     Purpose::Index => index_of(ready).await,
                     Purpose::Refill => refilling(&layers, &ready, (&asker.peer_id, open.first_wanted())),
                 },
-                Ok(layers::Open::Following(progress)) if open.purpose == Purpose::Refill => {
+                Ok(openings::Open::Following(progress)) if open.purpose == Purpose::Refill => {
                     promise(
                         &tasks,
                         &promised,
@@ -67,7 +67,7 @@ impl Provider for Uploads {
                     let refilled = refilled(&layers, progress, (&asker.peer_id, open.first_wanted()), &send);
                     closing.run_until_cancelled(refilled).await.unwrap_or_else(stopping)
                 }
-                Ok(layers::Open::Following(progress)) => match relay_for(&open, &progress) {
+                Ok(openings::Open::Following(progress)) => match relay_for(&open, &progress) {
                     Some(relay) => Opening::Elsewhere(relay.to_string()),
                     None => Follower::new(&open, asker.peer_id, &send, closing).follow(progress).await,
                 },

@@ -22,6 +22,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use d7y_chassis::tasks::OnEnd;
 use d7y_origin::{FileAccess, StreamedBody, version_of};
 use d7y_types::{Content, FileRef, Lane};
 use futures_util::TryStreamExt;
@@ -39,11 +40,11 @@ use self::heads::Heads;
 use self::store::{Store, of_upload};
 use self::upload::Upload;
 use crate::config::{ANY_BUCKET, S3Config, S3Key};
-use crate::engine::layers::{Layers, Open};
+use crate::engine::layers::Layers;
 use crate::engine::metrics::Way;
-use crate::engine::openings::{self, Outcome};
+
 use crate::front::gateway::{Bypass, Gateway, Offer, end_to_end};
-use crate::front::web::{self, Answer, Visit};
+use crate::front::web::{self, Answer};
 
 const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
 /// The headers of S3's own that change nothing of an object's bytes, or of who gets them.
@@ -54,8 +55,9 @@ const STORES_OWN: [&str; 5] = ["admin", "buckets", "minio", "namespaces", "table
 const MAX_XML_BYTES: usize = 2 << 20;
 /// Then the call itself is passed on.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
-/// Of written objects at once; further ones come when they are first read.
+/// Of written objects at once, and with those that wait; further ones come when they are first read.
 const MAX_PREHEATS: usize = 64;
+const MAX_WAITING: usize = 4096;
 
 pub struct S3Gateway {
     gateway: Gateway,
@@ -64,6 +66,7 @@ pub struct S3Gateway {
     stores: Vec<Store>,
     heads: Mutex<Heads>,
     preheats: Semaphore,
+    waiting: Semaphore,
 }
 
 impl S3Gateway {
@@ -78,13 +81,14 @@ impl S3Gateway {
             keys: config.keys.clone(),
             heads: Mutex::new(Heads::new()),
             preheats: Semaphore::new(MAX_PREHEATS),
+            waiting: Semaphore::new(MAX_WAITING),
         }))
     }
 
-    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> Answer {
+    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Answer {
         let (expects, is_empty) =
             (request.headers().contains_key(EXPECT), hyper::body::Body::is_end_stream(request.body()));
-        let answering = async { without_credentials(self.carry_out(request, visit).await?).await };
+        let answering = async { without_credentials(self.carry_out(request).await?).await };
         let mut answer = answering.await.unwrap_or_else(|error| {
             self.gateway.count(if error.0 == Code::ServiceUnavailable { Way::failed } else { Way::refused });
             error.answer()
@@ -96,11 +100,7 @@ impl S3Gateway {
         answer
     }
 
-    async fn carry_out(
-        self: &Arc<Self>,
-        request: Request<Incoming>,
-        visit: &Visit,
-    ) -> Result<Answer, S3Error> {
+    async fn carry_out(self: &Arc<Self>, request: Request<Incoming>) -> Result<Answer, S3Error> {
         let (head, body) = request.into_parts();
         let mut call = Call::parse(head.method, &head.uri, head.headers)?;
         let (key, chain) =
@@ -128,10 +128,10 @@ impl S3Gateway {
             return Ok(self.gateway.pass_back(store.send(call, body).await?, why));
         }
         let body = if call.query.get("delete").is_some() { deletions(&call, body).await? } else { body };
-        let is_preheated = store.config.preheat_writes && makes_object(&call);
-        let mut write = Write { s3: self.clone(), resource: call.resource.clone(), preheat: None };
+        let is_preheated = store.config.replicas > 0 && makes_object(&call);
+        let mut write = Write { s3: self.clone(), resource: call.resource.clone(), is_replicated: false };
         let answer = self.gateway.pass_back(store.send(call, body).await?, why);
-        write.preheat = (is_preheated && answer.status().is_success()).then(|| visit.clone());
+        write.is_replicated = is_preheated && answer.status().is_success();
         write.forget();
         Ok(answer.map(|body| body.inspect_frame(move |_| write.forget()).boxed_unsync()))
     }
@@ -223,19 +223,19 @@ impl S3Gateway {
 
     /// Nothing where it fails: the object then comes when it is read.
     async fn preheat(&self, resource: Resource) -> Option<()> {
-        let _place = self.preheats.try_acquire().ok()?;
-        let Offer { file, access, .. } = self
-            .offer(self.store(&resource.bucket).ok()?, (resource, false), &Query::default())
-            .await
-            .ok()?;
+        let _places = (self.waiting.try_acquire().ok()?, self.preheats.acquire().await);
+        let store = self.store(&resource.bucket).ok()?;
+        let Offer { file, access, .. } =
+            self.offer(store, (resource, false), &Query::default()).await.ok()?;
         file.version.bytes.filter(|bytes| *bytes <= self.layers.store.usage().limit_bytes)?;
-        let task = match self.layers.open_file(&Content::File(file), access).await.ok()? {
-            Open::Ready(task) => task,
-            Open::Following(progress) => match openings::outcome(progress).await {
-                Outcome::Ready(task) => task,
-                Outcome::Failed(_) => return None,
-            },
-        };
+        let (file, upstream) = (Content::File(file), &self.layers.upstream);
+        let task = self.layers.open_file(&file, access).await.ok()?.ready().await.ok()?;
+        let mut wanted = store.config.replicas;
+        for seed in upstream.seeds.of(file.task()) {
+            if wanted > 0 && upstream.have_opened(&seed.address, &file).await {
+                wanted -= 1;
+            }
+        }
         self.layers.make_whole(&task, Lane::Background).await.ok().map(drop)
     }
 }
@@ -244,7 +244,7 @@ impl S3Gateway {
 struct Write {
     s3: Arc<S3Gateway>,
     resource: Resource,
-    preheat: Option<Visit>,
+    is_replicated: bool,
 }
 
 impl Write {
@@ -256,10 +256,18 @@ impl Write {
 impl Drop for Write {
     fn drop(&mut self) {
         self.forget();
-        if let Some(visit) = &self.preheat {
-            let (s3, resource) = (self.s3.clone(), self.resource.clone());
-            visit.spawn("the preheat of a written object", async move {
-                s3.preheat(resource).await.ok_or(io::ErrorKind::Other.into())
+        if self.is_replicated {
+            let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.layers.tasks);
+            let stopping = tasks.shutdown().stopping();
+            tasks.spawn("the replicas of a written object", OnEnd::Expected, async move {
+                if stopping.run_until_cancelled(s3.preheat(resource.clone())).await == Some(None) {
+                    tracing::debug!(
+                        resource.bucket,
+                        resource.key,
+                        "a written object has no replicas until it is read"
+                    );
+                }
+                Ok::<_, std::convert::Infallible>(())
             });
         }
     }

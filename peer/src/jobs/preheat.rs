@@ -26,8 +26,8 @@ use crate::cluster::Order;
 use crate::config::Role;
 use crate::engine::clock;
 use crate::engine::failure::{OpenFailure, chain};
-use crate::engine::layers::{Layers, Open};
-use crate::engine::openings::{Asker, Outcome, Progress};
+use crate::engine::layers::Layers;
+use crate::engine::openings::{Asker, Open, Outcome, Progress};
 
 /// Jobs at once; the scheduler has as many for the whole cluster.
 const MAX_JOBS: usize = 1024;
@@ -111,8 +111,10 @@ impl Preheater {
     }
 
     fn begin(self: &Arc<Self>, order: Preheat) {
-        let parsed =
-            order.layers.into_iter().map(|layer| d7y_proto::layer_from_wire(layer).map(content)).collect();
+        let parsed = order.layers.into_iter().map(|layer| d7y_proto::layer_from_wire(layer).map(content));
+        let parsed = parsed
+            .chain(order.files.into_iter().map(|file| d7y_proto::file_from_wire(file).map(Content::File)))
+            .collect();
         let Ok(layers): Result<Vec<Content>, _> = parsed else {
             tracing::warn!(job = order.job, "an order to preheat names a malformed layer and is dropped");
             return;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use d7y_image::Chunk;
+use rustix::fs::copy_file_range;
 
 use crate::bitmap::Bitmap;
 use crate::claims::Claims;
@@ -68,4 +69,17 @@ impl Form {
 /// The name of the file that holds a form's bits.
 pub(crate) fn bits_of(name: &str) -> String {
     format!("{name}.bits")
+}
+
+/// On XFS and btrfs the kernel shares whole blocks rather than copying them.
+pub(crate) fn clone_range(from: (&File, u64), to: (&File, u64), bytes: u64) -> io::Result<()> {
+    let ((source, mut read_at), (target, mut write_at)) = (from, to);
+    let end = read_at + bytes;
+    while read_at < end {
+        let left = (end - read_at) as usize;
+        if copy_file_range(source, Some(&mut read_at), target, Some(&mut write_at), left)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(())
 }

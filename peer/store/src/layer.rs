@@ -8,12 +8,11 @@ use std::sync::{Arc, Weak};
 use d7y_image::{Chunk, Codec, LayerIndex, open_unchanged};
 use d7y_types::{BLOCK_BYTES, Content, PackId, Sha256Digest, TableHash};
 use parking_lot::Mutex;
-use rustix::fs::copy_file_range;
 
 use crate::bitmap::Bitmap;
 use crate::claims::Claims;
 use crate::error::StoreError;
-use crate::form::{DEVICE, Form, PACK};
+use crate::form::{DEVICE, Form, PACK, clone_range};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::Table;
@@ -255,6 +254,11 @@ impl Layer {
         Ok(frame)
     }
 
+    /// This very device, whatever has its path by now.
+    pub fn device_file(&self) -> &Arc<File> {
+        &self.device.file
+    }
+
     /// Reads from the device. The caller has made sure that the chunks are readable.
     pub fn read_device(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
         self.device.file.read_exact_at(out, offset)
@@ -474,19 +478,6 @@ impl Layer {
     fn pack_matches(&self, number: u32, chunk: &Chunk) -> bool {
         self.read_frame(number).is_ok_and(|frame| crate::decode_chunk(chunk, &frame).is_ok())
     }
-}
-
-/// On XFS and btrfs the kernel shares whole blocks rather than copying them.
-fn clone_range(from: (&File, u64), to: (&File, u64), bytes: u64) -> io::Result<()> {
-    let ((source, mut read_at), (target, mut write_at)) = (from, to);
-    let end = read_at + bytes;
-    while read_at < end {
-        let left = (end - read_at) as usize;
-        if copy_file_range(source, Some(&mut read_at), target, Some(&mut write_at), left)? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(())
 }
 
 fn hash_table(chunks: &[Chunk]) -> TableHash {

@@ -188,11 +188,7 @@ impl Store {
         self.make_directories()?;
         let task = content.task();
         if let Content::File(_) = &content {
-            // What another registry has sent as this blob may be anything.
-            let is_blob = |it: &Content| matches!(it, Content::File(file) if file.blob().is_some());
-            self.unfinished.keep_if(task, |begun| {
-                !(is_blob(begun) || is_blob(&content)) || begun.host() == content.host()
-            });
+            self.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
             return self.noted(self.unfinished.stage(task, || {
                 let directory = self.options.directory.join("staging").join(Unfinished::name(task));
                 Staging::create(directory, content, Keep::Device, self.staged_bytes.clone())

@@ -81,6 +81,18 @@ impl Content {
         }
     }
 
+    /// False where pieces that were read under one name of a task say nothing of the other, until the digest of all is checked: anybody
+    /// can claim that digest for a URL of his own, also on the same host.
+    pub fn is_at_same_place(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::File(one), Self::File(other)) if one.blob().is_some() && other.blob().is_some() => {
+                one.host() == other.host()
+            }
+            (Self::File(one), Self::File(other)) => one.without_query() == other.without_query(),
+            _ => true,
+        }
+    }
+
     /// Whether its uncompressed bytes may have this digest.
     pub fn accepts(&self, digest: Sha256Digest) -> bool {
         match self {
@@ -228,6 +240,15 @@ impl FileRef {
 
     pub fn task(&self) -> TaskId {
         Sha256Digest::of_fields(self.description())
+    }
+
+    /// The same task, without the signature in its URL.
+    #[must_use]
+    pub fn unsigned(self) -> Self {
+        Self {
+            url: if self.digest.is_some() { self.without_query().to_owned() } else { self.name() },
+            ..self
+        }
     }
 
     /// What says which file is meant. Its digest does, wherever it is read.

@@ -18,7 +18,7 @@ pub struct DigestError(String);
 
 impl Sha256Digest {
     /// Of a description: each field behind its length in bytes, a little-endian u64.
-    pub(crate) fn of_fields(fields: impl IntoIterator<Item = String>) -> Self {
+    pub fn of_fields(fields: impl IntoIterator<Item = String>) -> Self {
         let mut hash = Sha256::new();
         for field in fields {
             hash.update((field.len() as u64).to_le_bytes());

@@ -37,8 +37,8 @@ fn a_mount_gives_one_version_or_an_error_and_needs_neither_room_nor_peer() {
 }
 
 #[test]
-fn model_packs_cache_directories_and_modelscope_come_once_per_cluster() {
-    check("artifacts", &[PYTHON, "oras/bin/oras"]);
+fn model_packs_and_cache_directories_come_once_per_cluster() {
+    check("artifacts", &["oras/bin/oras"]);
 }
 
 #[test]
@@ -48,5 +48,20 @@ fn five_s3_clients_get_the_stores_answers_and_cost_it_one_copy() {
 
 #[test]
 fn a_preheated_model_is_there_for_mounts_and_for_dragonflys_clients() {
-    check("preheat", &["oras/bin/oras"]);
+    check("preheat", &[PYTHON, "oras/bin/oras"]);
+}
+
+#[test]
+fn the_clients_of_modelscope_and_of_xet_read_through_the_swarm() {
+    check("hubs", &[PYTHON]);
+}
+
+#[test]
+fn the_s3_gateway_loses_nothing_that_it_has_acknowledged_and_mixes_no_versions() {
+    check("s3-faults", &[PYTHON, "seaweedfs/bin/weed"]);
+}
+
+#[test]
+fn a_digest_that_is_claimed_for_another_url_gives_no_reader_its_bytes() {
+    check("mount-claimed", &[]);
 }

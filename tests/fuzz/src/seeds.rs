@@ -288,6 +288,18 @@ pub fn proxy() -> Seeds {
     asked.map(Vec::from).into()
 }
 
+pub fn s3() -> Seeds {
+    let asked = [
+        "/b/k?X-Amz-Credential=id/1/r/s3/aws4_request&X-Amz-Date=19700101T000000Z&X-Amz-Expires=9&X-Amz-SignedHeaders=a;b&X-Amz-Signature=00",
+        "/b/%2e.k?AWSAccessKeyId=id&Expires=9&Signature=AA%3D%3D&x-amz-acl=private&versionId=1\nx-amz-copy-source: b/a+b?versionId=1",
+        "/b/k\nauthorization: AWS4-HMAC-SHA256 Credential=id/1/r/s3/aws4_request, SignedHeaders=a, Signature=00\nx-amz-date: 19700101T000000Z\n\
+         x-amz-content-sha256: STREAMING-AWS4-HMAC-SHA256-PAYLOAD\nx-amz-decoded-content-length: 1\n\n1;chunk-signature=00\r\na\r\n",
+        "/b/k\nx-amz-content-sha256: STREAMING-UNSIGNED-PAYLOAD-TRAILER\nx-amz-trailer: x-amz-checksum-crc32\n\
+         x-amz-decoded-content-length: 3\n\n1\r\na\r\n2\r\nbc\r\n0\r\nx-amz-checksum-crc32:AA==\r\n\r\n",
+    ];
+    asked.map(Vec::from).into()
+}
+
 pub fn mirror() -> Seeds {
     let digest = "sha256:".to_owned() + &"7".repeat(64);
     let asked = |path: &str, range: &str| format!("{path}/blobs/{digest}\n{range}").into_bytes();

@@ -48,7 +48,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "trace", seeds: seeds::trace, run: trace },
     Target { name: "mirror", seeds: seeds::mirror, run: mirror },
     Target { name: "proxy", seeds: seeds::proxy, run: proxy },
-    Target { name: "filter", seeds: seeds::filter, run: filter },
+    Target { name: "s3", seeds: seeds::s3, run: s3 },
+Target { name: "filter", seeds: seeds::filter, run: filter },
     Target { name: "config", seeds: seeds::config, run: config },
 ];
 
@@ -226,6 +227,11 @@ fn mirror(data: &[u8]) {
 
 fn proxy(data: &[u8]) {
     let _ = std::str::from_utf8(data).map(d7y_peer::fuzzing::asked_of_proxy);
+}
+
+fn s3(data: &[u8]) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    runtime.block_on(d7y_peer::fuzzing::asked_of_s3(&String::from_utf8_lossy(data)));
 }
 
 fn filter(data: &[u8]) {

@@ -25,9 +25,14 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Command::parse() {
-        Command::Demo(demo::Options { models: true, rate, seed_rate, .. }) => {
-            models::run(&models::Options { nodes: 2, tensors: 16, rate, seed_rate, rounds: 0 })
-        }
+        Command::Demo(demo::Options { models: true, rate, seed_rate, .. }) => models::run(&models::Options {
+            tensor_mib: 16,
+            nodes: 2,
+            tensors: 16,
+            rate,
+            seed_rate,
+            rounds: 0,
+        }),
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
         Command::ColdStart(options) => cold_start::run(&options),

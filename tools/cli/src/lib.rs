@@ -64,8 +64,8 @@ enum Command {
     Mirror(mirror::Args),
     /// Mount a model, or any files, and read them before they have arrived
     Mount(Box<mount::Args>),
-    /// Put images on the disks of a cluster's peers before anybody starts them
-    Preheat(preheat::Args),
+    /// Put images, models and files on the disks of a cluster's peers before anybody needs them
+    Preheat(Box<preheat::Args>),
     /// Have other programs of this node download through its peer
     Proxy(proxy::Args),
     /// Make this host a part of a cluster: programs, units, configuration, start

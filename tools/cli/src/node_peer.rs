@@ -1,6 +1,7 @@
 //! This node's peer, as commands find it.
 
 use std::io::ErrorKind;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,9 +22,29 @@ pub struct NodePeer {
 impl NodePeer {
     /// Defaults where the usual file is not there.
     pub fn config(&self) -> anyhow::Result<d7y_peer::Config> {
-        let file = Some(self.peer.clone()).filter(|file| file != Path::new(USUAL) || file.exists());
-        Ok(config::load(d7y_peer::DAEMON.name, &DaemonArgs { config: file, ..DaemonArgs::default() })?.config)
+        load(self.file())
     }
+
+    /// For [`config_of`], later.
+    pub fn text(&self) -> std::io::Result<Option<String>> {
+        self.file().map(std::fs::read_to_string).transpose()
+    }
+
+    fn file(&self) -> Option<PathBuf> {
+        Some(self.peer.clone()).filter(|file| file != Path::new(USUAL) || file.exists())
+    }
+}
+
+pub fn config_of(text: Option<&str>) -> anyhow::Result<d7y_peer::Config> {
+    let Some(text) = text else { return load(None) };
+    let file = rustix::fs::memfd_create("peer.yaml", rustix::fs::MemfdFlags::CLOEXEC)?;
+    let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    std::fs::write(&path, text)?;
+    load(Some(path))
+}
+
+fn load(file: Option<PathBuf>) -> anyhow::Result<d7y_peer::Config> {
+    Ok(config::load(d7y_peer::DAEMON.name, &DaemonArgs { config: file, ..DaemonArgs::default() })?.config)
 }
 
 /// A client of the peer at this socket, or the sentence that there is none.

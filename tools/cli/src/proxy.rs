@@ -58,7 +58,15 @@ fn variables(config: &Config) -> Result<Vec<(&'static str, String)>> {
     let here =
         |at: SocketAddr| if at.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, at.port()).into() } else { at };
     let hub = config.hub.listen.map(here);
-    let mut variables: Vec<_> = hub.map(|at| ("HF_ENDPOINT", format!("http://{at}"))).into_iter().collect();
+    let mut variables: Vec<_> = hub
+        .into_iter()
+        .flat_map(|at| {
+            [
+                ("HF_ENDPOINT", format!("http://{at}")),
+                ("MODELSCOPE_ENDPOINT", format!("http://{at}/-/modelscope")),
+            ]
+        })
+        .collect();
     if let Some(at) = config.proxy.listen.map(here) {
         let encoded = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
         let login = config.proxy.login.expose().split_once(':');

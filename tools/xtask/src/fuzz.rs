@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 25] = [
+const TARGETS: [&str; 26] = [
     "tar",
     "bootstrap",
     "index",
@@ -32,6 +32,7 @@ const TARGETS: [&str; 25] = [
     "trace",
     "mirror",
     "proxy",
+    "s3",
     "filter",
     "config",
 ];

@@ -9,7 +9,7 @@ pub struct Model {
     /// From the bottom up, from 0.
     #[sea_orm(primary_key, auto_increment = false)]
     pub number: i32,
-    /// `d7y_types::LayerRef` in JSON.
+    /// `d7y_types::Content` in JSON.
     pub reference: String,
 }
 

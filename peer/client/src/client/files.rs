@@ -35,10 +35,12 @@ impl LocalClient {
         &self,
         mut read: local::ReadFile,
         wait: Duration,
-    ) -> Result<local::FileBytes, ClientError> {
+    ) -> Result<(local::FileBytes, Option<File>), ClientError> {
         read.wanted.iter_mut().for_each(|wanted| wanted.deadline_ms = millis(wait));
-        match self.kind(request::Kind::ReadFile(read), wait + ANSWER_GRACE.max(wait / 4)).await? {
-            response::Kind::FileBytes(bytes) => Ok(bytes),
+        let request = Request { kind: Some(request::Kind::ReadFile(read)) };
+        let (response, descriptor) = self.exchange(request, None, wait + ANSWER_GRACE.max(wait / 4)).await?;
+        match response.kind {
+            Some(response::Kind::FileBytes(bytes)) => Ok((bytes, descriptor.map(File::from))),
             _ => Err(ClientError::Malformed),
         }
     }

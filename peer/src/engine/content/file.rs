@@ -26,9 +26,9 @@ const LEAST_BYTES: u64 = 64 << 10;
 const MOST_BYTES: u64 = 1 << 20;
 /// Of a file whose length nobody knows yet.
 const USUAL_BYTES: u64 = 256 << 10;
-/// So many pieces, and a part of those that are there, come between two seals: who follows loses no more when this peer ends.
-const SEAL_EVERY: u32 = 4;
-const SEAL_PART: u32 = 16;
+/// This part of the pieces that are there comes between two seals. Programs on other nodes are so far behind, and who follows loses no more
+/// when this peer ends.
+const SEAL_PART: u32 = 64;
 
 type Ask<'a> = (&'a FileRef, &'a FileAccess);
 
@@ -122,7 +122,7 @@ impl OriginReads {
     fn seal(&self, pieces: &mut Pieces, reporter: &Reporter) {
         let count = pieces.staging.len();
         let is_due = pieces.sealed_at.is_none_or(|last| last.elapsed() >= SEAL_AFTER);
-        if is_due || count >= pieces.sealed + SEAL_EVERY.max(count / SEAL_PART) {
+        if is_due || count >= pieces.sealed + count / SEAL_PART {
             let task = pieces.staging.reference().task();
             reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.hash_of_records(count)));
             (pieces.sealed, pieces.sealed_at) = (count, Some(Instant::now()));

@@ -16,7 +16,8 @@ const MAX_HEAD_BYTES: usize = 4096;
 pub type Asked = (Resource, bool);
 
 pub struct Heads {
-    known: LruCache<Asked, (Instant, HeaderMap)>,
+    /// Each with its key as it was written.
+    known: LruCache<Asked, (Instant, String, HeaderMap)>,
     /// The last write through this peer.
     written: Option<Instant>,
 }
@@ -27,7 +28,10 @@ impl Heads {
     }
 
     pub fn get(&mut self, asked: &Asked, fresh_for: Duration) -> Option<HeaderMap> {
-        self.known.get(asked).filter(|(since, _)| since.elapsed() < fresh_for).map(|(_, head)| head.clone())
+        self.known
+            .get(&(folded(&asked.0), asked.1))
+            .filter(|(since, key, _)| since.elapsed() < fresh_for && *key == asked.0.key)
+            .map(|(.., head)| head.clone())
     }
 
     /// The answer to a question of that moment, unless a write may have overtaken it.
@@ -40,7 +44,7 @@ impl Heads {
             let own = head.iter().filter_map(|(name, value)| {
                 Some((name.clone(), HeaderValue::from_bytes(value.as_bytes()).ok()?))
             });
-            self.known.put(asked, (since, own.collect()));
+            self.known.put((folded(&asked.0), asked.1), (since, asked.0.key, own.collect()));
         }
     }
 
@@ -51,7 +55,15 @@ impl Heads {
             true => self.known.clear(),
             false => [false, true]
                 .into_iter()
-                .for_each(|checksums| drop(self.known.pop(&(resource.clone(), checksums)))),
+                .for_each(|checksums| drop(self.known.pop(&(folded(resource), checksums)))),
         }
+    }
+}
+
+/// Some stores take `a//b` and `/a/b` for `a/b`, and others do not.
+fn folded(Resource { bucket, key }: &Resource) -> Resource {
+    Resource {
+        bucket: bucket.clone(),
+        key: key.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/"),
     }
 }

@@ -20,15 +20,15 @@ use crate::rig::places::Places;
 use crate::table::Table;
 
 const LOADER: &str = include_str!("../../images/load.py");
-/// A matrix of 4096 x 2048 in half precision.
-const TENSOR_BYTES: u64 = 16 << 20;
 
 /// Measure how soon nodes have the first tensor of a mounted model, and all of them
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     pub nodes: u32,
-    /// Of 16 MiB each
+    /// Of each tensor; 16 are a matrix of 4096 x 2048 in half precision
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=4096))]
+    pub tensor_mib: u64,
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..))]
     pub tensors: u64,
     /// Megabits per second of each node's link; 0 for as fast as the machine is
@@ -117,7 +117,7 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     println!(
         "\n{table}\n{} nodes, {} MiB. Each has loaded the tensors of the original.",
         options.nodes,
-        (options.tensors * TENSOR_BYTES) >> 20
+        options.tensors * options.tensor_mib
     );
     if options.rounds > 0 {
         println!("\n{}", site.present()?);
@@ -129,10 +129,11 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
 impl Site<'_> {
     /// A new model at the origin: where it lies, and its URL.
     fn publish(&self) -> Result<(PathBuf, String)> {
+        let each = self.options.tensor_mib << 20;
         let tensor = |n| {
             (
                 format!("{n:05}"),
-                json!({"dtype": "I64", "shape": [TENSOR_BYTES / 8], "data_offsets": [n * TENSOR_BYTES, (n + 1) * TENSOR_BYTES]}),
+                json!({"dtype": "I64", "shape": [each / 8], "data_offsets": [n * each, (n + 1) * each]}),
             )
         };
         let mut header =
@@ -141,7 +142,7 @@ impl Site<'_> {
         let path = self.lab.dir().join("model.safetensors");
         let mut file = File::create(&path)?;
         file.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat())?;
-        std::io::copy(&mut File::open("/dev/urandom")?.take(self.options.tensors * TENSOR_BYTES), &mut file)?;
+        std::io::copy(&mut File::open("/dev/urandom")?.take(self.options.tensors * each), &mut file)?;
         let url = self.cluster.registry.put(&path, "models")?;
         // It is not to be written while something is measured.
         succeed(&mut Command::new("sync"))?;
@@ -190,7 +191,7 @@ impl Site<'_> {
                 _ => succeed(&mut command("umount", [host.dir.join("model")]))?,
             }
         }
-        let bytes = TENSOR_BYTES * if which == "all" { self.options.tensors } else { 1 };
+        let bytes = (self.options.tensor_mib << 20) * if which == "all" { self.options.tensors } else { 1 };
         Ok(Run {
             what,
             first_seconds: loaded.iter().map(|one| one.first).fold(0.0, f64::max),

@@ -144,7 +144,11 @@ impl Getter<'_> {
                     return self.get_archive(file, &directory).await;
                 }
                 ensure!(!path.is_dir(), "a directory has this name");
-                self.get(file, &Target::new(Some(&path), "")?).await
+                self.get(file, &Target::new(Some(&path), "")?).await?;
+                if file.is_executable {
+                    output::make_executable(&path)?;
+                }
+                Ok(())
             };
             got.await.inspect_err(|error| {
                 self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))

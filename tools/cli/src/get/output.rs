@@ -123,6 +123,12 @@ impl Target {
     }
 }
 
+/// For whoever may read it.
+pub fn make_executable(path: &Path) -> io::Result<()> {
+    let mode = fs::metadata(path)?.mode();
+    fs::set_permissions(path, Permissions::from_mode(mode | (mode & 0o444) >> 2))
+}
+
 /// In steps: between them the command can be ended, and what it has begun deleted.
 async fn copy(mut from: File, bytes: u64, mut to: impl Write) -> io::Result<()> {
     let mut left = bytes;

@@ -3,6 +3,8 @@
 //! The first read of a file has the peer bring all of it, as `d7y get` does. Until it is whole each read asks the peer, or the origin where
 //! [`Detours`] says so. Then it is read from the store without the peer.
 
+mod copy;
+
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
@@ -16,21 +18,19 @@ use d7y_peer::Config;
 use d7y_peer_client::{ClientError, Link, LocalClient};
 use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
 use d7y_peer_core::{Detour, Detours, Miss};
-use d7y_proto::local::{self, GetFile, Priority, ReadFile, Reason};
-use d7y_types::{ByteRange, FileVersion};
+use d7y_proto::local::{self, GetFile, ReadFile, Reason};
+use d7y_types::ByteRange;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use super::plan::Plan;
 use crate::source::args::Choice;
 use crate::source::found::Found;
-use crate::source::{self, Download, Source};
+use crate::source::{self, Download, Source, pinned};
 
-/// A whole file's descriptor is held this long. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
-const HOLD: Duration = Duration::from_secs(10);
-/// The peer is asked how far a file is.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Signed URLs last for a quarter of an hour at least.
 const LOCATE_EVERY: Duration = Duration::from_secs(300);
 /// For the origin's answer with all retries, and for a peer that is restarted.
@@ -45,11 +45,16 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 const SAY_EVERY: Duration = Duration::from_secs(600);
 /// The second covers the gap between two files, and takes little from the first.
 const PREFETCHED_AT_ONCE: usize = 2;
+/// Each is in memory while it comes.
+const OWN_COPIES_AT_ONCE: usize = 4;
+/// Of those that are held for long, in temporary files.
+const OWN_COPIES_BYTES: usize = 128 << 20;
 
 pub struct Policy {
     pub choice: Choice,
     pub verifies_first: bool,
     pub directory: PathBuf,
+    pub planned: SystemTime,
 }
 
 pub struct Files {
@@ -62,12 +67,14 @@ pub struct Files {
     /// The connection on which the peer has not answered, and when.
     mute: Mutex<Option<(Link, Instant)>>,
     spoiled: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
+    own_copies: Semaphore,
+    own_room: Semaphore,
     pub runtime: tokio::runtime::Handle,
 }
 
 struct Mounted {
     found: Found,
-    located: tokio::sync::Mutex<Option<(Instant, Arc<Download>)>>,
+    located: tokio::sync::Mutex<Option<(SystemTime, Arc<Download>)>>,
     state: watch::Sender<State>,
     detours: Mutex<Detours>,
     /// The last line in the log on a detour, and on a failure.
@@ -88,18 +95,44 @@ enum Copy {
     Unknown,
     Coming,
     Whole(Arc<File>),
-    Failed(Arc<str>),
+    Failed(Arc<anyhow::Error>),
+}
+
+/// A range.
+enum Got {
+    Bytes(Vec<u8>),
+    /// At its own offset.
+    In(Arc<File>),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("d7y-peer does not answer")]
+struct Mute;
+
+impl Mounted {
+    fn is_small(&self) -> bool {
+        self.found.version.bytes <= Some(VERIFIED_FIRST_BYTES)
+    }
 }
 
 impl Files {
-    pub fn new(files: Vec<Found>, source: Source, policy: Policy, config: &Config) -> Result<Arc<Self>> {
+    pub fn new(
+        Plan { files, admitted, .. }: Plan,
+        source: Source,
+        policy: Policy,
+        config: &Config,
+    ) -> Result<Arc<Self>> {
         let (tell, told) = mpsc::channel(files.len().max(1));
         let mounted = |found| {
             let (located, state, detours, said) = Default::default();
             Mounted { found, located, state, detours, said }
         };
+        let mut all: Vec<_> = files.into_iter().map(mounted).collect();
+        for (number, download) in admitted {
+            *all[number].located.get_mut() = Some((policy.planned, Arc::new(download)));
+        }
         Ok(Arc::new(Self {
-            all: files.into_iter().map(mounted).collect(),
+            all,
             source,
             policy,
             origin: source::origin(config)?,
@@ -107,6 +140,8 @@ impl Files {
             patience: d7y_peer_core::Policy { patience: config.fetch.origin_fallback_after.get() }
                 .patience_of_programs(),
             mute: Mutex::new((!config.local.socket.exists()).then(|| (Link::Down, Instant::now()))),
+            own_copies: Semaphore::new(OWN_COPIES_AT_ONCE),
+            own_room: Semaphore::new(OWN_COPIES_BYTES),
             spoiled: (tell, told.into()),
             runtime: tokio::runtime::Handle::current(),
         }))
@@ -121,15 +156,41 @@ impl Files {
         }
         let this = self.clone();
         self.runtime.spawn(async move {
-            match this.fetch(number, range).await {
-                Ok(bytes) => reply.data(&bytes),
-                Err(error) => {
-                    let file = &this.all[number];
-                    this.say(file, &file.said[1], &format!("cannot be read: {error:#}"));
-                    reply.error(Errno::IO);
-                }
+            if let Err((reply, error)) = this.answer(number, range, reply).await {
+                let file = &this.all[number];
+                this.say(file, &file.said[1], &format!("cannot be read: {error:#}"));
+                reply.error(Errno::IO);
             }
         });
+    }
+
+    async fn answer(
+        self: &Arc<Self>,
+        number: usize,
+        range: ByteRange,
+        mut reply: ReadReply,
+    ) -> Result<(), (ReadReply, anyhow::Error)> {
+        let mut is_first = true;
+        loop {
+            match self.fetch(number, range).await {
+                Ok(Got::Bytes(bytes)) if bytes.len() as u64 == range.length => reply.data(&bytes),
+                // The kernel would take a short answer for the end of the file.
+                Ok(Got::Bytes(_)) => return Err((reply, anyhow!("its origin has sent too little"))),
+                Ok(Got::In(file)) => {
+                    match tokio::task::spawn_blocking(move || reply.file(&file, range)).await {
+                        // A peer that goes on with a file cuts its last piece off.
+                        Ok(Err(unread)) if std::mem::take(&mut is_first) => {
+                            reply = unread.reply;
+                            continue;
+                        }
+                        Ok(Err(unread)) => return Err((unread.reply, unread.error.into())),
+                        _ => {}
+                    }
+                }
+                Err(error) => return Err((reply, error)),
+            }
+            return Ok(());
+        }
     }
 
     pub async fn prefetch(self: &Arc<Self>) {
@@ -151,7 +212,8 @@ impl Files {
                 only_here: true,
                 ..self.source.wanted(&file.found, &download, &self.policy.choice)
             };
-            let (progress, whole) = self.peer.get_file(wanted, LOOK_EVERY, self.patience).await.ok()?;
+            // The peer hashes a file first whose table no key of the cluster has signed.
+            let (progress, whole) = self.peer.get_file(wanted, self.patience, self.patience).await.ok()?;
             whole.filter(|_| Some(progress.bytes_total) == file.found.version.bytes).map(Arc::new)
         };
         if self.is_mute() { None } else { timeout(self.patience, asking).await.ok()? }
@@ -162,51 +224,49 @@ impl Files {
         self.spoiled.1.lock().await.recv().await.expect("the sender lives as long")
     }
 
-    async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Vec<u8>> {
+    async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Got> {
         let file = &self.all[number];
         let download = timeout(LOCATE_TIMEOUT, self.locate_patiently(file))
             .await
             .context("its origin does not answer")??;
-        let is_small = file.found.version.bytes <= Some(VERIFIED_FIRST_BYTES) && !self.is_mute();
-        if !((self.policy.verifies_first || is_small) && download.digest.is_some()) {
+
+        if !((self.policy.verifies_first || file.is_small()) && download.digest.is_some()) {
             let mut state = file.state.subscribe();
             tokio::select! {
                 biased;
                 () = async { drop(state.wait_for(|state| state.is_doubted).await) } => {}
-                bytes = self.part(file, &download, range) => {
+                got = self.part(file, range) => {
                     // Only now: the rest is not to stand before the first read.
                     file.detours.lock().has_read(range.length);
                     self.begin_copy(number);
-                    // The kernel would take a short answer for the end of the file.
-                    return Some(bytes?).filter(|bytes| bytes.len() as u64 == range.length).context("its origin has sent too little");
+                    return got;
                 }
             }
         }
-        let (whole, mut bytes) = (self.whole(number).await?, vec![0; range.length as usize]);
-        let read = move || {
-            std::os::unix::fs::FileExt::read_exact_at(&*whole, &mut bytes, range.offset).map(|()| bytes)
-        };
-        Ok(tokio::task::spawn_blocking(read).await??)
+        self.whole(number).await.map(Got::In)
     }
 
-    async fn part(&self, file: &Mounted, download: &Download, range: ByteRange) -> Result<Vec<u8>> {
-        let wanted = Some(self.source.wanted(&file.found, download, &self.policy.choice));
-        let mut ask = ReadFile { wanted, offset: range.offset, length: range.length, waits_far_ahead: false };
-        let began = Instant::now();
+    async fn part(&self, file: &Mounted, range: ByteRange) -> Result<Got> {
+        let (began, mut waits_far_ahead) = (Instant::now(), false);
         loop {
-            let (miss, why) = match self.of_peer(ask.clone()).await {
-                Ok(bytes) => return Ok(bytes),
+            let download = self.locate(file).await?;
+            let wanted = Some(self.source.wanted(&file.found, &download, &self.policy.choice));
+            let (miss, why) = match self
+                .of_peer(ReadFile { wanted, offset: range.offset, length: range.length, waits_far_ahead })
+                .await
+            {
+                Ok(got) => return Ok(got),
                 Err(missed) => missed,
             };
-            ask.waits_far_ahead = true;
-            if file.detours.lock().after(miss, range.length, began.elapsed()) == Detour::Wait {
+            waits_far_ahead = true;
+            if file.detours.lock().after(miss, range, began.elapsed()) == Detour::Wait {
                 continue;
             }
             if miss != Miss::Later {
                 self.say(file, &file.said[0], &format!("is read from its origin: {why}"));
             }
             let error = match timeout(ANSWER_TIMEOUT, download.part(&self.origin, range)).await {
-                Ok(Ok(bytes)) => return Ok(bytes),
+                Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes)),
                 // The peer has refused at once, and waiting brings no version back.
                 Ok(Err(error))
                     if miss == Miss::Silent && is_gone(&error) && began.elapsed() < self.patience =>
@@ -227,14 +287,22 @@ impl Files {
         })
     }
 
-    async fn of_peer(&self, ask: ReadFile) -> Result<Vec<u8>, (Miss, String)> {
-        let link = || *self.peer.link().borrow();
-        if self.is_mute() {
-            return Err((Miss::Silent, "d7y-peer does not answer".into()));
+    fn note_silence(&self, error: &ClientError, before: Link) {
+        if !matches!(error, ClientError::Refused { .. }) {
+            // A peer that was restarted meanwhile has not had its time.
+            *self.mute.lock() = Some((*self.peer.link().borrow(), Instant::now()))
+                .filter(|(now, _)| [before, Link::Down].contains(now));
         }
-        let before = link();
+    }
+
+    async fn of_peer(&self, ask: ReadFile) -> Result<Got, (Miss, String)> {
+        if self.is_mute() {
+            return Err((Miss::Silent, Mute.to_string()));
+        }
+        let before = *self.peer.link().borrow();
         match self.peer.read_file(ask, self.patience).await {
-            Ok(local::FileBytes { bytes }) if !bytes.is_empty() => Ok(bytes),
+            Ok((_, Some(file))) => Ok(Got::In(file.into())),
+            Ok((local::FileBytes { bytes }, _)) if !bytes.is_empty() => Ok(Got::Bytes(bytes)),
             Ok(_) => Err((Miss::Later, "the cluster has not read so far yet".into())),
             Err(ClientError::Refused {
                 reason: Reason::Deadline | Reason::Unavailable | Reason::Internal,
@@ -242,9 +310,7 @@ impl Files {
             }) => Err((Miss::Silent, message)),
             Err(ClientError::Refused { message, .. }) => Err((Miss::Refused, message)),
             Err(error) => {
-                // A peer that was restarted meanwhile has not had its time.
-                *self.mute.lock() =
-                    Some((link(), Instant::now())).filter(|(now, _)| [before, Link::Down].contains(now));
+                self.note_silence(&error, before);
                 Err((Miss::Silent, error.to_string()))
             }
         }
@@ -254,7 +320,9 @@ impl Files {
     async fn locate(&self, file: &Mounted) -> Result<Arc<Download>> {
         let mut located = file.located.lock().await;
         let download = match &*located {
-            Some((since, known)) if since.elapsed() < LOCATE_EVERY => return Ok(known.clone()),
+            Some((since, known)) if since.elapsed().is_ok_and(|age| age < LOCATE_EVERY) => {
+                return Ok(known.clone());
+            }
             Some((_, known)) => match timeout(self.patience, self.source.locate(&file.found)).await {
                 Ok(Ok(new)) if new.digest == known.digest => {
                     Arc::new(Download { version: known.version.clone(), ..new })
@@ -263,12 +331,12 @@ impl Files {
                 _ => known.clone(),
             },
             None => Arc::new(
-                timeout(ANSWER_TIMEOUT, self.admit(&file.found))
+                timeout(ANSWER_TIMEOUT, pinned::admit(&self.source, &self.origin, &file.found))
                     .await
                     .context("its origin does not answer")??,
             ),
         };
-        *located = Some((Instant::now(), download.clone()));
+        *located = Some((SystemTime::now(), download.clone()));
         Ok(download)
     }
 
@@ -284,93 +352,6 @@ impl Files {
             match self.locate(file).await {
                 Err(error) if is_away(&error) => sleep(RETRY_EVERY).await,
                 located => return located,
-            }
-        }
-    }
-
-    async fn admit(&self, found: &Found) -> Result<Download> {
-        let download = self.source.locate(found).await?;
-        // The plan has the answer of the file's own URL.
-        if download.version.is_some() || matches!(self.source, Source::Web(_)) {
-            return Ok(Download { version: Some(found.version.clone()), ..download });
-        }
-        let (url, access) = download.request()?;
-        let version = self.origin.find_file(&url, &access).await?;
-        // Azure's listings have them without quotes.
-        let bare = |of: &FileVersion| FileVersion {
-            entity_tag: of.entity_tag.trim_matches('"').into(),
-            ..of.clone()
-        };
-        ensure!(
-            bare(&version).may_be(&bare(&found.version)),
-            "it is not what was listed when it was mounted; mount it again"
-        );
-        Ok(Download { version: Some(FileVersion { bytes: found.version.bytes, ..version }), ..download })
-    }
-
-    async fn whole(self: &Arc<Self>, number: usize) -> Result<Arc<File>> {
-        let mut state = self.all[number].state.subscribe();
-        self.all[number].detours.lock().has_read(u64::MAX);
-        loop {
-            self.begin_copy(number);
-            match &state.wait_for(|state| !matches!(state.copy, Copy::Coming)).await?.copy {
-                Copy::Whole(whole) => return Ok(whole.clone()),
-                Copy::Failed(why) => bail!("{why}"),
-                Copy::Unknown | Copy::Coming => {}
-            }
-        }
-    }
-
-    fn begin_copy(self: &Arc<Self>, number: usize) {
-        let begin = |state: &mut State| {
-            matches!(state.copy, Copy::Unknown).then(|| state.copy = Copy::Coming).is_some()
-        };
-        if self.all[number].state.send_if_modified(begin) {
-            self.runtime.spawn(self.clone().hold_copy(number));
-        }
-    }
-
-    /// The one writer of a file's state, until that is `Unknown` again.
-    async fn hold_copy(self: Arc<Self>, number: usize) {
-        let file = &self.all[number];
-        match Box::pin(self.bring(number)).await {
-            Ok(whole) => {
-                file.state.send_modify(|state| state.copy = Copy::Whole(whole.into()));
-                sleep(HOLD).await;
-                let _ = self.peer.link().wait_for(|link| *link != Link::Down).await;
-            }
-            Err(error) => {
-                self.say(file, &file.said[0], &format!("is not kept on this node: {error:#}"));
-                file.state.send_modify(|state| state.copy = Copy::Failed(format!("{error:#}").into()));
-                sleep(DELIVERY_FAULT_STANDS).await;
-            }
-        }
-        file.state.send_modify(|state| state.copy = Copy::Unknown);
-    }
-
-    async fn bring(&self, number: usize) -> Result<File> {
-        let file = &self.all[number];
-        loop {
-            let download = self.locate(file).await?;
-            let priority = if file.detours.lock().wants_all() { Priority::Normal } else { Priority::Low };
-            let wanted = GetFile {
-                priority: priority.into(),
-                ..self.source.wanted(&file.found, &download, &self.policy.choice)
-            };
-            match self.peer.get_file(wanted, LOOK_EVERY, ANSWER_TIMEOUT).await {
-                Ok((_, None)) => {}
-                Ok((progress, Some(whole))) if Some(progress.bytes_total) == file.found.version.bytes => {
-                    return Ok(whole);
-                }
-                Ok(_) => bail!("it has another length than its origin says"),
-                Err(ClientError::Refused { reason, message }) => {
-                    if download.digest.is_some() && matches!(reason, Reason::Misnamed | Reason::BadReply) {
-                        file.state.send_modify(|state| state.is_doubted = true);
-                        self.spoiled.0.send(number).await?;
-                    }
-                    bail!(message);
-                }
-                Err(error) => return Err(error.into()),
             }
         }
     }

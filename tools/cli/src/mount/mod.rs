@@ -12,8 +12,9 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use d7y_fuse::{FuseDevice, Opens, Session, SessionEnd, Start, mounts};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -22,7 +23,7 @@ use self::keeper::{Mount, Role};
 use self::plan::Plan;
 use self::tree::{Served, Tree};
 use crate::source::Source;
-use crate::source::args::{Choice, headers};
+use crate::source::args::Choice;
 
 /// Each copies from the store to the kernel.
 const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
@@ -40,6 +41,9 @@ pub struct Args {
     /// Give no byte of a file with a known sha256 before all of it is here and has that digest
     #[arg(long)]
     verify_first: bool,
+    /// Only this user and root may read the files; without this all may who reach the directory
+    #[arg(long, value_name = "UID")]
+    owner: Option<u32>,
     /// Stay, and unmount on SIGTERM or SIGINT; without this problems are written to mount.log beside the peer's socket
     #[arg(short, long)]
     foreground: bool,
@@ -61,15 +65,17 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 async fn mount(args: &Args) -> Result<()> {
-    let (config, headers) = (args.choice.peer.config()?, headers(&args.choice.header)?);
-    let source = Source::new(&args.url, &args.choice, headers.clone(), &config)?;
-    let files = plan::files(&source, &args.url, &args.choice, &config).await?;
-    let said = Tree::new(&files)?.to_string();
+    let config = args.choice.peer.config()?;
+    let plan = Plan::new(&args.url, &args.choice, &config).await.context("cannot mount")?;
+    let said = Tree::new(&plan.files)?;
+    ensure!(
+        !args.prefetch || said.bytes() <= config.store.limit.as_u64(),
+        "{said}: the last would push the first out; raise store.limit, or leave out --prefetch"
+    );
     if let Err(problem) = crate::node_peer::connect(&config.local.socket).await {
         eprintln!("d7y: {problem}; until one does, the origin is read from here");
     }
-    let headers = headers.into_iter().map(|header| (header.name, header.value)).collect();
-    let mount = Mount::new(&args.directory, &config.local.socket, Plan { files, headers })?;
+    let mount = Mount::new(&args.directory, &config.local.socket, plan)?;
     eprintln!("{}: {said}", args.directory.display());
     if args.foreground { mount.keep().await } else { mount.leave_to_keeper() }
 }
@@ -81,15 +87,17 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
         .context("cannot raise the limit of open files")?;
-    let config = args.choice.peer.config()?;
-    let source = Source::new(&args.url, &args.choice, plan.headers(), &config)?;
+    let config = crate::node_peer::config_of(plan.config.as_deref())?;
+    let source = Source::new(&args.url, &args.choice, plan.headers.clone(), &config)?;
     let policy = Policy {
         choice: args.choice.clone(),
         verifies_first: args.verify_first,
         directory: place.directory.clone(),
+        planned: SystemTime::UNIX_EPOCH + Duration::from_secs(place.mounted.unsigned_abs()),
     };
-    let (tree, files) = (Tree::new(&plan.files)?, Files::new(plan.files, source, policy, &config)?);
-    let served = Arc::new(Served { tree, opens, files: files.clone(), mounted: place.mounted });
+    let (tree, files) = (Tree::new(&plan.files)?, Files::new(plan, source, policy, &config)?);
+    let served =
+        Arc::new(Served { tree, opens, files: files.clone(), mounted: place.mounted, owner: args.owner });
     let threads = std::thread::available_parallelism().unwrap_or(MIN_THREADS).clamp(MIN_THREADS, MAX_THREADS);
     let session = Arc::new(Session::start(
         FuseDevice::from_fd(device)?.with_ledger(place.ledger()),

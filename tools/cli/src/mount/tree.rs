@@ -22,6 +22,7 @@ const MAX_NAME_BYTES: usize = 255;
 pub struct Tree {
     directories: Vec<Directory>,
     sizes: Vec<u64>,
+    modes: Vec<u16>,
 }
 
 struct Directory {
@@ -36,6 +37,8 @@ pub struct Served {
     pub opens: Arc<Opens>,
     /// The time of all files, in seconds since 1970: model servers load again what is newer.
     pub mounted: i64,
+    /// The only user who may read.
+    pub owner: Option<u32>,
 }
 
 pub fn node_of(file: usize) -> NodeId {
@@ -84,6 +87,7 @@ impl Tree {
         }
         Ok(Self {
             directories,
+            modes: files.iter().map(|file| if file.is_executable { 0o755 } else { 0o644 }).collect(),
             sizes: files.iter().map(|file| file.version.bytes.unwrap_or_default()).collect(),
         })
     }
@@ -99,7 +103,7 @@ impl Tree {
         self.sizes.get(number(node)).copied().filter(|_| kind(node) == FileKind::Regular)
     }
 
-    fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.sizes.iter().copied().fold(0, u64::saturating_add)
     }
 }
@@ -126,9 +130,11 @@ impl Filesystem for Served {
 
     fn attributes(&self, node: NodeId) -> Result<Attributes, Errno> {
         // Copies keep the mode, and are to be changed and removed.
-        let (permissions, size) = self.tree.size(node).map_or((0o755, 0), |size| (0o644, size));
+        let (permissions, size) =
+            self.tree.size(node).map_or((0o755, 0), |size| (self.tree.modes[number(node)], size));
+        let (permissions, uid) = self.owner.map_or((permissions, 0), |owner| (permissions & 0o700, owner));
         let modified = Timestamp { seconds: self.mounted, nanoseconds: 0 };
-        Ok(Attributes { kind: kind(node), permissions, links: 1, uid: 0, gid: 0, rdev: 0, size, modified })
+        Ok(Attributes { kind: kind(node), permissions, links: 1, uid, gid: 0, rdev: 0, size, modified })
     }
 
     fn passes_through(&self) -> bool {

@@ -1,7 +1,8 @@
-//! `d7y preheat`: images on the disks of a cluster's peers before anybody starts them.
+//! `d7y preheat`: images and files on the disks of a cluster's peers before anybody starts them.
 //!
 //! The manager does the work; this asks for it, follows it, and says how it ended. Killing this command ends nothing.
 
+mod files;
 mod follow;
 
 use std::io::Read;
@@ -9,11 +10,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::login::Login;
 use crate::manager::{self, Api, Place};
+use crate::source::args::Choice;
 
 const TOKEN: &str = "D7Y_TOKEN";
 /// The manager gives a job no more.
@@ -21,7 +23,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Images by name, with tag or digest
+    /// Images by name, with tag or digest; or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://
     #[arg(value_name = "IMAGE", required = true)]
     images: Vec<String>,
     /// Platform of the images, such as linux/arm64; the manager's own without it
@@ -51,6 +53,8 @@ pub struct Args {
     /// Read the registry's password from standard input
     #[arg(long, requires = "username")]
     password_stdin: bool,
+    #[command(flatten, next_help_heading = "Files")]
+    choice: Choice,
 }
 
 /// An image and the job that brings it.
@@ -66,10 +70,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     runtime.block_on(async {
         let mut jobs = Vec::new();
         for image in &args.images {
-            let made = api.post("/api/v1/jobs", &request(args, image, login.as_deref())).await;
-            let made = made.with_context(|| format!("{image} cannot be preheated"))?;
-            let id = made["id"].as_i64().context("the manager's answer has no job number")?;
-            jobs.push(Job { image: image.clone(), id });
+            let failed = || format!("{} cannot be preheated", shown(image));
+            for (image, request) in requests(args, image, login.as_deref()).await.with_context(failed)? {
+                let made = api.post("/api/v1/jobs", &request).await.with_context(failed)?;
+                let id = made["id"].as_i64().context("the manager's answer has no job number")?;
+                jobs.push(Job { image, id });
+            }
         }
         if !args.wait {
             jobs.iter().for_each(|job| println!("{}\t{}", job.id, job.image));
@@ -85,6 +91,31 @@ fn timeout(text: &str) -> Result<Duration, String> {
         true => Err("it is more than 0s and at most 7days".to_owned()),
         false => Ok(timeout),
     }
+}
+
+/// Each with its name for people.
+async fn requests(args: &Args, name: &str, password: Option<&str>) -> Result<Vec<(String, Value)>> {
+    if !files::are_meant(name) {
+        ensure!(
+            args.choice.include.is_empty() && args.choice.exclude.is_empty(),
+            "images and artifacts are preheated whole, without --include and --exclude"
+        );
+        return Ok(vec![(name.to_owned(), request(args, name, password))]);
+    }
+    let all = files::of(name, &args.choice).await?;
+    let job = |(number, files): (u32, &[_])| {
+        let name = if all.len() > files::PER_JOB { format!("{}#{number}", shown(name)) } else { shown(name) };
+        let mut request = request(args, &name, None);
+        (request["args"]["type"], request["args"]["files"]) = (json!("file"), json!(files));
+        (name, request)
+    };
+    Ok((1..).zip(all.chunks(files::PER_JOB)).map(job).collect())
+}
+
+/// Without a login and a query, which may open the file.
+fn shown(name: &str) -> String {
+    let name = d7y_origin::file_url(name).map_or_else(|_| name.to_owned(), |(url, _)| url);
+    name.split('?').next().unwrap_or_default().to_owned()
 }
 
 fn request(args: &Args, image: &str, password: Option<&str>) -> Value {

@@ -17,9 +17,21 @@ pub async fn list(name: &ImageName, origin: &Origin) -> Result<Vec<Found>> {
             format!("a layer of {name} has no file name; an image is run, or mounted as an image volume")
         })?;
         let FileRef { url, digest, version, .. } = FileRef::of_blob(&layer.blob);
-        Ok(Found { digest, version, is_archive: is_archive(layer), ..Found::new(url, below(path)?) })
+        Ok(Found {
+            digest,
+            version,
+            is_archive: is_archive(layer),
+            is_executable: mode(layer).is_some_and(|mode| mode & 0o100 != 0),
+            ..Found::new(url, below(path)?)
+        })
     };
     layers.iter().map(found).collect()
+}
+
+fn mode(layer: &ArtifactLayer) -> Option<u64> {
+    serde_json::from_str::<serde_json::Value>(layer.annotations.get("org.cncf.model.file.metadata+json")?)
+        .ok()?["mode"]
+        .as_u64()
 }
 
 /// oras calls every file a tar, and marks the directories.

@@ -4,9 +4,12 @@ use anyhow::Result;
 use d7y_origin::{FileAccess, Origin, file_url};
 use d7y_proto::local::Header;
 use d7y_types::{ByteRange, FileRef, FileVersion, LayerRef, Sha256Digest};
+use serde::{Deserialize, Serialize};
 
+#[derive(Serialize, Deserialize)]
 pub struct Download {
     pub url: String,
+    #[serde(with = "pairs")]
     pub headers: Vec<Header>,
     pub digest: Option<Sha256Digest>,
     /// Without it the origin is asked which one there is.
@@ -44,5 +47,19 @@ impl Download {
         }
         let (url, access) = self.request()?;
         Ok(origin.read_file_part(&url, self.file().version, &access, range).await?)
+    }
+}
+
+/// Headers for serde.
+pub mod pairs {
+    use d7y_proto::local::Header;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(headers: &[Header], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(headers.iter().map(|header| (&header.name, &header.value)))
+    }
+
+    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<Header>, D::Error> {
+        Ok(Vec::deserialize(from)?.into_iter().map(|(name, value)| Header { name, value }).collect())
     }
 }

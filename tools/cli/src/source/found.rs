@@ -23,11 +23,19 @@ pub struct Found {
     pub version: FileVersion,
     /// A tar of the files that are meant.
     pub is_archive: bool,
+    pub is_executable: bool,
 }
 
 impl Found {
     pub fn new(name: String, path: PathBuf) -> Self {
-        Self { name, path, digest: None, version: FileVersion::default(), is_archive: false }
+        Self {
+            name,
+            path,
+            digest: None,
+            version: FileVersion::default(),
+            is_archive: false,
+            is_executable: false,
+        }
     }
 }
 

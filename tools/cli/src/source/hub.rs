@@ -65,7 +65,7 @@ impl Name {
         let revision = percent_decode_str(revision).decode_utf8().ok()?;
         let is_whole = [owner, repository, &revision].iter().all(|part| !matches!(*part, "" | "." | ".."));
         let [owner, repository, revision, path] = [owner, repository, &revision, path].map(str::to_owned);
-        is_whole.then_some(Self { kind, owner, repository, revision, path })
+        (is_whole && !repository.contains(':')).then_some(Self { kind, owner, repository, revision, path })
     }
 }
 
@@ -105,6 +105,15 @@ impl Repository {
             Some(path.map(|path| Found { version, ..Found::new(self.file_url(&info.sha, rfilename), path) }))
         });
         files.collect()
+    }
+
+    /// The URL of a file at the commit that its revision means now.
+    pub async fn pin(&self, url: &str) -> Result<String> {
+        let pinned = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
+            Resolved::File(found) => found.pin(url),
+            Resolved::Other(answer) => self.check(&answer).map(|()| None).context(self.name.path.clone())?,
+        };
+        Ok(pinned.unwrap_or_else(|| url.to_owned()))
     }
 
     /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.

@@ -8,8 +8,9 @@ pub mod found;
 mod hub;
 pub mod listing;
 mod modelscope;
+pub mod pinned;
 
-pub use download::Download;
+pub use download::{Download, pairs};
 
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ impl Source {
                 args,
             )?)),
             "ms" | "modelscope" => {
-                Self::ModelScope(Box::new(Model::new(name, origin(config)?.forwarder()?)?))
+                Self::ModelScope(Box::new(Model::new(name, &config.hub.modelscope_endpoint, forwarder()?)?))
             }
             "oci" => Self::Artifact(name.parse()?),
             scheme if SCHEMES.contains(&scheme) => {
@@ -117,7 +118,7 @@ impl Source {
             }
             Self::Hub(repository) => repository.locate(name).await?,
             Self::Bucket(bucket) => bucket.locate(name).await?,
-            Self::ModelScope(model) => Download::new(name.clone(), model.headers()),
+            Self::ModelScope(model) => model.locate(name).await?,
             Self::Artifact(_) => {
                 Download { version: Some(version.clone()), ..Download::new(name.clone(), Vec::new()) }
             }
@@ -145,7 +146,7 @@ impl Source {
             Self::Web(_) | Self::List(..) => None,
             Self::Hub(repository) => repository.hub().title(&name.parse().ok()?),
             Self::Bucket(bucket) => Some(format!("{}/{name}", bucket.url)),
-            Self::ModelScope(model) => model.title(&name.parse().ok()?),
+            Self::ModelScope(model) => model.hub.title_at_modelscope(&name.parse().ok()?),
             Self::Artifact(artifact) => Some(format!("oci://{artifact}/{}", path.display())),
         }
     }
@@ -154,7 +155,7 @@ impl Source {
     fn tag(&self) -> &str {
         match self {
             Self::Hub(repository) => repository.hub().endpoint(),
-            Self::ModelScope(model) => model.endpoint.as_str(),
+            Self::ModelScope(model) => model.hub.endpoint(),
             _ => "",
         }
     }

@@ -1,5 +1,7 @@
 //! `ms://ORG/NAME[@REVISION][/PATH]`: a model at ModelScope. One listing says the sha256 of each file, so all are of one commit.
 
+use std::sync::Arc;
+
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Forwarder, Hub};
 use d7y_proto::local::Header;
@@ -7,18 +9,17 @@ use d7y_types::FileVersion;
 use http::header::COOKIE;
 use http::{HeaderMap, Method};
 use serde::Deserialize;
-use url::Url;
 
+use super::download::Download;
 use super::found::{Found, below};
 use super::hub::{Name, document};
 
-const ENDPOINT: &str = "https://modelscope.cn";
 /// The hub cuts a longer listing off, and does not say so.
 const MOST_LISTED: usize = 3000;
 
 pub struct Model {
-    pub endpoint: Url,
-    forwarder: Forwarder,
+    pub hub: Hub,
+    forwarder: Arc<Forwarder>,
     cookie: Option<String>,
     name: Name,
 }
@@ -47,16 +48,16 @@ struct Entry {
 }
 
 impl Model {
-    /// `name` is what follows `ms://`. The variables are those of ModelScope's own client.
-    pub fn new(name: &str, forwarder: Forwarder) -> Result<Self> {
+    /// `name` is what follows `ms://`. The token is where ModelScope's own client looks for it.
+    pub fn new(name: &str, endpoint: &str, forwarder: Arc<Forwarder>) -> Result<Self> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let endpoint = Hub::parse(&variable("MODELSCOPE_ENDPOINT").unwrap_or(ENDPOINT.into()))
-            .context("MODELSCOPE_ENDPOINT")?;
+        // Unless it names a peer, the token is for the hub that it names.
+        let named = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
         let name = Name::parse(name, "master")
             .filter(|name| name.kind == "models")
             .context("write ms://ORG/NAME[@REVISION][/PATH], of a model")?;
         Ok(Self {
-            endpoint,
+            hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?,
             forwarder,
             name,
             cookie: variable("MODELSCOPE_API_TOKEN").map(|token| format!("m_session_id={}", token.trim())),
@@ -88,12 +89,8 @@ impl Model {
 
     async fn entries(&self) -> Result<Vec<Entry>> {
         let Name { owner, repository, revision, .. } = &self.name;
-        let mut headers = HeaderMap::new();
-        if let Some(cookie) = &self.cookie {
-            headers.insert(COOKIE, cookie.parse().context("MODELSCOPE_API_TOKEN is more than one line")?);
-        }
         let url = self.url(&["repo", "files"], [("Revision", revision), ("Recursive", "True")]);
-        let answer = self.forwarder.ask(Method::GET, &url, headers).await?;
+        let answer = self.forwarder.ask(Method::GET, &url, self.login()?).await?;
         if !answer.status().is_success() {
             bail!(
                 "ModelScope answers {} for {owner}/{repository}@{revision}; a private model needs MODELSCOPE_API_TOKEN",
@@ -120,18 +117,28 @@ impl Model {
         })
     }
 
-    pub fn headers(&self) -> Vec<Header> {
-        self.cookie.iter().map(|value| Header { name: COOKIE.to_string(), value: value.clone() }).collect()
+    /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.
+    pub async fn locate(&self, url: &str) -> Result<Download> {
+        if let Some(storage) = self.hub.storage_of(&url.parse()?, &self.hub.peek(url, self.login()?).await?) {
+            return Ok(Download::new(storage.into(), Vec::new()));
+        }
+        let login = self.cookie.iter().map(|value| Header { name: COOKIE.to_string(), value: value.clone() });
+        Ok(Download::new(url.to_owned(), login.collect()))
     }
 
-    pub fn title(&self, url: &Url) -> Option<String> {
-        let (_, path) = url.query_pairs().last()?;
-        Some(format!("ms://{}/{}/{path}", self.name.owner, self.name.repository))
+    fn login(&self) -> Result<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        if let Some(cookie) = &self.cookie {
+            headers.insert(COOKIE, cookie.parse().context("MODELSCOPE_API_TOKEN is more than one line")?);
+        }
+        Ok(headers)
     }
 
     fn url(&self, end: &[&str], query: [(&str, &str); 2]) -> String {
-        let (mut url, model) =
-            (self.endpoint.clone(), ["api", "v1", "models", &self.name.owner, &self.name.repository]);
+        let (mut url, model) = (
+            self.hub.url("/").expect("the hub's root is in the hub"),
+            ["api", "v1", "models", &self.name.owner, &self.name.repository],
+        );
         url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(model).extend(end);
         url.query_pairs_mut().extend_pairs(query);
         url.into()

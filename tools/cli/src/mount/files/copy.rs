@@ -1,0 +1,152 @@
+//! The whole copy of a mounted file: brought, held for a while, and let go.
+
+use std::fs::File;
+use std::io::Write;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use d7y_peer_client::{ClientError, Link};
+use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
+use d7y_proto::local::{GetFile, Priority, Reason};
+use d7y_types::ByteRange;
+use sha2::{Digest, Sha256};
+use tokio::time::{sleep, timeout};
+
+use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State};
+
+/// A whole file's descriptor is held this long. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
+const HOLD: Duration = Duration::from_secs(10);
+/// The same of a copy outside of the store, which would have to come from the origin again.
+const HOLD_OWN: Duration = Duration::from_secs(3600);
+/// The peer is asked how far a file is.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+impl Files {
+    pub(super) async fn whole(self: &Arc<Self>, number: usize) -> Result<Arc<File>> {
+        let mut state = self.all[number].state.subscribe();
+        self.all[number].detours.lock().has_read(u64::MAX);
+        let mut failing_since = None;
+        loop {
+            self.begin_copy(number);
+            let copy = state.wait_for(|state| !matches!(state.copy, Copy::Coming)).await?.copy.clone();
+            match copy {
+                Copy::Whole(whole) => return Ok(whole),
+                Copy::Failed(why)
+                    if may_pass(&why)
+                        && failing_since.get_or_insert_with(Instant::now).elapsed()
+                            < MOUNTED_READ_DEADLINE =>
+                {
+                    state.changed().await?
+                }
+                Copy::Failed(why) => bail!("{why:#}"),
+                Copy::Unknown | Copy::Coming => {}
+            }
+        }
+    }
+
+    pub(super) fn begin_copy(self: &Arc<Self>, number: usize) {
+        let begin = |state: &mut State| {
+            matches!(state.copy, Copy::Unknown).then(|| state.copy = Copy::Coming).is_some()
+        };
+        if self.all[number].state.send_if_modified(begin) {
+            self.runtime.spawn(self.clone().hold_copy(number));
+        }
+    }
+
+    /// The one writer of a file's state, until that is `Unknown` again.
+    async fn hold_copy(self: Arc<Self>, number: usize) {
+        let file = &self.all[number];
+        let mut brought = Box::pin(self.bring(number)).await;
+        let is_of_store = brought.is_ok();
+        if let Err(error) = &brought {
+            self.say(file, &file.said[0], &format!("is not kept on this node: {error:#}"));
+            if file.is_small()
+                && let Some(own) = Box::pin(self.own_copy(file)).await
+            {
+                brought = own;
+            }
+        }
+        let is_own = brought.is_ok() && !is_of_store;
+        let stands = if brought.as_ref().err().is_some_and(|error| !may_pass(error)) {
+            DELIVERY_FAULT_STANDS
+        } else {
+            HOLD
+        };
+        file.state.send_modify(|state| {
+            state.copy =
+                brought.map_or_else(|error| Copy::Failed(error.into()), |whole| Copy::Whole(whole.into()))
+        });
+        let bytes = file.found.version.bytes.unwrap_or_default() as u32;
+        let room = is_own.then(|| self.own_room.try_acquire_many(bytes).ok()).flatten();
+        sleep(if room.is_some() { HOLD_OWN } else { stands }).await;
+        if is_of_store {
+            let _ = self.peer.link().wait_for(|link| *link != Link::Down).await;
+        }
+        file.state.send_modify(|state| state.copy = Copy::Unknown);
+    }
+
+    async fn bring(&self, number: usize) -> Result<File> {
+        let file = &self.all[number];
+        loop {
+            let download = self.locate(file).await?;
+            let priority = if file.detours.lock().wants_all() { Priority::Normal } else { Priority::Low };
+            let wanted = GetFile {
+                priority: priority.into(),
+                ..self.source.wanted(&file.found, &download, &self.policy.choice)
+            };
+            if self.is_mute() {
+                return Err(Mute.into());
+            }
+            let before = *self.peer.link().borrow();
+            match self
+                .peer
+                .get_file(wanted, LOOK_EVERY, if file.is_small() { self.patience } else { ANSWER_TIMEOUT })
+                .await
+            {
+                Ok((_, None)) => {}
+                Ok((progress, Some(whole))) if Some(progress.bytes_total) == file.found.version.bytes => {
+                    return Ok(whole);
+                }
+                Ok(_) => bail!("it has another length than its origin says"),
+                Err(error) => {
+                    if download.digest.is_some()
+                        && matches!(
+                            error,
+                            ClientError::Refused { reason: Reason::Misnamed | Reason::BadReply, .. }
+                        )
+                    {
+                        file.state.send_modify(|state| state.is_doubted = true);
+                        self.spoiled.0.send(number).await?;
+                    }
+                    self.note_silence(&error, before);
+                    return Err(error.into());
+                }
+            }
+        }
+    }
+
+    /// Of a small file with a digest, from its origin; nothing where that does not give it.
+    async fn own_copy(&self, file: &Mounted) -> Option<Result<File>> {
+        let download = self.locate(file).await.ok()?;
+        let (digest, all, _turn) =
+            (download.digest?, ByteRange::new(0, file.found.version.bytes?), self.own_copies.acquire().await);
+        let bytes = timeout(LOCATE_TIMEOUT, download.part(&self.origin, all)).await.ok()?.ok()?;
+        let keep = move || {
+            ensure!(Sha256::digest(&bytes)[..] == digest.0, "its origin gives bytes with another digest");
+            let mut copy = tempfile::tempfile()?;
+            copy.write_all(&bytes)?;
+            Ok(copy)
+        };
+        tokio::task::spawn_blocking(keep).await.ok()
+    }
+}
+
+fn may_pass(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(ClientError::Refused { reason, .. }) => {
+            matches!(reason, Reason::Deadline | Reason::Unavailable | Reason::Internal)
+        }
+        other => other.is_some() || error.is::<Mute>(),
+    }
+}

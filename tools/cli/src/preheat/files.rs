@@ -1,0 +1,47 @@
+//! Files to preheat. They are listed here, and only URLs that open one file each go to the cluster.
+
+use anyhow::{Context, Result, ensure};
+use d7y_origin::FileAccess;
+use d7y_proto::file_from_wire;
+use d7y_types::FileRef;
+
+use crate::source::args::{Choice, headers};
+use crate::source::{self, Source, pinned};
+
+/// With signed URLs of 3 KiB they fit into the manager's 1 MiB.
+pub const PER_JOB: usize = 256;
+/// A store holds 16,384 tasks.
+const MOST_FILES: usize = 4096;
+
+/// Harbor names an image by the URL of its manifest.
+pub fn are_meant(name: &str) -> bool {
+    name.contains("://")
+        && !name.starts_with("oci://")
+        && name.parse::<d7y_origin::image::ImageName>().is_err()
+}
+
+pub async fn of(url: &str, choice: &Choice) -> Result<Vec<FileRef>> {
+    let config = choice.peer.config()?;
+    let (source, origin) =
+        (Source::new(url, choice, headers(&choice.header)?, &config)?, source::origin(&config)?);
+    let mut listed = pinned::files(&source, url, choice, &config).await?;
+    listed.retain(|file| file.version.bytes > Some(0));
+    ensure!(listed.len() <= MOST_FILES, "it has more than {MOST_FILES} files; choose with --include");
+    let mut files = Vec::new();
+    for (found, download) in listed.iter().zip(pinned::admit_all(&source, &origin, &listed).await?) {
+        // A token is often set where none is needed.
+        let is_public =
+            async || origin.find_file(&download.url, &FileAccess::default()).await.ok() == download.version;
+        match download.headers.is_empty() || is_public().await {
+            true => files.push(file_from_wire(
+                source.wanted(found, &download, choice).file.context("it is no file")?,
+            )?),
+            false => eprintln!(
+                "d7y: {:?} is left out: it is read with your credentials, which stay here",
+                found.path
+            ),
+        }
+    }
+    ensure!(!files.is_empty(), "no file is left; name a signed URL");
+    Ok(files)
+}

@@ -1,0 +1,87 @@
+//! Files that are read later than they are listed, each fixed in the version that it has now.
+
+use anyhow::{Context, Result, ensure};
+use d7y_origin::Origin;
+use d7y_peer::Config;
+use d7y_types::FileVersion;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::source::args::Choice;
+use crate::source::found::{self, Found};
+use crate::source::{self, Download, Source, listing};
+
+/// Files about which the origin is asked at once.
+const SIDE_BY_SIDE: usize = 16;
+
+/// Sorted by path, and each with its length.
+pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
+    let mut files = match source.file().filter(|_| !choice.recursive && !url.ends_with('/')) {
+        Some(name) => vec![single(source, source.find(name, url, choice).await?).await?],
+        None => source.choose(choice, config).await?,
+    };
+    files.sort_by(|one, other| one.path.cmp(&other.path));
+    let (origin, checksums) = (source::origin(config)?, choice.checksums()?);
+    let fixing = files.into_iter().map(async |mut file| {
+        file.digest =
+            found::agreed([checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?, file.digest])?;
+        fix(&mut file, source, &origin).await.with_context(|| format!("{:?}", file.path))?;
+        Ok(file)
+    });
+    stream::iter(fixing).buffered(SIDE_BY_SIDE).try_collect().await
+}
+
+/// The origin has to give the file to this user, in the version that was listed.
+pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Download> {
+    let download = source.locate(found).await?;
+    // It was fixed by the answer of the file's own URL.
+    if download.version.is_some() || matches!(source, Source::Web(_)) {
+        return Ok(Download { version: Some(found.version.clone()), ..download });
+    }
+    let (url, access) = download.request()?;
+    let version = origin.find_file(&url, &access).await?;
+    // Azure's listings have them without quotes.
+    let bare =
+        |of: &FileVersion| FileVersion { entity_tag: of.entity_tag.trim_matches('"').into(), ..of.clone() };
+    ensure!(bare(&version).may_be(&bare(&found.version)), "it is not what was listed");
+    Ok(Download { version: Some(FileVersion { bytes: found.version.bytes, ..version }), ..download })
+}
+
+pub async fn admit_all(
+    source: &Source,
+    origin: &Origin,
+    files: impl IntoIterator<Item = &Found>,
+) -> Result<Vec<Download>> {
+    let admitting = files
+        .into_iter()
+        .map(async |file| admit(source, origin, file).await.with_context(|| format!("{:?}", file.path)));
+    stream::iter(admitting).buffered(SIDE_BY_SIDE).try_collect().await
+}
+
+/// As a listing would have named it.
+async fn single(source: &Source, file: Found) -> Result<Found> {
+    Ok(match source {
+        Source::Hub(repository) => Found { name: repository.pin(&file.name).await?, ..file },
+        Source::Web(_) => Found { path: listing::file_name(&file.path.to_string_lossy()).into(), ..file },
+        _ => file,
+    })
+}
+
+async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
+    if file.version.bytes.is_some() {
+        return Ok(());
+    }
+    let download = source.locate(file).await?;
+    let (url, access) = download.request()?;
+    (file.version, file.digest) = (origin.find_file(&url, &access).await?, download.digest);
+    if file.version.bytes.is_none() {
+        let first = origin.open_version(&url, file.version.clone(), &access)?.next().await.transpose()?;
+        ensure!(first.is_none(), "its origin does not say its length; use `d7y get`");
+        file.version.bytes = Some(0);
+        return Ok(());
+    }
+    ensure!(
+        file.version.is_named() || (file.digest.is_some() && matches!(source, Source::Hub(_))),
+        "its origin sends neither ETag nor Last-Modified, so two versions could mix; use `d7y get`"
+    );
+    Ok(())
+}
