@@ -15,7 +15,7 @@ use d7y_store::{Layer, Staging};
 use d7y_types::{ByteRange, Content, FailureCode};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::failure::OpenFailure;
@@ -29,6 +29,8 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const PART_BYTES: u64 = 256 << 10;
 /// Buffers that are used in turn: a new one of this size costs a page fault for every page.
 const BUFFERS: usize = 3;
+/// So many readers of this process take a window at once, with a quarter of the changes of thread. Stalled, they hold 24 MiB.
+static WIDE: Semaphore = Semaphore::const_new(8);
 
 #[derive(Debug)]
 pub enum Part {
@@ -138,6 +140,7 @@ struct Reader {
     failures: u32,
     may_be_far: bool,
     has_room: bool,
+    wide: Option<SemaphorePermit<'static>>,
 }
 
 #[derive(Clone)]
@@ -164,6 +167,7 @@ impl Reader {
             failures: 0,
             may_be_far: true,
             has_room: true,
+            wide: (range.length > WINDOW_BYTES).then(|| WIDE.try_acquire().ok()).flatten(),
         }
     }
 
@@ -274,7 +278,11 @@ impl Reader {
         self.layers.store.layer(task.digest());
         let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
         let uncached = self.layers.make_readable(&task, window, None).await.map_err(unavailable)?.uncached;
-        let part = if uncached.is_empty() { self.up_to(PART_BYTES.min(window.length)) } else { window };
+        let part = if uncached.is_empty() && self.wide.is_none() {
+            self.up_to(PART_BYTES.min(window.length))
+        } else {
+            window
+        };
         self.fill(part, move |buffer| assemble_into(&task, part.offset, &uncached, buffer)).await
     }
 
