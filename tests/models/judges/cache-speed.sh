@@ -1,7 +1,10 @@
 # A cache directory of 2,000 kernels by `d7y cache pull`, beside tar over ssh: seconds in three turns, and bytes. It needs sshd.
 . "$(dirname "$0")/../lab.sh"
 registry; peer seed; peer one; peer two
-mkdir /run/sshd && ssh-keygen -q -N '' -t ed25519 -f key
+# The user and the directories that sshd wants, within the lab only.
+echo 'sshd:x:65533:65534::/run/sshd:/bin/false' | cat /etc/passwd - >passwd && mount --bind passwd /etc/passwd
+mkdir -p /run/sshd var/empty && mount -t overlay lab -o lowerdir=var:/var /var
+ssh-keygen -q -N '' -t ed25519 -f key
 "$(PATH=$PATH:${JUDGES%/*}/ssh/bin which sshd)" -D -f /dev/null -h ~/key -o AuthorizedKeysFile=$HOME/key.pub -o StrictModes=no -E sshd.log &
 remote() { ssh -F /dev/null -q -i key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null 127.0.0.1 "$@"; }
 await remote true
