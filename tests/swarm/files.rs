@@ -9,7 +9,7 @@ use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_peer_client::ClientError;
-use d7y_proto::local::{File, FileProgress, GetFile, Header, Reason};
+use d7y_proto::local::{Change, File, FileProgress, GetFile, Header, Reason};
 use d7y_types::LayerRef;
 use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
@@ -269,10 +269,14 @@ async fn a_private_file_is_given_to_who_may_read_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_here_is_given_when_the_origin_is_gone() {
     let origin = FakeRegistry::start().await;
-    let content = content(100_000);
-    let file = origin.add_blob("files", content.clone());
+    let (content, small) = (content(100_000), content(100));
+    let (file, at_rest) =
+        (origin.add_blob("files", content.clone()), origin.add_blob("files", small.clone()));
     let cluster = Cluster::new();
     let quick = |config: &mut Config| config.origin.retry.attempts = 1.try_into().unwrap();
+    let node = cluster.start_with("node", &[], quick).await;
+    assert!(node.file(&wanted(&at_rest)).await.unwrap() == small);
+    node.crash().await;
     let node = cluster.start_with("node", &[], quick).await;
     assert!(node.file(&wanted(&file)).await.unwrap() == content);
     drop(origin);
@@ -282,9 +286,10 @@ async fn what_is_here_is_given_when_the_origin_is_gone() {
         let (bytes, progress) = node.get_with_progress(&wanted(&file)).await.unwrap();
         assert!(bytes == content && Instant::now() < deadline);
         if progress.stale {
-            return;
+            break;
         }
     }
+    assert!(node.file(&wanted(&at_rest)).await.unwrap() == small);
 }
 
 /// From the origin, and from another peer.
@@ -330,4 +335,54 @@ async fn each_rate_of_a_host_holds_all_its_files_back() {
         with(|config| &mut config.rates.download, false),
         with(|config| &mut config.rates.download, true),
     );
+}
+
+/// At rest, after a restart, they are announced to nobody, and found by whoever opens them.
+#[tokio::test(flavor = "multi_thread")]
+async fn small_files_are_served_from_segments_and_never_damaged() {
+    let origin = FakeRegistry::start().await;
+    let contents = [content(1024), vec![0; 5000], content(65_536)];
+    let blobs = contents.each_ref().map(|content| origin.add_blob("files", content.clone()));
+    let get_all = async |peer: &Peer| {
+        for (blob, content) in blobs.iter().zip(&contents) {
+            let (_, device) = peer.client.get_file(wanted(blob), SOON, SOON).await.unwrap();
+            let mut bytes = Vec::new();
+            device.unwrap().read_to_end(&mut bytes).unwrap();
+            let (own, padding) = bytes.split_at(content.len());
+            assert!(own == content && padding.iter().all(|byte| *byte == 0), "and no other task's bytes");
+        }
+    };
+    let cluster = Cluster::new();
+    let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
+    get_all(&seed).await;
+    let segment = std::fs::read_dir(seed.store.join("segments")).unwrap().next().unwrap().unwrap().path();
+    seed.crash().await;
+    let mut bytes = std::fs::read(&segment).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(segment, bytes).unwrap();
+
+    let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
+    let patient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+    let node = cluster.start_with("node", &[&seed], patient).await;
+    get_all(&node).await;
+    assert_eq!((seed.metric(FROM_ORIGIN).await, node.metric(FROM_ORIGIN).await), (65_536.0, 0.0));
+    assert_eq!(std::fs::read_dir(node.store.join("layers")).unwrap().count(), 0);
+
+    let listed = async |peer: &Peer| {
+        let mut tasks = peer.client.tasks(SOON).await.unwrap();
+        tasks.sort_by_key(|task| task.bytes);
+        tasks
+    };
+    assert_eq!(listed(&node).await.len(), 3);
+    node.crash().await;
+    let node = cluster.start("node", Role::Node, &[]).await;
+    let tasks = listed(&node).await;
+    node.client.change_task(&tasks[0], Change::Pin, SOON).await.unwrap();
+    node.client.change_task(&tasks[1], Change::Remove, SOON).await.unwrap();
+    node.crash().await;
+    let node = cluster.start("node", Role::Node, &[]).await;
+    let left: Vec<_> = listed(&node).await.iter().map(|task| (task.bytes, task.pinned)).collect();
+    assert_eq!(left, [(1024, true), (65_536, false)]);
+    get_all(&node).await;
+    assert_eq!(node.metric(FROM_ORIGIN).await, 5000.0);
 }

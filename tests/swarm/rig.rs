@@ -37,7 +37,7 @@ pub struct Peer {
     runtime: Option<tokio::runtime::Runtime>,
     shutdown: Shutdown,
     tasks: Tasks,
-    store: PathBuf,
+    pub store: PathBuf,
 }
 
 impl Cluster {

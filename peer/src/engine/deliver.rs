@@ -115,7 +115,7 @@ impl Deliveries {
 
     /// True when all of the file is on this node.
     pub fn is_here(&self, task: TaskId) -> bool {
-        self.layers.store.layer(task).is_some_and(|task| task.readable().is_full())
+        self.layers.store.has_whole(task)
     }
 
     /// True when a program may hold a wrong beginning of the file, and must not be given the rest alone.

@@ -160,7 +160,7 @@ impl Layers {
 
     /// The layer, unless somebody has deleted its files: the disk may take its time to say so.
     async fn known(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
-        let (known, store) = (self.store.layer(digest)?, self.store.clone());
+        let (known, store) = (self.stored(digest).await?, self.store.clone());
         let looked = known.clone();
         let look = move || store.forget_if_deleted(&looked) || store.forget_if_damaged(&looked);
         let deleted = tokio::task::spawn_blocking(look).await;

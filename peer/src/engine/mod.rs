@@ -34,6 +34,7 @@ pub mod seeds;
 mod shared_blob;
 mod shown;
 mod slots;
+mod small;
 mod staged;
 pub mod starts;
 pub mod tally;

@@ -3,11 +3,13 @@
 //! Each question finds out with the caller's own headers which version the origin has, unless it names one, and joins the work
 //! on that. The caller asks again until the file is whole; killed meanwhile, it finds what has come when it asks the next time.
 
+use std::cmp::Reverse;
 use std::fs::File;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use d7y_image::Chunk;
 use d7y_origin::{FileAccess, OriginError, file_url};
 use d7y_peer_client::Answer;
 use d7y_proto::local::{FileBytes, FileProgress, GetFile, Priority, ReadFile, Reason, response};
@@ -74,44 +76,53 @@ pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answ
     if is_too_large(layers, &file) {
         return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
-    let is_here = layers.store.layer(file.task()).is_some_and(|task| task.readable().is_full());
+    let is_here = layers.store.has_whole(file.task());
     if only_here && !is_here {
         return Answer::failure(Reason::NotFound, "the file is not on this node");
     }
     let content = Content::File(file);
     layers.rates.set(content.task(), rate);
-    match tokio::time::timeout(deadline, whole(layers, checks, &content, (access, lane))).await {
-        Err(_) => {
-            let mut progress = progress(layers, &content, stale);
-            let descriptor = is_ahead.then(|| so_far(layers, content.task(), &mut progress)).flatten();
-            Answer {
-                descriptor: descriptor.map(Into::into),
-                ..Answer::of(response::Kind::FileProgress(progress.into()))
-            }
-        }
-        Ok(Err(failure)) => refuse(&failure),
-        Ok(Ok(task)) => match File::open(task.paths().device) {
-            Ok(device) => {
-                let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
-                let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
-                let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
-                let mut done = FileProgress {
-                    piece_bytes,
-                    piece_hashes: even.flat_map(|chunk| chunk.hash.0).collect(),
-                    done: true,
-                    bytes_done: task.content_bytes(),
-                    bytes_total: task.content_bytes(),
-                    digest: task.content_digest().0.to_vec(),
-                    ..progress(layers, &content, stale)
-                };
+    let task = match tokio::time::timeout(deadline, whole(layers, checks, &content, (access, lane))).await {
+        Ok(Ok(task)) => Some(task),
+        Ok(Err(failure)) => return refuse(&failure),
+        Err(_) => None,
+    };
+    let layers = layers.clone();
+    // It opens a file, and may read an index.
+    let answer = move || {
+        let mut progress = progress(&layers, &content, stale);
+        let device = match task {
+            None => is_ahead.then(|| so_far(&layers, content.task(), &mut progress)).flatten(),
+            Some(task) => {
                 if is_first && is_here {
-                    (done.origin_bytes, done.seed_bytes, done.node_bytes) = (0, 0, 0);
+                    (progress.origin_bytes, progress.seed_bytes, progress.node_bytes) = (0, 0, 0);
                 }
-                let answer = Answer::of(response::Kind::FileProgress(done.into()));
-                Answer { descriptor: Some(device.into()), ..answer }
+                let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
+                progress = done(&task, &chunks, progress);
+                Some(task.open_device().map_err(|error| OpenFailure::internal(&error))?)
             }
-            Err(error) => refuse(&OpenFailure::internal(&error)),
-        },
+        };
+        let answer = Answer::of(response::Kind::FileProgress(progress.into()));
+        Ok(Answer { descriptor: device.map(Into::into), ..answer })
+    };
+    let answer = tokio::task::spawn_blocking(answer).await;
+    answer
+        .unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+        .unwrap_or_else(|failure| refuse(&failure))
+}
+
+/// The progress of a whole file, with the hashes of these pieces.
+fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress {
+    let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
+    let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
+    FileProgress {
+        piece_bytes,
+        piece_hashes: even.flat_map(|chunk| chunk.hash.0).collect(),
+        done: true,
+        bytes_done: task.content_bytes(),
+        bytes_total: task.content_bytes(),
+        digest: task.content_digest().0.to_vec(),
+        ..progress
     }
 }
 
@@ -200,9 +211,10 @@ async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAcces
             // Somebody else may be answering for it.
             let is_away =
                 failure.code == FailureCode::Unavailable && !matches!(error, OriginError::Tls { .. });
-            let here =
-                (is_away && !access.has_headers() && !fresh).then(|| last_version(layers, &file)).flatten();
-            let Some(version) = here else { return Err(failure) };
+            if !is_away || access.has_headers() || fresh {
+                return Err(failure);
+            }
+            let version = last_version(layers, &file).await.ok_or_else(|| failure.clone())?;
             tracing::warn!(url = file.without_query(), error = failure.message, "the last version is given");
             Ok((FileRef { version, ..file }, access, true))
         }
@@ -228,20 +240,23 @@ fn with_step(version: FileVersion, fresh: bool) -> FileVersion {
     FileVersion { step, ..version }
 }
 
-/// The version of the same file that was used last, of those that are here.
-fn last_version(layers: &Layers, wanted: &FileRef) -> Option<FileVersion> {
-    let mut found = layers.store.layers();
-    found.retain(|task| match task.reference() {
-        Content::File(file) => {
-            FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == *wanted
-        }
-        Content::Layer(_) => false,
-    });
-    let newest = found.into_iter().max_by_key(|task| task.last_use())?;
-    match newest.reference() {
-        Content::File(file) => Some(file.version.clone()),
-        Content::Layer(_) => None,
-    }
+/// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
+async fn last_version(layers: &Layers, wanted: &FileRef) -> Option<FileVersion> {
+    let (store, wanted) = (layers.store.clone(), wanted.clone());
+    let find = move || {
+        let mut tasks = store.layers();
+        tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
+        let files = tasks.iter().filter_map(|task| match task.reference() {
+            Content::File(file) => Some(file.clone()),
+            Content::Layer(_) => None,
+        });
+        let is_same = |file: &FileRef| {
+            FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == wanted
+        };
+        let content = Content::File(wanted.clone());
+        files.chain(store.small_versions(&content)).find(is_same).map(|file| file.version)
+    };
+    tokio::task::spawn_blocking(find).await.ok()?
 }
 
 async fn whole(
@@ -289,7 +304,7 @@ fn so_far(layers: &Layers, task: TaskId, progress: &mut FileProgress) -> Option<
     if let Some(task) = layers.store.layer(task) {
         (progress.piece_bytes, progress.pieces_here) =
             (task.held_chunks()?.first()?.bytes(), task.readable().to_bytes());
-        return File::open(task.paths().device).ok();
+        return task.open_device().ok();
     }
     let staging = layers.openings.running(task)?.borrow().staging.clone()?;
     (progress.piece_bytes, progress.pieces_here) =

@@ -75,7 +75,7 @@ impl Handler for LocalService {
                     _ => Answer::failure(Reason::Invalid, "OfferStarts came without a socket"),
                 }
             }
-            Some(request::Kind::ListTasks(_)) => tasks::list(&self.layers),
+            Some(request::Kind::ListTasks(list)) => tasks::list(&self.layers, list.from).await,
             Some(request::Kind::ChangeTask(change)) => tasks::change(&self.layers, change).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),
         }

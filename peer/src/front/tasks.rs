@@ -4,26 +4,42 @@ use std::cmp::Reverse;
 
 use d7y_peer_client::Answer;
 use d7y_proto::local::{Change, ChangeTask, Done, Reason, Task, Tasks, response};
-use d7y_store::Layer;
+use d7y_store::{Page, Store, Summary};
 use d7y_types::Content;
 
 use crate::engine::failure::chain;
 use crate::engine::layers::Layers;
 
-/// With these the tasks of a full store fit into one answer.
+/// With these all tasks that are not at rest in segments fit into one answer.
 const MAX_NAME_BYTES: usize = 512;
 const MAX_VERSION_BYTES: usize = 128;
+/// Small files in one answer, and the rest of a segment.
+const PAGE_TASKS: usize = 4096;
 
-pub fn list(layers: &Layers) -> Answer {
-    let mut all = layers.store.layers();
+pub async fn list(layers: &Layers, from: u64) -> Answer {
+    let store = layers.store.clone();
+    let read = move || if from == 0 { first_page(&store) } else { store.page(from, PAGE_TASKS) };
+    match tokio::task::spawn_blocking(read).await {
+        Ok(page) => Answer::of(response::Kind::Tasks(Tasks {
+            tasks: page.tasks.iter().map(|task| describe(layers, task)).collect(),
+            next: page.next.unwrap_or_default(),
+        })),
+        Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
+    }
+}
+
+fn first_page(store: &Store) -> Page {
+    let mut all = store.layers();
     all.sort_by_cached_key(|task| Reverse(task.last_use()));
-    Answer::of(response::Kind::Tasks(Tasks {
-        tasks: all.iter().map(|task| describe(layers, task)).collect(),
-    }))
+    Page { tasks: all.iter().map(|task| task.summary()).collect(), next: Some(u64::MAX) }
 }
 
 pub async fn change(layers: &Layers, wanted: ChangeTask) -> Answer {
-    let Some(task) = wanted.id.parse().ok().and_then(|id| layers.store.layer(id)) else {
+    let found = match wanted.id.parse() {
+        Ok(id) => layers.stored(id).await,
+        Err(_) => None,
+    };
+    let Some(task) = found else {
         return Answer::failure(Reason::NotFound, "this node does not have the task any more");
     };
     if matches!(task.reference(), Content::Layer(_)) {
@@ -46,8 +62,8 @@ pub async fn change(layers: &Layers, wanted: ChangeTask) -> Answer {
     }
 }
 
-fn describe(layers: &Layers, task: &Layer) -> Task {
-    let (name, version) = match task.reference() {
+fn describe(layers: &Layers, task: &Summary) -> Task {
+    let (name, version) = match &task.reference {
         Content::Layer(layer) => (format!("{}/{}", layer.registry, layer.repository), String::new()),
         Content::File(file) => (
             if file.title.is_empty() { file.without_query() } else { &file.title }.to_owned(),
@@ -58,18 +74,18 @@ fn describe(layers: &Layers, task: &Layer) -> Task {
     let clip = |text: &str, bytes| {
         text[..text.floor_char_boundary(bytes)].trim().chars().filter(|c| !c.is_control()).collect()
     };
-    let received = layers.metrics.tally.of(task.digest());
+    let received = layers.metrics.tally.of(task.task);
     Task {
-        id: task.digest().to_string(),
-        is_layer: matches!(task.reference(), Content::Layer(_)),
+        id: task.task.to_string(),
+        is_layer: matches!(task.reference, Content::Layer(_)),
         name: clip(&name, MAX_NAME_BYTES),
         version: clip(&version, MAX_VERSION_BYTES),
-        digest: task.content_digest().to_string(),
-        bytes: task.content_bytes(),
-        kept_bytes: task.kept_bytes(),
-        pieces: task.chunk_count(),
-        pieces_present: task.readable().count().max(task.shareable().count()),
-        pinned: task.is_retained(),
+        digest: task.content_digest.to_string(),
+        bytes: task.content_bytes,
+        kept_bytes: task.kept_bytes,
+        pieces: task.pieces,
+        pieces_present: task.pieces_present,
+        pinned: task.is_retained,
         origin_bytes: received.map_or(0, |received| received.origin_bytes),
         seed_bytes: received.map_or(0, |received| received.seed_bytes),
         node_bytes: received.map_or(0, |received| received.node_bytes),

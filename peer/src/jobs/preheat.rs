@@ -184,8 +184,10 @@ impl Preheater {
     }
 
     fn is_here(&self, layer: &Content) -> bool {
-        let layer = self.layers.store.layer(layer.task());
-        layer.is_some_and(|layer| (0..layer.chunk_count()).all(|number| self.has(&layer, number)))
+        match self.layers.store.layer(layer.task()) {
+            Some(layer) => (0..layer.chunk_count()).all(|number| self.has(&layer, number)),
+            None => self.layers.store.is_in_segment(layer.task()),
+        }
     }
 
     /// Until the layer is here: how many bytes that are; nothing when it never will be.

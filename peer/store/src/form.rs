@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d7y_image::Chunk;
-use rustix::fs::copy_file_range;
+use d7y_image::{Chunk, LayerIndex};
+use rustix::fs::{MemfdFlags, copy_file_range, memfd_create};
 
 use crate::bitmap::Bitmap;
 use crate::claims::Claims;
@@ -41,6 +41,14 @@ impl Form {
         Ok(Self { name, file: Arc::new(open(name)?), bits, claims })
     }
 
+    /// An empty device of which nothing lasts.
+    pub fn in_memory(index: &LayerIndex) -> io::Result<Self> {
+        let file = memory_file()?;
+        file.set_len(index.device_bytes())?;
+        let none = || Bitmap::in_memory(Vec::new(), index.chunks.len() as u32);
+        Ok(Self { name: DEVICE, file: Arc::new(file), bits: none(), claims: none() })
+    }
+
     /// Whether the piece is here, or said to be.
     pub fn may_have(&self, number: u32) -> bool {
         self.bits.get(number) || self.claims.get(number)
@@ -64,6 +72,10 @@ impl Form {
     pub fn path(&self, directory: &Path) -> PathBuf {
         directory.join(self.name)
     }
+}
+
+pub(crate) fn memory_file() -> io::Result<File> {
+    Ok(memfd_create("d7y-small-file", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?.into())
 }
 
 /// The name of the file that holds a form's bits.

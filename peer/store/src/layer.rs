@@ -17,8 +17,9 @@ use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::Table;
 use crate::twins::Twins;
-
 use crate::written::Written;
+
+pub(crate) mod small;
 
 /// Chunks of one layer that may be written at once.
 const WRITERS: usize = 16;
@@ -37,6 +38,7 @@ pub struct Layer {
     pack_id: PackId,
     reference: Content,
     directory: PathBuf,
+    pub(crate) small: Option<small::Small>,
     pub(crate) table: Table,
     pub(crate) has_spans: bool,
     device_bytes: u64,
@@ -81,6 +83,7 @@ impl Layer {
         let (device, pack) = (form(DEVICE)?, if index.is_file() { None } else { Some(form(PACK)?) });
         let layer = Self {
             sealed_hash: blake3::hash(&sealed),
+            small: None,
             bits_damaged,
             pack_id: PackId { layer: index.layer, table: hash_table(&index.chunks) },
             reference,
@@ -201,6 +204,9 @@ impl Layer {
 
     /// The index as it was signed; never one that was damaged since.
     pub fn sealed_index(&self) -> Result<Vec<u8>, StoreError> {
+        if let Some(small) = &self.small {
+            return Ok(small.sealed.clone());
+        }
         let path = self.directory.join("index");
         let sealed = fs::read(&path).map_err(StoreError::io(path))?;
         self.check_index(&sealed)?;

@@ -11,10 +11,16 @@
 //!     reference.json                 registry, repository and digests of the layer
 //!     boot                           the boot that the bits are of
 //!     device.claims, pack.claims     bits of earlier boots that are not confirmed yet; seldom there
+//! <directory>/segments/<16 hex>      whole files of at most 64 KiB, up to 1024 in each; there once such a file has come
 //! <directory>/staging/               what has no index yet; emptied at start, but for files that are gone on with
 //! ```
 //!
 //! A file has neither pack nor bits of one: it lies on its device as it is, and its pieces travel so.
+//!
+//! A small file has no directory (`docs/adr/0020`). It is staged in memory, and appended to a segment once it is whole. At rest it is an
+//! entry in a catalogue, of which [`Store::layer`] and [`Store::layers`] know nothing. [`Store::load`] reads its record, hashes the
+//! piece, and makes a [`Layer`] of it whose device is a sealed file in memory: no descriptor of a segment leaves this crate. Segments
+//! are evicted as a whole; what is pinned or was used is appended anew first.
 //!
 //! Order of writes: data, then the bit. The page cache keeps both over a kill of the process. After a crash of the
 //! machine the bits may be ahead of the data, so the first open in a new boot sets them aside as claims; a chunk counts
@@ -26,6 +32,7 @@
 //! there, and a layer goes only as a whole, by its name.
 
 mod bitmap;
+mod catalogue;
 mod chunks;
 mod claims;
 mod disk;
@@ -38,8 +45,11 @@ mod reference;
 mod retained;
 mod room;
 mod scrub;
+mod segment;
+mod segments;
 mod staging;
 mod store;
+mod summary;
 mod table;
 mod twins;
 mod uncached;
@@ -53,8 +63,11 @@ pub use layer::{Layer, LayerPaths};
 pub use reference::FrameLocation;
 pub use room::{RESERVE_BYTES, Shortage, file_system_bytes};
 pub use scrub::{Scrub, Scrubbed};
+pub use segment::SMALL_FILE_BYTES;
 pub use staging::Staging;
 pub use store::scratch::Scratch;
+pub use store::small::Page;
 pub use store::{Recovered, Store, StoreOptions, Usage};
+pub use summary::Summary;
 pub use verify::{VerifyError, decode_chunk, verified};
 pub use written::Unwritten;

@@ -1,4 +1,4 @@
-//! Tasks that a person wants kept (`d7y task pin`). The mark lies in the task's directory, and goes with it.
+//! Tasks that a person wants kept (`d7y task pin`). The mark lies in the task's directory or in its slot, and goes with it.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -12,17 +12,24 @@ impl Layer {
     /// It is not evicted from now on, also after a restart. It still counts towards the limit.
     pub fn retain(&self) -> Result<(), StoreError> {
         let path = self.file(RETAINED);
-        durable::replace(&path, b"\n", Readers::None).map_err(StoreError::io(path))?;
+        match &self.small {
+            Some(small) => small.segments.set_pinned(self.digest(), true)?,
+            None => durable::replace(&path, b"\n", Readers::None).map_err(StoreError::io(path))?,
+        }
         self.retained.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     pub fn release(&self) -> Result<(), StoreError> {
         let path = self.file(RETAINED);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(StoreError::io(path)(error)),
-            _ => self.retained.store(false, Ordering::Relaxed),
+        match &self.small {
+            Some(small) => small.segments.set_pinned(self.digest(), false)?,
+            None => match std::fs::remove_file(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.map_err(StoreError::io(path))?,
+            },
         }
+        self.retained.store(false, Ordering::Relaxed);
         Ok(())
     }
 

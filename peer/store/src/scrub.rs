@@ -53,6 +53,14 @@ pub struct Scrubbed {
 impl Scrub {
     pub fn begin(store: &Arc<Store>, layer: &Arc<Layer>) -> Result<Self, StoreError> {
         let open = |name: &str| {
+            // Its record was hashed when it was loaded.
+            if layer.is_small() {
+                return layer
+                    .device()
+                    .try_clone()
+                    .map(Uncached::in_memory)
+                    .map_err(StoreError::io(layer.file(name)));
+            }
             let path = layer.paths().device.with_file_name(name);
             Uncached::open(&path).map_err(StoreError::io(path))
         };
@@ -68,6 +76,9 @@ impl Scrub {
     /// is damaged: of that nothing else is here.
     pub fn check_files(&self) -> Result<bool, StoreError> {
         let (layer, store) = (&self.layer, &self.store);
+        if layer.is_small() {
+            return Ok(true);
+        }
         let forms = [(DEVICE, layer.readable()), (PACK, layer.shareable())];
         for (form, bits) in forms.into_iter().filter(|(form, _)| *form == DEVICE || layer.has_pack()) {
             let name = &bits_of(form);
@@ -223,6 +234,9 @@ impl Store {
     /// Replaces a damaged index by the same one of another peer. The caller has verified its signature.
     pub fn mend_index(&self, layer: &Layer, sealed: &[u8]) -> Result<(), StoreError> {
         layer.check_index(sealed)?;
+        if layer.is_small() {
+            return Ok(());
+        }
         let path = layer.file("index");
         replace(&path, sealed).map_err(StoreError::io(path))
     }

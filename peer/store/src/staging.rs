@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
 use crate::error::StoreError;
-use crate::form::{DEVICE, PACK, bits_of};
+use crate::form::{DEVICE, PACK, bits_of, memory_file};
 use crate::reference::{FrameLocation, KeptReference};
+use crate::room::Shortage;
+use crate::segment::SMALL_FILE_BYTES;
 
 /// The records of the proven pieces of a file.
 const PROVEN: &str = "proven";
@@ -23,11 +25,13 @@ const REFERENCE: &str = "reference.json";
 ///
 /// Nothing of it is readable. When the index comes, the pieces that it confirms are taken over. Of a layer the files go away
 /// with this. A file may take hours, and be had from one place after the other: what is proven of it stays, also over a restart,
-/// until the file is whole, [`Self::discard`]ed, or its room is needed.
+/// until the file is whole, [`Self::discard`]ed, or its room is needed. A file that is said to be small is staged in memory, and has no
+/// directory.
 #[derive(Debug)]
 pub struct Staging {
     reference: Content,
     pub(crate) directory: PathBuf,
+    pub(crate) keep: Keep,
     /// Where pieces lie uncompressed, where that is wanted.
     device: Option<Arc<File>>,
     /// Where frames lie. A file has none of its own: its pieces travel as they are.
@@ -59,6 +63,8 @@ pub(crate) enum Keep {
     FramesAndDevice,
     /// A file.
     Device,
+    /// A small file.
+    Memory,
 }
 
 impl Staging {
@@ -71,6 +77,27 @@ impl Staging {
     ) -> Result<Self, StoreError> {
         let made = Self::create_in(directory.clone(), reference, keep, total_bytes);
         made.inspect_err(|_| drop(fs::remove_dir_all(&directory)))
+    }
+
+    /// Of a small file; `directory` is for messages.
+    pub(crate) fn in_memory(
+        directory: PathBuf,
+        reference: Content,
+        total_bytes: Arc<AtomicU64>,
+    ) -> Result<Self, StoreError> {
+        Ok(Self {
+            device: Some(Arc::new(memory_file().map_err(StoreError::io(&directory))?)),
+            reference,
+            directory,
+            keep: Keep::Memory,
+            pack: None,
+            pieces: Mutex::default(),
+            proven: None,
+            is_sound: Mutex::new(true),
+            bytes: AtomicU64::new(0),
+            total_bytes,
+            last_use: Mutex::new(Instant::now()),
+        })
     }
 
     fn create_in(
@@ -93,13 +120,14 @@ impl Staging {
                 fs::write(&path, KeptReference::write(&reference)).map_err(StoreError::io(path))?;
                 Some(create(PROVEN)?)
             }
-            Keep::Frames | Keep::FramesAndDevice => None,
+            Keep::Frames | Keep::FramesAndDevice | Keep::Memory => None,
         };
         let (pieces, bytes, last_use) = (Mutex::default(), AtomicU64::new(0), Mutex::new(Instant::now()));
         let is_sound = Mutex::new(true);
         Ok(Self {
             reference,
             directory,
+            keep,
             device,
             pack,
             pieces,
@@ -136,6 +164,7 @@ impl Staging {
         let staging = Self {
             reference,
             directory: directory.to_owned(),
+            keep: Keep::Device,
             device: Some(Arc::new(device)),
             pack: None,
             pieces,
@@ -153,11 +182,29 @@ impl Staging {
         &self.reference
     }
 
+    /// Nothing is there of a small file.
     pub fn device_path(&self) -> PathBuf {
         self.directory.join(DEVICE)
     }
 
+    /// The bytes of the one piece that the index has, where those are staged.
+    pub(crate) fn only_piece(&self, index: &LayerIndex) -> Option<Vec<u8>> {
+        let (chunk, place) = self.chunk(0).filter(|(chunk, _)| index.chunks == [*chunk])?;
+        let mut data = vec![0; chunk.bytes() as usize];
+        place.file.read_exact_at(&mut data, place.offset).ok()?;
+        (crate::verify::hash(&data) == chunk.hash).then_some(data)
+    }
+
+    /// Those that count towards the store's limit.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn push(&self, chunk: Chunk, frame: &[u8], data: &[u8]) -> Result<u32, StoreError> {
+        // Whoever has said that it is small gets no more memory than that.
+        if self.keep == Keep::Memory && chunk.device_range().end() > SMALL_FILE_BYTES {
+            return Err(StoreError::Full(Shortage::Limit));
+        }
         let path = || StoreError::io(&self.directory);
         if let Some(pack) = &self.pack {
             pack.write_all_at(frame, chunk.pack_offset).map_err(path())?;
@@ -247,7 +294,7 @@ impl Staging {
 
     /// What was counted here is counted elsewhere from now on.
     pub(crate) fn hand_over(&self) {
-        self.release(self.bytes.load(Ordering::Relaxed));
+        self.release(self.bytes());
     }
 
     fn release(&self, bytes: u64) {
@@ -358,8 +405,10 @@ impl Staging {
 
     /// Deletes it: nobody goes on with it.
     pub fn discard(&self) {
-        // After a commit the directory has another name and this finds nothing.
-        let _ = fs::remove_dir_all(&self.directory);
+        if self.keep != Keep::Memory {
+            // After a commit the directory has another name and this finds nothing.
+            let _ = fs::remove_dir_all(&self.directory);
+        }
     }
 }
 

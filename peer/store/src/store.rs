@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use d7y_image::{Chunk, LayerIndex};
-use d7y_types::{Content, Sha256Digest};
+use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::layer::Layer;
-use crate::room::{FreeSpace, OfImages, Short, Shortage};
-use crate::staging::{Keep, Staging};
+use crate::room::{FreeSpace, OfImages, Short};
+use crate::segments::Segments;
 
-/// Layers and files together: two to four descriptors each, of half a million that a process may have, and a quarter of what a
+/// Layers and files with a directory: two to four descriptors each, of half a million that a process may have, and a quarter of what a
 /// scheduler takes of one peer.
 const MOST_TASKS: usize = 16_384;
 
@@ -61,6 +60,10 @@ pub struct Store {
     most_tasks: AtomicUsize,
     boot: String,
     layers: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
+    segments: Arc<Segments>,
+    most_small_tasks: AtomicUsize,
+    /// The small files that are in use, or were a moment ago. Taken before the catalogue of `segments`.
+    loaded: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
     /// Of all in `layers` but those that `images` spares.
     layer_bytes: Arc<AtomicU64>,
     images: OfImages,
@@ -108,6 +111,9 @@ impl Store {
         let store = Self {
             limit_bytes: AtomicU64::new(options.limit_bytes),
             most_tasks: AtomicUsize::new(MOST_TASKS),
+            segments: Arc::new(Segments::open(directory.join("segments"))?),
+            most_small_tasks: AtomicUsize::new(small::MOST_SMALL_TASKS),
+            loaded: Mutex::default(),
             options,
             boot: disk::boot_id(),
             layers: Mutex::default(),
@@ -136,8 +142,10 @@ impl Store {
         Ok(store)
     }
 
+    /// Waits for no disk, and so finds no small file that is at rest: [`Self::load`] does.
     pub fn layer(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
-        let layer = self.layers.lock().get(&digest).cloned()?;
+        let layer = self.layers.lock().get(&digest).cloned();
+        let layer = layer.or_else(|| self.loaded.lock().get(&digest).cloned())?;
         layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
         Some(layer)
     }
@@ -151,20 +159,25 @@ impl Store {
         &self.options.directory
     }
 
+    /// All but the small files that are at rest.
     pub fn layers(&self) -> Vec<Arc<Layer>> {
-        self.layers.lock().values().cloned().collect()
+        let mut all: Vec<_> = self.layers.lock().values().cloned().collect();
+        all.extend(self.loaded.lock().values().cloned());
+        all
     }
 
     /// Whether this is still the store's own; false after an eviction.
     pub fn holds(&self, layer: &Arc<Layer>) -> bool {
-        self.layers.lock().get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer))
+        let all = if layer.is_small() { &self.loaded } else { &self.layers };
+        all.lock().get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer))
     }
 
     /// Forgets a layer of which somebody has deleted files under this process, so that it can be opened anew. A pinned one
     /// stays: whoever has it mounted reads on through the files that are open.
     pub fn forget_if_deleted(&self, layer: &Arc<Layer>) -> bool {
         let paths = layer.paths();
-        let whole = [paths.index, paths.device, paths.device_bits].iter().all(|path| path.exists());
+        let whole = layer.is_small()
+            || [paths.index, paths.device, paths.device_bits].iter().all(|path| path.exists());
         if whole || self.pinned.lock().contains(&layer.digest()) || !self.holds(layer) {
             return false;
         }
@@ -182,100 +195,11 @@ impl Store {
         is_lost && self.drop_damaged(layer).unwrap_or(false)
     }
 
-    /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
-    pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
-        let content = content.into();
-        self.make_directories()?;
-        let task = content.task();
-        if let Content::File(_) = &content {
-            self.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
-            return self.noted(self.unfinished.stage(task, || {
-                let directory = self.options.directory.join("staging").join(Unfinished::name(task));
-                Staging::create(directory, content, Keep::Device, self.staged_bytes.clone())
-            }));
-        }
-        let keep = if self.options.devices { Keep::FramesAndDevice } else { Keep::Frames };
-        let staging =
-            Staging::create(self.staging_path(&task.to_hex()), content, keep, self.staged_bytes.clone());
-        self.noted(staging.map(Arc::new))
-    }
-
-    /// Adds the next chunk of a layer being staged and returns its number. The hash is the sender's claim; `data` must
-    /// have been checked against it.
-    pub fn push(
-        &self,
-        staging: &Staging,
-        chunk: Chunk,
-        frame: &[u8],
-        data: &[u8],
-    ) -> Result<u32, StoreError> {
-        self.make_room(staging.cost(frame, data), staging.reference().task())?;
-        self.noted(staging.push(chunk, frame, data))
-    }
-
-    /// The same of a layer that nobody else has and somebody waits for: a container would not start. When all else is in use the limit
-    /// gives way, as long as the disk has room.
-    pub fn push_needed(
-        &self,
-        staging: &Staging,
-        chunk: Chunk,
-        frame: &[u8],
-        data: &[u8],
-    ) -> Result<u32, StoreError> {
-        let bytes = staging.cost(frame, data);
-        match self.make_room(bytes, staging.reference().task()) {
-            Err(StoreError::Full(Shortage::Limit)) if !self.free.is_short(&self.options.directory, bytes) => {
-            }
-            made => made?,
-        }
-        self.noted(staging.push(chunk, frame, data))
-    }
-
-    /// Turns a staged layer into a layer. `index` must have been verified; `sealed` is its encoding.
-    pub fn commit(
-        &self,
-        staging: &Staging,
-        index: &LayerIndex,
-        sealed: &[u8],
-    ) -> Result<Arc<Layer>, StoreError> {
-        let overhead = Layer::overhead_bytes(sealed.len(), index.chunks.len());
-        match self.keep_to_limit(overhead, Some(index.layer)) {
-            // Chunks can be fetched again; without its index no container that needs the layer starts. When all else is in use the
-            // limit gives way to it.
-            Err(StoreError::Full(_)) => {
-                staging.shrink(overhead)?;
-                match self.keep_to_limit(overhead, Some(index.layer)) {
-                    Ok(()) | Err(StoreError::Full(_)) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            other => other?,
-        }
-        staging.count(overhead);
-        staging.settle(index, sealed, &self.boot)?;
-        let target = self.layer_path(index.layer);
-        let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
-        layer.note_all_written();
-        layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
-        self.keep_few(index.layer)?;
-        let _naming = self.naming.lock();
-        if let Some(layer) = self.layers.lock().get(&index.layer) {
-            return Ok(layer.clone());
-        }
-        // Whoever deleted the store may have done so since.
-        self.make_directories()?;
-        // What could not be opened at the start is no use to anybody.
-        let leftover = self.set_aside(&target)?;
-        fs::rename(&staging.directory, &target).map_err(StoreError::io(&target))?;
-        self.take_in(layer.clone());
-        staging.hand_over();
-        self.unfinished.forget(index.layer);
-        leftover.iter().for_each(|path| disk::delete(path));
-        Ok(layer)
-    }
-
     /// Keeps a verified chunk, evicting layers that nobody uses when the limit is near.
     pub fn keep(&self, layer: &Layer, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
+        if layer.is_small() {
+            return self.keep_small(layer, data);
+        }
         // All of such a layer comes this way, and a seed unpacks only what is mounted there.
         if layer.has_spans() && !self.options.devices && !self.pinned.lock().contains(&layer.digest()) {
             self.make_room(frame.len() as u64, layer.digest())?;
@@ -287,6 +211,9 @@ impl Store {
 
     /// Keeps only the uncompressed form of a verified chunk: its frame is not the one in the index.
     pub fn keep_data(&self, layer: &Layer, number: u32, data: &[u8]) -> Result<(), StoreError> {
+        if layer.is_small() {
+            return self.keep_small(layer, data);
+        }
         self.make_room(data.len() as u64, layer.digest())?;
         self.noted(layer.keep_data(number, data))
     }
@@ -345,6 +272,7 @@ impl Store {
 
     /// Lets go of what is held in memory of layers that are not mounted and that nobody has used for a while.
     pub fn rest(&self, unused_for: Duration) {
+        self.rest_small(unused_for);
         let pinned = self.pinned.lock().clone();
         let idle =
             |layer: &Arc<Layer>| !pinned.contains(&layer.digest()) && !layer.last_use.is_within(unused_for);
@@ -359,19 +287,24 @@ impl Store {
     }
 
     pub fn usage(&self) -> Usage {
+        let with_directory = self.layers.lock().len();
         Usage {
             kept_bytes: self.kept_bytes() + self.images.bytes.load(Ordering::Relaxed),
             limit_bytes: self.limit_bytes.load(Ordering::Relaxed),
-            layers: self.layers.lock().len(),
+            layers: with_directory + self.segments.len(),
             evicted_layers: self.evicted_layers.load(Ordering::Relaxed),
             lacked_room: self.lacked_room.load(Ordering::Relaxed),
             reused_bytes: self.reused_bytes.load(Ordering::Relaxed),
-            damaged_chunks: self.damaged_chunks.load(Ordering::Relaxed),
+            damaged_chunks: self.damaged_chunks.load(Ordering::Relaxed)
+                + self.segments.damaged.load(Ordering::Relaxed),
         }
     }
 
     /// Drops a layer that cannot be opened again, or that no image has. False when it is mounted: it stays.
     pub fn drop_damaged(&self, layer: &Arc<Layer>) -> Result<bool, StoreError> {
+        if layer.is_small() {
+            return self.drop_small(layer).map(|()| true);
+        }
         let _naming = self.naming.lock();
         let mut layers = self.layers.lock();
         if self.pinned.lock().contains(&layer.digest()) {
@@ -465,6 +398,8 @@ impl Store {
     }
 }
 
+mod commit;
 mod evict;
 mod images;
 pub(crate) mod scratch;
+pub(crate) mod small;

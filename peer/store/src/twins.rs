@@ -96,8 +96,9 @@ impl Store {
     pub fn find_twins(&self, layer: &Layer) -> Result<usize, StoreError> {
         let wanted = Wanted::of(layer, self.keeps_devices())?;
         let mut found = Found { looked: true, ..Found::default() };
-        if !wanted.hashes.is_empty() {
-            let others = self.layers().into_iter().filter(|other| may_take(layer, other));
+        if !wanted.hashes.is_empty() && !layer.is_small() {
+            let others =
+                self.layers().into_iter().filter(|other| !other.is_small() && may_take(layer, other));
             let mut seen = vec![false; layer.chunk_count() as usize];
             for source in others.take(usize::from(u16::MAX)) {
                 let before = found.twins.len();

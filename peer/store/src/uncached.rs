@@ -28,6 +28,11 @@ impl Uncached {
         Ok(Self { file, direct, buffer: Vec::new() })
     }
 
+    /// Of a file that has no disk.
+    pub fn in_memory(file: File) -> Self {
+        Self { file, direct: false, buffer: Vec::new() }
+    }
+
     pub fn file(&self) -> &File {
         &self.file
     }

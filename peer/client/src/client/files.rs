@@ -1,5 +1,6 @@
 //! The calls about files.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::time::Duration;
 
@@ -45,11 +46,17 @@ impl LocalClient {
         }
     }
 
-    /// All files and layers in the store.
+    /// All files and layers in the store. The deadline is that of each page.
     pub async fn tasks(&self, deadline: Duration) -> Result<Vec<local::Task>, ClientError> {
-        match self.kind(request::Kind::ListTasks(local::ListTasks {}), deadline).await? {
-            response::Kind::Tasks(all) => Ok(all.tasks),
-            _ => Err(ClientError::Malformed),
+        let (mut all, mut seen, mut from) = (Vec::new(), HashSet::new(), 0);
+        loop {
+            let answer = self.kind(request::Kind::ListTasks(local::ListTasks { from }), deadline).await?;
+            let response::Kind::Tasks(page) = answer else { return Err(ClientError::Malformed) };
+            all.extend(page.tasks.into_iter().filter(|task| seen.insert(task.id.clone())));
+            from = page.next;
+            if from == 0 {
+                return Ok(all);
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! What goes when there is too much.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,6 +48,7 @@ impl Store {
             .map(|bytes| bytes.load(Ordering::Relaxed))
             .into_iter()
             .chain([&self.beside_bytes, &self.leaving_bytes].map(|bytes| bytes.load(Ordering::Relaxed)))
+            .chain([self.segments.bytes()])
             .sum()
     }
 
@@ -118,7 +120,7 @@ impl Store {
         let _evicting = self.evicting.lock();
         while let Some(shortage) = shortage() {
             if !self.unfinished.drop_idle(user)
-                && self.evict_one(user, self.short.lets_go(shortage))?.is_none()
+                && self.evict_oldest(user, self.short.lets_go(shortage))?.is_none()
             {
                 self.lacks_room();
                 *self.short.last.lock() = shortage;
@@ -133,12 +135,25 @@ impl Store {
         self.lacked_room.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Drops the layer that was used longest ago, of those that nobody needs, and says what that gives. `evicting` is held.
-    pub(super) fn evict_one(
+    /// Drops a layer or a segment, whichever was used longer ago, and says what that gives. `evicting` is held.
+    pub(super) fn evict_oldest(
         &self,
         user: Option<Sha256Digest>,
         which: Idle,
     ) -> Result<Option<u64>, StoreError> {
+        let is_before_layers = |segment: u64| {
+            let oldest = self.oldest(&self.layers.lock(), user, which);
+            oldest.is_none_or(|layer| self.images.spares(layer.digest()) || segment <= layer.last_use())
+        };
+        if !self.segments.oldest(which.unused_for).is_some_and(is_before_layers) {
+            return self.evict_one(user, which);
+        }
+        // What is pinned in it needs room itself before it gives any.
+        self.evict_segment().or_else(|error| self.evict_one(user, which)?.map(Some).ok_or(error))
+    }
+
+    /// Drops the layer that was used longest ago, of those that nobody needs, and says what that gives. `evicting` is held.
+    fn evict_one(&self, user: Option<Sha256Digest>, which: Idle) -> Result<Option<u64>, StoreError> {
         let _naming = self.naming.lock();
         let Some(oldest) = self.take_oldest(user, which) else { return Ok(None) };
         // Until it is deleted it takes room.
@@ -156,18 +171,26 @@ impl Store {
 
     fn take_oldest(&self, user: Option<Sha256Digest>, which: Idle) -> Option<Arc<Layer>> {
         let mut layers = self.layers.lock();
+        let oldest = self.oldest(&layers, user, which)?;
+        layers.remove(&oldest.digest())
+    }
+
+    fn oldest(
+        &self,
+        layers: &HashMap<Sha256Digest, Arc<Layer>>,
+        user: Option<Sha256Digest>,
+        which: Idle,
+    ) -> Option<Arc<Layer>> {
         let pinned = self.pinned.lock();
         let idle =
             layers.values().filter(|layer| Some(layer.digest()) != user && !pinned.contains(&layer.digest()));
         // What images have goes last.
         let is_spared = |layer: &Arc<Layer>| self.images.spares(layer.digest());
-        let oldest = idle
-            .filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
+        idle.filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
             .filter(|layer| which.of_images || !is_spared(layer))
             .min_by_key(|layer| (is_spared(layer), layer.last_use.place()))
-            .filter(|layer| !layer.last_use.is_within(which.unused_for));
-        let oldest = oldest?.digest();
-        layers.remove(&oldest)
+            .filter(|layer| !layer.last_use.is_within(which.unused_for))
+            .cloned()
     }
 
     /// Deletes what `layers` does not have any more; has it again when its name cannot be taken away. `naming` is held.

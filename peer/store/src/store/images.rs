@@ -42,7 +42,7 @@ impl Store {
         let which = Idle { of_images: false, ..self.short.lets_go(Shortage::Disk) };
         let (mut freed, _evicting) = (0, self.evicting.lock());
         while freed < excess
-            && let Ok(Some(bytes)) = self.evict_one(None, which)
+            && let Ok(Some(bytes)) = self.evict_oldest(None, which)
         {
             freed += bytes;
         }

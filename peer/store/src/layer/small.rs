@@ -1,0 +1,93 @@
+//! A small file while it is in use: its device is a file in memory that holds nothing else, and what lasts of it is its record.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use d7y_image::LayerIndex;
+use d7y_types::{Content, PackId};
+use parking_lot::Mutex;
+use rustix::fs::{SealFlags, fcntl_add_seals};
+
+use super::{Layer, hash_table};
+use crate::error::StoreError;
+use crate::form::{Form, memory_file};
+use crate::room::{Kept, LastUse};
+use crate::segments::Segments;
+use crate::table::Table;
+use crate::twins::Twins;
+use crate::written::Written;
+
+/// The part of a small file that other tasks have in their directories.
+#[derive(Debug)]
+pub(crate) struct Small {
+    pub sealed: Vec<u8>,
+    pub segments: Arc<Segments>,
+}
+
+impl Layer {
+    /// A small file without its piece.
+    pub(crate) fn in_memory(
+        reference: Content,
+        index: &LayerIndex,
+        small: Small,
+    ) -> Result<Self, StoreError> {
+        let directory = small.segments.directory.clone();
+        let device = Form::in_memory(index).map_err(StoreError::io(&directory))?;
+        let sealed_bytes = small.sealed.len() as u64;
+        let layer = Self {
+            sealed_hash: blake3::hash(&small.sealed),
+            small: Some(small),
+            bits_damaged: false,
+            pack_id: PackId { layer: index.layer, table: hash_table(&index.chunks) },
+            reference,
+            directory,
+            device_bytes: index.device_bytes(),
+            content_bytes: index.content_bytes(),
+            content_digest: index.diff_id,
+            device,
+            pack: None,
+            is_confirmed: AtomicBool::new(false),
+            retained: AtomicBool::new(false),
+            has_spans: false,
+            table: Table::new(index.chunks.clone()),
+            kept: Kept::default(),
+            last_use: LastUse::default(),
+            writing: Default::default(),
+            twins: Twins::default(),
+            written: Written::default(),
+            shared_index: Mutex::default(),
+            reused_bytes: AtomicU64::new(0),
+        };
+        layer.set_zero_chunks(&index.chunks)?;
+        layer.kept.add(sealed_bytes);
+        Ok(layer)
+    }
+
+    /// True of a file that lies in a segment once it is whole. It has no [`Self::paths`].
+    pub fn is_small(&self) -> bool {
+        self.small.is_some()
+    }
+
+    /// Makes the verified piece of a small file readable. Nobody who is given the device can change it afterwards.
+    pub(crate) fn fill(&self, data: &[u8]) -> Result<(), StoreError> {
+        if !self.readable().is_full() {
+            self.keep_data(0, data)?;
+        }
+        let sealed = fcntl_add_seals(self.device(), SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW);
+        sealed.map_err(|errno| StoreError::io(&self.directory)(errno.into()))
+    }
+
+    /// The device for another process: with a position of its own, and no byte of another task.
+    pub fn open_device(&self) -> io::Result<File> {
+        if !self.is_small() {
+            return File::open(self.paths().device);
+        }
+        let (copy, mut data) = (memory_file()?, vec![0; self.device_bytes as usize]);
+        self.read_device(&mut data, 0)?;
+        copy.write_all_at(&data, 0)?;
+        Ok(copy)
+    }
+}

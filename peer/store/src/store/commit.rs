@@ -1,0 +1,145 @@
+//! The way of a task into the store: staged while it has no index, committed with it.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use d7y_image::{Chunk, LayerIndex};
+use d7y_types::Content;
+
+use super::Store;
+use crate::disk;
+use crate::error::StoreError;
+use crate::files::Unfinished;
+use crate::layer::Layer;
+use crate::room::Shortage;
+use crate::segment::{Record, SMALL_FILE_BYTES};
+use crate::staging::{Keep, Staging};
+
+impl Store {
+    /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
+    pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
+        match content.into() {
+            Content::File(file) if file.version.bytes.is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) => {
+                let (directory, total) = (self.staging_path("small"), self.staged_bytes.clone());
+                Staging::in_memory(directory, Content::File(file), total).map(Arc::new)
+            }
+            content => self.stage_on_disk(content),
+        }
+    }
+
+    fn stage_on_disk(&self, content: Content) -> Result<Arc<Staging>, StoreError> {
+        self.make_directories()?;
+        let task = content.task();
+        if let Content::File(_) = &content {
+            self.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
+            return self.noted(self.unfinished.stage(task, || {
+                let directory = self.options.directory.join("staging").join(Unfinished::name(task));
+                Staging::create(directory, content, Keep::Device, self.staged_bytes.clone())
+            }));
+        }
+        let keep = if self.options.devices { Keep::FramesAndDevice } else { Keep::Frames };
+        let staging =
+            Staging::create(self.staging_path(&task.to_hex()), content, keep, self.staged_bytes.clone());
+        self.noted(staging.map(Arc::new))
+    }
+
+    /// Adds the next chunk of a layer being staged and returns its number. The hash is the sender's claim; `data` must
+    /// have been checked against it.
+    pub fn push(
+        &self,
+        staging: &Staging,
+        chunk: Chunk,
+        frame: &[u8],
+        data: &[u8],
+    ) -> Result<u32, StoreError> {
+        self.make_room(staging.cost(frame, data), staging.reference().task())?;
+        self.noted(staging.push(chunk, frame, data))
+    }
+
+    /// The same of a layer that nobody else has and somebody waits for: a container would not start. When all else is in use the limit
+    /// gives way, as long as the disk has room.
+    pub fn push_needed(
+        &self,
+        staging: &Staging,
+        chunk: Chunk,
+        frame: &[u8],
+        data: &[u8],
+    ) -> Result<u32, StoreError> {
+        let bytes = staging.cost(frame, data);
+        match self.make_room(bytes, staging.reference().task()) {
+            Err(StoreError::Full(Shortage::Limit)) if !self.free.is_short(&self.options.directory, bytes) => {
+            }
+            made => made?,
+        }
+        self.noted(staging.push(chunk, frame, data))
+    }
+
+    /// Turns a staged layer into a layer. `index` must have been verified; `sealed` is its encoding.
+    pub fn commit(
+        &self,
+        staging: &Staging,
+        index: &LayerIndex,
+        sealed: &[u8],
+    ) -> Result<Arc<Layer>, StoreError> {
+        let layer = match self.load(index.layer)? {
+            Some(first) => first,
+            None if Record::fits(staging.reference(), index, sealed) => {
+                self.commit_small(staging, index, sealed)?
+            }
+            // It is not as small as was said.
+            None if staging.keep == Keep::Memory => {
+                self.commit_directory(&*self.stage_on_disk(staging.reference().clone())?, index, sealed)?
+            }
+            None => return self.commit_directory(staging, index, sealed),
+        };
+        staging.hand_over();
+        if staging.keep == Keep::Device {
+            staging.discard();
+            self.unfinished.forget(index.layer);
+        }
+        Ok(layer)
+    }
+
+    fn commit_directory(
+        &self,
+        staging: &Staging,
+        index: &LayerIndex,
+        sealed: &[u8],
+    ) -> Result<Arc<Layer>, StoreError> {
+        let overhead = Layer::overhead_bytes(sealed.len(), index.chunks.len());
+        match self.keep_to_limit(overhead, Some(index.layer)) {
+            // Chunks can be fetched again; without its index no container that needs the layer starts. When all else is in use the
+            // limit gives way to it.
+            Err(StoreError::Full(_)) => {
+                staging.shrink(overhead)?;
+                match self.keep_to_limit(overhead, Some(index.layer)) {
+                    Ok(()) | Err(StoreError::Full(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            other => other?,
+        }
+        staging.count(overhead);
+        staging.settle(index, sealed, &self.boot)?;
+        let target = self.layer_path(index.layer);
+        let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
+        layer.note_all_written();
+        layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
+        self.keep_few(index.layer)?;
+        let _naming = self.naming.lock();
+        if let Some(layer) = self.layers.lock().get(&index.layer) {
+            return Ok(layer.clone());
+        }
+        // Whoever deleted the store may have done so since.
+        self.make_directories()?;
+        // What could not be opened at the start is no use to anybody.
+        let leftover = self.set_aside(&target)?;
+        fs::rename(&staging.directory, &target).map_err(StoreError::io(&target))?;
+        self.take_in(layer.clone());
+        staging.hand_over();
+        self.unfinished.forget(index.layer);
+        leftover.iter().for_each(|path| disk::delete(path));
+        Ok(layer)
+    }
+}
