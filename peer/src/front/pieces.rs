@@ -54,7 +54,10 @@ impl Provider for Uploads {
             }
             let last = match layers.open(&open.content, Asker::Peer).await {
                 Ok(openings::Open::Ready(ready)) => match open.purpose {
-                    Purpose::Index => index_of(ready).await,
+                    Purpose::Index => {
+                        send_small(&ready, &send, open.from, open.relay.as_deref()).await;
+                        index_of(ready).await
+                    }
                     Purpose::Refill => refilling(&layers, &ready, (&asker.peer_id, open.first_wanted())),
                 },
                 Ok(openings::Open::Following(progress)) if open.purpose == Purpose::Refill => {
@@ -208,7 +211,10 @@ impl<'a> Follower<'a> {
             let now = progress.borrow_and_update().clone();
             if let Some(outcome) = now.outcome {
                 return match outcome {
-                    Outcome::Ready(layer) => index_of(layer).await,
+                    Outcome::Ready(layer) => {
+                        send_small(&layer, self.send, self.sent, self.relay.as_deref()).await;
+                        index_of(layer).await
+                    }
                     Outcome::Failed(failure) => failed(failure),
                 };
             }
@@ -357,6 +363,20 @@ fn stopping() -> Opening {
 
 fn unavailable(why: &str) -> Opening {
     failed(OpenFailure::new(FailureCode::Unavailable, why))
+}
+
+/// Sends the piece of a small file ahead of its index, which spares the asker a second connection: unless it has the piece, or names
+/// no address as a relay, and so takes nothing that it has not asked for.
+async fn send_small(file: &Layer, send: &mpsc::Sender<Opening>, has: u32, relay: Option<&str>) {
+    if file.is_small()
+        && has == 0
+        && relay.is_some()
+        && let Some(record) = file.held_chunks().and_then(|chunks| Some(chunks.first()?.encode()))
+        && let Some(location) = file.frame(0)
+    {
+        // An asker that went away needs no piece.
+        let _ = send.send(Opening::Staged { number: 0, record, frame: region(location) }).await;
+    }
 }
 
 /// Read and hashed on the blocking pool: an index may be as large as 128 MiB. A thousand nodes that start one image share it.
