@@ -7,6 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use d7y_peer_client::LocalClient;
+use d7y_proto::local::{self, GetFile};
 use serde::Serialize;
 
 use super::{Results, median};
@@ -19,6 +21,7 @@ use crate::rig::places::Places;
 use crate::table::Table;
 
 const SMALL_BYTES: u64 = 1024;
+const SMALL_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Measure `d7y get`: two nodes and one file, a seed that is killed midway, and many small files
@@ -69,6 +72,7 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let nodes = [node("one")?, node("two")?];
     let mut site = Site { lab, cluster, nodes };
     let mut runs = vec![site.small(options.small)?];
+    runs.extend(site.small_by_socket(options.small)?);
     let bytes = options.mib << 20;
     runs.push(site.plain(bytes)?);
     results.save(&runs)?;
@@ -125,6 +129,27 @@ impl Site<'_> {
         })
     }
 
+    /// The daemon's own share: from the question on its socket until the bytes are read. Each asks the origin for the version.
+    fn small_by_socket(&self, count: u32) -> Result<Vec<Run>> {
+        let files = (0..count).map(|number| self.publish(&format!("small-{number}"), SMALL_BYTES));
+        let files = files.collect::<Result<Vec<_>>>()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let [one, two] = &self.nodes;
+        let rows = [
+            ("1 KiB by the socket, nobody has it", one),
+            ("1 KiB by the socket, other peers have it", two),
+            ("1 KiB by the socket, present", one),
+        ];
+        let run = |(what, node): (&'static str, &D7yNode)| {
+            let before = self.cluster.registry.counter.total().body_bytes;
+            let seconds = runtime.block_on(ask_for_each(&node.peer, &files))?;
+            let sent = self.cluster.registry.counter.total().body_bytes - before;
+            let copies = sent as f64 / (u64::from(count) * SMALL_BYTES) as f64;
+            Ok(Run { what, bytes: SMALL_BYTES, seconds: median(seconds), copies })
+        };
+        rows.into_iter().map(run).collect()
+    }
+
     /// As it is without d7y: both nodes read the origin.
     fn plain(&self, bytes: u64) -> Result<Run> {
         let (_, url) = self.publish("plain", bytes)?;
@@ -170,6 +195,21 @@ impl Site<'_> {
     }
 }
 
+/// The seconds that each file takes, by its place and its URL.
+async fn ask_for_each(peer: &Peer, files: &[(PathBuf, String)]) -> Result<Vec<f64>> {
+    let (client, mut seconds) = (LocalClient::new(peer.socket()), Vec::new());
+    for (path, url) in files {
+        let file = Some(local::File { url: url.clone(), ..local::File::default() });
+        let (wanted, began) = (GetFile { file, ..GetFile::default() }, Instant::now());
+        let (progress, whole) = client.get_file(wanted, SMALL_WITHIN, SMALL_WITHIN).await?;
+        let mut bytes = Vec::new();
+        whole.context("a small file did not come")?.take(progress.bytes_total).read_to_end(&mut bytes)?;
+        seconds.push(began.elapsed().as_secs_f64());
+        ensure!(bytes == fs::read(path)?, "{url} came with other bytes");
+    }
+    Ok(seconds)
+}
+
 pub(super) fn same(one: &Path, other: &Path) -> Result<()> {
     succeed(Command::new("cmp").args([one, other]))?;
     Ok(fs::remove_file(other)?)
@@ -183,7 +223,7 @@ fn table(runs: &[Run]) -> Table {
         table.row(vec![
             run.what.to_owned(),
             mib,
-            format!("{:.3}", run.seconds),
+            format!("{:.4}", run.seconds),
             format!("{:.2}", run.copies),
         ]);
     }
