@@ -1,6 +1,7 @@
 //! Files: what an HTTP origin has, through the same swarm.
 
 use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::HumanDuration;
@@ -9,7 +10,7 @@ use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_peer_client::ClientError;
-use d7y_proto::local::{Change, File, FileProgress, GetFile, Header, Reason};
+use d7y_proto::local::{Change, File, FileProgress, GetFile, Header, ReadFile, Reason};
 use d7y_types::LayerRef;
 use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
@@ -364,6 +365,10 @@ async fn small_files_are_served_from_segments_and_never_damaged() {
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
     let patient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
     let node = cluster.start_with("node", &[&seed], patient).await;
+    let as_a_mount = ReadFile { wanted: Some(wanted(&blobs[0])), length: 1024, ..ReadFile::default() };
+    let (device, mut read) = (node.client.read_file(as_a_mount, SOON).await.unwrap().1.unwrap(), [0; 1024]);
+    device.read_exact_at(&mut read, 0).unwrap();
+    assert!(read == contents[0][..] && device.metadata().unwrap().len() == 4096);
     get_all(&node).await;
     assert_eq!((seed.metric(FROM_ORIGIN).await, node.metric(FROM_ORIGIN).await), (65_536.0, 0.0));
     assert_eq!(std::fs::read_dir(node.store.join("layers")).unwrap().count(), 0);
