@@ -8,6 +8,8 @@
 //! - The *origin lease* of a task belongs to one peer: the one that reads the layer from its registry while
 //!   nobody holds it whole. Seeds come first, by rendezvous hash, then nodes in the order of asking. The lease
 //!   stays where it is until its holder goes, fails, or does not begin ([`task`]).
+//! - A seed that two peers got nothing from is *sick* for a while: tasks that it has not begun go to other seeds, as long as
+//!   there is one ([`sickness`]).
 //! - The answer to an opened task is immediate. Later changes go to all openers at the next tick.
 
 pub mod choice;
@@ -15,6 +17,7 @@ mod event;
 mod peers;
 mod preheat;
 mod scheduler;
+mod sickness;
 mod task;
 mod traces;
 
@@ -45,6 +48,15 @@ pub const LEASE_CLAIM: Duration = Duration::from_secs(10);
 pub const PASSED_OVER_FIRST: Duration = Duration::from_secs(1);
 /// How long failures add up: a peer that has not failed for as long has never failed.
 pub const FAILURE_MEMORY: Duration = Duration::from_secs(30);
+/// The time for which a seed that two peers got nothing from is passed over for new leases: twice as long each further time, up
+/// to [`SICK_MOST`]. A rollout's images come within it, and a seed that was blamed wrongly only leaves its share to the others.
+pub const SICK_FIRST: Duration = Duration::from_secs(60);
+/// The longest such time: only a lease shows that a seed is well again.
+pub const SICK_MOST: Duration = Duration::from_secs(480);
+/// A seed that has not been sick for this long has never been.
+pub const SICK_MEMORY: Duration = Duration::from_secs(600);
+/// Seeds of which complaints are remembered; far more than a cluster has.
+pub const MAX_SICK_SEEDS: usize = 1024;
 /// One trace, in bytes: far above the chunk numbers of any image that was measured.
 pub const MAX_TRACE_BYTES: usize = 4 << 20;
 /// Traces kept; the least recently used goes first.

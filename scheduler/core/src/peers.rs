@@ -6,6 +6,7 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 
 use crate::MAX_PEERS;
 use crate::event::PeerInfo;
+use crate::sickness::Sickness;
 
 /// A connected peer's place; never names another peer, because the generation grows with every reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -37,6 +38,8 @@ pub(crate) struct Peers {
     places: Vec<Place>,
     free: Vec<u32>,
     seeds: BTreeSet<Slot>,
+    /// Outlives their sessions.
+    pub sickness: Sickness,
 }
 
 #[derive(Debug)]

@@ -218,9 +218,22 @@ impl Scheduler {
         let Some(opener) = task.openers.get(&by) else { return };
         let mut named = opener.links.iter().map(|link| link.slot).chain(task.lease_holder());
         let about = named.find(|slot| self.peers.get(*slot).is_some_and(|peer| peer.info.address == address));
-        if about.is_some_and(|about| about != by && task.complain(by, about, now)) {
+        let Some(about) = about.filter(|about| *about != by) else { return };
+        let believed = task.complain(by, about, now);
+        if !believed.is_empty() {
+            believed.into_iter().for_each(|witness| self.testify(witness, about, now));
             self.renew_lease(id, now);
             self.settle_task(id, true);
+        }
+    }
+
+    /// A seed that turns out to be sick loses the leases of the tasks that it has not begun, at the next tick.
+    fn testify(&mut self, witness: Slot, about: Slot, now: Duration) {
+        let info = |slot| self.peers.get(slot).map(|peer| peer.info.clone());
+        let (Some(witness), Some(seed)) = (info(witness), info(about)) else { return };
+        if seed.role == Role::Seed && self.peers.sickness.testify(&witness.id, &seed.id, now) {
+            let leases = self.peers.get(about).map(|seed| seed.leases.clone());
+            leases.into_iter().flatten().for_each(|id| self.mark_changed(id));
         }
     }
 

@@ -195,27 +195,28 @@ impl Task {
     }
 
     /// An opener got nothing from a peer that should have the task or read it. Two who say so are believed, and the only one who
-    /// wants the task; true when the peer is passed over from now on.
-    pub fn complain(&mut self, by: Slot, about: Slot, now: Duration) -> bool {
+    /// wants the task. Returns those who are believed when the peer is passed over from now on, else nobody.
+    pub fn complain(&mut self, by: Slot, about: Slot, now: Duration) -> Vec<Slot> {
         if self.is_passed_over(about, now) {
-            return false;
+            return Vec::new();
         }
         let is_recent = |complaint: &Complaint| now < complaint.at + FAILURE_MEMORY;
         self.complaints.retain(is_recent);
-        let mut of_it = self.complaints.iter().filter(|complaint| complaint.about == about);
-        let is_believed = self.openers.len() == 1 || of_it.any(|complaint| complaint.by != by);
+        let of_it = self.complaints.iter().filter(|complaint| complaint.about == about);
+        let other = of_it.map(|complaint| complaint.by).find(|other| *other != by);
+        let is_believed = self.openers.len() == 1 || other.is_some();
         self.complaints.retain(|complaint| complaint.about != about);
         if !is_believed {
             if self.complaints.len() >= MAX_FAILED_PER_TASK {
                 self.complaints.remove(0);
             }
             self.complaints.push(Complaint { by, about, at: now });
-            return false;
+            return Vec::new();
         }
         self.aside.extend(self.holders.class(about).map(|class| (about, class)));
         self.holders.set(about, None);
         self.fail(about, now, FAILURE_MEMORY);
-        true
+        other.into_iter().chain([by]).collect()
     }
 
     /// True when openers should hear of it.
@@ -289,12 +290,20 @@ impl Task {
 
     fn may_keep(&self, holder: Slot, peers: &Peers, now: Duration) -> bool {
         let Some(peer) = peers.get(holder) else { return false };
-        if self.is_passed_over(holder, now) {
+        if self.is_passed_over(holder, now) || self.leaves_it_to_others(holder, peers, now) {
             return false;
         }
         let another_began = !self.holders.of(Class::Ingesting).is_empty();
         let wants_it = peer.info.role == Role::Seed || self.openers.contains_key(&holder);
         self.ingests(holder) || (wants_it && !another_began)
+    }
+
+    /// True of a sick seed that has not begun this task, unless no other seed is well and able: a node's index is of use to fewer.
+    fn leaves_it_to_others(&self, slot: Slot, peers: &Peers, now: Duration) -> bool {
+        let is_sick = |peer: &Peer| peers.sickness.is_sick(&peer.info.id, now);
+        peers.get(slot).is_some_and(is_sick)
+            && self.holders.class(slot).is_none()
+            && peers.seeds().any(|(other, seed)| !is_sick(seed) && !self.is_passed_over(other, now))
     }
 
     /// Who ingests already, else the seed that wins the rendezvous, else the first node that asked.
@@ -303,7 +312,8 @@ impl Task {
         if let Some(already) = self.holders.of(Class::Ingesting).iter().copied().filter(able).min() {
             return Some(already);
         }
-        let seed = peers.seeds().filter(|(slot, _)| able(slot)).max_by(|(_, a), (_, b)| {
+        let stands = |slot: &Slot| able(slot) && !self.leaves_it_to_others(*slot, peers, moment.now);
+        let seed = peers.seeds().filter(|(slot, _)| stands(slot)).max_by(|(_, a), (_, b)| {
             let score = |peer: &Peer| peer.name_hash.score(task);
             score(a).cmp(&score(b)).then_with(|| b.info.id.cmp(&a.info.id))
         });

@@ -1,0 +1,192 @@
+//! A seed that peers get nothing from, and the leases of tasks other than those that they complained about.
+#![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use d7y_scheduler_core::{
+    Action, Event, HoldState, Lease, PeerInfo, SICK_FIRST, SICK_MEMORY, SICK_MOST, Scheduler, Settings, TICK,
+};
+use d7y_types::rendezvous::NameHash;
+use d7y_types::{PeerId, Role, Sha256Digest};
+
+/// Two seeds, `sick` and `well`, and three nodes. All tasks are the sick one's by rendezvous.
+struct Cluster {
+    scheduler: Scheduler,
+    now: Duration,
+    tasks: u64,
+    /// The holder of each lease, as the last peer was told.
+    leases: HashMap<Sha256Digest, String>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
+        let mut cluster = Self { scheduler, now: Duration::ZERO, tasks: 0, leases: HashMap::new() };
+        ["sick", "well"].into_iter().for_each(|name| cluster.join(name, Role::Seed));
+        ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.join(name, Role::Node));
+        cluster
+    }
+
+    fn join(&mut self, name: &str, role: Role) {
+        self.apply(Event::PeerAnnounced(PeerInfo { id: id(name), role, address: format!("{name}:4000") }));
+    }
+
+    fn new_task(&mut self, openers: &[&str]) -> Sha256Digest {
+        loop {
+            self.tasks += 1;
+            let task = Sha256Digest::of_fields([self.tasks.to_string()]);
+            if NameHash::of("sick").score(&task) > NameHash::of("well").score(&task) {
+                openers.iter().for_each(|name| self.apply(Event::TaskOpened { peer: id(name), task }));
+                return task;
+            }
+        }
+    }
+
+    fn complain(&mut self, by: &str, of: &str, task: Sha256Digest) {
+        self.apply(Event::Complained { peer: id(by), task, address: format!("{of}:4000") });
+    }
+
+    /// These nodes open a task, complain of the sick seed, and give the task up.
+    fn get_nothing(&mut self, nodes: &[&str]) {
+        let task = self.new_task(nodes);
+        nodes.iter().for_each(|node| self.complain(node, "sick", task));
+        nodes.iter().for_each(|node| self.apply(Event::TaskClosed { peer: id(node), task }));
+    }
+
+    /// The holder of a new task's lease.
+    fn next_holder(&mut self) -> String {
+        let task = self.new_task(&["n3"]);
+        self.apply(Event::TaskClosed { peer: id("n3"), task });
+        self.leases[&task].clone()
+    }
+
+    #[track_caller]
+    fn assert_passed_over_for(&mut self, pause: Duration) {
+        self.wait(pause - TICK);
+        assert_eq!(self.next_holder(), "well", "just before {pause:?}");
+        self.wait(TICK);
+        assert_eq!(self.next_holder(), "sick", "after {pause:?}");
+    }
+
+    fn wait(&mut self, time: Duration) {
+        self.now += time;
+        self.apply(Event::Tick);
+    }
+
+    fn apply(&mut self, event: Event) {
+        for action in self.scheduler.apply(event, self.now) {
+            let Action::Assign { assignment, .. } = action else { panic!("{action:?}") };
+            let holder = match assignment.lease {
+                Lease::Yourself(peer) | Lease::Peer(peer) => peer.id.to_string(),
+                other => format!("{other:?}"),
+            };
+            self.leases.insert(assignment.task, holder);
+        }
+    }
+}
+
+fn id(name: &str) -> PeerId {
+    PeerId::new(name).unwrap()
+}
+
+#[test]
+fn a_seed_that_two_peers_got_nothing_from_gets_no_new_lease_for_a_while() {
+    let of_one_task: &[&[&str]] = &[&["n1", "n2"]];
+    let each_of_its_own: &[&[&str]] = &[&["n1"], &["n2"]];
+    for tasks in [of_one_task, each_of_its_own] {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.next_holder(), "sick");
+        tasks.iter().for_each(|nodes| cluster.get_nothing(nodes));
+        cluster.assert_passed_over_for(SICK_FIRST);
+    }
+}
+
+#[test]
+fn a_sick_seed_keeps_the_tasks_that_it_has_begun_and_loses_the_others() {
+    let mut cluster = Cluster::new();
+    let [ingested, supplied, not_begun] = [(); 3].map(|()| cluster.new_task(&["n3"]));
+    for (task, state) in [(ingested, HoldState::Ingesting), (supplied, HoldState::Partial)] {
+        cluster.apply(Event::Inventory { peer: id("sick"), task, state });
+    }
+    cluster.get_nothing(&["n1", "n2"]);
+    cluster.wait(TICK);
+    let holders = [ingested, supplied, not_begun].map(|task| cluster.leases[&task].as_str());
+    assert_eq!(holders, ["sick", "sick", "well"]);
+}
+
+#[test]
+fn the_pause_of_a_sick_seed_grows_to_a_bound_and_is_forgotten() {
+    let mut cluster = Cluster::new();
+    for pause in [SICK_FIRST, SICK_FIRST * 2, SICK_FIRST * 4, SICK_MOST, SICK_MOST] {
+        cluster.get_nothing(&["n1", "n2"]);
+        cluster.assert_passed_over_for(pause);
+    }
+    cluster.wait(SICK_MEMORY);
+    cluster.get_nothing(&["n1", "n2"]);
+    cluster.assert_passed_over_for(SICK_FIRST);
+}
+
+#[test]
+fn complaints_about_all_layers_of_an_image_are_one_sickness() {
+    let mut cluster = Cluster::new();
+    let layers = [(); 5].map(|()| cluster.new_task(&["n1", "n2"]));
+    for task in layers {
+        cluster.apply(Event::Inventory { peer: id("sick"), task, state: HoldState::Ingesting });
+    }
+    for task in layers {
+        ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "sick", task));
+    }
+    cluster.assert_passed_over_for(SICK_FIRST);
+}
+
+#[test]
+fn a_sick_seed_is_not_cured_by_connecting_again() {
+    let mut cluster = Cluster::new();
+    cluster.get_nothing(&["n1", "n2"]);
+    cluster.apply(Event::PeerGone { peer: id("sick") });
+    cluster.join("sick", Role::Seed);
+    cluster.assert_passed_over_for(SICK_FIRST);
+}
+
+#[test]
+fn the_last_able_seed_gets_leases_however_sick_it_is() {
+    let mut cluster = Cluster::new();
+    cluster.get_nothing(&["n1", "n2"]);
+    let task = cluster.new_task(&["n3"]);
+    assert_eq!(cluster.leases[&task], "well");
+    cluster.apply(Event::Inventory { peer: id("well"), task, state: HoldState::Failed });
+    cluster.wait(TICK);
+    assert_eq!(cluster.leases[&task], "sick", "the other one has failed at this task");
+
+    let task = cluster.new_task(&["n1", "n2"]);
+    ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "well", task));
+    assert_eq!(cluster.next_holder(), "sick", "both are sick");
+
+    let mut cluster = Cluster::new();
+    cluster.get_nothing(&["n1", "n2"]);
+    cluster.apply(Event::PeerGone { peer: id("well") });
+    assert_eq!(cluster.next_holder(), "sick", "the other one has gone");
+}
+
+#[test]
+fn one_peer_cannot_make_a_seed_sick() {
+    let mut cluster = Cluster::new();
+    (0..3).for_each(|_| cluster.get_nothing(&["n1"]));
+    assert_eq!(cluster.next_holder(), "sick", "about many tasks");
+
+    let task = cluster.new_task(&["n1", "n2"]);
+    cluster.complain("n1", "sick", task);
+    cluster.join("n1", Role::Node);
+    cluster.apply(Event::TaskOpened { peer: id("n1"), task });
+    cluster.complain("n1", "sick", task);
+    assert_eq!(cluster.next_holder(), "sick", "in two sessions");
+
+    let task = cluster.new_task(&["n2", "n3"]);
+    cluster.complain("n2", "sick", task);
+    assert_eq!(cluster.next_holder(), "sick", "beside one who was not believed");
+
+    cluster.wait(SICK_FIRST);
+    cluster.get_nothing(&["n2"]);
+    assert_eq!(cluster.next_holder(), "sick", "long after another one");
+}
