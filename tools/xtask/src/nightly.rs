@@ -7,8 +7,13 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/testing.md has them.
-const STEPS: [&str; 4] =
-    ["demo", "chaos --times 20", "chaos --times 5 --fault stop,drip,partition,corrupt", "fuzz --seconds 300"];
+const STEPS: [&str; 5] = [
+    "demo",
+    "chaos --times 20",
+    "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
+    "chaos --times 3 --fault clock",
+    "fuzz --seconds 300",
+];
 
 /// Runs all, also after one has failed.
 ///

@@ -28,10 +28,15 @@ pub enum Fault {
     Partition,
     /// One byte of every frame file in its store becomes another one
     Corrupt,
+    /// All frames in its store are wrong; then they are put back
+    Lie,
+    /// Its wall clock is ten years ahead or behind; then it is right again
+    Clock,
 }
 
 impl Fault {
-    pub const ALL: [Self; 5] = [Self::Kill, Self::Stop, Self::Drip, Self::Partition, Self::Corrupt];
+    pub const ALL: [Self; 7] =
+        [Self::Kill, Self::Stop, Self::Drip, Self::Partition, Self::Corrupt, Self::Lie, Self::Clock];
 
     /// Whether it can befall this process as nothing else does.
     pub fn befalls(self, process: Process) -> bool {
@@ -42,7 +47,9 @@ impl Fault {
             // On one machine with the node's peer.
             (Self::Drip | Self::Partition, Process::Snapshotter | Process::Containerd) => false,
             (Self::Drip | Self::Partition, _) => true,
-            (Self::Corrupt, _) => matches!(process, Process::Peer | Process::Seed),
+            (Self::Corrupt | Self::Lie, _) => matches!(process, Process::Peer | Process::Seed),
+            // Go's programs ask the kernel for the time, past libfaketime.
+            (Self::Clock, _) => !matches!(process, Process::Containerd | Process::Registry),
         }
     }
 
@@ -50,7 +57,7 @@ impl Fault {
     pub fn longest(self) -> Duration {
         match self {
             Self::Kill => DOWN,
-            Self::Stop | Self::Drip | Self::Partition => ILL,
+            Self::Stop | Self::Drip | Self::Partition | Self::Lie | Self::Clock => ILL,
             Self::Corrupt => Duration::ZERO,
         }
     }
@@ -64,6 +71,8 @@ impl fmt::Display for Fault {
             Self::Drip => "dripping",
             Self::Partition => "cut off",
             Self::Corrupt => "corrupted",
+            Self::Lie => "lying",
+            Self::Clock => "years off",
         })
     }
 }

@@ -127,7 +127,10 @@ pub fn run(options: &Options) -> Result<()> {
 /// # Errors
 /// Something does not come up; what goes wrong after that is in the report.
 pub fn play(lab: &Lab, plan: &Plan) -> Result<Report> {
-    let site = step("registry, manager, scheduler, seed, two nodes", || Site::set(lab, plan.sizes))?;
+    let mut site = step("registry, manager, scheduler, seed, two nodes", || Site::set(lab, plan.sizes))?;
+    if plan.faults.contains(&Fault::Clock) {
+        step("a clock for each daemon", || site.give_own_clocks(lab))?;
+    }
     let stock = step("images", || Stock::push(lab, &site.cluster.registry, plan.sizes))?;
     let jobs = Jobs::of(site.manager()?);
     let mut chaos = Chaos { lab, site, stock, jobs, log: Arc::default(), dice: Dice::new(plan.seed) };

@@ -10,10 +10,12 @@ use nix::sys::signal::Signal;
 use super::fault::{Fault, corrupt};
 use super::stock::Sizes;
 use crate::dice::Dice;
+use crate::rig::clock::Clock;
 use crate::rig::cluster::{Cluster, D7yNode, Extra, Peer};
 use crate::rig::daemon::Daemon;
 use crate::rig::host::{Host, Link, Plug};
 use crate::rig::lab::Lab;
+use crate::rig::lie::Lie;
 use crate::rig::manager::Manager;
 use crate::rig::metrics::Samples;
 
@@ -22,6 +24,8 @@ const NODE: Link = Link(Some(200));
 const SEED: Link = Link(Some(1000));
 /// Of a machine that drips.
 const DRIP: Link = Link(Some(1));
+/// Of a clock that jumps, ahead or back.
+const JUMP_YEARS: i32 = 10;
 
 /// What something can befall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -83,6 +87,8 @@ impl Victim {
 pub struct Site {
     pub cluster: Cluster,
     pub nodes: [D7yNode; 2],
+    /// The one that is being told.
+    lie: Option<Lie>,
 }
 
 impl Site {
@@ -107,7 +113,20 @@ impl Site {
         };
         let node = |name| cluster.node(lab, name, NODE, &extra);
         let nodes = [node("node1")?, node("node2")?];
-        Ok(Self { cluster, nodes })
+        Ok(Self { cluster, nodes, lie: None })
+    }
+
+    /// Starts each of d7y's daemons again with a wall clock of its own. Not in every run: each look at it reads a file.
+    ///
+    /// # Errors
+    /// One of them does not come up.
+    pub fn give_own_clocks(&mut self, lab: &Lab) -> Result<()> {
+        let Cluster { manager, scheduler, seed, .. } = &mut self.cluster;
+        let shared =
+            manager.iter_mut().map(|manager| &mut manager.service).chain([scheduler, &mut seed.service]);
+        let of_nodes = self.nodes.iter_mut().flat_map(|node| [&mut node.peer.service, &mut node.snapshotter]);
+        shared.chain(of_nodes).try_for_each(|service| service.give_own_clock(lab))?;
+        self.nodes.iter().map(|node| &node.peer).chain([&*seed]).try_for_each(Peer::wait_connected)
     }
 
     pub fn manager(&self) -> Result<&Manager> {
@@ -118,7 +137,7 @@ impl Site {
     ///
     /// # Errors
     /// It cannot, or the process had ended before.
-    pub fn strike(&self, fault: Fault, victim: Victim, dice: &mut Dice) -> Result<()> {
+    pub fn strike(&mut self, fault: Fault, victim: Victim, dice: &mut Dice) -> Result<()> {
         let Some(daemon) = self.daemon(victim)? else { return Ok(()) };
         if let Some(status) = daemon.ended() {
             bail!("{} has ended by itself with {status}:\n{}", daemon.name(), daemon.log_tail());
@@ -130,6 +149,10 @@ impl Site {
             Fault::Partition => self.host(victim)?.set_plug(Plug::Out),
             Fault::Corrupt => {
                 corrupt(self.peer(victim).store(), dice).context("cannot change what a store holds")
+            }
+            Fault::Lie => Lie::begin(self.peer(victim).store()).map(|lie| self.lie = Some(lie)),
+            Fault::Clock => {
+                self.clock(victim)?.set_off(if dice.below(2) == 0 { JUMP_YEARS } else { -JUMP_YEARS })
             }
         }
     }
@@ -146,7 +169,20 @@ impl Site {
             Fault::Partition => self.host(victim)?.set_plug(Plug::In),
             // What lies on the disk stays as it is: who finds it mends it.
             Fault::Corrupt => Ok(()),
+            Fault::Lie => self.lie.take().map_or(Ok(()), Lie::end),
+            Fault::Clock => self.clock(victim)?.set_off(0),
         }
+    }
+
+    fn clock(&self, victim: Victim) -> Result<&Clock> {
+        let service = match victim.process {
+            Process::Snapshotter => &self.nodes[victim.node].snapshotter,
+            Process::Peer | Process::Seed => &self.peer(victim).service,
+            Process::Scheduler => &self.cluster.scheduler,
+            Process::Manager => &self.manager()?.service,
+            other => bail!("{other} goes by the machine's clock"),
+        };
+        service.clock().context("it was not given a clock of its own")
     }
 
     fn host(&self, victim: Victim) -> Result<&Host> {

@@ -17,6 +17,9 @@ use super::node::{self, Containerd, D7y, Node};
 use super::registry::Registry;
 use super::service::{Plan, Service};
 
+/// The name and peer id of the seed that every cluster has.
+pub const SEED: &str = "seed";
+
 const STATUS: Duration = Duration::from_secs(5);
 
 /// How long a peer may take to find its scheduler.
@@ -68,7 +71,7 @@ impl Cluster {
     }
 
     fn around(lab: &Lab, registry: Registry, manager: Option<Manager>, seed: Link) -> Result<Self> {
-        let (host, seed) = (lab.host("scheduler", Link(None))?, lab.host("seed", seed)?);
+        let (host, seed) = (lab.host("scheduler", Link(None))?, lab.host(SEED, seed)?);
         let server = SocketAddr::new(host.address.into(), config::SCHEDULER_PORT);
         let found = match &manager {
             Some(manager) => Found::Through { manager: manager.grpc() },
@@ -92,6 +95,14 @@ impl Cluster {
         let seed = Peer::start(lab, seed, &shared, PeerRole::Seed, &[])?;
         manager.as_ref().map_or(Ok(()), |manager| manager.wait_for(Member::Seed))?;
         Ok(Self { registry, manager, scheduler, seed, shared })
+    }
+
+    /// Adds a seed. Without a manager, nodes hear of it from the scheduler alone.
+    ///
+    /// # Errors
+    /// It does not come up.
+    pub fn another_seed(&self, lab: &Lab, host: Host) -> Result<Peer> {
+        Peer::start(lab, host, &self.shared, PeerRole::Seed, &[])
     }
 
     /// Adds a node's peer, without a containerd.
@@ -225,7 +236,10 @@ impl Peer {
     }
 
     /// Waits for the session with the scheduler.
-    fn wait_connected(&self) -> Result<()> {
+    ///
+    /// # Errors
+    /// It does not come about.
+    pub fn wait_connected(&self) -> Result<()> {
         let connected = || {
             Samples::of(self.service.address())
                 .is_ok_and(|samples| samples.sum("d7y_peer_scheduler_connected", &[]) > 0.0)

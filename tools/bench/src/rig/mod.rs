@@ -5,6 +5,7 @@
 //! killed, when the next lab opens.
 
 pub mod client;
+pub mod clock;
 pub mod cluster;
 pub mod command;
 pub mod compare;
@@ -20,6 +21,7 @@ pub mod interrupt;
 pub mod jobs;
 pub mod lab;
 pub mod leftovers;
+pub mod lie;
 pub mod manager;
 pub mod metrics;
 pub mod node;

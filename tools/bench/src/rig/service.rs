@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::clock::Clock;
 use super::command::{command, run};
 use super::daemon::Daemon;
 use super::group::Group;
@@ -39,6 +40,8 @@ pub struct Service {
     file: PathBuf,
     /// What holds it to a part of the machine.
     group: Option<Group>,
+    /// Its wall clock, where that is not the machine's.
+    clock: Option<Clock>,
     pub daemon: Daemon,
 }
 
@@ -51,8 +54,8 @@ impl Service {
         let file = plan.host.dir.join(format!("{}.yaml", plan.program));
         let config = format!("{}{}", plan.config, in_cluster(lab, plan.program)?);
         std::fs::write(&file, config).with_context(|| format!("cannot write {}", file.display()))?;
-        let daemon = launch(lab, &plan, &file, None)?;
-        Ok(Self { plan, file, group: None, daemon })
+        let daemon = launch(lab, &plan, &file, None, None)?;
+        Ok(Self { plan, file, group: None, clock: None, daemon })
     }
 
     /// Starts it again, from the same file, after it has ended.
@@ -60,7 +63,7 @@ impl Service {
     /// # Errors
     /// As [`Service::start`].
     pub fn restart(&mut self, lab: &Lab) -> Result<()> {
-        self.daemon = launch(lab, &self.plan, &self.file, self.group.as_ref())?;
+        self.daemon = launch(lab, &self.plan, &self.file, self.group.as_ref(), self.clock.as_ref())?;
         Ok(())
     }
 
@@ -82,6 +85,20 @@ impl Service {
         self.daemon.kill()?;
         self.group = Some(group);
         self.restart(lab)
+    }
+
+    /// Kills it and starts it again with a wall clock of its own, which it keeps.
+    ///
+    /// # Errors
+    /// As [`Service::start`] and [`Clock::new`].
+    pub fn give_own_clock(&mut self, lab: &Lab) -> Result<()> {
+        self.clock = Some(Clock::new(self.file.with_extension("clock"))?);
+        self.daemon.kill()?;
+        self.restart(lab)
+    }
+
+    pub fn clock(&self) -> Option<&Clock> {
+        self.clock.as_ref()
     }
 
     /// The configuration that it was started with.
@@ -115,7 +132,13 @@ pub(super) fn cluster_secret(lab: &Lab) -> PathBuf {
     lab.dir().join("cluster.secret")
 }
 
-fn launch(lab: &Lab, plan: &Plan, file: &std::path::Path, group: Option<&Group>) -> Result<Daemon> {
+fn launch(
+    lab: &Lab,
+    plan: &Plan,
+    file: &std::path::Path,
+    group: Option<&Group>,
+    clock: Option<&Clock>,
+) -> Result<Daemon> {
     let program = lab.places.daemon(plan.program)?;
     let mut command = match group {
         Some(group) => group.command(&plan.host, &program),
@@ -125,9 +148,15 @@ fn launch(lab: &Lab, plan: &Plan, file: &std::path::Path, group: Option<&Group>)
     if plan.program == "d7y-peer" {
         command.envs(allocator_of(PEER_UNIT));
     }
+    if let Some(clock) = clock {
+        clock.give_to(&mut command);
+    }
     let daemon = lab.start(&plan.name, &mut command)?;
-    daemon.wait_ready(READY, || http::get(plan.health, "/healthy").is_ok())?;
-    Ok(daemon)
+    let ready = daemon.wait_ready(READY, || http::get(plan.health, "/healthy").is_ok());
+    if clock.is_some() {
+        Clock::tidy_after(daemon.pid());
+    }
+    ready.map(|()| daemon)
 }
 
 /// What a unit tells the allocator.
