@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{cold_start, files, idle, models, proxy, spread, warm, warm_start};
+use d7y_bench::bench::{cold_start, files, idle, miss, models, proxy, sick, spread, warm, warm_start};
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo};
 
@@ -16,8 +16,10 @@ enum Command {
     ColdStart(cold_start::Options),
     Files(files::Options),
     Idle(idle::Options),
+    Miss(miss::Options),
     Models(models::Options),
     Proxy(proxy::Options),
+    Sick(sick::Options),
     Spread(spread::Options),
     Warm(warm::Options),
     WarmStart(warm_start::Options),
@@ -38,8 +40,10 @@ fn main() -> ExitCode {
         Command::ColdStart(options) => cold_start::run(&options),
         Command::Files(options) => files::run(&options),
         Command::Idle(options) => idle::run(&options),
+        Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
         Command::Proxy(options) => proxy::run(&options),
+        Command::Sick(options) => sick::run(&options),
         Command::Spread(options) => spread::run(&options),
         Command::Warm(options) => warm::run(&options),
         Command::WarmStart(options) => warm_start::run(&options),

@@ -4,8 +4,10 @@ pub mod cold_start;
 pub mod files;
 pub mod idle;
 mod kernels;
+pub mod miss;
 pub mod models;
 pub mod proxy;
+pub mod sick;
 pub mod spread;
 pub mod warm;
 pub mod warm_start;
@@ -90,6 +92,13 @@ pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
+/// The least value that so many percent of all do not exceed; NaN of nothing.
+pub(crate) fn percentile(values: impl IntoIterator<Item = f64>, percent: usize) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values.get((values.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or(f64::NAN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,5 +111,15 @@ mod tests {
             assert!((median(values) - expected).abs() < 1e-9);
         }
         assert!(median([]).is_nan());
+    }
+
+    #[test]
+    fn percentiles() {
+        for (count, percent, expected) in
+            [(1, 99, 1), (10, 50, 5), (10, 99, 10), (200, 99, 198), (200, 100, 200)]
+        {
+            assert_eq!(percentile((1..=count).rev().map(f64::from), percent) as u32, expected);
+        }
+        assert!(percentile([], 99).is_nan());
     }
 }

@@ -88,13 +88,34 @@ impl Host {
         ip(&format!("link set {} {}", self.port, if plug == Plug::In { "up" } else { "down" }))
     }
 
+    /// Drops all that the machine sends to an address; what comes from there still arrives.
+    ///
+    /// # Errors
+    /// ip refused.
+    pub fn lose_all_to(&self, address: Ipv4Addr) -> Result<()> {
+        // To a link address that bridges never forward (IEEE 802.1D, MAC control). Of a blackhole route the sender would be told.
+        ip(&format!("-n {} neigh replace {address} lladdr 01:80:c2:00:00:01 dev {INSIDE}", self.namespace))
+    }
+
     /// What has come over its link since the machine was made.
     ///
     /// # Errors
     /// The link is gone.
     pub fn received_bytes(&self) -> Result<u64> {
-        // What the bridge's end has sent.
-        let file = format!("/sys/class/net/{}/statistics/tx_bytes", self.port);
+        self.count_of_port("tx_bytes")
+    }
+
+    /// The bytes that have left over its link since the machine was made.
+    ///
+    /// # Errors
+    /// The link is gone.
+    pub fn sent_bytes(&self) -> Result<u64> {
+        self.count_of_port("rx_bytes")
+    }
+
+    /// The bridge's end sends what the machine receives.
+    fn count_of_port(&self, name: &str) -> Result<u64> {
+        let file = format!("/sys/class/net/{}/statistics/{name}", self.port);
         let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {file}"))?;
         text.trim().parse().with_context(|| format!("{file} holds {text:?}"))
     }

@@ -85,7 +85,8 @@ impl Lab {
         result.with_context(|| format!("logs are kept in {}", self.save_logs().display()))
     }
 
-    fn save_logs(&self) -> PathBuf {
+    /// Copies every log and configuration to a directory that outlasts the lab.
+    pub fn save_logs(&self) -> PathBuf {
         let to = self.places.results.join(format!("failed-{}", self.id()));
         let hosts = fs::read_dir(self.dir()).into_iter().flatten().flatten().map(|entry| entry.path());
         for dir in hosts.filter(|path| path.is_dir()).chain([self.dir().to_path_buf()]) {

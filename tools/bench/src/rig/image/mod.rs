@@ -39,6 +39,16 @@ impl Image {
         self.layers.iter().map(|(_, size)| size).sum()
     }
 
+    /// `sha256:...` of each layer's tar, the lowest first.
+    ///
+    /// # Errors
+    /// The layout's JSON is not what the image specification says.
+    pub fn diff_ids(&self) -> Result<Vec<String>> {
+        let blob = |digest: &str| json(&self.layout.join("blobs").join(digest.replace(':', "/")));
+        let config = blob(blob(&self.digest)?["config"]["digest"].as_str().context("no config")?)?;
+        serde_json::from_value(config["rootfs"]["diff_ids"].clone()).context("a config without diff ids")
+    }
+
     /// Reads a tag of a layout.
     ///
     /// # Errors
