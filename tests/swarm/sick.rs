@@ -12,11 +12,11 @@ use d7y_identity::{Component, Identity};
 use d7y_image::{Chunk, Codec, LayerIndex};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
-use d7y_transfer::{Asker, Holding, Open, Opening, Provider, Region, Served, ServerLimits, Stop};
+use d7y_transfer::{Asker, Feed, Holding, Open, Opening, Provider, Region, Served, ServerLimits, Stop};
 use d7y_types::{ByteRange, ChunkHash, LayerRef, PackId};
 use futures_util::future::{join_all, try_join_all};
 use tokio::net::TcpListener;
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::broadcast;
 
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer, in_cluster};
@@ -221,9 +221,9 @@ enum Lie {
 }
 
 impl Provider for Liar {
-    fn open(&self, _open: Open, _asker: Asker) -> mpsc::Receiver<Opening> {
+    fn open(&self, _open: Open, _asker: Asker) -> Feed {
         self.asked.fetch_add(1, Ordering::Relaxed);
-        let (send, receive) = mpsc::channel(1);
+        let (send, receive) = Feed::channel();
         let (file, lie) = (self.zeros.clone(), self.lie.clone());
         tokio::spawn(async move {
             for sent in 0.. {

@@ -8,19 +8,18 @@ use bytes::Bytes;
 use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_store::{FrameLocation, Layer, Staging};
-use d7y_transfer::{Asker as Client, Holding, Open, Opening, Provider, Purpose, Region, Served};
+use d7y_transfer::{
+    Asker as Client, Feed, Feeder, Holding, Open, Opening, Provider, Purpose, Region, Served,
+};
 use d7y_types::{Content, Lane, PackId, Sha256Digest};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::failure::OpenFailure;
 use crate::engine::layers::Layers;
 use crate::engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
 use d7y_types::FailureCode;
-
-/// Staged chunks announced ahead of the socket, per follower.
-const FOLLOW_AHEAD: usize = 32;
 
 /// A peer's read that was answered this late is in the log of an ordinary day.
 const SLOW_ANSWER: Duration = Duration::from_secs(1);
@@ -44,8 +43,8 @@ impl Uploads {
 }
 
 impl Provider for Uploads {
-    fn open(&self, open: Open, asker: Client) -> mpsc::Receiver<Opening> {
-        let (send, receive) = mpsc::channel(FOLLOW_AHEAD);
+    fn open(&self, open: Open, asker: Client) -> Feed {
+        let (send, receive) = Feed::channel();
         let (layers, closing) = (self.layers.clone(), self.tasks.shutdown().closing());
         let (tasks, promised) = (self.tasks.clone(), self.promised.clone());
         self.tasks.spawn("serve an opening", OnEnd::Expected, async move {
@@ -156,7 +155,7 @@ fn relay_for(open: &Open, progress: &watch::Receiver<Progress>) -> Option<Arc<st
 /// A peer that follows an opening here.
 struct Follower<'a> {
     asker: Arc<str>,
-    send: &'a mpsc::Sender<Opening>,
+    send: &'a Feeder,
     /// Staged chunks that it has, or was sent.
     sent: u32,
     /// Those of them that it knows to be proven.
@@ -181,12 +180,7 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(
-        open: &Open,
-        asker: Arc<str>,
-        send: &'a mpsc::Sender<Opening>,
-        closing: CancellationToken,
-    ) -> Self {
+    fn new(open: &Open, asker: Arc<str>, send: &'a Feeder, closing: CancellationToken) -> Self {
         Self {
             asker,
             send,
@@ -238,7 +232,9 @@ impl<'a> Follower<'a> {
                     return unavailable("the asker is gone");
                 }
             }
-            let passed_on = match self.next_staged(&now) {
+            // A piece that waited for credit here would keep signs of life and the index waiting, too.
+            let has_room = self.send.has_room();
+            let passed_on = match has_room.then(|| self.next_staged(&now)).flatten() {
                 Some(staged) => self.send.send(staged).await.is_ok(),
                 None => tokio::select! {
                     changed = progress.changed() => match changed {
@@ -247,6 +243,7 @@ impl<'a> Follower<'a> {
                     },
                     () = self.closing.cancelled(), if !closing => true,
                     () = self.send.closed() => false,
+                    is_there = self.send.room(), if !has_room => is_there,
                     _ = every.tick() => self.show_signs(&now).await,
                 },
             };
@@ -326,7 +323,7 @@ async fn refilled(
     layers: &Arc<Layers>,
     mut progress: watch::Receiver<Progress>,
     asker: (&str, Option<u32>),
-    send: &mpsc::Sender<Opening>,
+    send: &Feeder,
 ) -> Opening {
     let mut told = false;
     loop {
@@ -367,7 +364,7 @@ fn unavailable(why: &str) -> Opening {
 
 /// Sends the piece of a small file ahead of its index, which spares the asker a second connection: unless it has the piece, or names
 /// no address as a relay, and so takes nothing that it has not asked for.
-async fn send_small(file: &Layer, send: &mpsc::Sender<Opening>, has: u32, relay: Option<&str>) {
+async fn send_small(file: &Layer, send: &Feeder, has: u32, relay: Option<&str>) {
     if file.is_small()
         && has == 0
         && relay.is_some()
@@ -412,66 +409,4 @@ fn region(location: FrameLocation) -> Region {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn layer() -> d7y_types::LayerRef {
-        d7y_types::LayerRef {
-            registry: "r.example".into(),
-            repository: "a".into(),
-            digest: Sha256Digest([1; 32]),
-            diff_id: Sha256Digest([2; 32]),
-            size: 1,
-            compression: d7y_types::Compression::Gzip,
-            format: d7y_types::Format::Tar,
-        }
-    }
-
-    /// What a follower named `asker` gets within a minute.
-    async fn followed(progress: watch::Receiver<Progress>, asker: &str) -> (usize, Option<Opening>) {
-        let (send, mut received) = mpsc::channel(FOLLOW_AHEAD);
-        let open = Open::new(layer());
-        let follower = Follower::new(&open, asker.into(), &send, CancellationToken::new());
-        let outcome = tokio::time::timeout(WORKING_EVERY * 60, follower.follow(progress)).await.ok();
-        drop(send);
-        let mut signs = 0;
-        while let Some(sent) = received.recv().await {
-            signs += usize::from(matches!(sent, Opening::Working));
-        }
-        (signs, outcome)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn signs_of_life_are_passed_on_and_none_are_made_up() {
-        let (send, progress) = watch::channel(Progress::default());
-        let (signs, outcome) = followed(progress.clone(), "node").await;
-        assert_eq!((signs, outcome.is_none()), (0, true), "this peer only waits");
-
-        let work = async {
-            let mut every = tokio::time::interval(WORKING_EVERY);
-            loop {
-                every.tick().await;
-                send.send_modify(|progress| progress.signs += 1);
-            }
-        };
-        let (signs, _) = tokio::select! {
-            followed = followed(progress.clone(), "node") => followed,
-            () = work => unreachable!(),
-        };
-        // A tick at the very moment of a sign may see it or not.
-        assert!((30..=61).contains(&signs), "{signs} signs in 60 intervals");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn nobody_follows_a_peer_that_follows_it() {
-        let (send, progress) = watch::channel(Progress::default());
-        send.send_modify(|progress| progress.chain = ["two".to_owned(), "one".to_owned()].into());
-        let (_, outcome) = followed(progress.clone(), "one").await;
-        assert!(
-            matches!(outcome, Some(Opening::Failed { code: FailureCode::Unavailable, .. })),
-            "{outcome:?}"
-        );
-        let (_, outcome) = followed(progress, "three").await;
-        assert!(outcome.is_none(), "{outcome:?}");
-    }
-}
+mod tests;

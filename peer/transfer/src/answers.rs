@@ -3,7 +3,8 @@ use std::collections::HashMap;
 use bytes::{Bytes, BytesMut};
 use d7y_types::{PackId, is_address};
 
-use crate::codec::{Header, Kind, MAX_BINDS, PIECES_ONLY, SUPPLIED, WireError, numbers};
+use crate::codec::{Header, Kind, MAX_BINDS, PIECES_ONLY, SUPPLIED, WireError};
+use crate::haves::decode_runs;
 use crate::provider::{Opened, SEAL_BYTES};
 
 /// A sealed index larger than this is refused before it fills memory.
@@ -11,7 +12,7 @@ const MAX_INDEX_BYTES: usize = 128 << 20;
 /// The bits of 8 million chunks; an index of [`MAX_INDEX_BYTES`] describes at most 3.3 million.
 const MAX_HOLDING_BYTES: usize = 1 << 20;
 
-/// What a parent says on a fetching connection.
+/// A parent's word on a fetching connection.
 #[derive(Debug)]
 pub enum Event {
     Frame {
@@ -36,7 +37,7 @@ pub enum Event {
     },
 }
 
-/// What was asked on a fetching connection and not answered yet; an answer to anything else ends the connection, so
+/// The open questions of a fetching connection; an answer to anything else ends the connection, so
 /// that a parent cannot fill this node's memory.
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
@@ -53,14 +54,14 @@ struct Stream {
     holding: Vec<u8>,
 }
 
-/// How often a chunk was asked for, and how often that was taken back.
+/// The times that a chunk was asked for, and that this was taken back.
 #[derive(Debug, Default)]
 struct Asked {
     times: u32,
     cancelled: u32,
 }
 
-/// What is to be done to bind a layer.
+/// The step that is left to bind a layer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Binding {
     Done,
@@ -131,7 +132,7 @@ impl Questions {
                 true => Event::TakenBack,
                 false => Event::Missing { pack, number },
             })),
-            Kind::Have => Ok(Some(Event::Have { pack, numbers: numbers(&payload)? })),
+            Kind::Have => Ok(Some(Event::Have { pack, numbers: decode_runs(&payload)? })),
             Kind::Holding if payload.is_empty() => {
                 let bits = std::mem::take(&mut stream.holding);
                 // A layer that is unknown there now may be asked about again.
@@ -171,7 +172,7 @@ pub(crate) struct OpenAnswers {
 }
 
 impl OpenAnswers {
-    /// What a frame yields; nothing while more parts have to come.
+    /// The answer that a frame completes; nothing while more parts have to come.
     pub fn answer(&mut self, header: Header, payload: Bytes) -> Result<Option<Opened>, WireError> {
         match header.kind {
             Kind::Staged => {

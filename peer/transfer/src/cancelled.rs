@@ -12,7 +12,7 @@ const MOST: usize = 16 << 10;
 pub(crate) struct Cancelled(Arc<Mutex<HashMap<(u32, u32), u64>>>);
 
 impl Cancelled {
-    /// What was asked for of these up to a request.
+    /// Takes back these chunks as far as they were asked for up to a request.
     pub fn note(&self, stream: u32, numbers: &[u32], request: u64) {
         let mut cancelled = self.0.lock().expect("no code panics with the lock held");
         if cancelled.len() + numbers.len() > MOST {
@@ -21,7 +21,7 @@ impl Cancelled {
         cancelled.extend(numbers.iter().map(|number| ((stream, *number), request)));
     }
 
-    /// Whether a frame that was asked for with this request is not to be sent.
+    /// True when a frame that was asked for with this request is not to be sent.
     pub fn has(&self, frame: &Header, request: u64) -> bool {
         let cancelled = self.0.lock().expect("no code panics with the lock held");
         cancelled.get(&(frame.stream, frame.number)).is_some_and(|last| request <= *last)

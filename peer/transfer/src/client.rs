@@ -2,21 +2,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_identity::{Component, Identity, Stream};
-use d7y_types::{Caller, Lane, PackId};
-use tokio::io::{BufReader, ReadHalf, WriteHalf};
-use tokio::net::{TcpStream, ToSocketAddrs};
+use d7y_identity::{Component, Identity};
+use d7y_types::{Caller, Content, Lane, PackId};
+use tokio::io::BufReader;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
     GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, WireError, encode_numbers, encode_numbers_for, frame,
     read_frame,
 };
-use crate::connection::{Hello, prepare_client, read_hello, send, send_hello};
+use crate::connection::{read_hello, send, send_hello};
+use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
 use crate::provider::Opened;
 use crate::request::Open;
 use crate::throttle::Throttle;
+use crate::wire::{Address, Greeted, Reader, Writer};
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
@@ -32,18 +34,14 @@ pub enum ClientError {
     Wire(String, #[source] WireError),
 }
 
-/// `host:port`, or an address: a name is looked up within the time for the connection.
-pub trait Address: ToSocketAddrs + ToString {}
-
-impl<T: ToSocketAddrs + ToString> Address for T {}
-
 /// The id of the peer at an address.
 pub async fn identify(
     address: impl Address,
     me: &Identity,
     timeout: Duration,
 ) -> Result<Arc<str>, ClientError> {
-    greet(address, me, (Component::Peer, timeout)).await.map(|(_, _, hello)| hello.name())
+    let (greeted, _) = greet(address, me, Component::Peer, timeout).await?;
+    Ok(greeted.hello.name())
 }
 
 /// Asks for chunks over a [`Connection`]. Cheap to clone; the last clone closes it.
@@ -59,8 +57,8 @@ pub struct Client {
 pub struct Connection {
     queue: mpsc::Receiver<Bytes>,
     questions: Arc<Mutex<Questions>>,
-    reader: BufReader<ReadHalf<Stream>>,
-    writer: WriteHalf<Stream>,
+    reader: Reader,
+    writer: Writer,
     download: Throttle,
 }
 
@@ -71,7 +69,7 @@ impl Client {
         me: &Identity,
         timeout: Duration,
     ) -> Result<(Self, Connection), ClientError> {
-        let (reader, writer, hello) = greet(address, me, (Component::Peer, timeout)).await?;
+        let (Greeted { reader, writer, hello }, _) = greet(address, me, Component::Peer, timeout).await?;
         let peer_id = hello.name();
         let (send, queue) = mpsc::channel(SEND_QUEUE);
         let questions = Arc::<Mutex<Questions>>::default();
@@ -181,14 +179,15 @@ fn lock(questions: &Mutex<Questions>) -> MutexGuard<'_, Questions> {
     questions.lock().expect("no code panics with the lock held")
 }
 
-/// A connection that opens one task.
+/// A connection that opens one task. Pieces are sent to it about as fast as [`Self::next`] is called.
 #[derive(Debug)]
 pub struct OpenStream {
     address: String,
     peer_id: Arc<str>,
-    reader: BufReader<ReadHalf<Stream>>,
-    _writer: WriteHalf<Stream>,
+    reader: Reader,
+    writer: Writer,
     answers: OpenAnswers,
+    window: Window,
 }
 
 impl OpenStream {
@@ -200,11 +199,16 @@ impl OpenStream {
     ) -> Result<Self, ClientError> {
         let text = address.to_string();
         let to = if open.grant.is_some() { Component::Seed } else { Component::Peer };
-        let (reader, mut writer, hello) = greet(address, me, (to, timeout)).await?;
+        let (Greeted { reader, mut writer, hello }, round_trip) = greet(address, me, to, timeout).await?;
         let sent = send(&mut writer, &open.encode()).await;
         sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
         let (peer_id, answers) = (hello.name(), OpenAnswers::default());
-        Ok(Self { address: text, peer_id, reader, _writer: writer, answers })
+        let least_bytes = match open.content {
+            Content::Layer(_) => FIRST_CREDIT_BYTES,
+            Content::File(_) => FILE_WINDOW_BYTES,
+        };
+        let window = Window::new(least_bytes, round_trip, Instant::now());
+        Ok(Self { address: text, peer_id, reader, writer, answers, window })
     }
 
     pub fn peer_id(&self) -> &Arc<str> {
@@ -214,9 +218,9 @@ impl OpenStream {
     /// The next chunk or sign of life, or the outcome. `idle` bounds the silence in between; after an error, or when cancelled, the
     /// stream is of no more use.
     pub async fn next(&mut self, idle: Duration) -> Result<Opened, ClientError> {
-        let wire = |error| ClientError::Wire(self.address.clone(), error);
         loop {
-            let read = tokio::time::timeout(idle, read_frame(&mut self.reader, MAX_PAYLOAD_BYTES)).await;
+            let read = tokio::time::timeout(idle, self.take_frame()).await;
+            let wire = |error| ClientError::Wire(self.address.clone(), error);
             let (header, payload) =
                 read.map_err(|_| ClientError::Timeout(self.address.clone()))?.map_err(wire)?;
             if let Some(opened) = self.answers.answer(header, payload).map_err(wire)? {
@@ -224,32 +228,39 @@ impl OpenStream {
             }
         }
     }
+
+    /// Grants before the caller works on a piece: the next one travels meanwhile.
+    async fn take_frame(&mut self) -> Result<(Header, Bytes), WireError> {
+        let (header, payload) = read_frame(&mut self.reader, MAX_PAYLOAD_BYTES).await?;
+        if header.kind == Kind::Staged
+            && let Some(bytes) = self.window.take(cost(&header), Instant::now())
+        {
+            // A server that has closed may have sent its outcome before; if not, the next read fails.
+            let _ = send(&mut self.writer, &Header::new(Kind::Credit, 0, bytes, 0).encode()).await;
+        }
+        Ok((header, payload))
+    }
 }
 
-type Greeted = (BufReader<ReadHalf<Stream>>, WriteHalf<Stream>, Hello);
-
+/// With the time that the exchange of hellos took: a round trip.
 async fn greet(
     address: impl Address,
     me: &Identity,
-    (to, timeout): (Component, Duration),
-) -> Result<Greeted, ClientError> {
+    to: Component,
+    timeout: Duration,
+) -> Result<(Greeted, Duration), ClientError> {
     let text = address.to_string();
     let greeting = async {
-        let address = &address;
-        let dial = || async move {
-            let socket = TcpStream::connect(address).await?;
-            prepare_client(&socket)?;
-            Ok(socket)
-        };
-        let stream = me.connect(to, dial).await;
-        let stream = stream.map_err(|error| ClientError::Connect(text.clone(), error))?;
+        let dialed = address.dial(me, to).await;
+        let dialed = dialed.map_err(|error| ClientError::Connect(text.clone(), error))?;
         let wire = |error| ClientError::Wire(text.clone(), error);
-        let (reader, mut writer) = tokio::io::split(stream);
+        let (reader, mut writer) = tokio::io::split(dialed);
         let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+        let began = Instant::now();
         send_hello(&mut writer, me.name()).await.map_err(wire)?;
         let hello = read_hello(&mut reader).await.map_err(wire)?;
         hello.check_version().map_err(wire)?;
-        Ok((reader, writer, hello))
+        Ok((Greeted { reader, writer, hello }, began.elapsed()))
     };
     let greeted = tokio::time::timeout(timeout, greeting).await;
     greeted.map_err(|_| ClientError::Timeout(text.clone()))?

@@ -13,12 +13,14 @@ pub(crate) const GET_BATCH: usize = 1024;
 /// Layers that one connection may bind.
 pub(crate) const MAX_BINDS: usize = 4096;
 pub(crate) const HEADER_BYTES: usize = 16;
-pub(crate) const PROTOCOL_VERSION: u32 = 2;
+pub(crate) const PROTOCOL_VERSION: u32 = 3;
+/// An index and the bits of a Holding travel in parts of this size.
+pub(crate) const PART_BYTES: usize = 256 << 10;
 
 /// The number of a Working that says so; others have 0.
 pub(crate) const SUPPLIED: u32 = 1;
 
-/// What a task is opened for.
+/// The reason for which a task is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Purpose {
@@ -48,6 +50,7 @@ pub(crate) enum Kind {
     GetFor = 5,
     Cancel = 6,
     Want = 7,
+    Credit = 8,
     Staged = 16,
     Index = 17,
     IndexEnd = 18,
@@ -65,7 +68,7 @@ pub(crate) enum Kind {
 impl Kind {
     fn from_byte(byte: u8) -> Option<Self> {
         use Kind::*;
-        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want];
+        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want, Credit];
         let from_server = [
             Staged, Index, IndexEnd, Failed, Frame, Missing, Holding, Have, Working, Following, Seal,
             Elsewhere,
@@ -168,7 +171,7 @@ pub(crate) fn encode_numbers_for(caller: Caller, numbers: &[u32]) -> Vec<u8> {
     caller.into_iter().chain(encode_numbers(numbers)).collect()
 }
 
-/// Who asks, and for which chunks.
+/// The caller and the chunks of a GetFor.
 pub(crate) fn numbers_for(payload: &[u8]) -> Result<(Option<Caller>, Vec<u32>), WireError> {
     let (Some(raw), Some(rest)) = (payload.first_chunk::<16>(), payload.get(16..)) else {
         return Err(WireError::Protocol("chunks asked for by nobody"));

@@ -1,4 +1,4 @@
-//! What both ends of a connection do: socket options and the exchange of hellos.
+//! Socket options and the exchange of hellos, for both ends of a connection.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ pub(crate) async fn send(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -
     Ok(output.flush().await?)
 }
 
-/// What the other side says of itself.
+/// The other side's word on itself.
 pub(crate) struct Hello {
     peer_id: Bytes,
     version: u32,

@@ -2,19 +2,27 @@
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_types::{PackId, Sha256Digest, TableHash};
+use tokio::time::Instant;
 
 use crate::answers::{OpenAnswers, Questions};
 use crate::codec::{Header, MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, read_frame};
+use crate::credit::{Credit, FIRST_CREDIT_BYTES, Window, cost};
 use crate::request::Request;
 
 /// Reads frames as a server does.
 pub fn requests(mut input: &[u8]) {
+    let credit = Credit::default();
     while let Some((header, payload)) = next(&mut input, MAX_REQUEST_BYTES)
-        && Request::parse(header, &payload).is_ok()
-    {}
+        && let Ok(request) = Request::parse(header, &payload)
+    {
+        if let Request::Credit { bytes } = request {
+            credit.grant(bytes);
+        }
+    }
 }
 
 /// Reads frames as a client that asked for chunks 0 to 7 of the layers on streams 0 to 3.
@@ -32,10 +40,13 @@ pub fn answers(mut input: &[u8]) {
 
 /// Reads frames as a client that opened a layer.
 pub fn opening(mut input: &[u8]) {
-    let mut opening = OpenAnswers::default();
+    let (mut opening, now) = (OpenAnswers::default(), Instant::now());
+    let mut window = Window::new(FIRST_CREDIT_BYTES, Duration::ZERO, now);
     while let Some((header, payload)) = next(&mut input, MAX_PAYLOAD_BYTES)
         && opening.answer(header, payload).is_ok()
-    {}
+    {
+        window.take(cost(&header), now);
+    }
 }
 
 fn next(input: &mut &[u8], most_bytes: u32) -> Option<(Header, Bytes)> {

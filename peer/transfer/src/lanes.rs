@@ -12,13 +12,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::buffer::Buffer;
 use crate::cancelled::Cancelled;
 use crate::codec::{HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
+use crate::credit::{Credit, cost};
 use crate::provider::{Provider, Region, UnderWay};
 use crate::serving::Serving;
 use crate::throttle::Throttle;
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
 const QUEUE_FRAMES: usize = 4096;
-/// Bytes in memory that a connection may have queued: news, bits, parts of an index. A client that reads nothing
+/// Bytes in memory that a connection may have queued: haves, bits, parts of an index. A client that reads nothing
 /// costs this much and one batch.
 const QUEUE_BYTES: usize = 1 << 20;
 /// Frames are read from disk in batches of about this size, between which a higher lane may overtake.
@@ -51,20 +52,26 @@ pub(crate) struct Lanes {
     queues: [mpsc::Sender<Outgoing>; Lane::COUNT],
     memory: Arc<Semaphore>,
     pub cancelled: Cancelled,
+    pub credit: Credit,
 }
 
 pub(crate) struct LaneReceivers {
     queues: [mpsc::Receiver<Outgoing>; Lane::COUNT],
     cancelled: Cancelled,
+    credit: Credit,
 }
 
 pub(crate) fn lanes() -> (Lanes, LaneReceivers) {
     let [one, two, three, four] = Lane::ALL.map(|_| mpsc::channel(QUEUE_FRAMES));
     let queues = [one.0, two.0, three.0, four.0];
     let memory = Arc::new(Semaphore::new(QUEUE_BYTES));
-    let cancelled = Cancelled::default();
-    let receivers = LaneReceivers { queues: [one.1, two.1, three.1, four.1], cancelled: cancelled.clone() };
-    (Lanes { queues, memory, cancelled }, receivers)
+    let (cancelled, credit) = (Cancelled::default(), Credit::default());
+    let receivers = LaneReceivers {
+        queues: [one.1, two.1, three.1, four.1],
+        cancelled: cancelled.clone(),
+        credit: credit.clone(),
+    };
+    (Lanes { queues, memory, cancelled, credit }, receivers)
 }
 
 impl Lanes {
@@ -107,7 +114,7 @@ impl LaneReceivers {
         }
     }
 
-    /// What there is in this lane or a higher one.
+    /// The first frame of this lane or a higher one.
     fn try_next(&mut self, lowest: usize) -> Option<Outgoing> {
         self.queues[..=lowest].iter_mut().find_map(|lane| lane.try_recv().ok())
     }
@@ -139,6 +146,7 @@ pub(crate) async fn write_lanes(
                 filling.await.map_err(std::io::Error::from)?
             }
         };
+        filled.refunds.iter().for_each(|bytes| lanes.credit.grant(*bytes));
         for portion in filled.buffer.chunks(upload.portion()) {
             upload.pay(portion.len()).await;
             write_all(&mut socket, portion, stall).await?;
@@ -183,16 +191,18 @@ struct Filled {
     buffer: Buffer,
     end: usize,
     stored_bytes: u64,
-    /// What belongs to questions, with the bytes of its frame, or nothing where it is not here after all.
+    /// The questions that are answered, each with the bytes of its frame, or nothing where that is not here after all.
     servings: Vec<(Arc<Serving>, Option<u32>)>,
     marks: Vec<UnderWay>,
+    /// Credit that was spent on pieces which the disk did not give: the client never takes them.
+    refunds: Vec<u32>,
 }
 
 /// A frame that the disk no longer gives is answered as missing: the receiver asks another peer. So is one that the receiver
 /// does not want any more.
 fn fill(batch: Vec<Outgoing>, bytes: usize, cancelled: &Cancelled) -> Filled {
-    let (servings, marks) = (Vec::new(), Vec::new());
-    let mut filled = Filled { buffer: Buffer::new(bytes), end: 0, stored_bytes: 0, servings, marks };
+    let (servings, marks, refunds) = (Vec::new(), Vec::new(), Vec::new());
+    let mut filled = Filled { buffer: Buffer::new(bytes), end: 0, stored_bytes: 0, servings, marks, refunds };
     for outgoing in batch {
         match outgoing {
             Outgoing::Mark(mark) => filled.marks.push(mark),
@@ -203,6 +213,7 @@ fn fill(batch: Vec<Outgoing>, bytes: usize, cancelled: &Cancelled) -> Filled {
                 if !appended {
                     let missing = Header::new(Kind::Missing, header.stream, header.number, 0);
                     filled.append(&missing.encode());
+                    filled.refunds.push(cost(&header));
                 }
                 let frame_bytes = appended.then_some(region.length);
                 filled.servings.extend(serving.map(|serving| (serving, frame_bytes)));

@@ -1,4 +1,4 @@
-//! The piece protocol between peers: framed, over TCP.
+//! The piece protocol between peers: framed, over TCP and TLS or any other [`Wire`].
 //!
 //! A connection either *opens* one task (pieces as they are made, then the sealed index) or *fetches* pieces of
 //! several. Either way the client speaks first: its Hello, then the server's, then requests. A server answers
@@ -17,13 +17,14 @@
 //!
 //! | Kind | From | Payload |
 //! |---|---|---|
-//! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 2 |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent |
+//! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3 |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
 //! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and are not being sent yet are answered by Missing |
 //! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
+//! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
@@ -31,20 +32,25 @@
 //! | 20 Frame | server | the frame of chunk `number` |
 //! | 21 Missing | server | empty: chunk `number` is not here |
 //! | 22 Holding | server | a part of the bits of all chunks that are here; `number` is its first byte; an empty part is the last |
-//! | 23 Have | server | chunk numbers that came since, u32 each |
+//! | 23 Have | server | chunks that came since, as runs: first number and count, u32 each; no count is 0, and together they are at most 1024 |
 //! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it |
 //! | 25 Following | server | JSON array of peer ids: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
 //! | 26 Seal | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
 //! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame, unless `number` is 1: then that peer has the pieces, and the index comes from here. Only to a client that named its `relay` |
 //!
 //! A Holding without bits says that the layer is unknown, or known with another chunk table; the client may bind the same stream again. A later Holding
-//! replaces the first: the server sends one when it has more news than the connection takes.
+//! replaces the first: the server sends one when it has more haves than the connection takes.
 //!
 //! Within a connection a server sends demand before prefetch before preheat before background. A demand waits for what is in the
 //! socket's send buffer and for one batch of about 256 KiB that is being written. Staged chunks go in the background
 //! lane and the index in the demand lane, so the index overtakes what is still queued; chunks that come after it are
 //! of no use to an opener. Chunk numbers are answered once each time that they are asked for, in the order asked
 //! within a lane.
+//!
+//! Credit: an Open grants 256 KiB. Each Staged frame uses up its bytes, header included, and is begun only while some credit is
+//! left: so no more than a part of one piece goes beyond the grant. A Seal stays behind the pieces before it; no other frame
+//! waits for credit. A client keeps twice as much granted as its caller takes in a round trip and 50 ms, from 256 KiB to 64 MiB; of a
+//! file always 64 MiB. One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!
 //! Memory: a server holds at most 1 MiB of answers and one batch of frames per connection, and stops reading requests
 //! when more would come; a client that takes no byte for [`ServerLimits::stall`] is cut off. A client accepts only
@@ -60,8 +66,11 @@ mod cancelled;
 mod client;
 mod codec;
 mod connection;
+mod credit;
+mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod haves;
 mod lanes;
 mod provider;
 mod request;
@@ -69,13 +78,15 @@ mod server;
 mod serving;
 mod slots;
 mod throttle;
+mod wire;
 
 pub use answers::Event;
-pub use client::{Address, Client, ClientError, Connection, OpenStream, identify};
+pub use client::{Client, ClientError, Connection, OpenStream, identify};
 pub use codec::{MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, Purpose, WireError};
 pub use d7y_types::{FailureCode, Lane};
-pub use provider::{Asker, Holding, Opened, Opening, Provider, Region, SEAL_BYTES, UnderWay};
+pub use provider::{Asker, Feed, Feeder, Holding, Opened, Opening, Provider, Region, SEAL_BYTES, UnderWay};
 pub use request::{Grant, Open};
 pub use server::{ServerLimits, Stop, serve};
 pub use serving::Served;
 pub use throttle::Throttle;
+pub use wire::{Address, Dialing, Listener, MemoryAddress, Wire};

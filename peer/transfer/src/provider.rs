@@ -1,10 +1,12 @@
 //! The content behind a server.
 
 use std::fs::File;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_types::{FailureCode, Lane, PackId};
+use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{broadcast, mpsc};
 
 use crate::request::Open;
@@ -21,7 +23,7 @@ pub struct Region {
 /// A public key and its signature.
 pub const SEAL_BYTES: usize = 96;
 
-/// What opening a task yields: any number of pieces and signs of life, then the index or a failure. Frames are parts of files
+/// An answer to the opening of a task: any number of pieces and signs of life, then the index or a failure. Frames are parts of files
 /// where they are sent, and bytes where they have come.
 #[derive(Debug)]
 pub enum Opening<F = Region> {
@@ -34,7 +36,7 @@ pub enum Opening<F = Region> {
     Working,
     /// The same, and bytes of the task come from its origin.
     Supplied,
-    /// Of whom the server receives the task, of whom that peer receives it, and so on.
+    /// The peer of which the server receives the task, the one of which that peer does, and so on.
     Following(Vec<String>),
     /// The first so many staged pieces are what the origin has, by this signature.
     Seal {
@@ -54,25 +56,87 @@ pub enum Opening<F = Region> {
 
 pub type Opened = Opening<Bytes>;
 
-/// What a peer holds of a task, now and from now on.
+/// Entries of each of a feed's two queues.
+const QUEUED: usize = 32;
+
+/// The server's end of an opening. Dropped when nobody asks any more.
+#[derive(Debug)]
+pub struct Feed {
+    pub(crate) pieces: mpsc::Receiver<Opening>,
+    pub(crate) status: mpsc::Receiver<Opening>,
+}
+
+/// The provider's end of an opening. Dropped without an outcome, the opening has failed.
+#[derive(Debug)]
+pub struct Feeder {
+    pieces: mpsc::Sender<Opening>,
+    status: mpsc::Sender<Opening>,
+}
+
+impl Feeder {
+    /// Pieces and seals wait for the client's credit once a few are queued; nothing else does. Fails when the asker is gone.
+    pub async fn send(&self, opening: Opening) -> Result<(), SendError<Opening>> {
+        match opening {
+            Opening::Staged { .. } | Opening::Seal { .. } => self.pieces.send(opening).await,
+            _ => self.status.send(opening).await,
+        }
+    }
+
+    /// True when a piece would be taken at once. A provider that looks first is never kept from sending its index.
+    pub fn has_room(&self) -> bool {
+        self.pieces.capacity() > 0
+    }
+
+    /// Waits until a piece would be taken at once; false when the asker is gone.
+    pub async fn room(&self) -> bool {
+        self.pieces.reserve().await.is_ok()
+    }
+
+    /// Waits until the asker is gone, or has been given the outcome.
+    pub async fn closed(&self) {
+        self.status.closed().await;
+    }
+}
+
+impl Feed {
+    pub fn channel() -> (Feeder, Self) {
+        let [pieces, status] = [QUEUED; 2].map(mpsc::channel);
+        (Feeder { pieces: pieces.0, status: status.0 }, Self { pieces: pieces.1, status: status.1 })
+    }
+
+    /// The next thing that is neither piece nor seal.
+    pub async fn next_status(&mut self) -> Opening {
+        next_status(&mut self.status).await
+    }
+}
+
+pub(crate) async fn next_status(status: &mut mpsc::Receiver<Opening>) -> Opening {
+    let stopping =
+        || Opening::Failed { code: FailureCode::Unavailable, message: "the peer is stopping".into() };
+    status.recv().await.unwrap_or_else(stopping)
+}
+
+/// The pieces that a peer holds of a task, now and from now on.
 #[derive(Debug)]
 pub struct Holding {
     pub bits: Vec<u8>,
     pub haves: broadcast::Receiver<u32>,
 }
 
-/// Who opens a task.
+/// The peer that opens a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asker {
     /// As it says.
     pub peer_id: Arc<str>,
+    /// As it is seen: the one to hold limits against.
+    pub address: IpAddr,
 }
 
 /// The content behind a server.
 pub trait Provider: Send + Sync + 'static {
-    /// Starts or joins the work that yields the task's index; dropping the receiver says that nobody asks any more.
-    fn open(&self, open: Open, asker: Asker) -> mpsc::Receiver<Opening>;
-    /// Where the frame of a chunk lies, at most [`MAX_PAYLOAD_BYTES`](crate::MAX_PAYLOAD_BYTES); nothing when it is not here.
+    /// Starts or joins the work that yields the task's index; dropping the feed says that nobody asks any more.
+    fn open(&self, open: Open, asker: Asker) -> Feed;
+    /// The place of a chunk's frame, at most [`MAX_PAYLOAD_BYTES`](crate::MAX_PAYLOAD_BYTES); nothing when it is not here.
     fn frame(&self, pack: PackId, number: u32) -> Option<Region>;
     /// Nothing when the task is unknown, or has another chunk table here.
     fn holding(&self, pack: PackId) -> Option<Holding>;

@@ -82,7 +82,7 @@ impl Open {
     }
 }
 
-/// What a client asks, parsed.
+/// A client's frame, parsed.
 #[derive(Debug)]
 pub(crate) enum Request {
     Open(Box<Open>),
@@ -90,6 +90,7 @@ pub(crate) enum Request {
     Get { stream: u32, lane: Lane, chunks: Vec<u32>, caller: Option<Caller> },
     Cancel { stream: u32, chunks: Vec<u32> },
     Want { stream: u32, lane: Lane, chunks: Vec<u32> },
+    Credit { bytes: u32 },
 }
 
 impl Request {
@@ -120,6 +121,8 @@ impl Request {
             }
             Kind::Want => Ok(Self::Want { stream, lane, chunks: numbers(payload)? }),
             Kind::Cancel => Ok(Self::Cancel { stream, chunks: numbers(payload)? }),
+            Kind::Credit if payload.is_empty() => Ok(Self::Credit { bytes: header.number }),
+            Kind::Credit => Err(WireError::Protocol("credit with a payload")),
             _ => Err(WireError::Protocol("a client sent a server's frame")),
         }
     }

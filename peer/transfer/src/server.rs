@@ -4,32 +4,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_identity::{Component, Identity, Stream};
-use d7y_types::{Caller, Content, FailureCode, Lane, PackId, advertised};
-use tokio::io::{BufReader, ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tokio::sync::{broadcast, mpsc};
+use d7y_identity::{Component, Identity};
+use d7y_types::{Caller, Content, Lane, PackId, advertised};
+use tokio::io::BufReader;
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::codec::{
-    Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, WireError, encode_numbers, read_frame,
-};
-use crate::connection::{Hello, Undecided, read_hello, send_hello};
+use crate::codec::{Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
+use crate::connection::{Undecided, read_hello, send_hello};
+use crate::forward::forward;
+use crate::haves::{HaveSender, send_have, send_holding};
 use crate::lanes::{Lanes, Stored, lanes, write_lanes};
-use crate::provider::{Asker, Opening, Provider, UnderWay};
+use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
 use crate::slots::Slots;
 use crate::throttle::Throttle;
+use crate::wire::{Accepted, Greeted, Listener, Reader, Wire};
 
 /// The end of a server, in two steps.
 #[derive(Clone)]
 pub struct Stop {
     /// No connection is accepted from now on. Those that there are go on.
     pub closing: CancellationToken,
-    /// What is asked for from now on is not answered; what was is written, and each connection ends.
+    /// Requests from now on are not answered; answers to earlier ones are written, and each connection ends.
     pub stopping: CancellationToken,
     /// Dropped once all that was asked for before `closing` has been handed to the sockets.
     pub under_way: UnderWay,
@@ -45,7 +43,7 @@ pub struct ServerLimits {
     pub first_request: Duration,
     /// A client that says nothing at all for this long after connecting is cut off.
     pub hello: Duration,
-    /// A client that takes no byte of what it asked for for this long is cut off.
+    /// A client that takes no byte of what it asked for, or says nothing while a piece waits for credit, for this long is cut off.
     pub stall: Duration,
     pub upload: Throttle,
 }
@@ -63,31 +61,24 @@ impl Default for ServerLimits {
     }
 }
 
-/// The stream of a connection that opens a task.
-const OPENED: u32 = 0;
-const PART_BYTES: usize = 256 << 10;
-/// A Have frame carries at most this many chunk numbers.
-const HAVE_BATCH: usize = 1024;
-/// More of a failure's message than this helps nobody.
-const MAX_MESSAGE_BYTES: usize = 4096;
-/// What waits before the next accept when descriptors or memory ran out: others have to give them back.
+/// The pause before the next accept when descriptors or memory ran out: others have to give them back.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// What a client has at the very end to take what is written and to close. Below `shutdown.stopTimeout`, after which the
+/// The time that a client has at the very end to take what is written and to close. Below `shutdown.stopTimeout`, after which the
 /// connection is cut anyhow.
 const LAST_CALL: Duration = Duration::from_secs(3);
 
 /// Serves until told to stop, in two steps: see [`Stop`].
 pub async fn serve<P: Provider>(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     identity: Identity,
     provider: Arc<P>,
     limits: ServerLimits,
     stop: Stop,
 ) {
-    let mut connections = JoinSet::new();
+    let (mut listener, mut connections) = (listener.into(), JoinSet::new());
     let closing = stop.closing.clone();
     let server = Server { identity, provider, limits, stop };
-    closing.run_until_cancelled(server.accept(&listener, &mut connections)).await;
+    closing.run_until_cancelled(server.accept(&mut listener, &mut connections)).await;
     drop((listener, server));
     while let Some(ended) = connections.join_next().await {
         note(ended);
@@ -100,7 +91,7 @@ fn note(ended: Result<(), JoinError>) {
     }
 }
 
-/// What each connection is served with.
+/// The parts that all connections share.
 struct Server<P> {
     identity: Identity,
     provider: Arc<P>,
@@ -116,21 +107,21 @@ impl<P> Clone for Server<P> {
 }
 
 impl<P: Provider> Server<P> {
-    async fn accept(&self, listener: &TcpListener, connections: &mut JoinSet<()>) {
+    async fn accept(&self, listener: &mut Listener, connections: &mut JoinSet<()>) {
         let mut slots = Slots::new(self.limits.connections, self.limits.of_one_address);
         loop {
             tokio::select! {
                 Some(ended) = connections.join_next() => note(ended),
                 accepted = listener.accept() => match accepted {
-                    Ok((socket, address)) => {
-                        let Some(slot) = slots.take(address.ip()) else {
+                    Ok((accepted, address)) => {
+                        let Some(slot) = slots.take(address) else {
                             tracing::debug!(%address, "too many peer connections; one more is refused");
                             continue;
                         };
                         let server = self.clone();
                         connections.spawn(async move {
                             let _slot = slot;
-                            if let Err(error) = server.serve_connection(socket).await {
+                            if let Err(error) = server.serve_connection(accepted, address).await {
                                 let error = &error as &dyn std::error::Error;
                                 tracing::debug!(%address, error, "a peer's connection ended");
                             }
@@ -145,12 +136,16 @@ impl<P: Provider> Server<P> {
         }
     }
 
-    async fn serve_connection(self, socket: TcpStream) -> Result<(), WireError> {
-        let (undecided, seen) = (Some(Undecided::new(&socket)?), socket.peer_addr()?.ip());
+    async fn serve_connection(self, accepted: Accepted, seen: IpAddr) -> Result<(), WireError> {
+        let undecided = match &accepted {
+            Accepted::Tcp(socket) => Some(Undecided::new(socket)?),
+            Accepted::Wire(_) => None,
+        };
         // Who has said nothing yet has asked for nothing.
-        let greeting = tokio::time::timeout(self.limits.hello, self.greet(socket));
+        let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted));
         let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
-        let (mut reader, writer, hello) = greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
+        let Greeted { mut reader, writer, hello } =
+            greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
         let Self { provider, limits, stop: Stop { closing, stopping, under_way }, .. } = self;
         let (lanes, receivers) = lanes();
         let mut sending =
@@ -167,6 +162,7 @@ impl<P: Provider> Server<P> {
             closing,
             under_way: Some(under_way),
             first_request: Some(limits.first_request),
+            stall: limits.stall,
         };
         // Whichever half ends first ends the other: dropping the connection aborts its tasks.
         tokio::select! {
@@ -184,22 +180,23 @@ impl<P: Provider> Server<P> {
         tokio::time::timeout(LAST_CALL, last_call).await.unwrap_or(Err(WireError::Stalled))
     }
 
-    async fn greet(&self, socket: TcpStream) -> Result<(Reader, WriteHalf<Stream>, Hello), WireError> {
-        let (stream, caller) = self.identity.accept(socket).await?;
-        if !caller.may_act_as(Component::Peer) {
-            return Err(WireError::Protocol("not a peer"));
-        }
-        let (reader, mut writer) = tokio::io::split(stream);
+    async fn greet(&self, accepted: Accepted) -> Result<Greeted, WireError> {
+        let wire: Box<dyn Wire> = match accepted {
+            Accepted::Tcp(socket) => match self.identity.accept(socket).await? {
+                (stream, caller) if caller.may_act_as(Component::Peer) => Box::new(stream),
+                _ => return Err(WireError::Protocol("not a peer")),
+            },
+            Accepted::Wire(wire) => wire,
+        };
+        let (reader, mut writer) = tokio::io::split(wire);
         let mut reader = BufReader::new(reader);
         let hello = read_hello(&mut reader).await?;
         // A client of another version learns from the answer why it is not served.
         send_hello(&mut writer, &self.provider.peer_id()).await?;
         hello.check_version()?;
-        Ok((reader, writer, hello))
+        Ok(Greeted { reader, writer, hello })
     }
 }
-
-type Reader = BufReader<ReadHalf<Stream>>;
 
 struct Connection<P> {
     provider: Arc<P>,
@@ -210,14 +207,15 @@ struct Connection<P> {
     undecided: Option<Undecided>,
     lanes: Lanes,
     binds: HashMap<u32, Bound>,
-    /// How many asked for chunks so far.
+    /// Requests for chunks so far.
     requests: u64,
     tasks: JoinSet<()>,
     closing: CancellationToken,
     /// Until the server closes and all that was asked for before is on its way.
     under_way: Option<UnderWay>,
-    /// How long it may take to ask for something; nothing once it has.
+    /// The time that it has to ask for something; nothing once it has.
     first_request: Option<Duration>,
+    stall: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -243,9 +241,11 @@ impl<P: Provider> Connection<P> {
                 }
                 Request::Open(mut open) => {
                     open.relay = open.relay.and_then(|relay| advertised(&relay, Some(self.seen)).ok());
-                    let openings = self.provider.open(*open, Asker { peer_id: self.asker.clone() });
-                    return self.open(openings, reader).await;
+                    let asker = Asker { peer_id: self.asker.clone(), address: self.seen };
+                    let feed = self.provider.open(*open, asker);
+                    return self.open(feed, reader).await;
                 }
+                Request::Credit { .. } => return Err(WireError::Protocol("credit without an open")),
                 Request::Bind { stream, pack } => !self.bind(stream, pack).await?,
                 Request::Get { stream, lane, chunks, caller } => {
                     !self.get(stream, lane, &chunks, caller).await?
@@ -281,22 +281,28 @@ impl<P: Provider> Connection<P> {
     }
 
     /// Opens a task: all that this connection is for from now on.
-    async fn open(mut self, openings: mpsc::Receiver<Opening>, reader: &mut Reader) -> Result<(), WireError> {
+    async fn open(mut self, feed: Feed, reader: &mut Reader) -> Result<(), WireError> {
         let under_way = self.under_way.take();
         let forwarding = async {
-            forward_opening(openings, &self.lanes).await;
+            forward(feed, &self.lanes, self.stall).await?;
             if let Some(under_way) = under_way {
                 self.lanes.mark(&under_way).await;
             }
             // The client closes when it has read all of it.
-            std::future::pending::<()>().await;
+            std::future::pending().await
+        };
+        let granting = async {
+            loop {
+                let (header, payload) = read_frame(reader, MAX_REQUEST_BYTES).await?;
+                match Request::parse(header, &payload)? {
+                    Request::Credit { bytes } => self.lanes.credit.grant(bytes),
+                    _ => return Err(WireError::Protocol("a request after an open")),
+                }
+            }
         };
         tokio::select! {
-            () = forwarding => Ok(()),
-            more = read_frame(reader, MAX_REQUEST_BYTES) => {
-                more?;
-                Err(WireError::Protocol("a request after an open"))
-            }
+            stalled = forwarding => stalled,
+            ended = granting => ended,
         }
     }
 
@@ -316,8 +322,9 @@ impl<P: Provider> Connection<P> {
         let bits = holding.as_ref().map_or(&[][..], |holding| &holding.bits);
         let sent = send_holding(&self.lanes, stream, bits).await;
         if let Some(holding) = holding {
-            let news = News { provider: self.provider.clone(), lanes: self.lanes.clone(), stream, pack };
-            self.tasks.spawn(news.forward(holding.haves));
+            let sender =
+                HaveSender { provider: self.provider.clone(), lanes: self.lanes.clone(), stream, pack };
+            self.tasks.spawn(sender.forward(holding.haves));
         }
         Ok(sent)
     }
@@ -361,129 +368,12 @@ impl<P: Provider> Connection<P> {
         Ok(true)
     }
 
-    /// In the lane of the news: what arrived in between must not be heard of before.
+    /// In the lane of the haves: what arrived in between must not be heard of before.
     async fn missing(&self, stream: u32, pack: PackId, number: u32) -> bool {
         let missing = Header::new(Kind::Missing, stream, number, 0);
         if !self.lanes.send(Lane::Demand, missing, &[]).await {
             return false;
         }
-        if self.provider.frame(pack, number).is_none() {
-            return true;
-        }
-        let payload = encode_numbers(&[number]);
-        let have = Header::new(Kind::Have, stream, 0, payload.len());
-        self.lanes.send(Lane::Demand, have, &payload).await
+        self.provider.frame(pack, number).is_none() || send_have(&self.lanes, stream, vec![number]).await
     }
-}
-
-/// Passes on what an opening yields. An opening that ends without an outcome ends as a failure.
-async fn forward_opening(mut openings: mpsc::Receiver<Opening>, lanes: &Lanes) {
-    loop {
-        let opening = openings.recv().await.unwrap_or_else(|| Opening::Failed {
-            code: FailureCode::Unavailable,
-            message: "the peer is stopping".to_owned(),
-        });
-        let say = async |kind, number, payload: &[u8]| {
-            lanes.send(Lane::Demand, Header::new(kind, OPENED, number, payload.len()), payload).await
-        };
-        let goes_on = match opening {
-            Opening::Staged { number, record, frame: region } => {
-                let length = record.len() + region.length as usize;
-                let header = Header::new(Kind::Staged, OPENED, number, length);
-                let prefix = Bytes::copy_from_slice(&record);
-                let stored = Stored { header, prefix, region, request: 1, serving: None };
-                lanes.send_stored(Lane::Background, stored).await
-            }
-            Opening::Working => say(Kind::Working, 0, &[]).await,
-            Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
-            Opening::Following(peers) => {
-                let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
-                say(Kind::Following, 0, &peers).await
-            }
-            // Behind the pieces that it is of.
-            Opening::Seal { pieces, seal } => {
-                let header = Header::new(Kind::Seal, OPENED, pieces, seal.len());
-                lanes.send(Lane::Background, header, &seal).await
-            }
-            Opening::PiecesAt(address) => say(Kind::Elsewhere, PIECES_ONLY, address.as_bytes()).await,
-            Opening::Index(sealed) => return send_index(lanes, &sealed).await,
-            Opening::Elsewhere(address) => {
-                say(Kind::Elsewhere, 0, address.as_bytes()).await;
-                return;
-            }
-            Opening::Failed { code, message } => {
-                let message = &message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)];
-                say(Kind::Failed, code as u32, message).await;
-                return;
-            }
-        };
-        if !goes_on {
-            return;
-        }
-    }
-}
-
-async fn send_index(lanes: &Lanes, sealed: &[u8]) {
-    for part in sealed.chunks(PART_BYTES) {
-        if !lanes.send(Lane::Demand, Header::new(Kind::Index, OPENED, 0, part.len()), part).await {
-            return;
-        }
-    }
-    lanes.send(Lane::Demand, Header::new(Kind::IndexEnd, OPENED, 0, 0), &[]).await;
-}
-
-/// Bits of a huge layer travel in parts; `number` is the part's first byte.
-async fn send_holding(lanes: &Lanes, stream: u32, bits: &[u8]) -> bool {
-    for (n, part) in bits.chunks(PART_BYTES).enumerate() {
-        let header = Header::new(Kind::Holding, stream, (n * PART_BYTES) as u32, part.len());
-        if !lanes.send(Lane::Demand, header, part).await {
-            return false;
-        }
-    }
-    lanes.send(Lane::Demand, Header::new(Kind::Holding, stream, bits.len() as u32, 0), &[]).await
-}
-
-/// What tells a client of chunks that arrive here after it bound their layer.
-struct News<P> {
-    provider: Arc<P>,
-    lanes: Lanes,
-    stream: u32,
-    pack: PackId,
-}
-
-impl<P: Provider> News<P> {
-    async fn forward(self, mut news: broadcast::Receiver<u32>) {
-        loop {
-            let sent = match told(&mut news).await {
-                Ok(numbers) => {
-                    let payload = encode_numbers(&numbers);
-                    let header = Header::new(Kind::Have, self.stream, 0, payload.len());
-                    self.lanes.send(Lane::Demand, header, &payload).await
-                }
-                // The client lags behind: all that is here says it shorter.
-                Err(RecvError::Lagged(_)) => {
-                    let Some(holding) = self.provider.holding(self.pack) else { return };
-                    news = holding.haves;
-                    send_holding(&self.lanes, self.stream, &holding.bits).await
-                }
-                Err(RecvError::Closed) => return,
-            };
-            if !sent {
-                return;
-            }
-        }
-    }
-}
-
-/// Waits for news and takes all that there are.
-async fn told(news: &mut broadcast::Receiver<u32>) -> Result<Vec<u32>, RecvError> {
-    let mut numbers = vec![news.recv().await?];
-    while numbers.len() < HAVE_BATCH {
-        match news.try_recv() {
-            Ok(number) => numbers.push(number),
-            Err(TryRecvError::Lagged(skipped)) => return Err(RecvError::Lagged(skipped)),
-            Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-        }
-    }
-    Ok(numbers)
 }

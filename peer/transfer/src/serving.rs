@@ -17,17 +17,17 @@ pub(crate) struct Serving {
     bytes: AtomicU64,
 }
 
-/// How a question was answered.
+/// The summary of a question's answers.
 #[derive(Debug, Clone)]
 pub struct Served {
     pub caller: Caller,
     /// The client's peer id, as it says.
     pub asker: Arc<str>,
     pub pack: PackId,
-    /// When the question was read; its answers were handed to the socket by now.
+    /// The moment at which the question was read; its answers were handed to the socket by now.
     pub began: Instant,
     pub chunks: u32,
-    /// How many of them are not here, or were taken back before they were sent.
+    /// Those of them that are not here, or were taken back before they were sent.
     pub missing: u32,
     /// Of the frames sent.
     pub bytes: u64,

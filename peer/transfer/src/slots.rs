@@ -21,7 +21,7 @@ impl Slots {
     pub fn take(&mut self, address: IpAddr) -> Option<[OwnedSemaphorePermit; 2]> {
         self.by_address.retain(|_, slots| Arc::strong_count(slots) > 1);
         let new = || Arc::new(Semaphore::new(self.of_one_address));
-        let of_address = self.by_address.entry(address.to_canonical()).or_insert_with(new).clone();
+        let of_address = self.by_address.entry(address).or_insert_with(new).clone();
         Some([of_address.try_acquire_owned().ok()?, self.all.clone().try_acquire_owned().ok()?])
     }
 }

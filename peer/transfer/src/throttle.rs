@@ -61,28 +61,23 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    async fn send(throttle: Throttle, share: usize, began: Instant) -> Vec<(Duration, u64)> {
+        let (bytes, mut sent) = (throttle.portion() * share / 100, Vec::new());
+        while began.elapsed() < 3 * SECOND {
+            throttle.pay(bytes).await;
+            sent.push((began.elapsed(), bytes as u64));
+        }
+        sent
+    }
+
     /// All that senders send in three seconds after a rest, each in so many hundredths of a portion.
     async fn sent(rate: u64, senders: Vec<usize>) -> Vec<(Duration, u64)> {
         let throttle = Throttle::default();
         throttle.set(rate);
         tokio::time::sleep(SECOND).await;
         let began = Instant::now();
-        let send = move |(share, throttle): (usize, Throttle)| async move {
-            let (bytes, mut sent) = (throttle.portion() * share / 100, Vec::new());
-            while began.elapsed() < 3 * SECOND {
-                throttle.pay(bytes).await;
-                sent.push((began.elapsed(), bytes as u64));
-            }
-            sent
-        };
-        senders
-            .into_iter()
-            .zip(std::iter::repeat(throttle))
-            .map(send)
-            .collect::<JoinSet<_>>()
-            .join_all()
-            .await
-            .concat()
+        let sending = senders.into_iter().map(|share| send(throttle.clone(), share, began));
+        sending.collect::<JoinSet<_>>().join_all().await.concat()
     }
 
     proptest! {

@@ -46,10 +46,11 @@ pub fn chunk() -> Seeds {
 
 pub fn transfer() -> Seeds {
     let layer = serde_json::to_vec(&layer_ref(b"blob", b"tar", Compression::Gzip)).expect("plain data");
-    let hello = message(1, 0, 1, b"node-1");
+    let hello = message(1, 0, 3, b"node-1");
     let for_request = [&[7; 16][..], &[1, 0, 0, 0]].concat();
     let requests = [
         message(2, 0, 0, &layer),
+        message(8, 0, 1 << 16, b""),
         message(3, 0, 0, &[0; 64]),
         message(4, 0, 0, &[1, 0, 0, 0, 2, 0, 0, 0]),
         message(5, 0, 0, &for_request),
@@ -59,7 +60,7 @@ pub fn transfer() -> Seeds {
         message(22, 0, 1, b""),
         message(20, 0, 1, b"frame"),
         message(21, 1, 2, b""),
-        message(23, 2, 0, &[3, 0, 0, 0]),
+        message(23, 2, 0, &[3, 0, 0, 0, 2, 0, 0, 0, 9, 0, 0, 0, 1, 0, 0, 0]),
     ];
     let opening = [
         message(16, 0, 0, &[1; 48]),

@@ -3,19 +3,26 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_transfer::{OpenStream, Opened, Opening, ServerLimits};
+use d7y_transfer::{OpenStream, Opened, Opening, ServerLimits, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::fake::{FRAME_BYTES, Fake, PACK, PATIENCE, Server, me, reference, start, within};
 use crate::raw::{self, BIND, FRAME, HOLDING};
+use crate::wires::{Over, on_both_wires};
+
+on_both_wires!(
+    what_a_client_waits_for_holds_the_end_up_and_nobody_is_let_in_any_more,
+    who_is_connected_is_served_until_the_last,
+    what_is_written_at_the_end_comes_whole,
+    a_layer_that_is_being_opened_is_under_way_until_its_index_is,
+);
 
 /// Far more than the buffers between a server and a client that does not read.
 const PER_LANE: u32 = 16;
 
 /// A client that has asked for [`PER_LANE`] chunks in each lane and has taken none.
-async fn slow(fake: &Arc<Fake>, server: &Server) -> TcpStream {
-    let mut socket = raw::greeted(server.address).await;
+async fn slow(fake: &Arc<Fake>, server: &Server) -> Box<dyn Wire> {
+    let mut socket = raw::greeted(&server.address).await;
     socket.write_all(&raw::message(BIND, 0, [0, 0], &raw::pack(PACK))).await.unwrap();
     for lane in [2, 1, 0] {
         socket.write_all(&raw::get(lane, 0..PER_LANE)).await.unwrap();
@@ -25,30 +32,25 @@ async fn slow(fake: &Arc<Fake>, server: &Server) -> TcpStream {
 }
 
 /// Takes everything up to the end of the connection, which must lie between two answers; returns how many frames came.
-async fn frames(socket: &mut TcpStream) -> u32 {
+async fn frames(socket: &mut Box<dyn Wire>) -> u32 {
     let mut frames = 0;
-    loop {
-        match within(socket.peek(&mut [0])).await {
-            Ok(0) => return frames,
-            more => assert_eq!(more.unwrap(), 1),
-        }
-        let answer = raw::read(socket).await;
+    while let Some(answer) = raw::next(socket).await {
         match answer.kind {
             FRAME => assert_eq!(answer.payload.len(), FRAME_BYTES as usize),
             other => assert_eq!(other, HOLDING),
         }
         frames += u32::from(answer.kind == FRAME);
     }
+    frames
 }
 
-#[tokio::test]
-async fn what_a_client_waits_for_holds_the_end_up_and_nobody_is_let_in_any_more() {
+async fn what_a_client_waits_for_holds_the_end_up_and_nobody_is_let_in_any_more(over: Over) {
     let fake = Fake::new(PER_LANE);
-    let server = start(&fake, ServerLimits::default()).await;
-    let (mut idle, mut socket) = (raw::greeted(server.address).await, slow(&fake, &server).await);
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let (mut idle, mut socket) = (raw::greeted(&server.address).await, slow(&fake, &server).await);
     server.closing.cancel();
     let refused = within(async {
-        while TcpStream::connect(server.address).await.is_ok() {
+        while server.address.narrow().await.is_ok() {
             tokio::task::yield_now().await;
         }
     });
@@ -61,11 +63,10 @@ async fn what_a_client_waits_for_holds_the_end_up_and_nobody_is_let_in_any_more(
     within(server.ended).await.unwrap();
 }
 
-#[tokio::test]
-async fn who_is_connected_is_served_until_the_last() {
+async fn who_is_connected_is_served_until_the_last(over: Over) {
     let fake = Fake::new(PER_LANE);
-    let server = start(&fake, ServerLimits::default()).await;
-    let (mut other, mut socket) = (raw::greeted(server.address).await, slow(&fake, &server).await);
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let (mut other, mut socket) = (raw::greeted(&server.address).await, slow(&fake, &server).await);
     server.closing.cancel();
     other.write_all(&raw::message(BIND, 0, [0, 0], &raw::pack(PACK))).await.unwrap();
     other.write_all(&raw::get(0, [3])).await.unwrap();
@@ -78,10 +79,9 @@ async fn who_is_connected_is_served_until_the_last() {
 }
 
 /// A question that nobody reads any more must not take back what is written: the kernel would, if it were closed on.
-#[tokio::test]
-async fn what_is_written_at_the_end_comes_whole() {
+async fn what_is_written_at_the_end_comes_whole(over: Over) {
     let fake = Fake::new(PER_LANE);
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     let mut socket = slow(&fake, &server).await;
     server.closing.cancel();
     server.stop.cancel();
@@ -95,22 +95,21 @@ async fn what_is_written_at_the_end_comes_whole() {
     within(server.ended).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_takes_nothing_does_not_hold_the_end_up_for_ever() {
     let fake = Fake::new(PER_LANE);
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(Over::Memory, &fake, ServerLimits::default()).await;
     let _socket = slow(&fake, &server).await;
     server.closing.cancel();
     server.stop.cancel();
     within(server.ended).await.unwrap();
 }
 
-#[tokio::test]
-async fn a_layer_that_is_being_opened_is_under_way_until_its_index_is() {
+async fn a_layer_that_is_being_opened_is_under_way_until_its_index_is(over: Over) {
     let fake = Fake::new(4);
     let openings = fake.will_open();
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut stream = OpenStream::connect(server.address, &me(), &reference(), PATIENCE).await.unwrap();
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut stream = OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap();
     within(fake.opened.subscribe().wait_for(Option::is_some)).await.unwrap();
     server.closing.cancel();
     let index = async {

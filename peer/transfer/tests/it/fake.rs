@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -10,17 +9,20 @@ use std::time::Duration;
 
 use d7y_identity::Identity;
 use d7y_transfer::{
-    Asker, Client, Event, Holding, Open, Opening, Provider, Region, Served, ServerLimits, Stop, UnderWay,
-    WireError, serve,
+    Asker, Client, Event, Feed, Feeder, Holding, Open, Provider, Region, Served, ServerLimits, Stop,
+    UnderWay, WireError, serve,
 };
 use d7y_types::{Compression, LayerRef, PackId, Sha256Digest, TableHash};
-use tokio::net::TcpListener;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::wires::{Endpoint, Over};
+
 /// Longer than anything here takes; a wait that reaches it has failed.
 pub const PATIENCE: Duration = Duration::from_secs(20);
+/// A time-out under test, which only a paused clock reaches.
+pub const LIMIT: Duration = Duration::from_secs(8);
 pub const LAYER: Sha256Digest = Sha256Digest([7; 32]);
 pub const PACK: PackId = PackId { layer: LAYER, table: TableHash([5; 32]) };
 /// The same layer as another builder cut it up.
@@ -30,13 +32,13 @@ pub const FRAME_BYTES: u32 = 64 << 10;
 /// Every chunk of [`PACK`] has a frame of [`FRAME_BYTES`] that begins with its number.
 pub struct Fake {
     pub chunks: u32,
-    pub openings: Mutex<Option<mpsc::Receiver<Opening>>>,
-    /// What was opened, and by whom.
+    pub openings: Mutex<Option<Feed>>,
+    /// The last opening, and its asker.
     pub opened: watch::Sender<Option<(Open, Asker)>>,
     /// Bits of packs that are known.
     pub held: Mutex<HashMap<PackId, Vec<u8>>>,
-    pub news: broadcast::Sender<u32>,
-    /// Comes, and is in the news, right after it was asked for.
+    pub haves: broadcast::Sender<u32>,
+    /// Comes, and is announced, right after it was asked for.
     pub arrives: Mutex<Option<u32>>,
     pub asked_frames: watch::Sender<usize>,
     pub asked_holdings: watch::Sender<usize>,
@@ -59,7 +61,7 @@ impl Fake {
             openings: Mutex::default(),
             opened: watch::Sender::new(None),
             held: Mutex::new([(PACK, bits)].into()),
-            news: broadcast::Sender::new(16),
+            haves: broadcast::Sender::new(16),
             arrives: Mutex::default(),
             asked_frames: watch::Sender::new(0),
             asked_holdings: watch::Sender::new(0),
@@ -74,24 +76,24 @@ impl Fake {
         Region { file: self.file.clone(), offset, length: FRAME_BYTES }
     }
 
-    /// What the next opening is given.
-    pub fn will_open(&self) -> mpsc::Sender<Opening> {
-        let (send, receive) = mpsc::channel(32);
+    /// The provider's end of the next opening.
+    pub fn will_open(&self) -> Feeder {
+        let (send, receive) = Feed::channel();
         *self.openings.lock().unwrap() = Some(receive);
         send
     }
 }
 
 impl Provider for Fake {
-    fn open(&self, open: Open, asker: Asker) -> mpsc::Receiver<Opening> {
+    fn open(&self, open: Open, asker: Asker) -> Feed {
         self.opened.send_replace(Some((open, asker)));
-        self.openings.lock().unwrap().take().unwrap_or_else(|| mpsc::channel(1).1)
+        self.openings.lock().unwrap().take().unwrap_or_else(|| Feed::channel().1)
     }
 
     fn frame(&self, pack: PackId, number: u32) -> Option<Region> {
         self.asked_frames.send_modify(|n| *n += 1);
         if self.arrives.lock().unwrap().take_if(|arrives| *arrives == number).is_some() {
-            self.news.send(number).unwrap();
+            self.haves.send(number).unwrap();
             return None;
         }
         // The last one is claimed to be here, past the end of the file.
@@ -101,7 +103,7 @@ impl Provider for Fake {
     fn holding(&self, pack: PackId) -> Option<Holding> {
         self.asked_holdings.send_modify(|n| *n += 1);
         let bits = self.held.lock().unwrap().get(&pack).cloned()?;
-        Some(Holding { bits, haves: self.news.subscribe() })
+        Some(Holding { bits, haves: self.haves.subscribe() })
     }
 
     fn uploaded(&self, bytes: u64) {
@@ -118,7 +120,7 @@ impl Provider for Fake {
 }
 
 pub struct Server {
-    pub address: SocketAddr,
+    pub address: Endpoint,
     pub closing: CancellationToken,
     pub stop: CancellationToken,
     /// Gone when all that was asked for before the close is on its way.
@@ -130,9 +132,8 @@ pub fn me() -> Identity {
     Identity::unencrypted("node-1")
 }
 
-pub async fn start(fake: &Arc<Fake>, limits: ServerLimits) -> Server {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = listener.local_addr().unwrap();
+pub async fn start(over: Over, fake: &Arc<Fake>, limits: ServerLimits) -> Server {
+    let (listener, address) = over.listen().await;
     let (closing, stop) = (CancellationToken::new(), CancellationToken::new());
     let held: UnderWay = Arc::new(());
     let under_way = Arc::downgrade(&held);
@@ -142,6 +143,10 @@ pub async fn start(fake: &Arc<Fake>, limits: ServerLimits) -> Server {
 }
 
 impl Server {
+    pub fn at(&self) -> Endpoint {
+        self.address.clone()
+    }
+
     /// As a daemon stops: first it closes, and when nothing is under way any more it ends.
     pub async fn drain(&self) {
         self.closing.cancel();
@@ -163,7 +168,7 @@ pub struct Fetching {
 }
 
 impl Fetching {
-    pub async fn connect(address: SocketAddr) -> Self {
+    pub async fn connect(address: Endpoint) -> Self {
         let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
         let (send, events) = mpsc::channel(16);
         let ended = tokio::spawn(async move { connection.run(&send, |event| event).await });
@@ -183,7 +188,7 @@ pub async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("it happens in time")
 }
 
-/// What clients open.
+/// The layer that clients open.
 pub fn reference() -> Open {
     Open::new(LayerRef {
         registry: "registry.example:5000".to_owned(),

@@ -6,12 +6,28 @@ use tokio::io::AsyncWriteExt;
 
 use crate::fake::{FRAME_BYTES, Fake, Fetching, PACK, UNKNOWN, start, within};
 use crate::raw;
+use crate::wires::{Over, on_both_wires};
 
-#[tokio::test]
-async fn chunks_come_as_asked_and_what_is_not_here_is_missing() {
+on_both_wires!(
+    chunks_come_as_asked_and_what_is_not_here_is_missing,
+    more_chunks_than_one_message_takes_are_asked_for_in_several,
+    bits_of_a_huge_layer_come_whole,
+    a_layer_that_was_unbound_is_asked_about_anew,
+    a_layer_that_was_unknown_can_be_bound_again,
+    a_client_refuses_more_layers_than_a_connection_may_have,
+    haves_follow_what_was_held_and_a_laggard_is_told_everything,
+    what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said_to_be_missing,
+    lanes_overtake_each_other_within_a_bound,
+    what_is_taken_back_is_not_sent_unless_it_is_asked_for_again,
+    a_server_that_stops_cuts_its_clients,
+    the_last_client_closes_the_connection,
+    a_parent_is_told_for_whom_it_is_asked,
+);
+
+async fn chunks_come_as_asked_and_what_is_not_here_is_missing(over: Over) {
     let fake = Fake::new(3);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     assert_eq!(fetching.client.peer_id(), "seed-1");
     assert!(!fetching.client.get(PACK, Lane::Demand, &[0]), "not bound yet");
     assert!(fetching.client.bind(PACK));
@@ -35,11 +51,10 @@ async fn chunks_come_as_asked_and_what_is_not_here_is_missing() {
     assert_eq!(fake.uploaded.load(Ordering::Relaxed), 2 * u64::from(FRAME_BYTES));
 }
 
-#[tokio::test]
-async fn more_chunks_than_one_message_takes_are_asked_for_in_several() {
+async fn more_chunks_than_one_message_takes_are_asked_for_in_several(over: Over) {
     let fake = Fake::new(8);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     fetching.client.bind(PACK);
     fetching.event().await;
     let chunks: Vec<u32> = (0..2500).map(|n| n + 100).collect();
@@ -50,13 +65,12 @@ async fn more_chunks_than_one_message_takes_are_asked_for_in_several() {
     }
 }
 
-#[tokio::test]
-async fn bits_of_a_huge_layer_come_whole() {
+async fn bits_of_a_huge_layer_come_whole(over: Over) {
     let fake = Fake::new(8);
     let bits: Vec<u8> = (0..600_000_u32).map(|n| n as u8).collect();
     fake.held.lock().unwrap().insert(PACK, bits.clone());
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     fetching.client.bind(PACK);
     match fetching.event().await {
         Event::Holding { pack: PACK, bits: told } => assert!(told == bits),
@@ -64,11 +78,10 @@ async fn bits_of_a_huge_layer_come_whole() {
     }
 }
 
-#[tokio::test]
-async fn a_layer_that_was_unbound_is_asked_about_anew() {
+async fn a_layer_that_was_unbound_is_asked_about_anew(over: Over) {
     let fake = Fake::new(3);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     for _ in 0..2 {
         assert!(fetching.client.bind(PACK));
         let event = fetching.event().await;
@@ -78,11 +91,10 @@ async fn a_layer_that_was_unbound_is_asked_about_anew() {
     }
 }
 
-#[tokio::test]
-async fn a_layer_that_was_unknown_can_be_bound_again() {
+async fn a_layer_that_was_unknown_can_be_bound_again(over: Over) {
     let fake = Fake::new(8);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     for known in [false, false, true] {
         if known {
             fake.held.lock().unwrap().insert(UNKNOWN, vec![1]);
@@ -98,11 +110,10 @@ async fn a_layer_that_was_unknown_can_be_bound_again() {
     assert_eq!(*fake.asked_holdings.borrow(), 3, "a known layer is not asked about again");
 }
 
-#[tokio::test]
-async fn a_client_refuses_more_layers_than_a_connection_may_have() {
+async fn a_client_refuses_more_layers_than_a_connection_may_have(over: Over) {
     let fake = Fake::new(1);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     let pack = |n: u32| {
         let mut raw = [0; 32];
         raw[..4].copy_from_slice(&n.to_le_bytes());
@@ -116,50 +127,48 @@ async fn a_client_refuses_more_layers_than_a_connection_may_have() {
     assert!(fetching.client.bind(pack(7)), "the others stay");
 }
 
-#[tokio::test]
-async fn news_follow_what_was_held_and_a_laggard_is_told_everything() {
+async fn haves_follow_what_was_held_and_a_laggard_is_told_everything(over: Over) {
     let fake = Fake::new(64);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     fetching.client.bind(PACK);
     fetching.event().await;
     within(async {
-        while fake.news.receiver_count() == 0 {
+        while fake.haves.receiver_count() == 0 {
             tokio::task::yield_now().await;
         }
     })
     .await;
-    for number in 0..3 {
-        fake.news.send(number).unwrap();
+    for number in [2, 0, 7, 1] {
+        fake.haves.send(number).unwrap();
     }
     let event = fetching.event().await;
-    assert!(matches!(&event, Event::Have { pack: PACK, numbers } if numbers == &[0, 1, 2]), "{event:?}");
+    assert!(matches!(&event, Event::Have { pack: PACK, numbers } if numbers == &[0, 1, 2, 7]), "{event:?}");
 
     // More than the channel keeps, before the server's task can run.
     fake.held.lock().unwrap().insert(PACK, vec![0xaa; 8]);
     for number in 0..40 {
-        fake.news.send(number).unwrap();
+        fake.haves.send(number).unwrap();
     }
     match fetching.event().await {
         Event::Holding { pack: PACK, bits } => assert_eq!(bits, [0xaa; 8]),
         other => panic!("{other:?}"),
     }
-    fake.news.send(63).unwrap();
+    fake.haves.send(63).unwrap();
     let event = fetching.event().await;
     assert!(matches!(&event, Event::Have { numbers, .. } if numbers == &[63]), "{event:?}");
 }
 
 /// A client that hears of the arrival first, and then that the chunk is missing, never asks for it again.
-#[tokio::test]
-async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said_to_be_missing() {
+async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said_to_be_missing(over: Over) {
     let fake = Fake::new(64);
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     for lane in [Lane::Background, Lane::Demand] {
-        let mut fetching = Fetching::connect(server.address).await;
+        let mut fetching = Fetching::connect(server.at()).await;
         fetching.client.bind(PACK);
         fetching.event().await;
         within(async {
-            while fake.news.receiver_count() == 0 {
+            while fake.haves.receiver_count() == 0 {
                 tokio::task::yield_now().await;
             }
         })
@@ -184,14 +193,13 @@ async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said
     }
 }
 
-#[tokio::test]
-async fn lanes_overtake_each_other_within_a_bound() {
+async fn lanes_overtake_each_other_within_a_bound(over: Over) {
     const PER_LANE: u32 = 150;
     /// Twice the send buffer (Linux counts its own overhead), a batch and its last frame, the receive buffer.
     const BOUND_BYTES: usize = (512 << 10) + (256 << 10) + (64 << 10) + (64 << 10);
     let fake = Fake::new(3 * PER_LANE);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut socket = raw::greeted(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut socket = raw::greeted(&server.address).await;
     let bind = raw::message(raw::BIND, 0, [0, 0], &raw::pack(PACK));
     socket.write_all(&bind).await.unwrap();
     for _ in 0..2 {
@@ -221,12 +229,11 @@ async fn lanes_overtake_each_other_within_a_bound() {
     assert!(background > PER_LANE / 2, "the reader was not slow enough to show anything");
 }
 
-#[tokio::test]
-async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again() {
+async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again(over: Over) {
     const CHUNKS: u32 = 200;
     let fake = Fake::new(CHUNKS);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     fetching.client.bind(PACK);
     fetching.event().await;
     let all: Vec<u32> = (0..CHUNKS).collect();
@@ -254,21 +261,19 @@ async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again() {
     assert!(matches!(fetching.event().await, Event::Frame { number: 0, .. }));
 }
 
-#[tokio::test]
-async fn a_server_that_stops_cuts_its_clients() {
+async fn a_server_that_stops_cuts_its_clients(over: Over) {
     let fake = Fake::new(3);
-    let server = start(&fake, ServerLimits::default()).await;
-    let fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let fetching = Fetching::connect(server.at()).await;
     server.drain().await;
     within(server.ended).await.unwrap();
     assert!(matches!(fetching.end().await, WireError::Io(_)));
 }
 
-#[tokio::test]
-async fn the_last_client_closes_the_connection() {
+async fn the_last_client_closes_the_connection(over: Over) {
     let fake = Fake::new(3);
-    let server = start(&fake, ServerLimits::default()).await;
-    let Fetching { client, events: _events, ended } = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let Fetching { client, events: _events, ended } = Fetching::connect(server.at()).await;
     let clone = client.clone();
     drop(client);
     assert!(clone.bind(PACK));
@@ -280,11 +285,10 @@ fn caller() -> Caller {
     Caller { request: RequestId::from_raw(0x1234).unwrap(), span: SpanId::from_raw(9) }
 }
 
-#[tokio::test]
-async fn a_parent_is_told_for_whom_it_is_asked() {
+async fn a_parent_is_told_for_whom_it_is_asked(over: Over) {
     let fake = Fake::new(3);
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.address).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut fetching = Fetching::connect(server.at()).await;
     fetching.client.bind(PACK);
     fetching.event().await;
     assert!(fetching.client.get(PACK, Lane::Demand, &[1]));

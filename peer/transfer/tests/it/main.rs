@@ -1,10 +1,12 @@
-//! Real sockets over loopback, a fake provider, and clients and servers that misbehave.
+//! One suite over loopback and over wires in memory: a fake provider, and clients and servers that misbehave.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod credit;
 mod drain;
 mod fake;
 mod fetch;
 mod hostile;
 mod open;
 mod raw;
+mod wires;

@@ -2,20 +2,29 @@ use bytes::Bytes;
 use d7y_transfer::{Asker, FailureCode, OpenStream, Opened, Opening, ServerLimits};
 
 use crate::fake::{FRAME_BYTES, Fake, PATIENCE, Server, me, reference, start, within};
+use crate::wires::{Over, on_both_wires};
+
+on_both_wires!(
+    an_opening_yields_chunks_in_order_and_then_the_index,
+    a_staged_chunk_that_the_disk_lost_is_left_out,
+    who_has_nothing_to_send_can_say_that_it_is_at_work_or_whom_it_follows,
+    failures_arrive_with_their_code,
+    an_opening_that_ends_without_an_outcome_has_failed,
+    an_asker_that_leaves_ends_the_opening,
+);
 
 async fn open(server: &Server) -> OpenStream {
-    OpenStream::connect(server.address, &me(), &reference(), PATIENCE).await.unwrap()
+    OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap()
 }
 
 fn staged(fake: &Fake, number: u32) -> Opening {
     Opening::Staged { number, record: [number as u8; 40], frame: fake.region(number) }
 }
 
-#[tokio::test]
-async fn an_opening_yields_chunks_in_order_and_then_the_index() {
+async fn an_opening_yields_chunks_in_order_and_then_the_index(over: Over) {
     let fake = Fake::new(4);
     let openings = fake.will_open();
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     let mut stream = open(&server).await;
     for number in 0..4 {
         openings.send(staged(&fake, number)).await.unwrap();
@@ -34,46 +43,15 @@ async fn an_opening_yields_chunks_in_order_and_then_the_index() {
         Opened::Index(index) => assert_eq!(index, sealed),
         other => panic!("{other:?}"),
     }
-    let asker = Asker { peer_id: "node-1".into() };
+    let asker = Asker { peer_id: "node-1".into(), address: std::net::Ipv4Addr::LOCALHOST.into() };
     assert_eq!(fake.opened.borrow().clone(), Some((reference(), asker)));
     assert_eq!(&**stream.peer_id(), "seed-1");
 }
 
-#[tokio::test]
-async fn the_index_overtakes_staged_chunks() {
-    const STAGED: u32 = 600;
-    let fake = Fake::new(8);
-    let openings = fake.will_open();
-    let server = start(&fake, ServerLimits::default()).await;
-    let mut stream = open(&server).await;
-    for number in 0..STAGED {
-        let frame = fake.region(number % 8);
-        within(openings.send(Opening::Staged { number, record: [0; 40], frame })).await.unwrap();
-    }
-    within(openings.send(Opening::Index(Bytes::from_static(b"index")))).await.unwrap();
-    within(openings.closed()).await;
-    let mut next = 0;
-    loop {
-        match stream.next(PATIENCE).await.unwrap() {
-            Opened::Staged { number, .. } => {
-                assert_eq!(number, next, "chunks stay in order");
-                next += 1;
-            }
-            Opened::Index(index) => {
-                assert_eq!(&index[..], b"index");
-                break;
-            }
-            other => panic!("{other:?}"),
-        }
-    }
-    assert!(next < STAGED, "the index waited for all {STAGED} chunks");
-}
-
-#[tokio::test]
-async fn a_staged_chunk_that_the_disk_lost_is_left_out() {
+async fn a_staged_chunk_that_the_disk_lost_is_left_out(over: Over) {
     let fake = Fake::new(2);
     let openings = fake.will_open();
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     let mut stream = open(&server).await;
     for number in [0, 2, 1] {
         openings.send(staged(&fake, number)).await.unwrap();
@@ -86,11 +64,10 @@ async fn a_staged_chunk_that_the_disk_lost_is_left_out() {
     }
 }
 
-#[tokio::test]
-async fn who_has_nothing_to_send_can_say_that_it_is_at_work_or_whom_it_follows() {
+async fn who_has_nothing_to_send_can_say_that_it_is_at_work_or_whom_it_follows(over: Over) {
     let fake = Fake::new(1);
     let openings = fake.will_open();
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     let mut stream = open(&server).await;
     for _ in 0..2 {
         openings.send(Opening::Working).await.unwrap();
@@ -103,8 +80,7 @@ async fn who_has_nothing_to_send_can_say_that_it_is_at_work_or_whom_it_follows()
     assert!(matches!(&opened, Opened::Following(chain) if *chain == others()), "{opened:?}");
 }
 
-#[tokio::test]
-async fn failures_arrive_with_their_code() {
+async fn failures_arrive_with_their_code(over: Over) {
     let codes = [
         FailureCode::Internal,
         FailureCode::Unauthorized,
@@ -116,7 +92,7 @@ async fn failures_arrive_with_their_code() {
         FailureCode::NotTaken,
     ];
     let fake = Fake::new(1);
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     for code in codes {
         let openings = fake.will_open();
         openings.send(Opening::Failed { code, message: "no é".repeat(2000) }).await.unwrap();
@@ -130,20 +106,18 @@ async fn failures_arrive_with_their_code() {
     }
 }
 
-#[tokio::test]
-async fn an_opening_that_ends_without_an_outcome_has_failed() {
+async fn an_opening_that_ends_without_an_outcome_has_failed(over: Over) {
     let fake = Fake::new(1);
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     drop(fake.will_open());
     let opened = open(&server).await.next(PATIENCE).await.unwrap();
     assert!(matches!(opened, Opened::Failed { code: FailureCode::Unavailable, .. }), "{opened:?}");
 }
 
-#[tokio::test]
-async fn an_asker_that_leaves_ends_the_opening() {
+async fn an_asker_that_leaves_ends_the_opening(over: Over) {
     let fake = Fake::new(1);
     let openings = fake.will_open();
-    let server = start(&fake, ServerLimits::default()).await;
+    let server = start(over, &fake, ServerLimits::default()).await;
     let stream = open(&server).await;
     within(fake.opened.subscribe().wait_for(Option::is_some)).await.unwrap();
     drop(stream);

@@ -1,0 +1,89 @@
+//! The way of an opening from its provider to the lanes. Pieces and seals have a queue of their own: all else passes them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_types::Lane;
+use tokio::sync::mpsc;
+
+use crate::codec::{Header, Kind, PART_BYTES, PIECES_ONLY, SUPPLIED, WireError};
+use crate::credit::cost;
+use crate::lanes::{Lanes, Stored};
+use crate::provider::{Feed, Opening, next_status};
+
+/// The stream of a connection that opens a task.
+const OPENED: u32 = 0;
+/// More of a failure's message than this helps nobody.
+const MAX_MESSAGE_BYTES: usize = 4096;
+
+/// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
+pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> Result<(), WireError> {
+    let status = async {
+        while send(next_status(&mut feed.status).await, lanes, stall).await? {}
+        Ok(())
+    };
+    tokio::select! {
+        ended = status => ended,
+        stalled = forward_pieces(&mut feed.pieces, lanes, stall) => stalled,
+    }
+}
+
+/// Ends only when the client stalls.
+async fn forward_pieces(
+    pieces: &mut mpsc::Receiver<Opening>,
+    lanes: &Lanes,
+    stall: Duration,
+) -> Result<(), WireError> {
+    while let Some(piece) = pieces.recv().await
+        && send(piece, lanes, stall).await?
+    {}
+    std::future::pending().await
+}
+
+/// False after the outcome, and when the connection is gone.
+async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, WireError> {
+    let say = async |kind, number, payload: &[u8]| {
+        lanes.send(Lane::Demand, Header::new(kind, OPENED, number, payload.len()), payload).await
+    };
+    Ok(match opening {
+        Opening::Staged { number, record, frame: region } => {
+            let header = Header::new(Kind::Staged, OPENED, number, record.len() + region.length as usize);
+            lanes.credit.spend(cost(&header), stall).await?;
+            let prefix = Bytes::copy_from_slice(&record);
+            let stored = Stored { header, prefix, region, request: 1, serving: None };
+            lanes.send_stored(Lane::Background, stored).await
+        }
+        // Behind the pieces that it is of.
+        Opening::Seal { pieces, seal } => {
+            lanes.send(Lane::Background, Header::new(Kind::Seal, OPENED, pieces, seal.len()), &seal).await
+        }
+        Opening::Working => say(Kind::Working, 0, &[]).await,
+        Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
+        Opening::Following(peers) => {
+            let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
+            say(Kind::Following, 0, &peers).await
+        }
+        Opening::PiecesAt(address) => say(Kind::Elsewhere, PIECES_ONLY, address.as_bytes()).await,
+        Opening::Index(sealed) => {
+            send_index(lanes, &sealed).await;
+            false
+        }
+        Opening::Elsewhere(address) => {
+            say(Kind::Elsewhere, 0, address.as_bytes()).await;
+            false
+        }
+        Opening::Failed { code, message } => {
+            say(Kind::Failed, code as u32, &message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)]).await;
+            false
+        }
+    })
+}
+
+async fn send_index(lanes: &Lanes, sealed: &[u8]) {
+    for part in sealed.chunks(PART_BYTES) {
+        if !lanes.send(Lane::Demand, Header::new(Kind::Index, OPENED, 0, part.len()), part).await {
+            return;
+        }
+    }
+    lanes.send(Lane::Demand, Header::new(Kind::IndexEnd, OPENED, 0, 0), &[]).await;
+}

@@ -1,0 +1,120 @@
+//! The byte streams that the protocol runs over: TCP, with TLS where the cluster has a secret, or any other within one process.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::pin::Pin;
+
+use d7y_identity::{Component, Identity};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, DuplexStream, ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
+use tokio::sync::mpsc;
+
+use crate::connection::{Hello, prepare_client};
+
+/// Bytes on their way in each direction of a wire in memory.
+const IN_MEMORY_BYTES: usize = 64 << 10;
+/// Wires in memory that wait to be accepted.
+const BACKLOG: usize = 128;
+
+/// A reliable stream of bytes in both directions.
+pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + 'static> Wire for T {}
+
+pub(crate) type Reader = BufReader<ReadHalf<Box<dyn Wire>>>;
+pub(crate) type Writer = WriteHalf<Box<dyn Wire>>;
+
+/// A wire on which the hellos have been exchanged.
+pub(crate) struct Greeted {
+    pub reader: Reader,
+    pub writer: Writer,
+    pub hello: Hello,
+}
+
+/// A wire that is being laid.
+pub type Dialing<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Wire>>> + Send + 'a>>;
+
+/// The way to a server. Of `host:port` the name is looked up within the time for the connection.
+pub trait Address: fmt::Display + Send + Sync {
+    /// Lays a wire to a server that shows itself as `to`.
+    fn dial<'a>(&'a self, me: &'a Identity, to: Component) -> Dialing<'a>;
+}
+
+impl<T: ToSocketAddrs + fmt::Display + Send + Sync> Address for T {
+    fn dial<'a>(&'a self, me: &'a Identity, to: Component) -> Dialing<'a> {
+        let connect = move || async move {
+            let socket = TcpStream::connect(self).await?;
+            prepare_client(&socket)?;
+            Ok(socket)
+        };
+        Box::pin(async move { Ok(Box::new(me.connect(to, connect).await?) as Box<dyn Wire>) })
+    }
+}
+
+/// The source of a server's connections.
+#[derive(Debug)]
+pub enum Listener {
+    Tcp(TcpListener),
+    /// Wires that this process lays itself: they count as coming from the loopback address, and no certificate is asked for.
+    Wires(mpsc::Receiver<Box<dyn Wire>>),
+}
+
+/// A connection on which nothing has been said yet.
+pub(crate) enum Accepted {
+    Tcp(TcpStream),
+    Wire(Box<dyn Wire>),
+}
+
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Self {
+        Self::Tcp(listener)
+    }
+}
+
+impl Listener {
+    /// A listener without a socket, and its address. Under tokio's paused clock no time passes on its wires.
+    pub fn in_memory() -> (Self, MemoryAddress) {
+        let (address, wires) = mpsc::channel(BACKLOG);
+        (Self::Wires(wires), MemoryAddress(address))
+    }
+
+    /// The next connection and the address that it comes from. May be cancelled.
+    pub(crate) async fn accept(&mut self) -> io::Result<(Accepted, IpAddr)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (socket, from) = listener.accept().await?;
+                Ok((Accepted::Tcp(socket), from.ip().to_canonical()))
+            }
+            Self::Wires(wires) => match wires.recv().await {
+                Some(wire) => Ok((Accepted::Wire(wire), Ipv4Addr::LOCALHOST.into())),
+                None => std::future::pending().await,
+            },
+        }
+    }
+}
+
+/// The address of [`Listener::in_memory`].
+#[derive(Debug, Clone)]
+pub struct MemoryAddress(mpsc::Sender<Box<dyn Wire>>);
+
+impl MemoryAddress {
+    /// The client's end of a new wire; refused once the listener is gone.
+    pub async fn connect(&self) -> io::Result<DuplexStream> {
+        let (near, far) = tokio::io::duplex(IN_MEMORY_BYTES);
+        self.0.send(Box::new(far)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(near)
+    }
+}
+
+impl Address for MemoryAddress {
+    fn dial<'a>(&'a self, _me: &'a Identity, _to: Component) -> Dialing<'a> {
+        Box::pin(async move { Ok(Box::new(self.connect().await?) as Box<dyn Wire>) })
+    }
+}
+
+impl fmt::Display for MemoryAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("memory")
+    }
+}
