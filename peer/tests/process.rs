@@ -2,6 +2,9 @@
 //! holds for every daemon.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+#[path = "process/flood.rs"]
+mod flood;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::os::fd::AsFd;

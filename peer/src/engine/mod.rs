@@ -32,6 +32,7 @@ mod reporter;
 mod reread;
 pub mod seeds;
 mod shared_blob;
+mod shares;
 mod shown;
 mod slots;
 mod small;

@@ -3,8 +3,11 @@
 //! At most one opening of a layer runs at a time, whoever asks for it: the snapshotter of this node, or other peers.
 //! All of them watch its progress; peers are also given the chunks that are staged meanwhile (cut-through). A failed
 //! opening is remembered for a moment, so that a crowd of askers costs the origin one refusal and not one each.
+//!
+//! An opening that another peer has begun counts against that peer's address until it ends, also while nobody follows it any more.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -19,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 use crate::engine::failure::OpenFailure;
 pub use crate::engine::progress::{Outcome, Progress, Supply, Taken, WORKING_EVERY};
 pub use crate::engine::reporter::Reporter;
+use crate::engine::shares::{Share, Shares};
 use crate::engine::shown;
 
-/// Openings at once; each takes some hundred bytes, a task and a place in the queue for the origin. An image has a thousand
-/// layers at most.
+/// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
 const MAX_OPENINGS: usize = 4096;
 /// Failures that are remembered at once: of more, each costs the origin one more refusal.
 const MAX_FAILURES: usize = 4096;
@@ -47,6 +50,8 @@ struct Opening {
     wanted_here: Arc<AtomicBool>,
     /// Until when its failure stands.
     failed_until: Option<Instant>,
+    /// Of the address that asked for it first, while it runs.
+    share: Option<Share>,
 }
 
 impl Opening {
@@ -73,8 +78,56 @@ fn source(content: &Content) -> (&str, &str) {
     (content.host(), content.repository())
 }
 
+pub struct Openings {
+    table: Mutex<Table>,
+    shares: Shares,
+}
+
+impl Default for Openings {
+    fn default() -> Self {
+        Self { table: Mutex::default(), shares: Shares::new(MAX_OPENINGS) }
+    }
+}
+
 #[derive(Default)]
-pub struct Openings(Mutex<HashMap<Sha256Digest, Opening>>);
+struct Table {
+    by_task: HashMap<Sha256Digest, Opening>,
+    /// Those of them that have failed, by the end of their failure.
+    failures: BTreeSet<(Instant, Sha256Digest)>,
+}
+
+impl Table {
+    fn get(&self, task: &Sha256Digest) -> Option<&Opening> {
+        self.by_task.get(task)
+    }
+
+    fn running(&self) -> usize {
+        self.by_task.len() - self.failures.len()
+    }
+
+    fn remove(&mut self, task: Sha256Digest) {
+        if let Some(until) = self.by_task.remove(&task).and_then(|opening| opening.failed_until) {
+            self.failures.remove(&(until, task));
+        }
+    }
+
+    fn fail(&mut self, task: Sha256Digest, until: Instant) {
+        let Some(opening) = self.by_task.get_mut(&task) else { return };
+        opening.share = None;
+        if let Some(before) = opening.failed_until.replace(until) {
+            self.failures.remove(&(before, task));
+        }
+        self.failures.insert((until, task));
+    }
+
+    fn forget_failures(&mut self, now: Instant) {
+        while let Some(&(until, task)) = self.failures.first()
+            && until <= now
+        {
+            self.remove(task);
+        }
+    }
+}
 
 /// Whether the caller has to do the work.
 pub enum Join {
@@ -85,12 +138,12 @@ pub enum Join {
 impl Openings {
     /// Joins the opening of a layer, or makes the caller its leader.
     pub fn join(&self, content: &Content, asker: Asker) -> Result<Join, OpenFailure> {
-        let (mut openings, task) = (self.0.lock(), content.task());
-        let now = Instant::now();
-        openings.retain(|digest, opening| {
-            let other = *digest == task && !opening.speaks_for(content);
-            opening.failed_until.is_none_or(|until| now < until && !other)
-        });
+        let (mut openings, task) = (self.table.lock(), content.task());
+        openings.forget_failures(Instant::now());
+        if openings.get(&task).is_some_and(|known| known.failed_until.is_some() && !known.speaks_for(content))
+        {
+            openings.remove(task);
+        }
         if let Some(opening) = openings.get(&task) {
             if !opening.content.is_at_same_place(content) {
                 return Err(OpenFailure {
@@ -104,7 +157,7 @@ impl Openings {
             opening.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
             return Ok(Join::Follow(opening.progress.clone()));
         }
-        if openings.values().filter(|opening| opening.failed_until.is_none()).count() >= MAX_OPENINGS {
+        if openings.running() >= MAX_OPENINGS {
             let problem = "this peer opens too many layers already; try again";
             return Err(OpenFailure::new(FailureCode::Unavailable, problem));
         }
@@ -115,9 +168,30 @@ impl Openings {
             given_up: reporter.given_up.clone(),
             wanted_here: reporter.wanted_here.clone(),
             failed_until: None,
+            share: None,
         };
-        openings.insert(task, opening);
+        openings.by_task.insert(task, opening);
         Ok(Join::Lead(progress, reporter))
+    }
+
+    /// The right to begin one more opening; nothing when the address has begun its share.
+    pub fn share_of(&self, address: IpAddr) -> Option<Share> {
+        self.shares.take(address)
+    }
+
+    /// Keeps the share until the opening ends. It is free again at once where none runs, or another peer has paid for it.
+    pub fn charge(&self, task: Sha256Digest, share: Share) {
+        let mut openings = self.table.lock();
+        if let Some(opening) =
+            openings.by_task.get_mut(&task).filter(|opening| opening.failed_until.is_none())
+        {
+            opening.share.get_or_insert(share);
+        }
+    }
+
+    /// True from the beginning of an opening to its outcome.
+    pub fn is_running(&self, task: Sha256Digest) -> bool {
+        self.table.lock().get(&task).is_some_and(|opening| opening.failed_until.is_none())
     }
 
     /// Waits until it shows whether somebody can give the layer; without that the opening is given up.
@@ -143,7 +217,7 @@ impl Openings {
                 }
             }
         };
-        if let Some(opening) = self.0.lock().get(&content.task()) {
+        if let Some(opening) = self.table.lock().get(&content.task()) {
             opening.given_up.cancel();
         }
         Supply::NotShown(match refused.is_empty() {
@@ -155,12 +229,12 @@ impl Openings {
     /// Whether any layer of the same repository is on its way.
     fn is_read(&self, content: &Content) -> bool {
         let same = |opening: &&Opening| source(&opening.content) == source(content);
-        self.0.lock().values().filter(same).any(Opening::is_supplied)
+        self.table.lock().by_task.values().filter(same).any(Opening::is_supplied)
     }
 
     /// Whether the layer was refused to somebody who asked for it elsewhere: then it is worth opening.
     pub fn failed_elsewhere(&self, content: &Content) -> bool {
-        let openings = self.0.lock();
+        let openings = self.table.lock();
         openings
             .get(&content.task())
             .is_some_and(|opening| opening.failed_until.is_some() && !opening.speaks_for(content))
@@ -168,12 +242,12 @@ impl Openings {
 
     /// The opening that runs now, if one does.
     pub fn running(&self, layer: Sha256Digest) -> Option<watch::Receiver<Progress>> {
-        self.0.lock().get(&layer).map(|opening| opening.progress.clone())
+        self.table.lock().get(&layer).map(|opening| opening.progress.clone())
     }
 
     /// Somebody has brought what opens the layer.
     pub fn forget_denial(&self, layer: Sha256Digest) {
-        let mut openings = self.0.lock();
+        let mut openings = self.table.lock();
         let is_denied = |opening: &Opening| {
             let progress = opening.progress.borrow();
             let code = |outcome: &Outcome| match outcome {
@@ -183,32 +257,24 @@ impl Openings {
             progress.outcome.as_ref().and_then(code) == Some(FailureCode::Unauthorized)
         };
         if openings.get(&layer).is_some_and(is_denied) {
-            openings.remove(&layer);
+            openings.remove(layer);
         }
     }
 
     /// Whether the layer is on its way from another registry than the one that is named.
     pub fn is_read_elsewhere(&self, content: &Content) -> bool {
-        let openings = self.0.lock();
+        let openings = self.table.lock();
         let running = openings.get(&content.task()).filter(|opening| opening.failed_until.is_none());
         running.is_some_and(|opening| !shown::is_same(&opening.content, content))
     }
 
     pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
-        let mut openings = self.0.lock();
+        let mut openings = self.table.lock();
         match &outcome {
             // From now on the store has the layer.
-            Outcome::Ready(_) => drop(openings.remove(&layer)),
-            Outcome::Failed(failure) => {
-                let failures = openings.values().filter(|opening| opening.failed_until.is_some()).count();
-                match openings.get_mut(&layer) {
-                    Some(_) if failures >= MAX_FAILURES => drop(openings.remove(&layer)),
-                    Some(opening) => {
-                        opening.failed_until = Some(Instant::now() + policy::stands_for(failure))
-                    }
-                    None => {}
-                }
-            }
+            Outcome::Ready(_) => openings.remove(layer),
+            Outcome::Failed(_) if openings.failures.len() >= MAX_FAILURES => openings.remove(layer),
+            Outcome::Failed(failure) => openings.fail(layer, Instant::now() + policy::stands_for(failure)),
         }
         drop(openings);
         reporter.end(outcome);
@@ -300,6 +366,24 @@ mod tests {
         openings.end(forged.task(), &reporter, Outcome::Failed(failure));
         assert!(matches!(openings.join(&forged, Asker::Peer), Ok(Join::Follow(_))));
         lead(&openings, &good);
+    }
+
+    #[test]
+    fn a_share_is_held_once_until_its_opening_ends_and_a_failure_until_its_time() {
+        let openings = Openings { shares: Shares::new(2), ..Openings::default() };
+        let [first, second] = [1, 2].map(|host| IpAddr::from([10, 0, 0, host]));
+        let one = layer(1, "a");
+        let reporter = lead(&openings, &one);
+        for address in [first, second] {
+            openings.charge(one.task(), openings.share_of(address).unwrap());
+        }
+        assert!(openings.share_of(first).is_none() && openings.share_of(second).is_some());
+        openings.end(one.task(), &reporter, Outcome::Failed(OpenFailure::new(FailureCode::NotFound, "no")));
+        assert!(openings.share_of(first).is_some() && !openings.is_running(one.task()));
+        let mut table = openings.table.lock();
+        assert_eq!((table.running(), table.failures.len()), (0, 1));
+        table.forget_failures(Instant::now() + Duration::from_secs(600));
+        assert!(table.by_task.is_empty() && table.failures.is_empty());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What other peers see of this one.
 
 use std::collections::HashSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ impl Provider for Uploads {
             if let Some(grant) = &open.grant {
                 layers.take_grant(&open.content, grant);
             }
-            let last = match layers.open(&open.content, Asker::Peer).await {
+            let last = match open_within_share(&layers, &open.content, asker.address).await {
                 Ok(openings::Open::Ready(ready)) => match open.purpose {
                     Purpose::Index => {
                         send_small(&ready, &send, open.from, open.relay.as_deref()).await;
@@ -142,6 +143,25 @@ impl Provider for Uploads {
     fn peer_id(&self) -> String {
         self.peer_id.to_string()
     }
+}
+
+/// An address that has begun its share of openings still gets what is here or on its way.
+async fn open_within_share(
+    layers: &Arc<Layers>,
+    content: &Content,
+    address: IpAddr,
+) -> Result<openings::Open, OpenFailure> {
+    let task = content.task();
+    let share = layers.openings.share_of(address);
+    if share.is_none() && !layers.openings.is_running(task) && layers.store.layer(task).is_none() {
+        let problem = "this peer opens too many layers for the asker's address already; try again";
+        return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+    }
+    let opened = layers.open(content, Asker::Peer).await?;
+    if let Some(share) = share {
+        layers.openings.charge(task, share);
+    }
+    Ok(opened)
 }
 
 /// The peer to which whoever opens a file is sent.
