@@ -211,7 +211,7 @@ pub struct FetchConfig {
 
 /// A larger store costs memory for each of its chunks, on nodes that nobody has given a thought.
 const MOST_BY_DEFAULT: u64 = 100 << 30;
-/// For as long the scheduler's word is waited for, and a reader waits before another peer is asked (`directory`, `rescue`):
+/// For as long the scheduler's word is waited for, and a reader waits before another peer is asked (`peer/core`):
 /// with less the whole cluster would read the registry itself, and all waits that are a multiple of it would be none.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 

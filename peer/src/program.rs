@@ -1,4 +1,4 @@
-//! What the program runs. Here rather than in `main.rs`, where all that is generic would be compiled once more.
+//! The body of the program. Here rather than in `main.rs`, where all generic code would be compiled once more.
 
 use std::process::ExitCode;
 

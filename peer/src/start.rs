@@ -27,13 +27,13 @@ use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::config::{Config, FileTrust, IndexTrustConfig, RatesConfig, Role, ScrubConfig, origin_faults};
 use crate::daemon::DAEMON;
+use crate::engine::entry::{Engine, EngineConfig, EngineParts};
 use crate::engine::failure::chain;
 use crate::engine::images::Images;
-use crate::engine::layers::{Layers, LayersConfig, LayersParts};
 use crate::engine::logins::Logins;
 use crate::engine::metrics::Metrics;
 use crate::engine::rates::Rates;
-use crate::engine::seeds::Seeds;
+use crate::engine::seeds::SeedBook;
 use crate::engine::traces::Traces;
 use crate::engine::trust::{Trust, TrustConfig, TrustSetupError};
 use crate::front::doors::Listeners;
@@ -45,13 +45,13 @@ use crate::jobs::preheat::Preheater;
 
 /// The configuration key of the store's place.
 const STORE: &str = "store.directory";
-/// How often store and origins are looked at for metrics and the alarm.
+/// The interval at which store and origins are checked for metrics and the alarm.
 const STORE_WATCH: Duration = Duration::from_secs(2);
-/// How long the disk has to take every chunk before the alarm is over: reads come in bursts, and each is not an alarm
-/// of its own.
+/// The time for which the disk must accept every chunk before the alarm ends: reads come in bursts, and each burst is not an alarm of its
+/// own.
 const STORE_CALM: Duration = Duration::from_secs(10);
 
-/// Where a started peer can be reached.
+/// A started peer, with the addresses at which it can be reached.
 #[derive(Debug, Clone)]
 pub struct Running {
     pub transfer: SocketAddr,
@@ -66,12 +66,12 @@ pub struct Running {
     rates: Arc<Rates>,
     scrub: watch::Sender<ScrubConfig>,
     discovered: Option<watch::Receiver<Discovered>>,
-    seeds: Arc<Seeds>,
+    seeds: Arc<SeedBook>,
     is_node: bool,
 }
 
 impl Running {
-    /// Whether each seed has said who it is. Until then this peer may ask another one first than its neighbours do.
+    /// True when every seed has told its id. Until then this peer may ask a different seed first than its neighbours do.
     pub fn knows_seeds(&self) -> bool {
         self.seeds.are_known()
     }
@@ -129,51 +129,53 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
         rates: Arc::default(),
         scrub: watch::Sender::new(config.store.scrub.clone()),
         discovered: control.discovered(),
-        seeds: cluster.seeds().clone(),
+        seeds: control.seeds.clone(),
         is_node: config.role == Role::Node,
     };
     set_rates(&running.rates, &config.rates);
     tracing::info!(peer = %peer_id, transfer = %running.transfer, public_key = running.public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
-    let (layers, fetch_loop) = Layers::new(LayersParts {
-        config: layers_config(&config),
+    let (engine, fetch_loop) = Engine::new(EngineParts {
+        config: engine_config(&config),
         identity: identity.clone(),
         store: store.clone(),
         trust,
         origin: origin.clone(),
         cluster: cluster.clone(),
+        seeds: control.seeds.clone(),
         metrics: peer_metrics.clone(),
         rates: running.rates.clone(),
         tasks: tasks.clone(),
     });
-    let doors = doors.open(&config, &layers)?;
-    let views = status::views(&config, &peer_id, &layers);
+    let doors = doors.open(&config, &engine)?;
+    let views = status::views(&config, &peer_id, &engine);
     // Before anything is counted towards the limit: what images have is not.
-    let images = Images::of(&layers);
+    let images = Images::of(&engine);
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
 
     supervise(&tasks, "fetch loop", fetch_loop);
-    let orders = control.begin(&tasks, Observed { layers: layers.clone(), health: health.clone() });
-    let preheater = Arc::new(Preheater::new(config.role, &layers));
+    let orders = control.begin(&tasks, Observed { engine: engine.clone(), health: health.clone() });
+    let preheater = Arc::new(Preheater::new(config.role, &engine));
     supervise(&tasks, "preheater", preheater.run(orders));
-    supervise(&tasks, "layer watch", layers.clone().watch());
-    supervise(&tasks, "scrub", Scrubber::new(layers.clone(), running.scrub.subscribe()).run());
-    supervise(&tasks, "written", written::watch(layers.clone()));
+    supervise(&tasks, "inventory", engine.clone().keep_inventory());
+    supervise(&tasks, "dedup", crate::care::dedup::run(engine.clone()));
+    supervise(&tasks, "scrub", Scrubber::new(engine.clone(), running.scrub.subscribe()).run());
+    supervise(&tasks, "written", written::watch(engine.clone()));
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
-    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &layers, &spans));
+    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &engine, &spans));
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
     let (of_node, checks) = (tasks.clone(), Default::default());
     let service =
-        LocalService { peer_id, layers, images, traces, logins, tasks: of_node, fd_store, spans, checks };
+        LocalService { peer_id, engine, images, traces, logins, tasks: of_node, fd_store, spans, checks };
     serve_node(&tasks, local, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
     Ok(running)
 }
 
-/// What the check has not found yet, such as a file that has gone since, is a fault of the configuration too.
+/// Opens the origins. A problem that the check missed, such as a file that has gone since, is a configuration fault too.
 fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
     Origin::new(config.origins()).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))
 }
@@ -184,12 +186,12 @@ fn set_rates(rates: &Rates, config: &RatesConfig) {
     rates.back_to_source.set(config.back_to_source.as_u64());
 }
 
-fn uploads(peer_id: &Arc<str>, layers: &Arc<Layers>, spans: &Spans) -> Uploads {
-    let (peer_id, tasks) = (peer_id.clone(), layers.tasks.clone());
-    Uploads { peer_id, layers: layers.clone(), tasks, spans: spans.clone(), promised: Promised::default() }
+fn uploads(peer_id: &Arc<str>, engine: &Arc<Engine>, spans: &Spans) -> Uploads {
+    let (peer_id, tasks) = (peer_id.clone(), engine.tasks.clone());
+    Uploads { peer_id, engine: engine.clone(), tasks, spans: spans.clone(), promised: Promised::default() }
 }
 
-/// Where it is told what the peer does.
+/// The peer's observability: the metrics registry, its own metrics, and the exporter of spans.
 fn observed(
     config: &Config,
     peer_id: &str,
@@ -237,7 +239,7 @@ fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads
         stopping: shutdown.stopping(),
         under_way: Arc::new(shutdown.drain_guard()),
     };
-    let limits = ServerLimits { upload: uploads.layers.rates.upload.clone(), ..ServerLimits::default() };
+    let limits = ServerLimits { upload: uploads.engine.rates.upload.clone(), ..ServerLimits::default() };
     let serving = d7y_transfer::serve(listener, identity, Arc::new(uploads), limits, stop);
     run(tasks, "transfer server", serving);
 }
@@ -253,7 +255,7 @@ fn serve_node(tasks: &Tasks, listener: UnixListener, service: LocalService) {
     run(tasks, "local server", serving);
 }
 
-/// What ends with the beginning of a stop: from then on this peer is nobody's parent or seed any more.
+/// Runs work that ends when a stop begins: from then on this peer is no longer anybody's parent or seed.
 pub fn supervise_until_closing(
     tasks: &Tasks,
     name: &'static str,
@@ -268,7 +270,7 @@ pub fn supervise(tasks: &Tasks, name: &'static str, work: impl Future<Output = (
     run(tasks, name, async move { stopping.run_until_cancelled(work).await.unwrap_or_default() });
 }
 
-/// What ends by itself once it is told to.
+/// Runs work that ends by itself once it is told to stop.
 fn run(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
     tasks.spawn(name, OnEnd::Fatal, async move {
         work.await;
@@ -284,7 +286,7 @@ fn peer_id(config: &Config) -> anyhow::Result<String> {
     Ok(name.to_string_lossy().into_owned())
 }
 
-/// What this peer shows to others.
+/// The identity that this peer presents to others.
 fn identity(config: &Config, peer_id: &str) -> anyhow::Result<Identity> {
     let components: &[_] = match config.role {
         Role::Node => &[Component::Peer],
@@ -337,9 +339,9 @@ fn store_obstacle(error: StoreError) -> anyhow::Error {
     }
 }
 
-fn layers_config(config: &Config) -> LayersConfig {
+fn engine_config(config: &Config) -> EngineConfig {
     let seed = config.role == Role::Seed;
-    LayersConfig {
+    EngineConfig {
         seed,
         // A seed is there to have everything.
         background: config.fetch.background || seed,
@@ -377,7 +379,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
     }
 }
 
-/// What a person can do about a full store.
+/// The advice for an operator whose store is full.
 fn remedy(store: &Store) -> String {
     match store.last_shortage() {
         Shortage::Limit => "raise store.limit".to_owned(),

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_peer_client::{ClientError, Link, LocalClient, layer_to_wire};
+use d7y_peer_client::{ClientError, LinkState, LocalClient, layer_to_wire};
 use d7y_proto::local::OpenImage;
 use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ pub struct Announcer {
 
 struct Image {
     started: Instant,
-    link: Link,
+    link: LinkState,
     cell: Arc<OnceCell<Announced>>,
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use d7y_chassis::obstacle::DirectoryLock;
 use d7y_chassis::{Spans, Tasks};
 use d7y_fuse::mounts::{IdMappedMounts, Stacked};
-use d7y_peer_client::{Link, LocalClient};
+use d7y_peer_client::{LinkState, LocalClient};
 use d7y_proto::local::Status;
 use d7y_proto::snapshots::Mount;
 use d7y_types::Sha256Digest;
@@ -278,7 +278,8 @@ impl Snapshotter {
     }
 
     async fn free_removed(&self) {
-        let (deadline, is_there) = (Instant::now() + FREED_WITHIN, *self.peer.link().borrow() != Link::Down);
+        let (deadline, is_there) =
+            (Instant::now() + FREED_WITHIN, *self.peer.link().borrow() != LinkState::Down);
         if is_there && !self.image_layers.are(&self.layers_of_images()) {
             // The peer keeps what it takes for mounted.
             self.layers.pins().agreed(deadline).await;

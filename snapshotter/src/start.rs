@@ -15,7 +15,7 @@ use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_fuse::mounts::IdMappedMounts;
 use d7y_fuse::{Session, inherited};
-use d7y_peer_client::{Link, LocalClient};
+use d7y_peer_client::{LinkState, LocalClient};
 use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
 use d7y_types::Ids;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -261,7 +261,7 @@ fn database_obstacle(error: MetaError, config: &Config) -> anyhow::Error {
 /// Says once when nobody answers on the peer's socket, and when somebody does again.
 async fn watch_peer(peer: LocalClient, socket: PathBuf) {
     let mut link = peer.link();
-    let is_up = |link: &Link| *link != Link::Down;
+    let is_up = |link: &LinkState| *link != LinkState::Down;
     loop {
         if tokio::time::timeout(PEER_RESTART, link.wait_for(is_up)).await.is_err() {
             tracing::warn!(
@@ -271,7 +271,7 @@ async fn watch_peer(peer: LocalClient, socket: PathBuf) {
             let _ = link.wait_for(is_up).await;
             tracing::info!("the peer answers");
         }
-        if link.wait_for(|link| *link == Link::Down).await.is_err() {
+        if link.wait_for(|link| *link == LinkState::Down).await.is_err() {
             return;
         }
     }
@@ -282,7 +282,7 @@ async fn follow_peer(peer: LocalClient, session: Arc<Session>, layers: Arc<Layer
     let (mut link, mut parked_with) = (peer.link(), 0);
     loop {
         let now = *link.borrow_and_update();
-        if let Link::Up(generation) = now
+        if let LinkState::Up(generation) = now
             && generation != parked_with
         {
             match park(&peer, &session).await {

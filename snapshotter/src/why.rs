@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use d7y_chassis::spans::About;
-use d7y_peer_client::{Link, LocalClient};
+use d7y_peer_client::{LinkState, LocalClient};
 use d7y_types::Sha256Digest;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -175,7 +175,7 @@ fn views(starts: Vec<(Start, Option<Pull>)>, layers: &Layers, names: &mut Names)
 pub(crate) async fn offer(peer: LocalClient, starts: Arc<Starts>, layers: Arc<Layers>) {
     let (mut link, mut names) = (peer.link(), Names::new());
     loop {
-        let _ = link.wait_for(|link| matches!(link, Link::Up(_))).await;
+        let _ = link.wait_for(|link| matches!(link, LinkState::Up(_))).await;
         if let Ok(socket) = peer.offer_starts(OFFER_EVERY).await
             && let Err(error) = answer(socket, &starts, &layers, &mut names).await
         {

@@ -145,8 +145,8 @@ async fn a_seed_that_dies_midway_costs_the_origin_little_more_than_one_copy() {
     let origin = FakeRegistry::start().await;
     let content = content(BYTES);
     let file = origin.add_blob("files", content.clone());
-    // Some 10 MB in a second, until the seed is gone.
-    origin.then([Turn::Drip(1 << 20)]);
+    // The seed is not further ahead on a busy machine.
+    origin.then([Turn::Stall(BYTES / 3 + (512 << 10))]);
     let cluster = Cluster::new();
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
@@ -165,12 +165,12 @@ async fn nodes_whose_seed_dies_midway_read_the_rest_once() {
     let origin = FakeRegistry::start().await;
     let content = content(BYTES);
     let file = origin.add_blob("files", content.clone());
-    origin.then([Turn::Drip(1 << 20)]);
+    origin.then([Turn::Stall(BYTES / 3 + (512 << 10))]);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
     let seed = join_with(&cluster, scheduler.address, "seed", with_origin(Role::Seed)).await;
     let one = join_with(&cluster, scheduler.address, "one", |_| {}).await;
     let two = join_with(&cluster, scheduler.address, "two", |_| {}).await;
-    let wanted = one.get_part(&wanted(&file), BYTES as u64 / 4).await;
+    let wanted = one.get_part(&wanted(&file), BYTES as u64 / 3).await;
     two.get_part(&wanted, BYTES as u64 / 3).await;
     let of_seed = seed.metric(FROM_ORIGIN).await;
     seed.crash().await;

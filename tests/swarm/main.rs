@@ -1,6 +1,7 @@
 //! Real peers and schedulers, real sockets, a registry that misbehaves on request.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod back_to_source;
 mod builders;
 mod crowded;
 mod disk;
@@ -14,7 +15,6 @@ mod mirror;
 mod moved;
 mod private;
 mod replies;
-mod rescue;
 mod reuse;
 mod rig;
 mod rights;

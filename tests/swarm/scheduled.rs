@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use crate::back_to_source::proxy;
 use crate::layer::TestLayer;
-use crate::rescue::proxy;
 use crate::rig::{Cluster, Peer, SEED_KEY, assert_passed_on, in_cluster, runtime};
 use crate::seeds::{Line, Way};
 use crate::{SOON, blob_requests};

@@ -84,7 +84,7 @@ async fn a_mended_registry_is_read_at_once() {
 }
 
 /// The index is known, and the seed that had the chunks is gone.
-async fn orphaned(registry: &FakeRegistry, layer: &TestLayer) -> (Cluster, Peer, LayerRef) {
+async fn unheld(registry: &FakeRegistry, layer: &TestLayer) -> (Cluster, Peer, LayerRef) {
     let reference = layer.push(registry);
     let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
@@ -99,7 +99,7 @@ async fn orphaned(registry: &FakeRegistry, layer: &TestLayer) -> (Cluster, Peer,
 async fn one_wrong_byte_in_a_reply_is_no_changed_layer() {
     let registry = FakeRegistry::start().await;
     let layer = TestLayer::random(20, 50_000);
-    let (_cluster, node, reference) = orphaned(&registry, &layer).await;
+    let (_cluster, node, reference) = unheld(&registry, &layer).await;
     registry.then([Turn::Flip(reference.size as usize / 3)]);
     node.assert_reads(&reference, &layer).await;
     assert_eq!(blob_requests(&registry), 3, "the seed's read, the bad reply, and a good one");
@@ -109,7 +109,7 @@ async fn one_wrong_byte_in_a_reply_is_no_changed_layer() {
 async fn a_layer_is_read_where_another_image_has_it() {
     let (gone, other) = (FakeRegistry::start().await, FakeRegistry::start().await);
     let layer = TestLayer::random(20, 50_000);
-    let (_cluster, node, reference) = orphaned(&gone, &layer).await;
+    let (_cluster, node, reference) = unheld(&gone, &layer).await;
     gone.always(Turn::status(404));
     let elsewhere = layer.push(&other);
     assert_eq!(reference.digest, elsewhere.digest);

@@ -64,7 +64,7 @@ impl Manager {
         manifest: Sha256Digest,
     ) -> Result<PullAccess, ResolveError> {
         let origin = self.origin_for(job, name).await?;
-        let access = origin.pull_access((&name.registry, &name.repository), manifest).await;
+        let access = origin.pull_access(&name.registry, &name.repository, manifest).await;
         access.map_err(|error| ResolveError::Image(error.into()))
     }
 

@@ -52,9 +52,9 @@ impl ClientError {
     }
 }
 
-/// Whether the peer is there.
+/// The state of the connection to the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkState {
     Down,
     /// The number of the connection, from 1: a change means that the peer may have forgotten descriptors and pins.
     Up(u64),
@@ -66,7 +66,7 @@ pub struct LocalClient(Arc<Inner>);
 
 struct Inner {
     shared: Arc<Shared>,
-    link: watch::Receiver<Link>,
+    link: watch::Receiver<LinkState>,
     calls: Semaphore,
     _stop: DropGuard,
 }
@@ -89,7 +89,7 @@ impl LocalClient {
     /// Starts to connect; does not wait for it.
     pub fn new(socket: impl AsRef<Path>) -> Self {
         let (to_send, outgoing) = mpsc::channel(MAX_CALLS);
-        let (link_sender, link) = watch::channel(Link::Down);
+        let (link_sender, link) = watch::channel(LinkState::Down);
         let shared = Arc::new(Shared { next_id: AtomicU64::new(1), waiting: Mutex::default(), to_send });
         let stop = CancellationToken::new();
         let driver = Driver {
@@ -104,7 +104,7 @@ impl LocalClient {
     }
 
     /// Changes with every connect and disconnect.
-    pub fn link(&self) -> watch::Receiver<Link> {
+    pub fn link(&self) -> watch::Receiver<LinkState> {
         self.0.link.clone()
     }
 
@@ -379,7 +379,7 @@ struct Driver {
     socket: PathBuf,
     shared: Arc<Shared>,
     outgoing: mpsc::Receiver<u64>,
-    link: watch::Sender<Link>,
+    link: watch::Sender<LinkState>,
     generation: u64,
 }
 
@@ -389,9 +389,9 @@ impl Driver {
         loop {
             if let Ok(stream) = UnixStream::connect(&self.socket).await {
                 self.generation += 1;
-                let _ = self.link.send(Link::Up(self.generation));
+                let _ = self.link.send(LinkState::Up(self.generation));
                 let answered = self.connected(&stream).await;
-                let _ = self.link.send(Link::Down);
+                let _ = self.link.send(LinkState::Down);
                 if answered {
                     pause = BACK_OFF.0;
                 }

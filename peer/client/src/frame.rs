@@ -8,7 +8,7 @@ pub const MAX_FRAME_BYTES: usize = 16 << 20;
 pub(crate) const HEADER_BYTES: usize = 12;
 const DESCRIPTOR_FLAG: u32 = 1 << 31;
 
-/// Why a connection was given up.
+/// The reason that a connection was given up.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     #[error("the local socket failed")]

@@ -16,7 +16,7 @@ pub mod fuzzing;
 mod server;
 mod socket;
 
-pub use client::{ClientError, Link, LocalClient};
+pub use client::{ClientError, LinkState, LocalClient};
 pub use d7y_proto::{ConvertError, digest_from_wire, layer_from_wire, layer_to_wire};
 pub use frame::{FrameError, MAX_FRAME_BYTES};
 pub use server::{Answer, Handler, Stop, UnderWay, serve};

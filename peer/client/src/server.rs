@@ -18,7 +18,7 @@ const MAX_IN_FLIGHT: usize = 1024;
 /// Connections at once: one snapshotter, a few tools, and one for each `d7y mount`.
 const MAX_CONNECTIONS: usize = 4096;
 
-/// What a request is answered with.
+/// The response to a request, with the descriptor that accompanies it, if any.
 #[derive(Debug)]
 pub struct Answer {
     pub response: Response,
@@ -113,13 +113,13 @@ struct Answered {
     under_way: Option<UnderWay>,
 }
 
-/// What is asked for after the close is answered too, as long as the end waits for something else: whoever reads would
+/// Requests that arrive after the close are answered too, as long as the shutdown waits for something else: a reader would
 /// wait longer for the successor.
 async fn read_requests<H: Handler>(
     stream: &UnixStream,
     handler: Arc<H>,
     answers: mpsc::Sender<Answered>,
-    Stop { closing, under_way, .. }: Stop,
+    Stop { closing, stopping, under_way }: Stop,
 ) -> Result<(), FrameError> {
     let mut reader = FrameReader::new(stream);
     let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
@@ -137,12 +137,17 @@ async fn read_requests<H: Handler>(
         while tasks.try_join_next().is_some() {}
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return Ok(()) };
         let (handler, answers, under_way) = (Arc::clone(&handler), answers.clone(), under_way.clone());
+        let stopping = stopping.clone();
         tasks.spawn(async move {
             let answer = match Request::decode(frame.message) {
                 Ok(request) => handler.handle(request, frame.descriptor).await,
                 Err(_) => Answer::failure(Reason::Invalid, "the request does not decode"),
             };
-            let _ = answers.send(Answered { id: frame.id, answer, under_way }).await;
+            // It may say no more than that its work has ended with this process. The connection closes, and the caller asks the
+            // successor; told of a failure, a snapshotter would leave the layer to containerd.
+            if !stopping.is_cancelled() {
+                let _ = answers.send(Answered { id: frame.id, answer, under_way }).await;
+            }
             drop(permit);
         });
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use d7y_peer_client::{
-    Answer, ClientError, Handler, Link, LocalClient, MAX_FRAME_BYTES, Stop, UnderWay, serve,
+    Answer, ClientError, Handler, LinkState, LocalClient, MAX_FRAME_BYTES, Stop, UnderWay, serve,
 };
 use d7y_proto::local::{self, Reason, Request, Response, request, response};
 use d7y_types::{ByteRange, Sha256Digest};
@@ -104,6 +104,33 @@ async fn range(client: &LocalClient, offset: u64, length: u64) -> Result<Vec<u8>
     client.ensure_range(Sha256Digest([0; 32]), range, LONG).await.map(|bytes| bytes.to_vec())
 }
 
+/// It may only say that its work has ended with the process.
+#[tokio::test]
+async fn an_answer_that_is_made_at_the_very_end_is_left_to_the_successor() {
+    struct Ends(CancellationToken);
+    impl Handler for Ends {
+        async fn handle(&self, _: Request, _: Option<OwnedFd>) -> Answer {
+            self.0.cancel();
+            Answer::failure(Reason::Unavailable, "the peer is stopping")
+        }
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("peer.sock");
+    // It never closes, so nothing but this rule keeps the answer back.
+    let stop = Stop {
+        closing: CancellationToken::new(),
+        stopping: CancellationToken::new(),
+        under_way: Arc::new(()),
+    };
+    let ends = Arc::new(Ends(stop.stopping.clone()));
+    tokio::spawn(serve(UnixListener::bind(&path).unwrap(), ends.clone(), stop));
+    let client = LocalClient::new(&path);
+    let asked =
+        client.ensure_range(Sha256Digest([0; 32]), ByteRange::new(0, 1), Duration::from_millis(200)).await;
+    assert!(!matches!(asked, Ok(_) | Err(ClientError::Refused { .. })), "{asked:?}");
+    ends.0.cancelled().await;
+}
+
 #[tokio::test]
 async fn calls_are_answered_out_of_order_and_in_any_size() {
     let directory = tempfile::tempdir().unwrap();
@@ -178,14 +205,14 @@ async fn a_call_survives_the_peers_restart() {
         async move { range(&client, HELD, 5).await }
     });
     running.peer.arrived.notified().await;
-    assert_eq!(*link.borrow_and_update(), Link::Up(1));
+    assert_eq!(*link.borrow_and_update(), LinkState::Up(1));
     running.kill().await;
-    link.wait_for(|link| *link == Link::Down).await.unwrap();
+    link.wait_for(|link| *link == LinkState::Down).await.unwrap();
     let running = start(directory.path());
     running.peer.release.notify_one();
     assert_eq!(held.await.unwrap().unwrap(), vec![0; 5]);
     assert_eq!(running.peer.calls.load(Ordering::SeqCst), 1);
-    assert_eq!(*link.borrow(), Link::Up(2));
+    assert_eq!(*link.borrow(), LinkState::Up(2));
 }
 
 #[tokio::test]

@@ -6,22 +6,22 @@
 //! patience, because a parent that was killed or restarted mostly comes back with what it held. Only after all of the
 //! patience does a node without a lease read, and only where nobody else would.
 //!
-//! After every read that did not fill the layer the next one waits twice as long, and so does the next question after one
+//! After every read that did not fill the task the next one waits twice as long, and so does the next question after one
 //! that was answered: a full disk, a registry that refuses, or a seed too small for what the cluster reads must not cost
-//! the registry a layer for every read of a container.
+//! the registry a whole layer for every read of a container.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{FailureCode, Moment, OpenFailure, Role, Sha256Digest};
+use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
 
-use crate::plan::{Parent, Plan, Refill};
+use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
-    ASK_AFTER, CHANGED, FORGET, MOST_PAUSE, MOST_SILENCE, ORPHANED, Policy, REPORTED, UNANSWERED, doubling,
+    ASK_AFTER, CHANGED, FORGET, MOST_PAUSE, MOST_SILENCE, Policy, REPORTED, UNANSWERED, UNHELD, doubling,
 };
 
-/// Why something is to be done.
+/// The reason for which a back-to-source attempt is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     /// Another peer asks for it.
@@ -36,7 +36,7 @@ pub enum Reason {
     Alone,
 }
 
-/// How an attempt ended.
+/// The outcome of a back-to-source attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// Nothing is missing any more.
@@ -45,10 +45,14 @@ pub enum End {
     Elsewhere,
     /// Others were asked, and none of them does.
     Refused,
-    /// What nobody had is here now, and the rest comes from those who have it.
+    /// The pieces that no peer had are here now, and the rest comes from the peers that have it.
     Helped,
     /// Nobody could be asked, or nobody may read yet.
     Unanswered,
+    /// The lease has moved away from the peer that was being asked.
+    Moved,
+    /// This peer holds the lease, and its turn has not come.
+    NotYet,
     /// The origin was read, or refused, and something is still missing.
     Partly,
     /// The origin has other content than the one whose table is known.
@@ -58,59 +62,61 @@ pub enum End {
 #[derive(Debug)]
 pub struct BackToSource {
     policy: Policy,
-    /// Whose it is: of many peers that wait for the same, few read.
+    /// This peer's name, from which its lot is drawn: of many peers that wait for the same task, few read.
     me: Option<NameHash>,
-    cases: HashMap<Sha256Digest, Case>,
+    cases: BTreeMap<TaskId, Case>,
 }
 
 #[derive(Debug)]
 struct Case {
-    /// Chunks that were here when the wait began: when there are more, it begins anew.
+    /// Pieces that were here when the wait began: when there are more, it begins anew.
     have: u32,
     /// Since when readers have waited, and when they were last seen.
     waits: Option<(Moment, Moment)>,
     /// Since when nobody else has been expected to help.
     alone_since: Option<Moment>,
     /// Since when they have waited for something that no peer holds, whatever else has come meanwhile.
-    orphan_since: Moment,
+    unheld_since: Moment,
     asked: bool,
+    /// Its supplier has brought nothing for long.
+    is_forgotten: bool,
     /// The first piece that peers which ask wait for.
     asked_for: Option<u32>,
     running: Option<Reason>,
-    /// When the origin may be read again, and how long after the read that follows.
+    /// The earliest time of the next origin read, and the pause after that read.
     not_before: Moment,
     delay: Duration,
     /// Until when it is not tried again, because nobody could be asked.
     in_vain_until: Moment,
-    /// When another peer may be asked again, and how long after the answer that follows.
+    /// The earliest time to ask another peer again, and the pause after its answer.
     ask_again: Moment,
     ask_delay: Duration,
-    /// How long after a question that reaches nobody the next one follows.
+    /// The pause between a request that reaches nobody and the next one.
     silence: Duration,
     /// Until when the origin is left alone because it has other content.
     changed_until: Option<Moment>,
     failure: Option<(OpenFailure, Moment)>,
     /// Until when it stands for who comes later, too.
     stands_until: Moment,
-    /// When another peer has agreed to see to it.
+    /// The time at which another peer agreed to go back to source.
     agreed: Option<Moment>,
 }
 
 impl BackToSource {
     pub fn new(policy: Policy) -> Self {
-        Self { policy, me: None, cases: HashMap::new() }
+        Self { policy, me: None, cases: BTreeMap::new() }
     }
 
     pub fn of(self, peer_id: &str) -> Self {
         Self { me: Some(NameHash::of(peer_id)), ..self }
     }
 
-    /// Somebody has waited since then for chunks of a layer of which `have` are here. The wait counts from the read: what a
+    /// Somebody has waited since then for pieces of a task of which `have` are here. The wait counts from the read: what a
     /// parent that hung has cost of it is not waited for again.
-    pub fn somebody_waits(&mut self, layer: Sha256Digest, have: u32, reader: Moment, now: Moment) {
-        let case = self.case(layer, now);
+    pub fn somebody_waits(&mut self, task: TaskId, have: u32, reader: Moment, now: Moment) {
+        let case = self.case(task, now);
         if !case.is_waiting(now) {
-            case.orphan_since = reader;
+            case.unheld_since = reader;
         }
         let known = case.waits.filter(|(_, seen)| now.since(*seen) < FORGET);
         let since = known.map_or(reader, |(since, _)| if case.have == have { since } else { now });
@@ -120,59 +126,64 @@ impl BackToSource {
         }
     }
 
-    pub fn is_waiting(&self, layer: Sha256Digest, now: Moment) -> bool {
-        self.cases.get(&layer).is_some_and(|case| case.is_waiting(now))
+    pub fn is_waiting(&self, task: TaskId, now: Moment) -> bool {
+        self.cases.get(&task).is_some_and(|case| case.is_waiting(now))
     }
 
     /// Another peer asks that the origin is read; its readers wait for this piece first, if for any before others.
-    pub fn asked(&mut self, layer: Sha256Digest, first: Option<u32>, now: Moment) {
-        let case = self.case(layer, now);
+    pub fn asked(&mut self, task: TaskId, first: Option<u32>, now: Moment) {
+        let case = self.case(task, now);
         case.asked = true;
         case.asked_for = case.asked_for.into_iter().chain(first).min();
     }
 
-    /// The first piece that another peer waits for.
-    pub fn asked_for(&self, layer: Sha256Digest) -> Option<u32> {
-        self.cases.get(&layer)?.asked_for
+    /// The supplier of a seekable layer is to be asked anew: it may have lost the layer, or its token.
+    pub fn remind(&mut self, task: TaskId, now: Moment) {
+        self.case(task, now).is_forgotten = true;
     }
 
-    /// What is to be done now; each until its [`Self::end`].
-    pub fn due(&mut self, now: Moment) -> Vec<(Sha256Digest, Reason)> {
+    /// The first piece that another peer waits for.
+    pub fn asked_for(&self, task: TaskId) -> Option<u32> {
+        self.cases.get(&task)?.asked_for
+    }
+
+    /// The attempts that are due now; each counts as running until its [`Self::end`].
+    pub fn due(&mut self, now: Moment) -> Vec<(TaskId, Reason)> {
         let (policy, me) = (self.policy, self.me);
-        let due = self.cases.iter_mut().filter_map(|(layer, case)| {
-            let lot = me.map_or(0, |me| me.score(layer));
+        let due = self.cases.iter_mut().filter_map(|(task, case)| {
+            let lot = me.map_or(0, |me| me.score(task));
             case.note_alone(policy, now);
             let alone = case.alone_since.is_some_and(|since| now.since(since) >= policy.turn_among_many(lot));
             let reason = case.reason(policy, alone, now)?;
             case.running = Some(reason);
-            Some((*layer, reason))
+            Some((*task, reason))
         });
         due.collect()
     }
 
-    /// Layers that the origin does not have either, and why: their readers have waited for as long as somebody who has them may take
+    /// Tasks that the origin does not have either, and why: their readers have waited for as long as somebody who has them may take
     /// to come back, and are to be told.
-    pub fn given_up(&mut self, now: Moment) -> Vec<(Sha256Digest, OpenFailure)> {
+    pub fn given_up(&mut self, now: Moment) -> Vec<(TaskId, OpenFailure)> {
         let patience = self.policy.patience;
-        let given_up = self.cases.iter_mut().filter_map(|(layer, case)| {
+        let given_up = self.cases.iter_mut().filter_map(|(task, case)| {
             let (failure, at) = case.failure.as_ref().filter(|(failure, _)| failure.code.is_definite())?;
             // What was found out before they came stands until the origin may be read again; and not when somebody else sees to it.
-            let stands = *at >= case.orphan_since || now < case.stands_until;
+            let stands = *at >= case.unheld_since || now < case.stands_until;
             let is_tried = case.running.is_some() || case.agreed.is_some_and(|agreed| agreed >= *at);
-            let have_waited = case.is_waiting(now) && now.since(case.orphan_since) >= patience;
+            let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= patience;
             let is_over = stands && !is_tried && have_waited;
             is_over.then(|| {
                 // Who comes back waits anew.
                 case.waits = None;
-                (*layer, failure.clone())
+                (*task, failure.clone())
             })
         });
         given_up.collect()
     }
 
-    pub fn end(&mut self, layer: Sha256Digest, ended: Result<End, OpenFailure>, now: Moment) {
+    pub fn end(&mut self, task: TaskId, ended: Result<End, OpenFailure>, now: Moment) {
         let policy = self.policy;
-        let Some(case) = self.cases.get_mut(&layer) else { return };
+        let Some(case) = self.cases.get_mut(&task) else { return };
         let end = match ended {
             Ok(end) => end,
             Err(failure) => {
@@ -182,10 +193,15 @@ impl BackToSource {
             }
         };
         let only_asks = matches!(case.running.take(), Some(Reason::Early | Reason::Turn));
-        (case.asked, case.asked_for) = (false, None);
+        (case.asked, case.asked_for, case.is_forgotten) = (false, None, false);
         match end {
-            End::Whole => drop(self.cases.remove(&layer)),
-            End::Helped => {}
+            End::Whole => drop(self.cases.remove(&task)),
+            End::Helped | End::Moved => {}
+            // No back-off, which would outlast its turn.
+            End::NotYet => {
+                let turn = case.waits.map_or(now, |(since, _)| since + policy.turn_after());
+                case.ask_again = turn.max(case.not_before).clamp(now, now + MOST_SILENCE);
+            }
             End::Elsewhere | End::Refused => {
                 if end == End::Elsewhere {
                     case.agreed = Some(now);
@@ -210,42 +226,50 @@ impl BackToSource {
         }
     }
 
-    /// Why the origin did not help, at that time or later, or as long as it is left alone for it.
-    pub fn failure(&self, layer: Sha256Digest, since: Moment) -> Option<OpenFailure> {
-        let case = self.cases.get(&layer)?;
+    /// The origin's last failure, if it came at `since` or later, or if the origin is still left alone because its content changed.
+    pub fn failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
+        let case = self.cases.get(&task)?;
         let (failure, at) = case.failure.as_ref()?;
         (*at >= since || case.changed_until.is_some_and(|until| since < until)).then(|| failure.clone())
     }
 
-    /// Why the layer will not be read soon: the last read did not fill it.
-    pub fn refusal(&self, layer: Sha256Digest, now: Moment) -> Option<OpenFailure> {
-        let case = self.cases.get(&layer)?;
+    /// The reason why the task will not be read soon: the last read did not fill it, or the origin's content has changed.
+    pub fn refusal(&self, task: TaskId, now: Moment) -> Option<OpenFailure> {
+        let case = self.cases.get(&task)?;
         let did_not_help = case.delay > self.policy.first_pause_after_a_read() && now < case.not_before;
         let unknown = || OpenFailure::new(FailureCode::Unavailable, "the origin did not help a moment ago");
         let failure = || case.failure.as_ref().map_or_else(unknown, |(failure, _)| failure.clone());
         (case.has_changed(now) || did_not_help).then(failure)
     }
 
-    /// What was tried before is no reason to wait any more.
-    pub fn begin_anew(&mut self, layer: Sha256Digest, now: Moment) {
+    /// Resets the back-off: earlier attempts are no longer a reason to wait.
+    pub fn begin_anew(&mut self, task: TaskId, now: Moment) {
         let pause = self.policy.first_pause_after_a_read();
-        let Some(case) = self.cases.get_mut(&layer).filter(|case| !case.has_changed(now)) else { return };
-        (case.not_before, case.in_vain_until, case.delay) = (now, now, pause);
-        (case.ask_again, case.ask_delay) = (now, ASK_AFTER);
+        let Some(case) = self.cases.get_mut(&task).filter(|case| !case.has_changed(now)) else { return };
+        (case.not_before, case.delay) = (now, pause);
+        self.ask_anew(task, now);
     }
 
-    pub fn remove(&mut self, layer: Sha256Digest) {
-        self.cases.remove(&layer);
+    /// The lease has moved: the silence of its last holder says nothing of the next one.
+    pub fn ask_anew(&mut self, task: TaskId, now: Moment) {
+        let Some(case) = self.cases.get_mut(&task) else { return };
+        (case.ask_again, case.ask_delay, case.silence, case.in_vain_until) =
+            (now, ASK_AFTER, UNANSWERED, now);
     }
 
-    fn case(&mut self, layer: Sha256Digest, now: Moment) -> &mut Case {
+    pub fn remove(&mut self, task: TaskId) {
+        self.cases.remove(&task);
+    }
+
+    fn case(&mut self, task: TaskId, now: Moment) -> &mut Case {
         let delay = self.policy.first_pause_after_a_read();
-        self.cases.entry(layer).or_insert(Case {
+        self.cases.entry(task).or_insert(Case {
             have: 0,
             waits: None,
             alone_since: None,
-            orphan_since: now,
+            unheld_since: now,
             asked: false,
+            is_forgotten: false,
             asked_for: None,
             running: None,
             not_before: now,
@@ -282,17 +306,19 @@ impl Policy {
         match (holders, role) {
             (Holders::Here | Holders::Connected, _) => self.patience,
             (_, Role::Node) => self.turn_after(),
-            (Holders::Nobody, Role::Seed) => ORPHANED,
+            (Holders::Nobody, Role::Seed) => UNHELD,
             (Holders::Unknown, Role::Seed) => Duration::ZERO,
         }
     }
 }
 
-/// What a peer does for a layer that no peer holds whole.
+/// A peer's next step for a task that no peer holds whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Act {
     /// Nobody is to be asked, or nobody may read yet.
     Wait,
+    /// This peer is to read, later.
+    AwaitTurn,
     /// Ask these to read the origin again, one after the other until one of them sees to it.
     Ask(Vec<Parent>),
     /// The same; this peer reads when none of them does.
@@ -304,20 +330,19 @@ pub enum Act {
     Read,
 }
 
-/// What is to be done for this reason. `seeds` are those that are known without a scheduler, in an order that is the same for
-/// all.
+/// The step to take for this reason. `seeds` are the seeds that are known without a scheduler, in an order that is the same on every peer.
 pub fn act(plan: &Plan, seeds: Vec<Parent>, role: Role, reason: Reason) -> Act {
-    match (&plan.refill, reason) {
+    match (&plan.lease, reason) {
         (_, Reason::Alone) => Act::Read,
-        (Refill::Myself, Reason::Asked) => Act::Fill,
-        (Refill::Myself, Reason::Early) => Act::Wait,
-        (Refill::Myself, Reason::Turn | Reason::Readers) => Act::Read,
-        (Refill::Other(parent), Reason::Early | Reason::Turn | Reason::Readers) => {
+        (Lease::Myself, Reason::Asked) => Act::Fill,
+        (Lease::Myself, Reason::Early) => Act::AwaitTurn,
+        (Lease::Myself, Reason::Turn | Reason::Readers) => Act::Read,
+        (Lease::Other(parent), Reason::Early | Reason::Turn | Reason::Readers) => {
             Act::Ask(vec![parent.clone()])
         }
         (_, Reason::Asked) if role == Role::Seed || !plan.leased => Act::Fill,
         // It may be this peer alone that does not reach them: the scheduler believes two.
-        (Refill::Nobody, Reason::Early | Reason::Turn) if plan.leased => {
+        (Lease::Nobody, Reason::Early | Reason::Turn) if plan.leased => {
             holders(plan).map_or(Act::Wait, Act::ReadIfSilent)
         }
         _ if plan.leased => Act::Wait,
@@ -326,10 +351,10 @@ pub fn act(plan: &Plan, seeds: Vec<Parent>, role: Role, reason: Reason) -> Act {
     }
 }
 
-/// Whether nobody but this peer has trouble with those who did not answer it, by what the scheduler has said since it heard of that: where others
-/// have, too, it names somebody else.
+/// True when only this peer has trouble with the `silent` parents, judging by the scheduler's plan since the complaint: if other peers had
+/// trouble too, it would name another parent.
 pub fn is_alone(plan: &Plan, silent: &[Parent]) -> bool {
-    !matches!(plan.refill, Refill::Other(_)) && silent.iter().any(|parent| plan.ask.contains(parent))
+    !matches!(plan.lease, Lease::Other(_)) && silent.iter().any(|parent| plan.ask.contains(parent))
 }
 
 /// The scheduler knows of somebody who has all of it, and a piece does not come from there: its disk may have changed it. Who
@@ -367,8 +392,9 @@ impl Case {
             (Reason::Asked, may_try && self.asked),
             (Reason::Readers, may_try && has_waited(policy.patience)),
             (Reason::Turn, may_try && may_ask && has_waited(policy.turn_after())),
-            // Costs the origin nothing that would not be read: chunks that come meanwhile are no reason to wait longer.
-            (Reason::Early, may_ask && waits.is_some() && self.has_been_orphan(policy.ask_after(), now)),
+            // Costs the origin nothing that would not be read: pieces that come meanwhile are no reason to wait longer.
+            (Reason::Early, may_ask && waits.is_some() && self.has_been_unheld(policy.ask_after(), now)),
+            (Reason::Early, self.is_forgotten),
         ];
         reasons.into_iter().find_map(|(reason, due)| due.then_some(reason))
     }
@@ -380,8 +406,8 @@ impl Case {
         self.alone_since = if is_alone { self.alone_since.or(Some(now)) } else { None };
     }
 
-    fn has_been_orphan(&self, least: Duration, now: Moment) -> bool {
-        now.since(self.orphan_since) >= least
+    fn has_been_unheld(&self, least: Duration, now: Moment) -> bool {
+        now.since(self.unheld_since) >= least
     }
 
     fn asked_another(&mut self, policy: Policy, now: Moment) {

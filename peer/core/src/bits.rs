@@ -1,6 +1,6 @@
 use std::ops::Range;
 
-/// A fixed-size set of chunk numbers; bit `n` of byte `n / 8`, least significant first, as on disk and on the wire.
+/// A fixed-size set of piece numbers; bit `n` of byte `n / 8`, least significant first, as on disk and on the wire.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bits {
     bytes: Vec<u8>,

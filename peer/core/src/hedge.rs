@@ -2,18 +2,18 @@ use d7y_types::Moment;
 
 use crate::policy::{TWICE, TWICE_FIRST};
 
-/// How much may be asked for twice.
+/// The budget of bytes that may be requested twice.
 #[derive(Debug)]
 pub(crate) struct Hedge {
     pub bytes: u64,
     pub looked: Option<Moment>,
-    /// Chunks since somebody asked for their number.
-    pub chunks: u64,
+    /// Pieces since somebody asked for their number.
+    pub pieces: u64,
 }
 
 impl Default for Hedge {
     fn default() -> Self {
-        Self { bytes: TWICE_FIRST, looked: None, chunks: 0 }
+        Self { bytes: TWICE_FIRST, looked: None, pieces: 0 }
     }
 }
 
@@ -24,7 +24,7 @@ impl Hedge {
 
     pub fn spend(&mut self, bytes: u64) -> bool {
         let Some(left) = self.bytes.checked_sub(bytes) else { return false };
-        (self.bytes, self.chunks) = (left, self.chunks + 1);
+        (self.bytes, self.pieces) = (left, self.pieces + 1);
         true
     }
 }

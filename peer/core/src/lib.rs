@@ -1,56 +1,65 @@
-//! Everything that a peer decides: what it fetches next and from whom, whom it asks for a table, when it reads an origin. No I/O,
-//! no clock, no randomness of its own: the peer feeds in what happens and carries out what comes out; a simulator does the same
-//! for many peers at once.
+//! Every decision of a peer: [`Core::apply`] takes an [`Event`] and a moment, and gives [`Action`]s. No I/O, no clock, no randomness of
+//! its own: the engine feeds in what happens and carries out what comes out; the simulator does the same for many peers at once.
 //!
-//! - [`Planner`]: which holder gives a piece that is wanted now.
-//! - [`Links`]: which peers it keeps connections to, and whom it leaves alone.
-//! - [`Opening`]: how a table is come by that is not here.
+//! The parts of the core:
+//!
+//! - [`Planner`]: the holder that gives a piece which is wanted now.
+//! - `links`: the peers that it keeps connections to, and those that it leaves alone.
+//! - `directory`, [`Seeds`]: the parents of a task and the reader of its origin, with a scheduler and without.
+//! - [`Opening`]: the way to a table that is not here.
+//! - `back_to_source`: the peer that reads an origin again for pieces that no peer holds.
+//! - [`Supplier`]: the peer that reads the spans of a seekable layer.
+//! - [`policy`]: every wait, limit and factor, with its reason.
+//!
+//! Decisions about one request or job stand beside it, as pure, and belong to whoever serves that:
+//!
 //! - [`Signs`]: the early word on whether a task can be had at all.
 //! - [`Attempts`]: the patience of a preheat with a task that does not come.
-//! - [`Relay`]: who gives a task to whom while it is still being read.
-//! - [`BackToSource`]: who reads an origin again for pieces that no peer holds.
-//! - [`Supplier`]: who reads the spans of a seekable layer.
-//! - [`Detours`]: which reads of a mounted file go to its origin.
-//! - [`policy`]: every wait, with its reason.
+//! - [`Relay`]: the line of those who follow a task while it is still being read.
+//! - [`Delivery`], [`Detours`]: the parts of a download, and the reads of a mounted file, that go to the origin.
 
+mod action;
 mod back_to_source;
 mod bits;
 mod bulk;
 mod delivery;
 mod detours;
+mod directory;
+mod event;
 mod hedge;
-mod layer;
-mod layers;
 mod links;
 mod opening;
 mod owed;
 mod parent;
+mod peer;
+mod pieces;
 mod plan;
 mod planner;
 pub mod policy;
 mod preheat;
+mod readers;
 mod relay;
+mod seeds;
 mod spans;
 mod supply;
+mod tasks;
 mod turn;
 
-pub use back_to_source::{Act, BackToSource, End, Holders, Reason, act, is_alone};
+pub use action::{Action, Errand, Fault, Order};
 pub use bits::Bits;
 pub use delivery::{Await, Delivery, Stall};
 pub use detours::{Detour, Detours, Miss};
-pub use links::Links;
+pub use event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;
-pub use plan::{Parent, Plan, Refill};
+pub use peer::Core;
+pub use plan::{Lease, Parent, Plan};
 pub use planner::supplied::{SpanAction, SpanRead};
-pub use planner::{Limits, ParentId, Planner, Request};
-pub use policy::Policy;
+pub use planner::{ParentId, Planner, Request};
+pub use policy::{Limits, Policy};
 pub use preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};
-pub use relay::{Asker, Relay};
+pub use readers::ReaderId;
+pub use relay::{Newcomer, Relay};
+pub use seeds::{Seed, Seeds};
 pub use spans::Supplier;
 pub use supply::{Followers, Signs, Word};
-
-use d7y_types::Sha256Digest;
-
-/// A layer is known by the digest of its blob.
-pub type LayerKey = Sha256Digest;

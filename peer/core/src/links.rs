@@ -1,7 +1,7 @@
-//! Which peers a peer keeps connections to, and whom it leaves alone for how long.
+//! A peer's connections to its parents, and the parents that it leaves alone for a time.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use d7y_types::Moment;
@@ -12,14 +12,14 @@ use crate::policy::{FORGET, GOOD_FOR_A_LIE, HANGS, LIAR, LIES, MAX_LINKS, MOST_H
 
 #[derive(Debug, Default)]
 pub struct Links {
-    links: HashMap<ParentId, Link>,
+    links: BTreeMap<ParentId, Link>,
     /// By address.
     dialling: HashSet<Arc<str>>,
     /// Until when a peer is left alone, by address and by id.
     left_alone: HashMap<Arc<str>, Moment>,
-    /// Who has sent rotten pieces, by id.
+    /// Peers that have sent corrupt pieces, by id.
     doubts: HashMap<Arc<str>, Doubt>,
-    /// How often a peer did not answer, and when last, by address.
+    /// The number of times that a peer did not answer, and the last such time, by address.
     hung: HashMap<Arc<str>, (u32, Moment)>,
 }
 
@@ -41,9 +41,9 @@ struct Doubt {
 }
 
 impl Links {
-    /// Whom to dial now, of the parents that unfinished tasks name, each with how many do: the links that serve most tasks
-    /// first, and no more than [`MAX_LINKS`] in all.
-    pub fn to_dial(&mut self, named: &HashMap<Parent, u32>, now: Moment) -> Vec<Parent> {
+    /// The parents to dial now. `named` has the parents of unfinished tasks, each with the number of tasks that name it: those that serve
+    /// most tasks come first, up to [`MAX_LINKS`] links in all.
+    pub fn begin_dialling(&mut self, named: &HashMap<Parent, u32>, now: Moment) -> Vec<Parent> {
         self.left_alone.retain(|_, until| *until > now);
         let linked: HashSet<&str> = self.links.values().map(|link| &*link.address).collect();
         let is_free = |address: &Arc<str>| {
@@ -52,7 +52,10 @@ impl Links {
                 && !self.left_alone.contains_key(address)
         };
         let mut free: Vec<_> = named.iter().filter(|(parent, _)| is_free(&parent.address)).collect();
-        free.sort_by_key(|(parent, tasks)| (Reverse(**tasks), parent.address.clone()));
+        free.sort_by_key(|(parent, tasks)| (Reverse(**tasks), parent.address.clone(), !parent.seed));
+        let mut seen = HashSet::new();
+        // One task may know as a seed whom another one knows as a node.
+        free.retain(|(parent, _)| seen.insert(&parent.address));
         let room = MAX_LINKS.saturating_sub(self.links.len() + self.dialling.len());
         let chosen: Vec<_> = free.into_iter().take(room).map(|(parent, _)| parent.clone()).collect();
         self.dialling.extend(chosen.iter().map(|parent| parent.address.clone()));
@@ -134,13 +137,18 @@ impl Links {
         true
     }
 
-    /// Whether a parent is to be asked only for what nobody else has: its disk has rotted in several places, or it lies.
+    /// The id that the peer at the other end has said.
+    pub fn peer_of(&self, id: ParentId) -> Option<&str> {
+        self.links.get(&id).map(|link| &*link.peer)
+    }
+
+    /// True when a parent is to be asked only for pieces that no other has: its disk is corrupt in several places, or it lies.
     pub fn is_doubted(&self, id: ParentId) -> bool {
         let doubt = self.links.get(&id).and_then(|link| self.doubts.get(&link.peer));
         doubt.is_some_and(|doubt| doubt.owes > (LIES - 1) * GOOD_FOR_A_LIE)
     }
 
-    /// Whether a peer is not dialled for longer than a restart takes: nobody is to count on what it has.
+    /// True when a peer will not be dialled for longer than a restart takes, so that its pieces cannot be counted on.
     pub fn is_left_alone(&self, address: &str, now: Moment) -> bool {
         self.left_alone.get(address).is_some_and(|until| *until > now + REDIAL)
     }
@@ -165,7 +173,7 @@ mod tests {
     /// Links to peers that have the names of their addresses.
     fn linked(addresses: &[&str]) -> Links {
         let mut links = Links::default();
-        links.to_dial(&named(addresses), START);
+        links.begin_dialling(&named(addresses), START);
         for (id, address) in (0..).map(ParentId).zip(addresses) {
             assert!(links.connected(id, &parent(address), address, START));
         }
@@ -175,17 +183,17 @@ mod tests {
     #[test]
     fn each_is_dialled_once_and_again_when_it_ends() {
         let mut links = linked(&["a"]);
-        assert_eq!(links.to_dial(&named(&["a", "b"]), START), [parent("b")]);
-        assert_eq!(links.to_dial(&named(&["a", "b"]), START), []);
+        assert_eq!(links.begin_dialling(&named(&["a", "b"]), START), [parent("b")]);
+        assert_eq!(links.begin_dialling(&named(&["a", "b"]), START), []);
         links.unreachable(&parent("b"), START);
-        assert_eq!(links.to_dial(&named(&["b"]), START), []);
+        assert_eq!(links.begin_dialling(&named(&["b"]), START), []);
         let later = START + REDIAL;
-        assert_eq!(links.to_dial(&named(&["b"]), later), [parent("b")]);
+        assert_eq!(links.begin_dialling(&named(&["b"]), later), [parent("b")]);
         links.ended(ParentId(0), later);
-        assert_eq!(links.to_dial(&named(&["a"]), later), [parent("a")], "it stood for long enough");
+        assert_eq!(links.begin_dialling(&named(&["a"]), later), [parent("a")], "it stood for long enough");
         assert!(links.connected(ParentId(7), &parent("a"), "a", later));
         links.ended(ParentId(7), later);
-        assert_eq!(links.to_dial(&named(&["a"]), later), [], "it ends at once");
+        assert_eq!(links.begin_dialling(&named(&["a"]), later), [], "it ends at once");
     }
 
     #[test]
@@ -193,7 +201,7 @@ mod tests {
         let addresses: Vec<String> = (0..MAX_LINKS * 2).map(|number| format!("{number:03}")).collect();
         let all: HashMap<_, _> = (1..).zip(&addresses).map(|(tasks, name)| (parent(name), tasks)).collect();
         let mut links = Links::default();
-        let dialled = links.to_dial(&all, START);
+        let dialled = links.begin_dialling(&all, START);
         assert_eq!(dialled.len(), MAX_LINKS);
         assert_eq!(*dialled[0].address, addresses[MAX_LINKS * 2 - 1]);
         for (id, parent) in (0..).map(ParentId).zip(&dialled) {
@@ -213,8 +221,8 @@ mod tests {
         links.ended(ParentId(0), START + Duration::from_secs(9));
         let later = START + QUARANTINE / 2;
         assert!(links.is_left_alone("a", later) && !links.is_left_alone("a", START + QUARANTINE));
-        assert_eq!(links.to_dial(&named(&["a"]), later), []);
-        assert_eq!(links.to_dial(&named(&["nat"]), later), [parent("nat")]);
+        assert_eq!(links.begin_dialling(&named(&["a"]), later), []);
+        assert_eq!(links.begin_dialling(&named(&["nat"]), later), [parent("nat")]);
         assert!(!links.connected(ParentId(5), &parent("nat"), "a", later), "the same peer");
         assert!((0..LIAR * 3).all(|_| !links.lied(ParentId(1), later)), "there is nobody else");
     }
@@ -239,8 +247,8 @@ mod tests {
         let mut links = linked(&["a"]);
         links.hangs(ParentId(0), START + REDIAL);
         links.ended(ParentId(0), START + REDIAL);
-        assert_eq!(links.to_dial(&named(&["a"]), START + REDIAL), []);
-        assert_eq!(links.to_dial(&named(&["a"]), START + REDIAL + HANGS), [parent("a")]);
+        assert_eq!(links.begin_dialling(&named(&["a"]), START + REDIAL), []);
+        assert_eq!(links.begin_dialling(&named(&["a"]), START + REDIAL + HANGS), [parent("a")]);
     }
 
     #[test]
@@ -252,7 +260,7 @@ mod tests {
             links.hangs(id, hung);
             links.ended(id, hung);
             now = hung;
-            while links.to_dial(&named(&["a"]), now).is_empty() {
+            while links.begin_dialling(&named(&["a"]), now).is_empty() {
                 now += HANGS;
             }
             pauses.push(now.since(hung).as_secs());

@@ -1,4 +1,4 @@
-//! How a peer comes to the table of a task that it does not have: whom it asks, how long it waits, when it reads the origin.
+//! The opening of a task whose table a peer lacks: the parents that it asks, the time that it waits, and its turn to read the origin.
 //!
 //! Whoever reads the origin, and whoever follows that, shows signs of life; the patience counts from the last one. So a
 //! registry that is slow for one peer is not asked by all of them, and a peer that died after an hour of work gets the same
@@ -17,7 +17,7 @@ use crate::policy::{
     WORKING_COUNTS, doubling,
 };
 
-/// What to do next.
+/// The next step of an opening.
 #[derive(Debug, Clone)]
 pub enum Step {
     /// Open the task at this parent.
@@ -33,7 +33,7 @@ pub enum Step {
     GiveUp(OpenFailure),
 }
 
-/// What a parent shows while a task is opened at it.
+/// A sign of life from a parent at which a task is being opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sign {
     /// It sent a piece that is what it should be.
@@ -44,7 +44,7 @@ pub enum Sign {
     Supplied,
 }
 
-/// How asking a parent ended without a table.
+/// The reason why a request to a parent ended without a table.
 #[derive(Debug, Clone)]
 pub enum Refusal {
     Unreachable(OpenFailure),
@@ -68,21 +68,23 @@ pub struct Opening {
     /// Before the next round.
     pause: Duration,
     sick: Option<Sick>,
+    /// The seed that was asked for a second opinion.
+    spare: Option<Parent>,
     /// That came from anybody.
     pieces: u64,
 }
 
-/// What a parent has shown in this opening.
+/// A parent's behaviour during this opening.
 #[derive(Debug, Default)]
 struct Record {
     works: bool,
     /// It worked and then gave up: that it is at work again says nothing.
     gave_up: bool,
     unreachable_since: Option<Moment>,
-    /// When it was reached, or last had a piece.
+    /// The time at which it was reached, or last had a piece.
     advanced: Moment,
     lied: bool,
-    /// How many pieces had come when it named another peer last.
+    /// The number of pieces that had come when it last named another peer.
     named_at: Option<u64>,
     /// Another one has named it, so that it passes on what it is sent.
     is_relay: bool,
@@ -92,7 +94,7 @@ struct Record {
 #[derive(Debug)]
 struct Round {
     left: VecDeque<Parent>,
-    /// What is said of the task itself tells more than that somebody could not be asked.
+    /// The round's failure so far. One about the task itself outweighs one about a parent that could not be asked.
     verdict: OpenFailure,
 }
 
@@ -113,6 +115,7 @@ impl Opening {
             round: None,
             pause: ROUND_FIRST,
             sick: None,
+            spare: None,
             pieces: 0,
         }
     }
@@ -128,7 +131,7 @@ impl Opening {
             self.round = Some(Round { left: honest.cloned().collect(), verdict });
         }
         let next = self.round.as_mut().and_then(|round| round.left.pop_front());
-        next.map_or_else(|| self.end_round(), Step::Ask)
+        next.map_or_else(|| self.end_round(plan), Step::Ask)
     }
 
     pub fn reached(&mut self, parent: &Parent, now: Moment) {
@@ -161,9 +164,11 @@ impl Opening {
         })
     }
 
-    /// Whether the parent has shown that it reads the task, or waits for somebody who does.
-    pub fn has_worked(&self, parent: &Parent) -> bool {
-        self.parents.get(&parent.address).is_some_and(|record| record.works || record.gave_up)
+    /// True when a parent's refusal tells those who wait something new: it reads origins for others, or has shown that it reads this one.
+    pub fn speaks_for_cluster(&self, parent: &Parent) -> bool {
+        let has_worked =
+            self.parents.get(&parent.address).is_some_and(|record| record.works || record.gave_up);
+        (parent.seed || has_worked) && self.spare.as_ref() != Some(parent)
     }
 
     pub fn refused(&mut self, parent: &Parent, refusal: Refusal, now: Moment) {
@@ -186,7 +191,7 @@ impl Opening {
         };
         let Some(round) = &mut self.round else { return };
         let known = round.verdict.code;
-        if !known.is_of_content() && known != FailureCode::Untrusted {
+        if !known.is_of_content() && known != FailureCode::Untrusted && self.spare.as_ref() != Some(parent) {
             round.verdict = failure;
         }
     }
@@ -214,8 +219,15 @@ impl Opening {
         Step::Pause(doubling(&mut sick.pause, RIDE_OUT_MOST))
     }
 
-    fn end_round(&mut self) -> Step {
+    fn end_round(&mut self, plan: &Plan) -> Step {
         let Some(Round { verdict, .. }) = self.round.take() else { return Step::Pause(self.pause) };
+        // The seed's way to the origin may be what is wrong.
+        let is_doubtful =
+            matches!(verdict.code, FailureCode::Unauthorized | FailureCode::BadReply | FailureCode::Misnamed);
+        if let Some(spare) = plan.spare.clone().filter(|_| is_doubtful && self.spare.is_none()) {
+            (self.round, self.spare) = (Some(Round { left: VecDeque::new(), verdict }), Some(spare.clone()));
+            return Step::Ask(spare);
+        }
         match verdict.code {
             // What another's credentials do not open, this peer's own may.
             FailureCode::Unauthorized => Step::Read { replies: REPLIES, is_shared: false },
@@ -238,7 +250,7 @@ impl Opening {
         alone || next || now.since(self.last_sign) >= patience
     }
 
-    /// Whether none of these has been reached for so long that they will not be back soon.
+    /// True when there are such parents, and all have been unreachable for so long that they will not be back soon.
     fn are_gone(&self, parents: &[Parent], now: Moment) -> bool {
         let is_gone = |parent: &Parent| {
             let since = self.parents.get(&parent.address).and_then(|record| record.unreachable_since);
@@ -247,7 +259,7 @@ impl Opening {
         !parents.is_empty() && parents.iter().all(is_gone)
     }
 
-    fn has_lied(&self, parent: &Parent) -> bool {
+    pub fn has_lied(&self, parent: &Parent) -> bool {
         self.parents.get(&parent.address).is_some_and(|record| record.lied)
     }
 

@@ -1,24 +1,26 @@
-//! Chunks that are asked of a second parent: what comes first counts, and the other one is told to leave it.
+//! Pieces that are asked of a second parent: what comes first counts, and the other one is told to leave it.
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::layers::LayerId;
-use crate::{LayerKey, ParentId};
+use d7y_types::TaskId;
 
-/// What parents are no longer to send, by parent and layer.
-pub type Unwanted = BTreeMap<(ParentId, LayerKey), Vec<u32>>;
+use crate::ParentId;
+use crate::tasks::TaskNumber;
+
+/// The pieces that parents need no longer send, by parent and task.
+pub type Unwanted = BTreeMap<(ParentId, TaskId), Vec<u32>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Owed {
-    /// Who was asked for a chunk before its last parent, and may still send it.
-    by: HashMap<(LayerId, u32), Vec<ParentId>>,
+    /// The parents that were asked for a piece before the latest one, and may still send it.
+    by: HashMap<(TaskNumber, u32), Vec<ParentId>>,
     unwanted: Unwanted,
 }
 
 impl Owed {
-    /// Somebody else is asked for the chunk as well.
-    pub fn note(&mut self, id: LayerId, chunk: u32, parent: ParentId) {
-        let parents = self.by.entry((id, chunk)).or_default();
+    /// Somebody else is asked for the piece as well.
+    pub fn note(&mut self, id: TaskNumber, piece: u32, parent: ParentId) {
+        let parents = self.by.entry((id, piece)).or_default();
         if !parents.contains(&parent) {
             parents.push(parent);
         }
@@ -36,16 +38,16 @@ impl Owed {
         self.unwanted.retain(|(of, _), _| *of != parent);
     }
 
-    pub fn forget_layer(&mut self, id: LayerId, key: LayerKey) {
-        self.by.retain(|(layer, _), _| *layer != id);
-        self.unwanted.retain(|(_, layer), _| *layer != key);
+    pub fn forget_task(&mut self, id: TaskNumber, key: TaskId) {
+        self.by.retain(|(task, _), _| *task != id);
+        self.unwanted.retain(|(_, task), _| *task != key);
     }
 
-    /// The chunk has come from one of those who were asked; `last` was asked last.
-    pub fn arrived(&mut self, id: LayerId, key: LayerKey, chunk: u32, last: Option<ParentId>) {
-        let Some(parents) = self.by.remove(&(id, chunk)) else { return };
+    /// The piece has come from one of those who were asked; `last` was asked last.
+    pub fn arrived(&mut self, id: TaskNumber, key: TaskId, piece: u32, last: Option<ParentId>) {
+        let Some(parents) = self.by.remove(&(id, piece)) else { return };
         for parent in parents.into_iter().chain(last) {
-            self.unwanted.entry((parent, key)).or_default().push(chunk);
+            self.unwanted.entry((parent, key)).or_default().push(piece);
         }
     }
 }

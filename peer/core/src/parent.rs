@@ -3,22 +3,12 @@ use std::time::Duration;
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role};
 
-use crate::policy::{MOST_STALL, STALL, STALLED};
+use crate::policy::{
+    FILL, FIRST_GUESS_BYTES_PER_SECOND, LEAST_BYTES_PER_SECOND, LONGEST_WAY, MOST_STALL, PACE_TIME,
+    RATE_GAIN, SEED_COST, STALL, STALLED,
+};
 
-/// Assumed while no parent has shown more: 100 Mbit/s. One that has shown nothing is thought as fast as the fastest, or a
-/// seed that happened to be there first would keep the nodes from ever being tried.
-const FIRST_GUESS_BYTES_PER_SECOND: f64 = 12_500_000.0;
-/// Seeds carry the cluster's first copies: one is asked only when the nodes that hold a chunk would take this many times as
-/// long, by lane. A blocked process is not kept waiting for the sake of the seed's link, bulk is.
-const SEED_COST: [f64; Lane::COUNT] = [4.0, 16.0, 32.0, 32.0];
-/// A parent that delivered nothing for long is thought no slower than this, or it could never prove itself again.
-const LEAST_BYTES_PER_SECOND: f64 = 10_000.0;
-/// Weight of the newest sample in the moving average of a parent's rate.
-const RATE_GAIN: f64 = 0.2;
-/// The least time over which a parent's pace is measured: what was decoded together arrives together.
-const PACE_TIME: Duration = Duration::from_millis(20);
-
-/// What may be under way at a parent.
+/// The limit on bytes in flight from one parent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     pub bytes: u64,
@@ -26,13 +16,7 @@ pub(crate) struct Window {
     pub time: Duration,
 }
 
-/// A parent that is far away (each piece takes longer than twice [`Window::time`]) has this many times as much under way as it delivers while one piece comes: more than that, or it
-/// would never show how much its link holds.
-const FILL: f64 = 1.25;
-/// However long a piece takes.
-const LONGEST_WAY: Duration = Duration::from_millis(500);
-
-/// What a parent has delivered lately in the time in which it had something to do.
+/// A parent's recent delivery rate, measured over the time in which it had requests.
 #[derive(Debug)]
 struct Pace {
     since: Moment,
@@ -78,15 +62,15 @@ pub(crate) struct Parent {
     /// Nothing until the first delivery or delay.
     bytes_per_second: Option<f64>,
     pace: Pace,
-    /// When the parent last delivered, or was first asked after being idle.
+    /// The time at which the parent last delivered, or was first asked after being idle.
     busy_since: Option<Moment>,
-    /// Since when chunks have come late and nothing has come.
+    /// Since when pieces have come late and nothing has come.
     late_since: Option<Moment>,
     /// Something was late, and nothing has come since.
     owes: bool,
     /// Since when it has not said a word although readers wait.
     silent_since: Option<Moment>,
-    /// When readers stopped waiting for it, if it has brought nothing since.
+    /// The time at which readers stopped waiting for it, if it has delivered nothing since.
     stalled_at: Option<Moment>,
     /// And it has not said a word since.
     owes_a_word: bool,
@@ -122,7 +106,7 @@ impl Parent {
             || outstanding + bytes <= window.bytes.max(self.pace.delivers_in(window.time))
     }
 
-    /// Whether something is under way that a reader waits for, or soon will.
+    /// True when a piece is in flight that a reader waits for, or soon will.
     pub fn is_urgent(&self) -> bool {
         self.outstanding_bytes[..Lane::Preheat as usize].iter().any(|bytes| *bytes > 0)
     }
@@ -154,12 +138,12 @@ impl Parent {
         *outstanding = outstanding.saturating_sub(bytes);
     }
 
-    /// What was asked takes longer than with others.
+    /// Notes that a request takes longer here than at other parents.
     pub fn is_slow(&mut self) {
         self.owes = true;
     }
 
-    /// What was asked did not come in time.
+    /// Notes that a requested piece did not come in time, and halves the estimated rate.
     pub fn is_late(&mut self, now: Moment) {
         self.late_since.get_or_insert(now);
         self.owes = true;
@@ -167,28 +151,28 @@ impl Parent {
         self.bytes_per_second = Some((shown / 2.0).max(LEAST_BYTES_PER_SECOND));
     }
 
-    /// Whether something was late and nothing has come since, whatever it has said.
+    /// True when a piece was late and none has come since, whatever else the parent has said.
     pub fn is_overdue(&self) -> bool {
         self.owes
     }
 
-    /// Whether the parent has been late for this long, is late again, and has not said a word in between.
+    /// True when the parent, which is late again, was first late this long ago and has been silent since.
     pub fn hangs(&self, now: Moment, limit: Duration) -> bool {
         self.late_since.is_some_and(|since| now.since(since) >= limit)
     }
 
-    /// Whether it has something to bring, and has brought nothing for longer than a reader waits.
+    /// True when it has open requests, and has delivered nothing for longer than a reader waits.
     pub fn stalls(&self, now: Moment) -> bool {
         self.stalls_for(self.patience(), now)
     }
 
-    /// Whether it has something to bring, and has brought nothing for so long.
+    /// True when it has open requests, and has delivered nothing for `limit`.
     pub fn stalls_for(&self, limit: Duration, now: Moment) -> bool {
         let is_asked = self.outstanding_bytes.iter().any(|bytes| *bytes > 0);
         is_asked && self.busy_since.is_some_and(|since| now.since(since) >= limit)
     }
 
-    /// How long a reader waits for what it has asked for here.
+    /// The time that a reader waits for a piece from this parent.
     pub fn patience(&self) -> Duration {
         (self.pace.way * 2).clamp(STALL, MOST_STALL)
     }
@@ -198,12 +182,12 @@ impl Parent {
         (self.stalled_at, self.owes_a_word) = (Some(now), true);
     }
 
-    /// Whether readers left it a moment ago.
+    /// True when readers left it a moment ago.
     pub fn has_stalled(&self, now: Moment) -> bool {
         self.stalled_at.is_some_and(|at| now.since(at) < STALLED)
     }
 
-    /// Whether readers have waited for this long while the parent has not said a word.
+    /// True when readers have waited for `limit` and the parent has been silent throughout.
     pub fn is_silent(&mut self, now: Moment, limit: Duration) -> bool {
         if !self.is_urgent() && !self.owes_a_word {
             self.silent_since = None;

@@ -8,24 +8,26 @@ pub struct Parent {
     pub seed: bool,
 }
 
-/// Who has a task, and who may read it from its origin, as far as is known: by the scheduler's word, or by rendezvous.
+/// The known parents of a task and the peer that may read its origin, from the scheduler or by rendezvous.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// This peer is to read the origin.
     pub ingest: bool,
     /// A scheduler decides who is.
     pub leased: bool,
-    /// Who is to read the origin again for pieces that no peer holds.
-    pub refill: Refill,
-    /// Whom to ask, best first.
+    /// The peer that is to go back to source for pieces that no peer holds.
+    pub lease: Lease,
+    /// The parents of the task, best first.
     pub ask: Vec<Parent>,
-    /// How many of those come before this seed when it is to be read from its origin, and nobody else says who reads.
+    /// The number of those parents that rank before this seed for reading the origin, when no scheduler chooses the reader.
     pub outranked_by: usize,
+    /// A seed that is not among them: a second opinion, when they say that the origin refuses or is wrong.
+    pub spare: Option<Parent>,
 }
 
-/// Who holds the origin lease of a task whose table is known.
+/// The holder of the origin lease of a task whose table is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Refill {
+pub enum Lease {
     /// Nobody: some peer holds the task whole, or there is no scheduler to say so.
     #[default]
     Nobody,

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use d7y_types::{FailureCode, OpenFailure};
+use d7y_types::{FailureCode, Lane, OpenFailure};
 
 /// The waits that follow from the one that is configured (`fetch.originFallbackAfter`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Policy {
         self.patience * 2 / 5
     }
 
-    /// When this has passed a node reads again what another one should.
+    /// The wait after which a node goes back to source itself, although another peer should.
     pub fn alone_after(self) -> Duration {
         self.patience * 4
     }
@@ -60,9 +60,48 @@ impl Policy {
         self.patience * (DOUBLINGS * 256).saturating_sub(ahead) / (DOUBLINGS * 256)
     }
 
+    /// The wait for pieces that the disk has lost: they stay wanted afterwards, behind everything else.
+    pub fn refetch_within(self) -> Duration {
+        self.patience * 12
+    }
+
     /// After the first read that did not fill a task.
     pub fn first_pause_after_a_read(self) -> Duration {
         self.patience.max(ASK_AFTER)
+    }
+}
+
+/// The windows and waits of the planner.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// Bytes asked of one parent and not yet received, by lane. A demand waits behind at most the lower ones.
+    pub window_bytes: [u64; Lane::COUNT],
+    /// The lower lanes may have more under way at a fast parent: what it has shown to deliver in this time.
+    pub window_time: Duration,
+    /// Background waits until no reader has wanted anything for this long.
+    pub quiet: Duration,
+    /// A preheat waits while something more urgent is under way, but not longer than this for its next window.
+    pub preheat_patience: Duration,
+    /// A piece asked for this long ago is asked of somebody else.
+    pub overdue: Duration,
+    /// A parent that was late this long ago, has not said a word since, and is late again, hangs.
+    pub hanging: Duration,
+    /// A parent that has not said a word for this long while readers wait hangs too: between two frames of a slow link less
+    /// passes.
+    pub silent: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            window_bytes: [8 << 20, 512 << 10, 128 << 10, 128 << 10],
+            window_time: Duration::from_millis(10),
+            quiet: Duration::from_secs(2),
+            preheat_patience: Duration::from_millis(250),
+            overdue: Duration::from_secs(5),
+            hanging: Duration::from_secs(5),
+            silent: Duration::from_secs(3),
+        }
     }
 }
 
@@ -78,7 +117,7 @@ pub(crate) fn doubling(pause: &mut Duration, most: Duration) -> Duration {
     std::mem::replace(pause, (*pause * 2).min(most))
 }
 
-/// How long a failed opening stands for whoever asks next, before the origin or the swarm is asked again.
+/// The time for which a failed opening is the answer to later requests, before the origin or the swarm is asked again.
 pub fn stands_for(failure: &OpenFailure) -> Duration {
     match failure.code {
         // What the layer's own bytes have shown. A pull that follows the one in which it was found out hears of it at once, and containerd
@@ -91,10 +130,6 @@ pub fn stands_for(failure: &OpenFailure) -> Duration {
     }
 }
 
-/// Who asked is told of an opening that ends with the process only after this: by then its connections have closed, and the successor is
-/// asked. Far more than passes between the two.
-pub const CONNECTIONS_CLOSE: Duration = Duration::from_secs(1);
-
 /// A smaller layer is read from the registry by each node that does not believe another's table of it: a question to peers takes longer.
 pub const SHARED_FROM_BYTES: u64 = 1 << 20;
 /// And so is one that is larger than this part of the store, where its blob would lie beside it.
@@ -102,9 +137,9 @@ pub const SHARED_PART: u64 = 8;
 
 /// Refusals after which whoever reads the origin is believed: one alone may come from a peer that is being restarted.
 pub(crate) const REFUSALS: u32 = 2;
-/// How long a task has to show how it fares itself before others of its repository speak for it.
+/// The time that a layer has to show its own progress before other layers of its repository speak for it.
 pub(crate) const OWN_WORD: Duration = Duration::from_millis(250);
-/// How often it is looked whether anybody still waits for a task that another peer wanted.
+/// The interval between checks that a task which another peer wanted still has followers.
 pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
 
 /// A parent that is at work for this long without a piece is given up: a queue of layers takes minutes, not hours.
@@ -112,29 +147,29 @@ pub(crate) const WORKING_COUNTS: Duration = Duration::from_secs(600);
 /// The same of one that was named by the peer that reads the task: it is there for the pieces alone, and may have no room for them.
 pub(crate) const RELAY_COUNTS: Duration = Duration::from_secs(10);
 
-/// How long opening a task waits for the scheduler's word before it goes by the seeds that are known. Reads never do.
-pub const SCHEDULERS_WORD: Duration = Duration::from_secs(1);
-/// How long starting an image waits for the scheduler to say whether it knows a trace.
+/// The time that an opening waits for the scheduler's answer before it uses the known seeds. Reads never wait for it.
+pub(crate) const SCHEDULERS_WORD: Duration = Duration::from_secs(1);
+/// The time that the start of an image waits for the scheduler to say whether it knows a trace.
 pub const TRACE_LOOK_UP: Duration = Duration::from_millis(300);
 
 /// Seeds that are started together need this long to know each other. Until then a task may belong to whoever has not said its
 /// id: to be asked for it, it has to say so.
 pub const NEW_SEEDS: Duration = Duration::from_secs(3);
-/// How often seeds that have not answered are asked for their ids, and while this peer is new.
+/// The interval at which seeds that have not answered are asked for their ids; the second one applies while this peer is new.
 pub const SEEDS_AGAIN: Duration = Duration::from_secs(2);
 pub const SEEDS_AGAIN_SOON: Duration = Duration::from_millis(250);
 
 /// Between two attempts of a preheat; then twice as long, up to the second one.
 pub(crate) const PREHEAT_AGAIN: Duration = Duration::from_millis(500);
 pub(crate) const PREHEAT_MOST: Duration = Duration::from_secs(5);
-/// How long after a session has begun all preheats have been ordered again: a scheduler that was restarted hears of them from the
-/// manager, who asks after each of them all the time.
+/// The time from the start of a session by which all preheats have been ordered again: a restarted scheduler hears of them from the
+/// manager, which polls each of them all the time.
 pub(crate) const ORDERED_AGAIN: Duration = Duration::from_secs(120);
-/// How long a preheat tries what the registry refuses where a newer token may be on its way.
+/// The time for which a preheat retries after the registry's refusal, when a newer token may be on its way.
 pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(20);
-/// How often a preheat fetches again what was evicted meanwhile before the store is said to be too small.
+/// The rounds of a preheat, each of which fetches again what was evicted meanwhile, before the store is reported as too small.
 pub const PREHEAT_ROUNDS: usize = 3;
-/// How long a snapshotter may take to hear that room is wanted, and to unmount what no container uses.
+/// The time that a snapshotter may take to hear that room is wanted, and to unmount what no container uses.
 pub const ROOM_COMES: Duration = Duration::from_secs(3);
 
 /// Between two rounds of asking all parents for a table; then twice as long, up to the second one: an answer may be there
@@ -142,17 +177,17 @@ pub const ROOM_COMES: Duration = Duration::from_secs(3);
 pub(crate) const ROUND_FIRST: Duration = Duration::from_millis(100);
 pub(crate) const ROUND_MOST: Duration = Duration::from_secs(1);
 
-/// How long a seed goes on trying an origin that is reached and sick, beyond what its own retries take: if it gave up, every
-/// node would ask the same sick registry. containerd is not kept waiting by it: it is left to pull after 15 s.
+/// The time for which a seed keeps trying an origin that is reachable but failing, beyond its own retries: if it gave up, every node would
+/// ask the same failing registry. This does not keep containerd waiting: it is left to pull after 15 s.
 pub(crate) const RIDE_OUT: Duration = Duration::from_secs(30);
 /// Between two such reads; then twice as long, up to the second one.
 pub(crate) const RIDE_OUT_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(2);
 
-/// How long a seed waits for what no parent holds before it reads the origin for another peer: parents are being dialled.
-pub(crate) const ORPHANED: Duration = Duration::from_millis(500);
-/// How often a task is hashed because somebody doubts it, at most.
-pub const RECHECK_EVERY: Duration = Duration::from_secs(10);
+/// A seed's wait for pieces that no parent holds before it goes back to source for another peer: parents are still being dialled.
+pub(crate) const UNHELD: Duration = Duration::from_millis(500);
+/// The shortest interval between rechecks of a task that another peer doubts.
+pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// The longest that a task waits for its next read of the origin after reads that did not fill it.
 pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(600);
@@ -160,11 +195,11 @@ pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(600);
 pub(crate) const FORGET: Duration = Duration::from_secs(300);
 /// Readers that wait are reported at least this often.
 pub(crate) const REPORTED: Duration = Duration::from_secs(2);
-/// When nobody could be asked, this long passes before it is tried again: it cost nobody anything.
+/// The pause before the next attempt when no peer could be asked; short, because the attempt cost nobody anything.
 pub(crate) const UNANSWERED: Duration = Duration::from_millis(500);
 /// And each further time twice as long, up to this: many nodes ask for many tasks.
 pub(crate) const MOST_SILENCE: Duration = Duration::from_secs(4);
-/// How long an origin that gives other pieces than the table has is left alone: somebody may push the image anew.
+/// The time for which an origin is left alone when its pieces differ from the table: somebody may push the image anew.
 pub(crate) const CHANGED: Duration = Duration::from_secs(600);
 
 /// Connections to parents at once. A task is fetched from 12 at most; those that several tasks share come first.
@@ -192,30 +227,29 @@ pub(crate) const LIAR: u32 = 16;
 /// For so long; rotten pieces are forgotten after the same time.
 pub(crate) const QUARANTINE: Duration = Duration::from_secs(600);
 
-/// Peers that fetch from a seed what no node has, and pass it on: one less than the scheduler names parents. Each uploads a chunk
+/// Peers that fetch from a seed what no node has, and pass it on: one less than the scheduler names parents. Each uploads a piece
 /// to about as many as there are relays while it receives the next one.
 pub const RELAYS: usize = 11;
-/// Who is no relay asks a seed all the same when the nodes have had nothing for it for this long, taken together.
-/// Each chunk that they bring counts for a tenth of it at least: with a seed on a slow link all wait, and asking it for more would
-/// only take longer.
+/// The total time for which nodes may have nothing for a peer that is no relay, before it asks a seed after all. Each piece that they bring
+/// counts for at least a tenth of it: with a seed on a slow link all wait, and asking it for more would only take longer.
 pub(crate) const BEHIND_RELAYS: Duration = Duration::from_secs(3);
-/// Who has just come by a table and knows of nobody else waits for this long to hear of others, before it asks a seed for what
-/// nobody waits for: if a thousand begin at once, each would get a copy.
+/// The time that a peer with a new table and no known fellow nodes waits to hear of some, before it asks a seed for pieces that no reader
+/// waits for: if a thousand began at once, each would get a copy.
 pub(crate) const ALONE: Duration = Duration::from_millis(10);
-/// What takes eight times as long as others did, and at least this long, is slow, if nobody waits for it.
+/// A piece that no reader waits for is slow when it takes eight times as long as others did, and at least this long.
 pub(crate) const SLOW: Duration = Duration::from_millis(250);
-/// When no more chunks than these are under way, and none is left to ask for, another parent is asked for the slow ones.
+/// The endgame: with at most this many pieces in flight and none left to request, another parent is asked for the slow ones.
 pub(crate) const LAST: usize = 64;
 
 /// A reader waits for so long for a parent that brings nothing, or for twice the least time that a piece has taken from there, up to
 /// the second one. Then it asks another holder as well.
 pub(crate) const STALL: Duration = Duration::from_millis(250);
 pub(crate) const MOST_STALL: Duration = Duration::from_millis(500);
-/// How often it is looked for such parents while readers wait.
+/// The interval between checks for such parents while readers wait.
 pub(crate) const STALL_LOOKS: Duration = Duration::from_millis(50);
 /// No reader asks a parent that has stalled for this long, where there is another.
 pub(crate) const STALLED: Duration = Duration::from_secs(2);
-/// When it has brought nothing for this long, all that readers wait for there is asked of others: that it still comes is unlikely.
+/// The stall after which all pieces that readers wait for at a parent are requested from others: they are unlikely to come.
 pub(crate) const GIVEN_UP: Duration = Duration::from_secs(1);
 /// Until then one byte in so many may be asked for twice, and as many as the second one before anything has come.
 pub(crate) const TWICE: u64 = 20;
@@ -238,12 +272,12 @@ pub(crate) const DETOUR_BYTES: u64 = 16 << 20;
 /// In so many stretches, within which the kernel's reads lie no further apart than this.
 pub(crate) const DETOUR_PLACES: usize = 2;
 pub(crate) const DETOUR_STEP_BYTES: u64 = 2 << 20;
-/// Who has taken more than one such step in more stretches gives the swarm this long first: a fast origin is there by then.
+/// The swarm's head start once a reader has taken more than one such step, in more stretches: a fast origin is there by then.
 pub(crate) const DETOUR_GRACE: Duration = Duration::from_secs(1);
 /// Beyond those bytes a read waits this long for its turn. After 120 s the kernel reports its task as hung.
 pub(crate) const DETOUR_AFTER: Duration = Duration::from_secs(100);
-/// Who has read this much of a mounted file will read all. Nodes that only followed their readers would have nothing to trade; trading from
-/// the first byte on, eight of them had their first tensor after 4.0 s.
+/// A reader that has read this much of a mounted file will read all of it. Nodes that only followed their readers would have nothing to
+/// trade; trading from the first byte on, eight of them had their first tensor after 4.0 s.
 pub(crate) const WANTS_ALL_BYTES: u64 = 32 << 20;
 /// A read of a mounted file that neither swarm nor origin answers fails after this long. The reader of a mapping dies of that.
 pub const MOUNTED_READ_DEADLINE: Duration = Duration::from_secs(120);
@@ -261,7 +295,7 @@ pub(crate) const BULK_READS: usize = 3;
 pub(crate) const SPAN_TIME: Duration = Duration::from_millis(250);
 /// And within these bounds. Registries count requests; an answer is held in memory.
 pub(crate) const SPAN_BYTES: Range<u64> = 1 << 20..8 << 20;
-/// So much between two chunks is read in vain rather than asking twice.
+/// So much between two pieces is read in vain rather than asking twice.
 pub(crate) const SPAN_GAP_BYTES: u64 = 32 << 10;
 /// The supplier is told again of what no reader waits for.
 pub(crate) const TELL_AGAIN: Duration = Duration::from_secs(10);
@@ -274,3 +308,90 @@ pub(crate) const UNASKED_BYTES: Range<u64> = 384 << 10..1536 << 10;
 pub(crate) const SPANS_IDLE: Duration = Duration::from_secs(30);
 /// Layers that have one request of a lane beside those, so that none starves and no slow registry keeps the others.
 pub(crate) const FIRST_READS: usize = 16;
+
+/// Pieces that wait for a parent's window and are passed over in one call. More would cost time on every arrival.
+pub(crate) const LOOK_PAST: usize = 8;
+
+/// Read-ahead behind a sequential reader starts at this many pieces and doubles.
+pub(crate) const READ_AHEAD_FIRST: u32 = 4;
+/// About 4 MiB of ordinary pieces: at 100 Mbit/s a tenth of a second of link, which hides the round trips.
+pub(crate) const READ_AHEAD_MOST: u32 = 64;
+/// Pieces of other formats may have MiBs: of those, read-ahead takes so much for each.
+pub(crate) const ORDINARY_FRAME_BYTES: u64 = 32 << 10;
+/// A demand this little ahead of the last one still counts as sequential: the kernel skips what it has cached.
+pub(crate) const SEQUENTIAL_GAP: u32 = 8;
+
+/// However small its frame, a piece counts for this much: a background window is then at most the 4096 frames that a
+/// server queues per lane before it stops reading requests, demands among them.
+pub(crate) const MIN_WEIGHT_BYTES: u64 = 64;
+
+/// After so many times that a parent said that it had a piece and did not give it, or gave something else, it is not believed
+/// again: an eviction is one, and a parent that says so in turn would be asked for ever.
+pub(crate) const BROKEN_PROMISES: u8 = 2;
+
+/// Pieces that are compared when one is chosen that nobody waits for.
+pub(crate) const CANDIDATES: usize = 32;
+/// Pieces that are looked at for them, and the blocks in which they are sought.
+pub(crate) const MOST_LOOKS: u32 = 1024;
+pub(crate) const MOST_BLOCKS: usize = 1024;
+
+/// Assumed while no parent has shown more: 100 Mbit/s. One that has shown nothing is thought as fast as the fastest, or a
+/// seed that happened to be there first would keep the nodes from ever being tried.
+pub(crate) const FIRST_GUESS_BYTES_PER_SECOND: f64 = 12_500_000.0;
+/// Seeds carry the cluster's first copies: one is asked only when the nodes that hold a piece would take this many times as
+/// long, by lane. A blocked process is not kept waiting for the sake of the seed's link, bulk is.
+pub(crate) const SEED_COST: [f64; Lane::COUNT] = [4.0, 16.0, 32.0, 32.0];
+/// A parent that delivered nothing for long is thought no slower than this, or it could never prove itself again.
+pub(crate) const LEAST_BYTES_PER_SECOND: f64 = 10_000.0;
+/// Weight of the newest sample in the moving average of a parent's rate.
+pub(crate) const RATE_GAIN: f64 = 0.2;
+/// The least time over which a parent's pace is measured: what was decoded together arrives together.
+pub(crate) const PACE_TIME: Duration = Duration::from_millis(20);
+
+/// A parent that is far away (each piece takes longer than twice [`Limits::window_time`]) has this many times as much under way as it delivers while one piece comes: more than that, or it
+/// would never show how much its link holds.
+pub(crate) const FILL: f64 = 1.25;
+/// However long a piece takes.
+pub(crate) const LONGEST_WAY: Duration = Duration::from_millis(500);
+
+/// Pieces that are skipped together when none of them waits.
+pub(crate) const BLOCK: u32 = 512;
+
+/// A parent that has denied this part of a task is no holder of it, whatever it says.
+pub(crate) const DENIED_PART: u32 = 4;
+/// The core is woken no sooner and no later than this when nothing happens.
+pub(crate) const WAKE: Range<Duration> = Duration::from_millis(10)..Duration::from_secs(1);
+/// The pace at which the store is asked about unfinished tasks, parents are dialled again, and pieces that nobody holds are seen to.
+pub const STOCK_EVERY: Duration = Duration::from_millis(250);
+
+/// Smaller tasks are sent sooner than another peer is dialled.
+pub(crate) const RELAYED_FROM_BYTES: u64 = 8 << 20;
+/// Followers of one task that are remembered; later ones are served by its reader.
+pub(crate) const MOST_IN_LINE: usize = 16 << 10;
+/// Followers that stand one behind the other; the next one is served by the reader, and begins a new line.
+pub(crate) const LONGEST_LINE: usize = 30;
+/// Peers that receive a task one from the other: a longer chain is a circle, or a lie.
+pub const LONGEST_CHAIN: usize = LONGEST_LINE + 2;
+
+/// Layers read from origins at once, but for the first ones: each holds a connection, a thread and about 4 MiB.
+pub const FIRST_READ_SLOTS: usize = 8;
+/// Beside them, of those that are read again because containers wait for what no peer holds.
+pub const BACK_TO_SOURCE_SLOTS: usize = 3;
+/// Beside them, of those whose blobs come through peers: whoever reads such a blob has a slot for it.
+pub const SHARED_SLOTS: usize = 4;
+/// Of one registry: one that drips leaves room for the others.
+pub const SLOTS_OF_ONE: usize = 6;
+/// Each registry may have one read beside all those, so that however many drip, the next one is read at once. Of so many.
+pub const REGISTRY_SLOTS: usize = 16;
+/// And each repository: however many images are new, each shows soon that it comes. Of so many.
+pub const IMAGE_SLOTS: usize = 16;
+/// Of one registry.
+pub const IMAGE_SLOTS_OF_ONE: usize = 8;
+/// Shorter files have slots of their own: no package waits behind weights.
+pub const SMALL_FILE_BYTES: u64 = 16 << 20;
+/// An address gets another opening while more than so many are free for each that it has. Alone it has an eighth of all, and each
+/// further one an eighth of the rest: dozens of hostile ones leave room for the layers of an image.
+pub const FREE_FOR_EACH_HELD: usize = 7;
+
+/// Nodes that are asked to read an origin when there is no scheduler. Those beyond a split of the network cost a time-out each.
+pub(crate) const NODES_ASKED: usize = 4;

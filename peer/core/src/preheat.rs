@@ -17,7 +17,7 @@ pub enum Lack {
     Lasting,
 }
 
-/// What opens a private task for a preheat.
+/// The credentials that open a private task for a preheat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Login {
     /// This peer's own.
@@ -76,8 +76,8 @@ impl Standstill {
     }
 }
 
-/// Whether a preheat has ended while nobody listened: the scheduler gives its orders anew in each session, and says nothing of
-/// what is over.
+/// True when a preheat has ended while there was no session: the scheduler repeats its orders in each session, and says nothing of those
+/// that are over.
 pub fn is_preheat_over(ordered: Moment, session: Moment, now: Moment) -> bool {
     ordered < session && now.since(session) >= ORDERED_AGAIN
 }

@@ -1,4 +1,4 @@
-//! Who gives a task to whom while it is still being read.
+//! The line of followers that pass a task on to each other while it is still being read.
 //!
 //! Its pieces come one after the other, and all who want it want the same ones. Sent to each of them, they would take the reader's link
 //! as often as there are nodes, and leave no room for what comes from the origin. So each is sent to the one who came before it: for all
@@ -7,19 +7,14 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Smaller tasks are sent sooner than another peer is dialled.
-const LEAST_BYTES: u64 = 8 << 20;
-/// Peers that are remembered; who comes after them is served here.
-const MOST: usize = 16 << 10;
-/// So many stand one behind the other; who comes next is served here, and the others after it.
-const LONGEST: usize = 30;
+use crate::policy::{LONGEST_LINE, MOST_IN_LINE, RELAYED_FROM_BYTES};
 
-/// Who opens a file.
+/// A peer that opens a file.
 #[derive(Debug, Clone, Copy)]
-pub struct Asker<'a> {
-    /// Where it passes on what it is sent.
+pub struct Newcomer<'a> {
+    /// The address at which it passes on the pieces that it is sent.
     pub address: &'a str,
-    /// How many pieces it has already.
+    /// The number of pieces that it already has.
     pub has: u32,
 }
 
@@ -33,23 +28,23 @@ pub struct Relay {
 
 impl Relay {
     /// The peer to which this one is sent for a file; nothing when it is served here.
-    pub fn of_file(&mut self, asker: Asker<'_>, file_bytes: Option<u64>) -> Option<Arc<str>> {
-        let is_first = self.known.len().is_multiple_of(LONGEST);
+    pub fn of_file(&mut self, asker: Newcomer<'_>, file_bytes: Option<u64>) -> Option<Arc<str>> {
+        let is_first = self.known.len().is_multiple_of(LONGEST_LINE);
         self.line_up(asker, file_bytes).filter(|_| !is_first)
     }
 
     /// The peer that gives this one a layer's pieces before there is an index; nothing for the first, which has them from the reader.
     /// The line may be as long as it likes: when the index comes, all of them have all that there are.
     pub fn of_layer(&mut self, asker: &str, layer_bytes: u64) -> Option<Arc<str>> {
-        self.line_up(Asker { address: asker, has: 0 }, Some(layer_bytes))
+        self.line_up(Newcomer { address: asker, has: 0 }, Some(layer_bytes))
     }
 
     /// Puts a peer at the end of the line, and says who stood there. Not who comes again, because the other one did not serve it, nor who
     /// has more than the other one had.
-    fn line_up(&mut self, asker: Asker<'_>, bytes: Option<u64>) -> Option<Arc<str>> {
-        let is_small = bytes.is_none_or(|bytes| bytes < LEAST_BYTES);
+    fn line_up(&mut self, asker: Newcomer<'_>, bytes: Option<u64>) -> Option<Arc<str>> {
+        let is_small = bytes.is_none_or(|bytes| bytes < RELAYED_FROM_BYTES);
         let has_more = self.last.as_ref().is_some_and(|(_, has)| asker.has > *has);
-        if is_small || has_more || self.known.len() >= MOST || self.known.contains(asker.address) {
+        if is_small || has_more || self.known.len() >= MOST_IN_LINE || self.known.contains(asker.address) {
             return None;
         }
         let address: Arc<str> = asker.address.into();
@@ -64,8 +59,8 @@ mod tests {
 
     const LARGE: Option<u64> = Some(1 << 30);
 
-    fn new(address: &str) -> Asker<'_> {
-        Asker { address, has: 0 }
+    fn new(address: &str) -> Newcomer<'_> {
+        Newcomer { address, has: 0 }
     }
 
     #[test]
@@ -76,7 +71,7 @@ mod tests {
             asked.each_ref().map(Option::as_deref),
             [None, Some("one"), Some("two"), None, Some("three")]
         );
-        let goes_on = Asker { address: "five", has: 7 };
+        let goes_on = Newcomer { address: "five", has: 7 };
         assert_eq!(relay.of_file(goes_on, LARGE), None, "the one before it has nothing for it");
     }
 
@@ -91,15 +86,15 @@ mod tests {
     #[test]
     fn a_layers_pieces_come_from_the_one_before() {
         let mut relay = Relay::default();
-        let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, LEAST_BYTES));
+        let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, RELAYED_FROM_BYTES));
         assert_eq!(asked.each_ref().map(Option::as_deref), [None, Some("one"), None, Some("two")]);
-        assert_eq!(relay.of_layer("four", LEAST_BYTES - 1), None);
+        assert_eq!(relay.of_layer("four", RELAYED_FROM_BYTES - 1), None);
     }
 
     #[test]
     fn what_is_small_or_of_unknown_length_is_sent_at_once() {
         let mut relay = Relay::default();
-        for bytes in [None, Some(LEAST_BYTES - 1)] {
+        for bytes in [None, Some(RELAYED_FROM_BYTES - 1)] {
             assert_eq!((relay.of_file(new("one"), bytes), relay.of_file(new("two"), bytes)), (None, None));
         }
     }

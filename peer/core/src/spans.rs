@@ -1,7 +1,7 @@
-//! Chunks of a seekable layer that are wanted and that no parent holds.
+//! Pieces of a seekable layer that are wanted and that no parent holds.
 //!
 //! One peer of a cluster, the layer's *supplier*, reads their spans from the origin. Others tell it what they want, hear from its haves
-//! that it has come, and fetch it as any chunk: so a slow origin never looks like a parent that hangs. A peer whose readers wait in vain
+//! that it has come, and fetch it as any piece: so a slow origin never looks like a parent that hangs. A peer whose readers wait in vain
 //! reads for them itself, until its supplier brings something again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use d7y_types::{Lane, Moment, Span};
 
 use crate::ParentId;
-use crate::plan::{Parent, Plan, Refill};
+use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
     ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_GAP_BYTES, SPAN_TIME, SPANS_IDLE,
     TELL_AGAIN, UNANSWERED, UNASKED_BYTES, UNASKED_TRIPS, doubling,
@@ -28,17 +28,17 @@ pub enum Supplier {
 impl Supplier {
     /// The holder of the origin lease; without a scheduler the first seed that is connected.
     pub fn of(plan: &Plan, connected: impl Fn(&Parent) -> Option<ParentId>) -> Self {
-        let other = match &plan.refill {
-            Refill::Myself => return Self::Myself,
+        let other = match &plan.lease {
+            Lease::Myself => return Self::Myself,
             _ if plan.ingest => return Self::Myself,
-            Refill::Other(parent) => connected(parent),
-            Refill::Nobody => plan.before_me().iter().find_map(connected),
+            Lease::Other(parent) => connected(parent),
+            Lease::Nobody => plan.before_me().iter().find_map(connected),
         };
         other.map_or(Self::Nobody, Self::Parent)
     }
 }
 
-/// Chunks that are wanted and unheld, by lane.
+/// Pieces that are wanted and unheld, by lane.
 pub(crate) type Unheld = [BTreeSet<u32>; Lane::COUNT];
 
 #[derive(Debug)]
@@ -57,23 +57,23 @@ pub(crate) struct SpanState {
     pub urgent: Moment,
     /// Until the supplier is reminded of the layer, while nothing comes.
     reminder: Option<Rest>,
-    /// After the disk has not taken a chunk: only this peer's own readers gain by a read.
+    /// After the disk has not taken a piece: only this peer's own readers gain by a read.
     full: Option<Rest>,
-    /// Chunks that the supplier has not heard of.
+    /// Pieces that the supplier has not heard of.
     untold: Vec<u32>,
     /// The last time that all of a lane was told.
     told: [Moment; Lane::COUNT],
-    /// Since when readers have waited for each chunk.
+    /// Since when readers have waited for each piece.
     waits: BTreeMap<u32, Moment>,
     /// The last time that something came which nobody held, and whether something has since.
     advanced: (Moment, bool),
     reading: BTreeSet<u32>,
     pub reads: [usize; Lane::COUNT],
-    /// Of chunks that the origin did not give.
+    /// Of pieces that the origin did not give.
     rests: BTreeMap<u32, Rest>,
     /// Of all that no reader waits for, after any read that failed.
     bulk_rest: Option<Rest>,
-    pace: Pace,
+    pace: OriginPace,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -91,13 +91,13 @@ impl Rest {
 
 /// The origin's recent answers; older ones fade.
 #[derive(Debug, Default)]
-struct Pace {
+struct OriginPace {
     bytes: u64,
     time: Duration,
     quickest: Option<Duration>,
 }
 
-impl Pace {
+impl OriginPace {
     fn delivers_in(&self, time: Duration) -> u64 {
         (u128::from(self.bytes) * time.as_micros() / self.time.as_micros().max(1)) as u64
     }
@@ -130,8 +130,8 @@ impl SpanState {
         }
     }
 
-    pub fn is_unheld(&mut self, chunks: impl IntoIterator<Item = u32>) {
-        self.untold.extend(chunks);
+    pub fn is_unheld(&mut self, pieces: impl IntoIterator<Item = u32>) {
+        self.untold.extend(pieces);
     }
 
     pub fn set_supplier(&mut self, supplier: Supplier, unheld: &Unheld) {
@@ -141,8 +141,8 @@ impl SpanState {
         }
     }
 
-    pub fn arrived(&mut self, chunk: u32) {
-        self.rests.remove(&chunk);
+    pub fn arrived(&mut self, piece: u32) {
+        self.rests.remove(&piece);
     }
 
     pub fn lacks_room(&mut self, now: Moment) {
@@ -167,7 +167,7 @@ impl SpanState {
         due.until <= now
     }
 
-    /// A parent has come by chunks.
+    /// A parent has come by pieces.
     pub fn has_come(&mut self, to: ParentId) {
         if self.supplier == Supplier::Parent(to) {
             (self.advanced.1, self.alone, self.reminder) = (true, None, None);
@@ -179,9 +179,9 @@ impl SpanState {
         if self.advanced.1 {
             self.advanced = (now, false);
         }
-        self.waits.retain(|chunk, _| demanded.contains(chunk));
-        for chunk in demanded {
-            self.waits.entry(*chunk).or_insert(now);
+        self.waits.retain(|piece, _| demanded.contains(piece));
+        for piece in demanded {
+            self.waits.entry(*piece).or_insert(now);
         }
         let Some(waited) = self.waits.values().min().map(|since| now.since(*since)) else {
             self.has_complained = false;
@@ -209,14 +209,14 @@ impl SpanState {
         self.rests.is_empty() && (is_coming || !self.reading.is_empty())
     }
 
-    /// The chunks to tell the supplier of now, by lane. A word may be lost: the supplier had not opened the layer, or had no lease yet.
+    /// The pieces to tell the supplier of now, by lane. A word may be lost: the supplier had not opened the layer, or had no lease yet.
     pub fn take_untold(&mut self, unheld: &Unheld, now: Moment) -> [Vec<u32>; Lane::COUNT] {
         let untold = std::mem::take(&mut self.untold);
         Lane::ALL.map(|lane| {
             let (told, unheld) = (&mut self.told[lane as usize], &unheld[lane as usize]);
             let again = if lane == Lane::Demand { ASK_AFTER / 4 } else { TELL_AGAIN };
             if now.since(*told) < again {
-                return untold.iter().copied().filter(|chunk| unheld.contains(chunk)).collect();
+                return untold.iter().copied().filter(|piece| unheld.contains(piece)).collect();
             }
             *told = now;
             unheld.iter().copied().collect()
@@ -227,7 +227,7 @@ impl SpanState {
         self.supplier == Supplier::Myself || self.alone.is_some_and(|least| lane <= least)
     }
 
-    /// Begins a read of the first of the chunks that are wanted in a lane, and of its neighbours in its blob. A reader's request
+    /// Begins a read of the first of the pieces that are wanted in a lane, and of its neighbours in its blob. A reader's request
     /// also takes what is `nowhere` and not wanted yet, more behind it than before it.
     pub fn begin(
         &mut self,
@@ -242,43 +242,43 @@ impl SpanState {
         {
             return None;
         }
-        let is_free = |chunk: &u32| !self.reading.contains(chunk) && is_over(self.rests.get(chunk));
-        // One bad chunk is not to stand before all others.
-        let untried = wanted.iter().copied().find(|chunk| is_free(chunk) && !self.rests.contains_key(chunk));
+        let is_free = |piece: &u32| !self.reading.contains(piece) && is_over(self.rests.get(piece));
+        // One bad piece is not to stand before all others.
+        let untried = wanted.iter().copied().find(|piece| is_free(piece) && !self.rests.contains_key(piece));
         let first = untried.or_else(|| wanted.iter().copied().find(is_free))?;
         let way = self.pace.quickest.unwrap_or_default();
         let most = self.pace.delivers_in(SPAN_TIME.max(way * 4)).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
         let unasked =
             self.pace.delivers_in(way * UNASKED_TRIPS).clamp(UNASKED_BYTES.start, UNASKED_BYTES.end);
         let unasked = if lane == Lane::Demand { unasked } else { 0 };
-        let (mut span, mut chunks) = (self.places[first as usize], vec![first]);
+        let (mut span, mut pieces) = (self.places[first as usize], vec![first]);
         let mut extend = |neighbours: &mut dyn Iterator<Item = u32>, unasked: u64| {
-            for chunk in neighbours.filter(|chunk| !self.places[*chunk as usize].range.is_empty()) {
-                let next = self.places[chunk as usize];
-                let most = if wanted.contains(&chunk) { most.max(unasked) } else { unasked };
+            for piece in neighbours.filter(|piece| !self.places[*piece as usize].range.is_empty()) {
+                let next = self.places[piece as usize];
+                let most = if wanted.contains(&piece) { most.max(unasked) } else { unasked };
                 let most = most.min(span.range.length + next.range.length + SPAN_GAP_BYTES);
                 let joined = span.join(next).filter(|joined| joined.range.length <= most);
-                let Some(joined) = joined.filter(|_| nowhere(chunk) && is_free(&chunk)) else { break };
+                let Some(joined) = joined.filter(|_| nowhere(piece) && is_free(&piece)) else { break };
                 span = joined;
-                chunks.push(chunk);
+                pieces.push(piece);
             }
         };
         extend(&mut (first + 1..self.places.len() as u32), unasked * 2 / 3);
         extend(&mut (0..first).rev(), unasked);
-        self.reading.extend(&chunks);
+        self.reading.extend(&pieces);
         self.active = now;
         self.reads[lane as usize] += 1;
-        Some((span, chunks))
+        Some((span, pieces))
     }
 
-    /// Ends a read of chunks, of which the origin did not give the `failed` ones.
-    pub fn end(&mut self, lane: Lane, chunks: &[u32], failed: &[u32], now: Moment) {
+    /// Ends a read of pieces, of which the origin did not give the `failed` ones.
+    pub fn end(&mut self, lane: Lane, pieces: &[u32], failed: &[u32], now: Moment) {
         self.reads[lane as usize] -= 1;
-        for chunk in chunks {
-            self.reading.remove(chunk);
-            let before = self.rests.remove(chunk);
+        for piece in pieces {
+            self.reading.remove(piece);
+            let before = self.rests.remove(piece);
             self.rests
-                .extend(failed.contains(chunk).then(|| (*chunk, Rest::after(before, MOST_SILENCE, now))));
+                .extend(failed.contains(piece).then(|| (*piece, Rest::after(before, MOST_SILENCE, now))));
         }
         self.bulk_rest = (!failed.is_empty()).then(|| Rest::after(self.bulk_rest, MOST_PAUSE, now));
         self.advanced.1 |= failed.is_empty();
@@ -286,8 +286,11 @@ impl SpanState {
 
     pub fn delivered(&mut self, bytes: u64, took: Duration) {
         let quickest = Some(self.pace.quickest.unwrap_or(took).min(took));
-        self.pace =
-            Pace { bytes: self.pace.bytes / 8 * 7 + bytes, time: self.pace.time / 8 * 7 + took, quickest };
+        self.pace = OriginPace {
+            bytes: self.pace.bytes / 8 * 7 + bytes,
+            time: self.pace.time / 8 * 7 + took,
+            quickest,
+        };
     }
 
     /// Somebody asks for it: what failed before is tried now.

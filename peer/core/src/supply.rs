@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::policy::{OWN_WORD, REFUSALS};
 
-/// What an opening has shown so far.
+/// The evidence that an opening has given so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Signs {
     /// Somebody sends it, or it has come.
     pub supplied: bool,
-    /// How often somebody has refused it.
+    /// The number of times that a peer has refused it.
     pub refusals: u32,
 }
 
@@ -24,7 +24,7 @@ pub enum Word {
 impl Signs {
     /// The word for somebody who has waited for so long, was told `Later` at `before` last, and waits no longer than `within`.
     ///
-    /// A task that waits for its turn behind others of the same repository, and was not refused itself, is as good as they are: after a
+    /// A layer that waits for its turn behind others of the same repository, and was not refused itself, is as good as they are: after a
     /// moment, and at the very end. In between it may be stuck at a registry that gives the others. `neighbours_come` says whether any are
     /// on their way, and is asked then only.
     pub fn word(
@@ -56,7 +56,7 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Whether the task is given up. One look alone may fall between a broken connection and the next one.
+    /// True when the task is to be given up. One check alone may fall between a broken connection and the next one.
     pub fn are_gone(&mut self, anybody: bool) -> bool {
         self.nobody = if anybody { 0 } else { self.nobody + 1 };
         self.nobody >= 2

@@ -1,15 +1,15 @@
-//! Layers of a hundred gigabytes: what a chunk costs must not grow with their number.
+//! Tasks of a hundred gigabytes: what a piece costs must not grow with their number.
 
 use std::time::Duration;
 
-use d7y_peer_core::{Bits, LayerKey, Limits, ParentId, Planner};
+use d7y_peer_core::{Bits, Limits, ParentId, Planner};
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{Lane, Moment, Role, Sha256Digest};
+use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
 use rustix::time::{ClockId, clock_gettime};
 
-const LAYER: LayerKey = Sha256Digest([7; 32]);
-/// 100 GiB in chunks of 64 KiB.
-const CHUNKS: u32 = 1_600_000;
+const TASK: TaskId = Sha256Digest([7; 32]);
+/// 100 GiB in pieces of 64 KiB.
+const PIECES: u32 = 1_600_000;
 /// Linear planning takes seconds of a core without optimisation; quadratic takes days.
 const ENOUGH: Duration = Duration::from_secs(100);
 
@@ -28,7 +28,7 @@ struct Rig {
 impl Rig {
     fn new(frame_bytes: u32) -> Self {
         let mut planner = Planner::new(Limits::default(), NameHash::of(""));
-        planner.add_layer(LAYER, vec![frame_bytes; CHUNKS as usize], &Bits::new(CHUNKS));
+        planner.add_task(TASK, vec![frame_bytes; PIECES as usize], &Bits::new(PIECES));
         for parent in 0..4 {
             let role = if parent == 0 { Role::Seed } else { Role::Node };
             planner.add_parent(ParentId(parent), role, NameHash::of(""));
@@ -43,53 +43,53 @@ impl Rig {
             if requests.is_empty() {
                 return;
             }
-            let mut asked: Vec<u32> = requests.into_iter().flat_map(|request| request.chunks).collect();
-            while let Some(chunk) = asked.pop() {
+            let mut asked: Vec<u32> = requests.into_iter().flat_map(|request| request.pieces).collect();
+            while let Some(piece) = asked.pop() {
                 self.now += Duration::from_micros(100);
-                self.planner.arrived(LAYER, chunk, self.now);
+                self.planner.arrived(TASK, piece, self.now);
                 self.arrived += 1;
                 if self.arrived.is_multiple_of(4) {
                     let more = self.planner.next_requests(self.now);
-                    asked.extend(more.into_iter().flat_map(|request| request.chunks));
+                    asked.extend(more.into_iter().flat_map(|request| request.pieces));
                 }
             }
-            assert!(worked() - self.began < ENOUGH, "{} chunks took {ENOUGH:?}", self.arrived);
+            assert!(worked() - self.began < ENOUGH, "{} pieces took {ENOUGH:?}", self.arrived);
         }
     }
 }
 
 /// Tiny frames: as many under way at once as a window allows.
 #[test]
-fn a_huge_layer_streams_in_the_background() {
+fn a_huge_task_streams_in_the_background() {
     let mut rig = Rig::new(20);
-    rig.planner.set_holding(LAYER, ParentId(0), Bits::all(CHUNKS));
-    rig.planner.set_holding(LAYER, ParentId(1), Bits::all(CHUNKS));
-    rig.planner.want_rest(LAYER, rig.now);
+    rig.planner.set_holding(TASK, ParentId(0), Bits::all(PIECES));
+    rig.planner.set_holding(TASK, ParentId(1), Bits::all(PIECES));
+    rig.planner.want_rest(TASK, rig.now);
     rig.drain();
-    assert!(rig.planner.is_complete(LAYER));
+    assert!(rig.planner.is_complete(TASK));
 }
 
 #[test]
-fn a_huge_layer_that_comes_to_its_holders_bit_by_bit() {
+fn a_huge_task_that_comes_to_its_holders_bit_by_bit() {
     let mut rig = Rig::new(30_000);
-    (0..4).for_each(|parent| rig.planner.set_holding(LAYER, ParentId(parent), Bits::new(CHUNKS)));
-    rig.planner.want_rest(LAYER, rig.now);
+    (0..4).for_each(|parent| rig.planner.set_holding(TASK, ParentId(parent), Bits::new(PIECES)));
+    rig.planner.want_rest(TASK, rig.now);
     rig.drain();
     assert_eq!(rig.arrived, 0);
-    for first in (0..CHUNKS).step_by(16) {
-        rig.planner.add_holding(LAYER, ParentId(first / 16 % 4), first..first + 16);
+    for first in (0..PIECES).step_by(16) {
+        rig.planner.add_holding(TASK, ParentId(first / 16 % 4), first..first + 16);
         rig.drain();
     }
-    assert!(rig.planner.is_complete(LAYER));
+    assert!(rig.planner.is_complete(TASK));
 }
 
 #[test]
-fn a_huge_layer_of_which_readers_want_all_at_once() {
+fn a_huge_task_of_which_readers_want_all_at_once() {
     let mut rig = Rig::new(30_000);
-    rig.planner.set_holding(LAYER, ParentId(0), Bits::all(CHUNKS));
-    rig.planner.want_rest(LAYER, rig.now);
-    rig.planner.want(LAYER, 0..CHUNKS, Lane::Prefetch, rig.now);
-    rig.planner.want(LAYER, (0..CHUNKS).rev(), Lane::Demand, rig.now);
+    rig.planner.set_holding(TASK, ParentId(0), Bits::all(PIECES));
+    rig.planner.want_rest(TASK, rig.now);
+    rig.planner.want(TASK, 0..PIECES, Lane::Prefetch, rig.now);
+    rig.planner.want(TASK, (0..PIECES).rev(), Lane::Demand, rig.now);
     rig.drain();
-    assert!(rig.planner.is_complete(LAYER));
+    assert!(rig.planner.is_complete(TASK));
 }

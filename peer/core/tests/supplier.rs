@@ -1,16 +1,16 @@
-//! Chunks of a seekable layer that no parent holds, as scripts: at so many milliseconds this happens, and the planner says that.
+//! Pieces of a seekable layer that no parent holds, as scripts: at so many milliseconds this happens, and the planner says that.
 
 use std::time::Duration;
 
-use d7y_peer_core::{Bits, LayerKey, Limits, ParentId, Planner, Policy, SpanAction, Supplier};
+use d7y_peer_core::{Bits, Limits, ParentId, Planner, Policy, SpanAction, Supplier};
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{ByteRange, Lane, Moment, Role, Sha256Digest, Span};
+use d7y_types::{ByteRange, Lane, Moment, Role, Sha256Digest, Span, TaskId};
 
-const LAYER: LayerKey = Sha256Digest([7; 32]);
+const TASK: TaskId = Sha256Digest([7; 32]);
 const SEED: ParentId = ParentId(0);
-/// Fifty chunks in each of two blobs.
-const CHUNKS: u32 = 100;
-const CHUNK_BYTES: u32 = 128 << 10;
+/// Fifty pieces in each of two blobs.
+const PIECES: u32 = 100;
+const PIECE_BYTES: u32 = 128 << 10;
 
 enum Event {
     Wants(Lane, std::ops::Range<u32>),
@@ -27,49 +27,49 @@ use Event::*;
 
 fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
     let (mut planner, mut reads) = (Planner::new(Limits::default(), NameHash::of("me")), Vec::new());
-    planner.add_layer(LAYER, vec![CHUNK_BYTES; CHUNKS as usize], &Bits::new(CHUNKS));
+    planner.add_task(TASK, vec![PIECE_BYTES; PIECES as usize], &Bits::new(PIECES));
     let span = |n: u32| Span {
         blob: n as u16 / 50,
-        range: ByteRange::new((n % 50 * CHUNK_BYTES).into(), CHUNK_BYTES.into()),
+        range: ByteRange::new((n % 50 * PIECE_BYTES).into(), PIECE_BYTES.into()),
     };
     planner.add_spans(
-        LAYER,
-        (0..CHUNKS).map(span).collect(),
+        TASK,
+        (0..PIECES).map(span).collect(),
         Policy { patience: Duration::from_secs(10) },
         Moment::START,
     );
     planner.add_parent(SEED, Role::Seed, NameHash::of("seed"));
-    planner.set_holding(LAYER, SEED, Bits::new(CHUNKS));
-    planner.set_supplier(LAYER, supplier);
-    let list = |chunks: &[u32]| format!("{}+{}", chunks.iter().min().unwrap_or(&0), chunks.len());
+    planner.set_holding(TASK, SEED, Bits::new(PIECES));
+    planner.set_supplier(TASK, supplier);
+    let list = |pieces: &[u32]| format!("{}+{}", pieces.iter().min().unwrap_or(&0), pieces.len());
     for (ms, event, expected) in script {
         let now = Moment::START + Duration::from_millis(*ms);
         match event {
-            Wants(lane, chunks) => {
-                planner.want_for_another(LAYER, &chunks.clone().collect::<Vec<_>>(), *lane, now)
+            Wants(lane, pieces) => {
+                planner.want_for_another(TASK, &pieces.clone().collect::<Vec<_>>(), *lane, now)
             }
-            Reads(chunk) => planner.want(LAYER, [*chunk], Lane::Demand, now),
-            Lease(supplier) => planner.set_supplier(LAYER, *supplier),
-            SeedHas(chunk) => planner.add_holding(LAYER, SEED, [*chunk]),
+            Reads(piece) => planner.want(TASK, [*piece], Lane::Demand, now),
+            Lease(supplier) => planner.set_supplier(TASK, *supplier),
+            SeedHas(piece) => planner.add_holding(TASK, SEED, [*piece]),
             OriginGives | OriginFails => {
                 let read: d7y_peer_core::SpanRead = reads.remove(0);
                 let (failed, given) =
-                    read.chunks.split_at(if matches!(event, OriginFails) { read.chunks.len() } else { 0 });
-                given.iter().for_each(|chunk| planner.arrived(LAYER, *chunk, now));
+                    read.pieces.split_at(if matches!(event, OriginFails) { read.pieces.len() } else { 0 });
+                given.iter().for_each(|piece| planner.arrived(TASK, *piece, now));
                 planner.span_read(&read, failed, now);
             }
-            DiskIsFull => planner.lacks_room(LAYER, now),
+            DiskIsFull => planner.lacks_room(TASK, now),
             Nothing => {}
         }
         let mut said: Vec<_> =
-            planner.next_requests(now).iter().map(|get| format!("get {}", list(&get.chunks))).collect();
+            planner.next_requests(now).iter().map(|get| format!("get {}", list(&get.pieces))).collect();
         for action in planner.next_span_actions(now) {
             said.push(match action {
-                SpanAction::Tell(wanted) => format!("tell {}", list(&wanted.chunks)),
+                SpanAction::Tell(wanted) => format!("tell {}", list(&wanted.pieces)),
                 SpanAction::Complain(..) => "complain".into(),
                 SpanAction::Read(read) => {
                     reads.push(read.clone());
-                    format!("read {}", list(&read.chunks))
+                    format!("read {}", list(&read.pieces))
                 }
             });
         }
@@ -93,7 +93,7 @@ fn a_read_takes_neighbours_of_its_blob_that_nobody_has() {
 #[test]
 fn the_rest_waits_for_quiet_and_a_reader_does_not_wait_for_the_rest() {
     let script = [
-        (0, Wants(Lane::Background, 0..CHUNKS), ""),
+        (0, Wants(Lane::Background, 0..PIECES), ""),
         (2000, Nothing, "read 0+8, read 8+8, read 16+8"),
         (2100, Reads(70), "read 69+3"),
         (2300, OriginGives, ""),
@@ -122,7 +122,7 @@ fn a_node_tells_its_supplier_and_reads_only_while_that_brings_nothing() {
 }
 
 #[test]
-fn a_supplier_that_brings_all_but_one_chunk_is_not_waited_for_for_ever() {
+fn a_supplier_that_brings_all_but_one_piece_is_not_waited_for_for_ever() {
     let script = [
         (0, Reads(20), "tell 20+1"),
         (9900, SeedHas(1), "tell 20+1"),

@@ -1,4 +1,4 @@
-//! Which addresses a client of registries may reach when strangers choose whom it asks.
+//! The addresses that a registry client may reach when strangers choose the hosts that it asks.
 //!
 //! The manager resolves whatever image somebody names in a preheat, and follows where that leads. What is only there for
 //! this machine or this link (its own services, a cloud's metadata with the machine's credentials) it must not reach for
@@ -21,9 +21,9 @@ use tower::Service;
 use url::{Host, Url};
 
 type BoxError = Box<dyn Error + Send + Sync>;
-type Answer<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
+type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
 
-/// Where clouds keep what a machine is, with its credentials, outside of the ranges that are refused anyway.
+/// Addresses of cloud metadata services, which hold a machine's identity and credentials, outside the ranges that are refused anyway.
 const METADATA: [IpAddr; 4] = [
     // Alibaba Cloud.
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
@@ -35,7 +35,7 @@ const METADATA: [IpAddr; 4] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
 ];
 
-/// Whom a client may connect to.
+/// The hosts that a client may connect to.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Reach {
     #[default]
@@ -63,7 +63,7 @@ impl Reach {
         Self::Elsewhere { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
     }
 
-    /// Whether `uri` leads to a host that the configuration names: with this port, or without one.
+    /// True when nothing is guarded, or `uri` leads to a host that the configuration names: with this port, or without one.
     fn is_free(&self, uri: &Uri) -> bool {
         let (Self::Guarded { named } | Self::Elsewhere { named }) = self else { return true };
         let host = uri.host().unwrap_or_default().to_ascii_lowercase();
@@ -89,7 +89,7 @@ pub(crate) fn leads_to(url: &Url, own: SocketAddr) -> bool {
         }
 }
 
-/// Whether an address is refused to whoever is not named.
+/// True when an address is refused for hosts that the configuration does not name.
 fn is_refused(address: IpAddr) -> bool {
     let inner = match address {
         IpAddr::V6(v6) => embedded(v6).map(IpAddr::V4).unwrap_or(address),
@@ -145,13 +145,13 @@ impl Connector {
     }
 
     /// Connects wherever the operator says.
-    pub fn unguarded(&mut self, uri: Uri) -> Answer<TokioIo<TcpStream>> {
+    pub fn unguarded(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
         let connecting = self.free.call(uri);
         Box::pin(async move { Ok(connecting.await?) })
     }
 }
 
-/// What is set of a connector, whatever resolves names for it.
+/// The TCP settings of a connector, independent of its name resolver.
 pub(crate) trait Tcp {
     fn set(&mut self, keepalive: std::time::Duration, connect: std::time::Duration);
 }
@@ -168,7 +168,7 @@ impl<R> Tcp for HttpConnector<R> {
 impl Service<Uri> for Connector {
     type Response = TokioIo<TcpStream>;
     type Error = BoxError;
-    type Future = Answer<Self::Response>;
+    type Future = BoxedFuture<Self::Response>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -202,7 +202,7 @@ struct Filter(GaiResolver);
 impl Service<Name> for Filter {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = BoxError;
-    type Future = Answer<Self::Response>;
+    type Future = BoxedFuture<Self::Response>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.0.poll_ready(cx).map_err(Into::into)

@@ -1,4 +1,4 @@
-//! What each answer of a registry calls for. [`TABLE`] says it, once for all requests; docs/registries.md shows it.
+//! The verdict on each answer of a registry. [`TABLE`] states it, once for all requests; docs/registries.md shows it.
 //!
 //! A mirror is left at its first failure, whatever that was: the verdicts are those on the last host that can be asked. Should that one not
 //! be reached, [`Route`](crate::route::Route) comes back to the mirrors.
@@ -7,12 +7,12 @@ use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault, RedirectFault};
 
-/// Who in the chain gave an answer: their 401 and 404 mean different things.
+/// The server in the chain that gave an answer: a 401 or 404 means something different from each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Speaker {
     Registry,
     TokenService,
-    /// Where the registry redirected to.
+    /// The host that the registry redirected to.
     Storage,
 }
 
@@ -54,7 +54,7 @@ pub enum Answer {
     Tls,
 }
 
-/// What to do about an answer.
+/// The action to take on an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Ask again from the byte reached, after a pause that grows; `retry.attempts` times without progress.
@@ -124,7 +124,7 @@ pub const TABLE: &[Row] = &[
     row(ALL, Answer::Tls, Verdict::NextHost, "certificates do not mend themselves"),
 ];
 
-/// What the table says.
+/// The verdict that [`TABLE`] gives; [`Verdict::NextHost`] when no row matches.
 pub fn verdict(speaker: Speaker, answer: Answer) -> Verdict {
     let row = TABLE.iter().find(|row| row.answer == answer && row.speakers.contains(&speaker));
     row.map_or(Verdict::NextHost, |row| row.verdict)
@@ -148,7 +148,7 @@ impl Answer {
 }
 
 impl OriginError {
-    /// What this error calls for; nothing where nobody was asked.
+    /// The verdict on this error; `None` when no host was asked.
     pub(crate) fn verdict(&self) -> Option<Verdict> {
         let (speaker, answer) = match self {
             Self::Unauthorized { answer, .. } => (Speaker::Registry, *answer),
@@ -172,7 +172,7 @@ impl OriginError {
         Some(verdict(speaker, answer))
     }
 
-    /// Whether the same request may succeed a little later without anybody changing anything.
+    /// True when the same request may succeed a little later without anybody changing anything.
     pub fn is_transient(&self) -> bool {
         matches!(self.verdict(), Some(Verdict::Again | Verdict::Renew | Verdict::Resolve))
     }

@@ -16,7 +16,7 @@ use crate::route::Route;
 use crate::token::Target;
 use crate::transport::{Body, BodyFault, Reply};
 
-/// How long to wait for a server to say that the body is over, once all of the blob is there.
+/// The time to wait for a server to end the body, once all of the blob has arrived.
 const END_WAIT: Duration = Duration::from_secs(1);
 
 /// The bytes of a blob in order, over as many connections as it takes. What was given out is exactly what lies between
@@ -26,18 +26,18 @@ pub struct BlobStream {
     layer: LayerRef,
     route: Route,
     position: u64,
-    /// How many more bytes may be read only to be thrown away.
+    /// The number of bytes that may still be read only to be thrown away.
     skippable: u64,
-    state: State,
+    state: BlobStreamState,
 }
 
-enum State {
+enum BlobStreamState {
     Disconnected,
     Connected {
         body: Body,
-        /// What the body still has before [`BlobStream::position`], from a server that ignores ranges.
+        /// Bytes left in the body before [`BlobStream::position`], from a server that ignores ranges.
         skip: u64,
-        /// Where in the blob the body ends, as its head says; a server may send less than was asked for.
+        /// The offset in the blob at which the body ends, according to its head; a server may send less than was asked for.
         end: u64,
         coding: Option<Box<Gunzip>>,
     },
@@ -55,8 +55,8 @@ impl BlobStream {
     ) -> Result<Self, OriginError> {
         let size = layer.size;
         let state = match offset.cmp(&size) {
-            Ordering::Less => State::Disconnected,
-            Ordering::Equal => State::Finished,
+            Ordering::Less => BlobStreamState::Disconnected,
+            Ordering::Equal => BlobStreamState::Finished,
             Ordering::Greater => return Err(OriginError::BeyondEnd { offset, size }),
         };
         let mut stream = Self { fetcher, layer, route, position: offset, skippable: size, state };
@@ -64,7 +64,7 @@ impl BlobStream {
         Ok(stream)
     }
 
-    /// Where in the blob the next bytes lie.
+    /// The offset of the next bytes in the blob.
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -75,12 +75,12 @@ impl BlobStream {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        if matches!(self.state, State::Finished) {
+        if matches!(self.state, BlobStreamState::Finished) {
             return None;
         }
         let outcome = self.advance().await.transpose();
         if !matches!(outcome, Some(Ok(_))) {
-            self.state = State::Finished;
+            self.state = BlobStreamState::Finished;
         }
         outcome
     }
@@ -92,7 +92,7 @@ impl BlobStream {
                 Ok(bytes) => return Ok(bytes),
                 Err(_) if self.position == self.layer.size => return Ok(None),
                 Err(error) => {
-                    self.state = State::Disconnected;
+                    self.state = BlobStreamState::Disconnected;
                     self.route.after(error)?;
                 }
             }
@@ -101,7 +101,7 @@ impl BlobStream {
 
     /// Asks for the rest of the blob until a body is there to be read.
     async fn connect(&mut self) -> Result<(), OriginError> {
-        while matches!(self.state, State::Disconnected) {
+        while matches!(self.state, BlobStreamState::Disconnected) {
             let (endpoint, patience) = self.route.next().await?;
             let target = Target { endpoint, repository: &self.layer.repository };
             let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want: Want::From(self.position) };
@@ -114,7 +114,7 @@ impl BlobStream {
         Ok(())
     }
 
-    fn begin_body(&mut self, reply: Reply) -> Result<State, OriginError> {
+    fn begin_body(&mut self, reply: Reply) -> Result<BlobStreamState, OriginError> {
         let Head { part: Range { start, end }, coding } = self.check_head(&reply)?;
         let skip = self.position - start;
         self.skippable = self.skippable.checked_sub(skip).ok_or_else(|| OriginError::Protocol {
@@ -124,7 +124,7 @@ impl BlobStream {
         if start < self.position {
             self.route.patience.bear_drips();
         }
-        Ok(State::Connected { body: reply.body, skip, end, coding })
+        Ok(BlobStreamState::Connected { body: reply.body, skip, end, coding })
     }
 
     /// The part of the blob that the body holds. It begins at the position, or at 0 when the range was ignored.
@@ -179,7 +179,7 @@ impl BlobStream {
 
     /// The next new bytes of the present body; none at the end of the blob.
     async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let State::Connected { body, skip, end, coding } = &mut self.state else { return Ok(None) };
+        let BlobStreamState::Connected { body, skip, end, coding } = &mut self.state else { return Ok(None) };
         let patience = &mut self.route.patience;
         let (expected, received) = (self.layer.size, self.position);
         let host = body.host.name.clone();
@@ -224,7 +224,7 @@ impl BlobStream {
     }
 }
 
-/// What the head of a reply says of its body.
+/// The range and the encoding of a body, according to the head of its reply.
 struct Head {
     part: Range<u64>,
     coding: Option<Box<Gunzip>>,
@@ -234,7 +234,7 @@ struct Head {
 struct Gunzip(GzDecoder<Vec<u8>>);
 
 impl Gunzip {
-    /// What the next bytes of the body hold; the format allows for some thousand times as many.
+    /// The decoded content of the next bytes of the body; the format allows for some thousand times as many bytes.
     fn decode(&mut self, bytes: &[u8]) -> io::Result<Bytes> {
         self.0.write_all(bytes)?;
         self.0.flush()?;

@@ -14,13 +14,13 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 /// The directory for all that have none of their own.
 pub(crate) const DEFAULT: &str = "_default";
 
-/// What a directory of certs.d says about one registry.
+/// The settings of one registry, from its directory in certs.d.
 #[derive(Debug, Default)]
 pub(crate) struct Hosts {
     /// In the order of the file; the server comes last.
     pub hosts: Vec<Host>,
     pub server: Host,
-    /// What is not understood here.
+    /// Messages about settings that are not understood here.
     pub faults: Vec<String>,
 }
 
@@ -38,12 +38,12 @@ pub(crate) struct Host {
     pub dial_timeout: Option<Duration>,
 }
 
-/// What a host may be asked for.
+/// A kind of request that a host may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Capability {
-    /// Whatever has a digest.
+    /// Requests for anything by its digest.
     Pull,
-    /// Which image a tag means: not everybody who has blobs is trusted with that.
+    /// Requests for the image that a tag names: not every host that has blobs is trusted with those.
     Resolve,
 }
 
@@ -68,7 +68,7 @@ impl Default for Capabilities {
     }
 }
 
-/// What the directories say, by the registry that it is for. The first one that knows a registry holds, and one that says
+/// The settings in the directories, by registry. The first directory that knows a registry holds, and one that says
 /// something for all registries is the last.
 pub(crate) fn load(directories: &Path) -> BTreeMap<String, Hosts> {
     let mut found = BTreeMap::new();
@@ -89,7 +89,7 @@ pub(crate) fn load(directories: &Path) -> BTreeMap<String, Hosts> {
     found
 }
 
-/// What lies in a directory, in the order of the names.
+/// The entries of a directory, sorted by name.
 pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok);
     let mut paths: Vec<_> = entries.take(MAX_DIRECTORIES).map(|entry| entry.path()).collect();
@@ -190,13 +190,13 @@ impl Host {
         host
     }
 
-    /// Whether it is called plain and has what only TLS needs.
+    /// True when the host has an `http` URL but also settings that only TLS needs.
     fn is_ambiguous(&self) -> bool {
         let is_plain = self.url.as_ref().is_some_and(|url| url.scheme() == "http");
         is_plain && (self.skip_verify || self.files().next().is_some())
     }
 
-    /// Whether nothing but the address is said of it.
+    /// True when the host has no TLS settings, dial timeout or headers, only an address.
     pub fn is_bare(&self) -> bool {
         let is_asked_as_usual = !self.skip_verify && self.dial_timeout.is_none() && self.headers.is_empty();
         is_asked_as_usual && self.files().next().is_none()
@@ -208,7 +208,7 @@ impl Host {
         self.ca.iter().chain(pairs).map(PathBuf::as_path)
     }
 
-    /// What comes before the repository in paths.
+    /// The part of a URL's path that comes before the repository.
     pub fn prefix(&self) -> String {
         let path = self.url.as_ref().map_or("", |url| url.path()).trim_end_matches('/');
         if self.override_path || path.ends_with("/v2") { path.to_owned() } else { format!("{path}/v2") }

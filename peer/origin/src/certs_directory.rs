@@ -14,12 +14,12 @@ use crate::certs::{self, Host};
 
 /// The files are looked at once for all the reads that begin within this time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long a read waits for that: a disk that hangs must not hold it up.
+/// The longest that a read waits for the files to be looked at: a disk that hangs must not hold it up.
 pub(crate) const LOOK_WITHIN: Duration = Duration::from_millis(500);
 /// Files whose changes are seen; a directory for each of some hundred registries has fewer.
 const MAX_WATCHED: usize = 4096;
 
-/// What the directory says, with a client `C` for each host, and when that was looked at.
+/// The settings in the directory, with a client `C` for each host, and the time of the last look at them.
 pub(crate) struct CertsDirectory<C> {
     path: PathBuf,
     client: Box<MakeClient<C>>,
@@ -38,7 +38,7 @@ struct Known<C> {
 pub(crate) struct Listing<C> {
     /// By the registry that they are for; the server comes last.
     pub hosts: BTreeMap<String, Vec<Listed<C>>>,
-    /// What is not followed.
+    /// Messages about settings that are not followed.
     pub faults: Vec<String>,
     /// Certificates and keys, which may lie elsewhere.
     files: Vec<PathBuf>,
@@ -69,7 +69,7 @@ impl<C> CertsDirectory<C> {
         self.known.lock().listing.clone()
     }
 
-    /// Whether the caller is the one who has to [`Self::look`].
+    /// True when a [`Self::look`] is due and this caller is the one who has to do it.
     pub fn is_due(&self) -> bool {
         let mut known = self.known.lock();
         let due = known.looked.elapsed() >= LOOK_EVERY;

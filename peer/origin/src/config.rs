@@ -38,7 +38,7 @@ pub struct OriginConfig {
     /// Blobs read from one host at a time, each over a connection of its own; further ones wait for `timeouts.queue`.
     /// Short requests have 4 connections more. Default: 16.
     pub max_connections_per_host: NonZeroU32,
-    /// Where this very process is a mirror, if it is: never asked, whatever `certs_directory` says.
+    /// The address of this process's own mirror, if it has one: never asked, whatever `certs_directory` says.
     #[serde(skip)]
     #[schemars(skip)]
     pub own_mirror: Option<SocketAddr>,
@@ -211,7 +211,7 @@ impl ConfigFault {
         }
     }
 
-    /// What is wrong, with its causes.
+    /// The text of the fault, followed by its causes.
     pub fn problem(&self) -> String {
         let mut text = self.to_string();
         let mut cause = self.source();
@@ -241,7 +241,7 @@ impl OriginConfig {
         self.registries.iter().flat_map(|entry| std::iter::once(&entry.host).chain(&entry.mirrors))
     }
 
-    /// What is wrong with it, the files that it names included.
+    /// The faults of this configuration, including those of the files that it names.
     pub fn faults(&self) -> Vec<ConfigFault> {
         let mut faults: Vec<_> = self.timeouts.faults().collect();
         faults.extend(registry_faults(&self.registries));

@@ -46,7 +46,7 @@ pub(crate) enum Credentials {
     Header(Secret),
 }
 
-/// How to log in to a registry.
+/// A way to log in to a registry.
 #[derive(Clone)]
 pub enum Login {
     Password {
@@ -75,7 +75,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Why the credentials of a registry cannot be had. Shows neither them nor what helpers print.
+/// The reason that the credentials of a registry are unavailable. Shows neither them nor the output of helpers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
     #[error("{path} cannot be read ({kind}); check its owner and mode")]
@@ -119,7 +119,7 @@ impl CredentialStore {
         Self { path: self.path.clone(), helpers: self.helpers.clone(), given }
     }
 
-    /// Where [`Self::find`] looks, for people; never what it finds.
+    /// The place where [`Self::find`] looks, described for people; never the credentials that it finds.
     pub async fn source(&self, registry: &str) -> String {
         let Some(path) = &self.path else { return "none".to_owned() };
         let shown = path.display();
@@ -169,7 +169,7 @@ impl CredentialStore {
     }
 }
 
-/// What the file says about a registry, without asking a helper.
+/// The credentials that the file holds for a registry, without asking a helper.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn said_of(text: &[u8], registry: &str) -> Option<Credentials> {
     let file = DockerFile::parse(text, Path::new("config.json")).ok()?;
@@ -177,7 +177,7 @@ pub(crate) fn said_of(text: &[u8], registry: &str) -> Option<Credentials> {
     file.entry(registry)?.credentials().unwrap_or_default()
 }
 
-/// Where the variables of an environment are looked up.
+/// A function that looks up environment variables.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The file that `docker` would use: `$DOCKER_CONFIG/config.json`, else `~/.docker/config.json`.
@@ -204,7 +204,7 @@ async fn read(path: &Path) -> Result<Option<Vec<u8>>, CredentialError> {
     Ok(Some(text))
 }
 
-/// What d7y reads of docker's `config.json`; all else in it is docker's own business.
+/// The parts of docker's `config.json` that d7y reads; all else in it is docker's own business.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct DockerFile {

@@ -9,7 +9,7 @@ use http::StatusCode;
 use crate::answer::{Answer, Speaker};
 use crate::credentials::CredentialError;
 
-/// What another library reported; shared, so that one failure can be told to all who wait for the same bytes.
+/// An error of another library; shared, so that one failure can be told to all who wait for the same bytes.
 pub type Cause = Arc<dyn Error + Send + Sync>;
 
 /// Distribution specification, "Error codes".
@@ -31,7 +31,7 @@ const ERROR_CODES: [&str; 15] = [
     "UNSUPPORTED",
 ];
 
-/// Why an origin did not give the bytes of a layer. The texts hold host names and statuses, and what a registry said
+/// The reason that an origin did not give the bytes of a layer. The texts hold host names and statuses, and what a registry said
 /// after control characters and long words were taken out; never credentials, tokens or URLs.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OriginError {
@@ -160,7 +160,7 @@ impl OriginError {
         self
     }
 
-    /// How long the host asked us to stay away.
+    /// The time for which the host asked us to stay away.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::RateLimited { retry_after, .. } | Self::Refused { retry_after, .. } => *retry_after,
@@ -169,7 +169,7 @@ impl OriginError {
     }
 }
 
-/// What was waited for when a time limit passed.
+/// The event that was awaited when a time limit passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// A free connection slot of our own.
@@ -264,7 +264,7 @@ impl fmt::Display for ProtocolFault {
     }
 }
 
-/// What the registry said about an error, made safe to print; may be empty.
+/// The registry's own message about an error, made safe to print; may be empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Detail(pub(crate) String);
 

@@ -27,10 +27,10 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.docker.distribution.manifest.v2+json";
 
-/// What is asked of a blob.
+/// The part of a blob that is requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Want {
-    /// Whether it is there for us.
+    /// No bytes, only a check that it exists and that we may read it.
     Head,
     /// Its bytes from this one on.
     From(u64),
@@ -38,14 +38,14 @@ pub(crate) enum Want {
     Part(ByteRange),
 }
 
-/// What a repository holds.
+/// An object in a repository.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Object<'a> {
     Blob(Sha256Digest),
     /// By its tag or digest.
     Manifest(&'a str),
-    /// Whatever a client asks for.
-    Passed(&'a Question),
+    /// Any object that a client asks for.
+    Passed(&'a PassthroughRequest),
 }
 
 impl Object<'_> {
@@ -59,9 +59,9 @@ impl Object<'_> {
     }
 }
 
-/// What a client asks of a repository besides blobs, to be passed on.
+/// A client's request to a repository for something besides blobs, to be passed on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Question {
+pub struct PassthroughRequest {
     /// Below `/v2/<repository>/`.
     pub path: String,
     pub query: Option<String>,
@@ -91,16 +91,16 @@ impl Fetcher {
         patience: &mut Patience,
     ) -> Result<Reply, OriginError> {
         let known = self.tokens.current(target);
-        let first = self.follow(target, object, known.as_ref(), patience).await?;
-        let Some(challenge) = self.way_in(target, &first, known.is_some()).await? else {
-            return accept(target, first, object, patience).await;
+        let (first, speaker) = self.follow(target, object, known.as_ref(), patience).await?;
+        let Some(challenge) = self.way_in(target, &first, speaker, known.is_some()).await? else {
+            return accept(target, first, speaker, object, patience).await;
         };
-        first.0.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+        first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
         let mut rejected = known;
         loop {
             let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;
-            let second = self.follow(target, object, Some(&renewed), patience).await?;
-            let outcome = accept(target, second, object, patience).await;
+            let (second, speaker) = self.follow(target, object, Some(&renewed), patience).await?;
+            let outcome = accept(target, second, speaker, object, patience).await;
             match &outcome {
                 // What others gave us does not open it; what is ours may.
                 Err(OriginError::Unauthorized { .. }) if self.tokens.withdraw(target, &renewed) => {
@@ -118,12 +118,13 @@ impl Fetcher {
         }
     }
 
-    /// How to get past a refusal: the challenge of a 401, or, where what was sent had been good before, the one that it
+    /// The challenge that gets past a refusal: that of a 401, or, where what was sent had been good before, the one that it
     /// answered; registries say 403 too of credentials that have ended (ECR). None where nothing new can be sent.
     async fn way_in(
         &self,
         target: Target<'_>,
-        (reply, speaker): &(Reply, Speaker),
+        reply: &Reply,
+        speaker: Speaker,
         was_good: bool,
     ) -> Result<Option<Challenge>, OriginError> {
         match (speaker, reply.status) {
@@ -133,7 +134,7 @@ impl Fetcher {
         }
     }
 
-    /// What others need to read this repository, tried on something that it has.
+    /// The access that others need to read this repository, tried on one of its objects.
     pub async fn pull_access(
         &self,
         target: Target<'_>,
@@ -148,21 +149,21 @@ impl Fetcher {
             return Ok(PullAccess::Own);
         }
         let ask = ObjectAsk { object, want: Want::Head };
-        let first = self.follow(target, ask, None, patience).await?;
-        let challenge = match first {
-            (ref reply, Speaker::Registry) if reply.status == StatusCode::UNAUTHORIZED => {
-                Challenge::choose(&reply.headers)
+        let (first, speaker) = self.follow(target, ask, None, patience).await?;
+        let challenge = match speaker {
+            Speaker::Registry if first.status == StatusCode::UNAUTHORIZED => {
+                Challenge::choose(&first.headers)
             }
             _ => None,
         };
         let Some(challenge) = challenge else {
-            accept(target, first, ask, patience).await?;
+            accept(target, first, speaker, ask, patience).await?;
             return Ok(PullAccess::Own);
         };
         let access = self.tokens.exchange(target, &challenge, patience).await?;
         if let PullAccess::Token(token) = &access {
-            let second = self.follow(target, ask, Some(token.authorization()), patience).await?;
-            accept(target, second, ask, patience).await?;
+            let (second, speaker) = self.follow(target, ask, Some(token.authorization()), patience).await?;
+            accept(target, second, speaker, ask, patience).await?;
         }
         Ok(access)
     }
@@ -264,7 +265,8 @@ impl Want {
 
 async fn accept(
     target: Target<'_>,
-    (reply, speaker): (Reply, Speaker),
+    reply: Reply,
+    speaker: Speaker,
     ask: ObjectAsk<'_>,
     patience: &mut Patience,
 ) -> Result<Reply, OriginError> {
@@ -298,7 +300,7 @@ pub(crate) fn is_redirect(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-/// Where a redirect leads.
+/// The URL that a redirect leads to.
 pub(crate) fn location(from: &Url, headers: &HeaderMap) -> Result<Url, RedirectFault> {
     let location = headers.get(LOCATION).and_then(|value| value.to_str().ok());
     let to = location.and_then(|text| from.join(text).ok()).ok_or(RedirectFault::Location)?;

@@ -27,7 +27,7 @@ pub fn docker_config(text: &[u8]) {
     }
 }
 
-/// What a registry says of an image: index, manifest or config.
+/// A registry's document about an image: index, manifest or config.
 pub fn image_document(text: &[u8]) {
     documents::exercise(text, &Platform::own());
     if let Some(ids) = documents::diff_ids(text) {
@@ -46,7 +46,7 @@ pub fn image_name(text: &[u8]) {
     }
 }
 
-/// What a registry says of a blob: where else it is, or which part of it this is.
+/// A header of a registry's reply about a blob: its `Location` or its `Content-Range`.
 pub fn reply(text: &[u8]) {
     let Ok(value) = HeaderValue::from_bytes(text) else { return };
     let headers = HeaderMap::from_iter([(LOCATION, value.clone()), (CONTENT_RANGE, value)]);

@@ -15,7 +15,7 @@ const SCHEME: &str = "Bearer ";
 #[derive(Clone, PartialEq, Eq)]
 pub struct PullToken(Authorization);
 
-/// What others need to read a repository that this origin can read.
+/// The access that others need to read a repository that this origin can read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PullAccess {
     /// Nobody is logged in here: others can do as much by themselves.
@@ -48,7 +48,7 @@ impl PullToken {
         self.0.header.to_str().unwrap_or_default()
     }
 
-    /// How long it lives from now on.
+    /// The remaining lifetime of the token.
     pub fn life(&self) -> Duration {
         self.0.expires.saturating_duration_since(Instant::now())
     }

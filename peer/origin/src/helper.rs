@@ -15,7 +15,7 @@ const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 const ALWAYS_PASSED: [&str; 3] = ["PATH", "HOME", "DOCKER_CONFIG"];
 /// The user name by which helpers mark an identity token (docker-credential-helpers).
 const TOKEN_USER: &str = "<token>";
-/// What they print, with a failure, when nobody is logged in.
+/// The message that helpers print, with a failure, when nobody is logged in.
 const NOT_FOUND: &str = "credentials not found";
 
 /// The end of a helper's file name: `docker-credential-<name>`.
@@ -30,7 +30,7 @@ impl HelperName {
     }
 }
 
-/// Why a credential helper gave nothing. What it printed is left out: it may be a secret.
+/// The reason that a credential helper gave nothing. Its output is left out: it may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HelperError {
     #[error("docker-credential-{helper} cannot be run ({kind}); install it in the PATH of this daemon")]
@@ -52,7 +52,7 @@ pub(crate) struct Helpers {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answer {
+struct HelperOutput {
     username: String,
     secret: String,
 }
@@ -81,7 +81,7 @@ impl Helpers {
             let none = String::from_utf8_lossy(&output).contains(NOT_FOUND);
             return if none { Ok(None) } else { Err(HelperError::Failed { helper: helper(), status }) };
         }
-        let answer: Answer =
+        let answer: HelperOutput =
             serde_json::from_slice(&output).map_err(|_| HelperError::Answer { helper: helper() })?;
         let secret = Secret(answer.secret);
         Ok(Some(if answer.username == TOKEN_USER {

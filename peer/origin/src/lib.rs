@@ -53,7 +53,7 @@ pub use blob::BlobStream;
 pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryConfig, Scheme, Timeouts};
 pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, Wait};
-pub use fetch::Question;
+pub use fetch::PassthroughRequest;
 pub use file::{FileAccess, FileStream, HeaderError, file_url, version_of};
 pub use forward::{Forwarder, StreamedBody};
 pub use grant::{PullAccess, PullToken};

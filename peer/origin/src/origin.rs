@@ -109,7 +109,7 @@ impl Origin {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn open_blob(&self, layer: &LayerRef, offset: u64) -> Result<BlobStream, OriginError> {
-        let route = self.route((&layer.registry, &layer.repository), Capability::Pull).await?;
+        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         BlobStream::open(self.fetcher.clone(), layer.clone(), route, offset).await
     }
 
@@ -119,8 +119,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::open_blob`].
     pub async fn open_blob_at_registry(&self, layer: &LayerRef) -> Result<BlobStream, OriginError> {
-        let route =
-            self.route((&layer.registry, &layer.repository), Capability::Pull).await?.registry_first();
+        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?.registry_first();
         BlobStream::open(self.fetcher.clone(), layer.clone(), route, 0).await
     }
 
@@ -129,7 +128,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::open_blob`]; [`OriginError::Unauthorized`] and [`OriginError::NotFound`] are final answers.
     pub async fn probe(&self, layer: &LayerRef) -> Result<(), OriginError> {
-        let mut route = self.route((&layer.registry, &layer.repository), Capability::Pull).await?;
+        let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         loop {
             let (endpoint, patience) = route.next().await?;
             let target = Target { endpoint, repository: &layer.repository };
@@ -146,7 +145,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::open_blob`].
     pub async fn read_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
-        let mut route = self.route((&layer.registry, &layer.repository), Capability::Pull).await?;
+        let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         loop {
             let (endpoint, patience) = route.next().await?;
             let target = Target { endpoint, repository: &layer.repository };
@@ -185,17 +184,18 @@ impl Origin {
         self.fetcher.tokens.log_in(registry, repository, login.into());
     }
 
-    /// What others need to read `repository`, which this origin can read: a token that is good for nothing else, where
+    /// The access that others need to read `repository`, which this origin can read: a token that is good for nothing else, where
     /// the registry has a token service. `manifest` is the digest of an image there, on which it is tried.
     ///
     /// # Errors
     /// As [`Self::probe`].
     pub async fn pull_access(
         &self,
-        (registry, repository): (&str, &str),
+        registry: &str,
+        repository: &str,
         manifest: Sha256Digest,
     ) -> Result<PullAccess, OriginError> {
-        self.pull_access_by((registry, repository), Object::Manifest(&manifest.to_string())).await
+        self.pull_access_by(registry, repository, Object::Manifest(&manifest.to_string())).await
     }
 
     /// The same for the repository of a layer, on which it is tried.
@@ -203,15 +203,16 @@ impl Origin {
     /// # Errors
     /// As [`Self::probe`].
     pub async fn pull_access_to(&self, layer: &LayerRef) -> Result<PullAccess, OriginError> {
-        self.pull_access_by((&layer.registry, &layer.repository), Object::Blob(layer.digest)).await
+        self.pull_access_by(&layer.registry, &layer.repository, Object::Blob(layer.digest)).await
     }
 
     async fn pull_access_by(
         &self,
-        (registry, repository): (&str, &str),
+        registry: &str,
+        repository: &str,
         object: Object<'_>,
     ) -> Result<PullAccess, OriginError> {
-        let mut route = self.route((registry, repository), Capability::Pull).await?.registry_only();
+        let mut route = self.route(registry, repository, Capability::Pull).await?.registry_only();
         loop {
             let (endpoint, patience) = route.next().await?;
             let target = Target { endpoint, repository };
@@ -236,7 +237,7 @@ impl Origin {
     }
 
     /// Takes the `Authorization` with which the registry has just let a program of this node into a repository.
-    pub fn lend(&self, (registry, repository): (&str, &str), authorization: &str) {
+    pub fn lend(&self, registry: &str, repository: &str, authorization: &str) {
         match PullToken::new(authorization, LENT_FOR) {
             Some(token) => self.grant(registry, repository, token),
             None => self.log_in(registry, repository, Login::Authorization(authorization.to_owned())),
@@ -246,12 +247,13 @@ impl Origin {
     /// The index or manifest that a tag or digest names, at most `limit` bytes, unverified.
     pub(crate) async fn manifest(
         &self,
-        (registry, repository): (&str, &str),
+        registry: &str,
+        repository: &str,
         name: &str,
         limit: usize,
     ) -> Result<Vec<u8>, OriginError> {
         let object = Object::Manifest(name);
-        let mut route = self.route((registry, repository), object.capability()).await?;
+        let mut route = self.route(registry, repository, object.capability()).await?;
         loop {
             let (endpoint, patience) = route.next().await?;
             let ask = ObjectAsk { object, want: Want::From(0) };
@@ -266,15 +268,16 @@ impl Origin {
         }
     }
 
-    /// What was asked of each host since the start.
+    /// Statistics of the requests to each host since the start.
     pub fn stats(&self) -> OriginStats {
         self.fetcher.transport.hosts.stats()
     }
 
-    /// Whom to ask for what takes this capability. The registry itself has it, whatever is said.
+    /// The hosts to ask for a request that needs this capability. The registry itself always counts as having it.
     pub(crate) async fn route(
         &self,
-        (registry, repository): (&str, &str),
+        registry: &str,
+        repository: &str,
         capability: Capability,
     ) -> Result<Route, OriginError> {
         check_repository(repository)?;

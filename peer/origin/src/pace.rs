@@ -1,11 +1,11 @@
-//! How fast a host is, so that a connection that drips is told from a line that is slow.
+//! The speed of a host, measured so that a connection that drips can be told from a line that is slow.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The snapshotter's `readDeadline`, by default (a test of the CLI compares): after that a read of a container fails.
 pub const READ_DEADLINE: Duration = Duration::from_secs(60);
-/// How long bytes are waited for before the pace is looked at, the first time in a read: a dripping connection, and the
+/// The time that bytes are waited for before the pace is checked, the first time in a read: a dripping connection, and the
 /// next one and the one after that (with windows of twice the length each), cost less than half of the deadline.
 pub(crate) const WINDOW: Duration = READ_DEADLINE.checked_div(20).expect("not by zero");
 /// Windows double that often at most.
@@ -21,13 +21,13 @@ const TIMES_THE_SLOWEST: u32 = 8;
 
 /// In bytes per second of waiting, of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct HostThroughput {
     /// The best of late; 0 when nothing is known.
     best: AtomicU64,
     slow: AtomicU32,
 }
 
-/// How long a host takes for the head of a response.
+/// The time that a host takes to send the head of a response.
 #[derive(Debug, Default)]
 pub(crate) struct Heads {
     /// The slowest of late, in ms; 0 when nothing is known.
@@ -35,7 +35,7 @@ pub(crate) struct Heads {
 }
 
 impl Heads {
-    /// What is too long for this host; nothing is before it has ever answered.
+    /// The wait that counts as too long for this host; `None` until it has answered once.
     pub fn too_long(&self) -> Option<Duration> {
         let slowest = self.slowest_ms.load(Ordering::Relaxed);
         (slowest > 0).then(|| Duration::from_millis(slowest) * TIMES_THE_SLOWEST)
@@ -48,7 +48,7 @@ impl Heads {
     }
 }
 
-impl Pace {
+impl HostThroughput {
     /// Less than this is a drip.
     pub fn floor(&self) -> u64 {
         match self.best.load(Ordering::Relaxed) {
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn what_drips() {
         let after = |rates: &[u64]| {
-            let pace = Pace::default();
+            let pace = HostThroughput::default();
             rates.iter().for_each(|rate| pace.record(*rate));
             pace.floor()
         };

@@ -6,7 +6,7 @@ use crate::answer::Speaker;
 use crate::challenge::Challenge;
 use crate::credentials::Login;
 use crate::error::OriginError;
-use crate::fetch::{Fetcher, Object, ObjectAsk, Question, Want};
+use crate::fetch::{Fetcher, Object, ObjectAsk, PassthroughRequest, Want};
 use crate::origin::Origin;
 use crate::patience::Patience;
 use crate::token::Target;
@@ -15,7 +15,7 @@ use crate::transport::Reply;
 /// A manifest may have 4 MiB (distribution specification, "Pushing Manifests"); lists of tags and referrers come in pages.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
 
-/// What the registry has said, refusals too.
+/// The registry's response, which may be a refusal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PassedOn {
     pub status: StatusCode,
@@ -34,13 +34,14 @@ impl Origin {
     /// Asks the registry as a client has asked.
     ///
     /// # Errors
-    /// Where no answer can be had.
+    /// No response could be obtained.
     pub async fn pass_on(
         &self,
-        (registry, repository): (&str, &str),
-        question: &Question,
+        registry: &str,
+        repository: &str,
+        question: &PassthroughRequest,
     ) -> Result<PassedOn, OriginError> {
-        let mut route = self.route((registry, repository), Object::Passed(question).capability()).await?;
+        let mut route = self.route(registry, repository, Object::Passed(question).capability()).await?;
         loop {
             let (endpoint, patience) = route.next().await?;
             match self.fetcher.pass_on(Target { endpoint, repository }, question, patience).await {
@@ -55,7 +56,7 @@ impl Fetcher {
     async fn pass_on(
         &self,
         target: Target<'_>,
-        question: &Question,
+        question: &PassthroughRequest,
         patience: &mut Patience,
     ) -> Result<PassedOn, OriginError> {
         let want = if question.head { Want::Head } else { Want::From(0) };

@@ -10,11 +10,11 @@ use crate::pace::{MAX_DOUBLINGS, WINDOW};
 
 /// Less than this is no progress within the time allowed without it.
 const PROGRESS_BYTES: u64 = 64 << 10;
-/// What a connection has to bring for the next one to count as the first. Some hosts and proxies end every reply after so many bytes:
-/// containerd goes on as long as any come.
+/// The bytes that a connection has to bring for the next one to count as the first attempt. Some hosts and proxies end every reply
+/// after so many bytes: containerd goes on as long as any come.
 const WORTHWHILE_BYTES: u64 = 4 << 10;
 
-/// How much more waiting and how many more attempts a read is worth. Only waiting for the network counts, not the time
+/// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
 #[derive(Debug)]
 pub(crate) struct Patience {
@@ -75,7 +75,7 @@ impl Patience {
         }
     }
 
-    /// Whether anything worthwhile has come since this was asked last.
+    /// True when a worthwhile number of new bytes has arrived since the last call.
     pub fn take_worth(&mut self) -> bool {
         std::mem::take(&mut self.is_worthwhile)
     }
@@ -89,7 +89,7 @@ impl Patience {
         Ok(())
     }
 
-    /// How long to wait before the next attempt after one that failed with `error`; none when there should be no
+    /// The delay before the next attempt after one that failed with `error`; none when there should be no
     /// further one. `jitter` is in `0.0..1.0`.
     pub fn next_delay(&self, error: &OriginError, jitter: f64) -> Option<Duration> {
         let attempts = match error.verdict()? {
@@ -111,7 +111,7 @@ impl Patience {
         (self.waited + delay < self.no_progress).then_some(delay)
     }
 
-    /// How long bytes are waited for before the pace is looked at; none where a drip is borne.
+    /// The time that bytes are waited for before the pace is checked; `None` when a drip is tolerated.
     pub fn pace_window(&self) -> Option<Duration> {
         self.drips.map(|drips| WINDOW * (1 << drips.min(MAX_DOUBLINGS)))
     }
@@ -124,12 +124,12 @@ impl Patience {
         self.drips = self.drips.map(|_| 0);
     }
 
-    /// Where ranges are ignored another connection would begin at the first byte.
+    /// Dripping connections are tolerated from now on: where ranges are ignored, another one would begin at the first byte.
     pub fn bear_drips(&mut self) {
         self.drips = None;
     }
 
-    /// Whether waiting until then is within the time allowed without progress.
+    /// True when waiting until `until` stays within the time allowed without progress.
     pub fn bears(&self, until: Instant) -> bool {
         self.waited + until.saturating_duration_since(Instant::now()) < self.no_progress
     }

@@ -1,4 +1,4 @@
-//! Whether registries answer at all: what tools ask before anybody needs a layer.
+//! A check that registries answer at all, which tools make before anybody needs a layer.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,13 +20,13 @@ use crate::transport::{Ask, Lane, Paused};
 pub struct Place {
     /// As image names and credentials files call it.
     pub name: String,
-    /// What a ping asks for.
+    /// The URL that a ping requests.
     pub url: Url,
     pub way: Way,
     endpoint: Endpoint,
 }
 
-/// How a host is reached, as the configuration and the environment have it. No secrets.
+/// The settings with which a host is reached, from the configuration and the environment. No secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Way {
     /// Host and port.
@@ -34,7 +34,7 @@ pub struct Way {
     /// The registries that this is a mirror of.
     pub mirror_of: BTreeSet<String>,
     pub ca_file: Option<PathBuf>,
-    /// Where its credentials come from.
+    /// The source of its credentials.
     pub credentials: String,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Way {
     }
 }
 
-/// What a host said.
+/// A host's response to a ping.
 #[derive(Debug)]
 pub struct Pong {
     /// 200, or 401 where everybody has to log in; anything else is not a registry.
@@ -66,17 +66,17 @@ pub struct Pong {
 }
 
 impl Pong {
-    /// Whether this is how a registry answers.
+    /// True when the status is one that a registry answers with.
     pub fn is_registry(&self) -> bool {
         matches!(self.status, StatusCode::OK | StatusCode::UNAUTHORIZED)
     }
 }
 
 impl Origin {
-    /// Whom a read asks, in this order: the mirrors, then the registry itself.
+    /// The hosts that a read asks, in this order: the mirrors, then the registry itself.
     ///
     /// # Errors
-    /// When `registry` is not a host.
+    /// `registry` is not a host.
     pub async fn places(&self, registry: &str) -> Result<Vec<Place>, OriginError> {
         let mut places = Vec::new();
         for endpoint in self.registries.endpoints(registry)? {
@@ -91,7 +91,7 @@ impl Origin {
     /// Asks a host whether it is there (distribution specification, end-1), once and without credentials.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// The host does not answer.
     pub async fn ping(&self, place: &Place) -> Result<Pong, OriginError> {
         let transport = &self.fetcher.transport;
         let mut patience = Patience::new(self.retry.clone(), transport.timeouts.no_progress);
@@ -109,7 +109,7 @@ impl Origin {
         Ok(Pong { status: reply.status, date })
     }
 
-    /// What in containerd's certs.d is not understood here, with its file.
+    /// The settings in containerd's certs.d that are not understood here, each with its file.
     pub fn certs_faults(&self) -> Vec<String> {
         self.registries.certs_faults()
     }

@@ -23,12 +23,12 @@ use crate::addresses::{Connector, Reach, leads_to};
 /// A proxy's answer to CONNECT has some hundred bytes.
 const MAX_HEAD_BYTES: usize = 8 << 10;
 
-/// What the configuration and the environment say.
+/// The proxy settings from the configuration and the environment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Proxies {
     https: Option<Proxy>,
     http: Option<Proxy>,
-    /// Whom to reach at all, with a proxy or without.
+    /// The hosts that may be reached at all, with a proxy or without.
     pub reach: Reach,
     exempt: Vec<Exempt>,
 }
@@ -136,7 +136,7 @@ impl Proxy {
         Some(Self { base: format!("http://{name}/").parse().ok()?, name, authorization })
     }
 
-    /// How the tunnel is asked for (RFC 9110, section 9.3.6).
+    /// The `CONNECT` request that asks for a tunnel (RFC 9110, section 9.3.6).
     fn connect(&self, target: &str) -> Vec<u8> {
         let mut head = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
         if let Some(authorization) = &self.authorization {
@@ -219,21 +219,21 @@ pub(crate) struct ProxyConnector {
 }
 
 /// A connection to a host or to its proxy.
-pub(crate) struct Stream {
+pub(crate) struct OutboundConnection {
     io: TokioIo<TcpStream>,
     absolute_form: bool,
 }
 
-impl Stream {
+impl OutboundConnection {
     pub fn into_tcp(self) -> TcpStream {
         self.io.into_inner()
     }
 }
 
 impl Service<Uri> for ProxyConnector {
-    type Response = Stream;
+    type Response = OutboundConnection;
     type Error = Box<dyn std::error::Error + Send + Sync>;
-    type Future = Pin<Box<dyn Future<Output = Result<Stream, Self::Error>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<OutboundConnection, Self::Error>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.tcp.poll_ready(context)
@@ -245,7 +245,9 @@ impl Service<Uri> for ProxyConnector {
         let proxy = self.proxies.to(&scheme, &host, target.port_u16()).cloned();
         let Some(proxy) = proxy else {
             let connected = self.tcp.call(target);
-            return Box::pin(async move { Ok(Stream { io: connected.await?, absolute_form: false }) });
+            return Box::pin(
+                async move { Ok(OutboundConnection { io: connected.await?, absolute_form: false }) },
+            );
         };
         // What a name means the proxy decides; the proxy itself is the operator's choice.
         if let Err(refused) = self.tcp.check(&target) {
@@ -260,10 +262,10 @@ impl Service<Uri> for ProxyConnector {
                 Ok(io) => io,
                 Err(error) => return Err(failed(io::Error::other(error)).into()),
             };
-            let Some(tunnel) = tunnel else { return Ok(Stream { io, absolute_form: true }) };
+            let Some(tunnel) = tunnel else { return Ok(OutboundConnection { io, absolute_form: true }) };
             let mut tcp = io.into_inner();
             open_tunnel(&mut tcp, &proxy.connect(&tunnel)).await.map_err(failed)?;
-            Ok(Stream { io: TokioIo::new(tcp), absolute_form: false })
+            Ok(OutboundConnection { io: TokioIo::new(tcp), absolute_form: false })
         })
     }
 }
@@ -296,13 +298,13 @@ async fn open_tunnel(tcp: &mut TcpStream, request: &[u8]) -> io::Result<()> {
     }
 }
 
-impl Connection for Stream {
+impl Connection for OutboundConnection {
     fn connected(&self) -> Connected {
         self.io.connected().proxy(self.absolute_form)
     }
 }
 
-impl Read for Stream {
+impl Read for OutboundConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -312,7 +314,7 @@ impl Read for Stream {
     }
 }
 
-impl Write for Stream {
+impl Write for OutboundConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

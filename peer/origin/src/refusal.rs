@@ -62,7 +62,7 @@ pub(crate) async fn refusal(
     }
 }
 
-/// How long the host asks us to stay away.
+/// The time for which the host asks us to stay away.
 pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     delay(headers.get(RETRY_AFTER)?.to_str().ok()?, SystemTime::now())
 }

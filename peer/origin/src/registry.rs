@@ -24,7 +24,7 @@ const MAX_REPOSITORY_BYTES: usize = 255;
 const HUB: &str = "docker.io";
 const HUB_ENDPOINT: &str = "registry-1.docker.io";
 
-/// Where a registry listens that has no name of its own (the registry image, docker-registry).
+/// The port of a registry that has no name of its own (the registry image, docker-registry).
 const USUAL_PORT: u16 = 5000;
 
 /// One place to ask for the blobs of a registry: itself or a mirror of it.
@@ -69,13 +69,13 @@ impl Endpoint {
         if self.mirror_of.is_some() { Paused::Leave } else { Paused::Wait }
     }
 
-    /// Whether `url` leads to this very host, port and scheme: the only place that may see its credentials.
+    /// True when `url` leads to this very host, port and scheme: the only place that may see its credentials.
     pub fn owns(&self, url: &Url) -> bool {
         self.base.origin() == url.origin()
     }
 }
 
-/// What is known about registries from the configuration.
+/// The settings of registries, from the configuration.
 #[derive(Debug)]
 pub(crate) struct Registries {
     configured: BTreeMap<String, RegistryConfig>,
@@ -92,7 +92,7 @@ impl Registries {
         let trust = Trust::system();
         let mut with_own_ca = HashMap::new();
         for registry in &config.registries {
-            match own_client(registry, &trust, (&config.timeouts, proxies)) {
+            match own_client(registry, &trust, &config.timeouts, proxies) {
                 Ok(Some(client)) => drop(with_own_ca.insert(registry.host.to_ascii_lowercase(), client)),
                 Ok(None) => {}
                 Err(fault) => faults.push(fault),
@@ -109,7 +109,7 @@ impl Registries {
             config.registries.iter().map(|entry| (entry.host.to_ascii_lowercase(), entry.clone())).collect();
         let (timeouts, proxies, default) = (config.timeouts.clone(), proxies.clone(), default_client.clone());
         let certs = CertsDirectory::open(config.certs_directory.clone(), move |host| {
-            let own = listed_client(host, &trust, (&timeouts, &proxies))?;
+            let own = listed_client(host, &trust, &timeouts, &proxies)?;
             Ok(own.unwrap_or_else(|| default.clone()))
         });
         Ok(Self { configured, with_own_ca, default_client, certs, own_mirror: config.own_mirror })
@@ -121,7 +121,7 @@ impl Registries {
         self.with_own_ca.get(&name).unwrap_or(&self.default_client).clone()
     }
 
-    /// What of containerd's certs.d is not followed.
+    /// The settings in containerd's certs.d that are not followed.
     pub fn certs_faults(&self) -> Vec<String> {
         self.certs.now().faults.clone()
     }
@@ -136,7 +136,7 @@ impl Registries {
         }
     }
 
-    /// Where to ask, in this order: the mirrors, then the registry itself.
+    /// The endpoints to ask, in this order: the mirrors, then the registry itself.
     ///
     /// containerd's `distribution.source` labels name a registry without its port. Such a name means the configured
     /// registries that it is the host of, if there are any.
@@ -194,7 +194,7 @@ impl Registries {
         mirrors.chain([self.endpoint(name, None)]).collect()
     }
 
-    /// Whether a host of certs.d is this process: containerd is to ask it, and it the next one.
+    /// True when a host of certs.d is this process: containerd is to ask it, and it the next one.
     fn is_own(&self, listed: &Listed<HttpClient>) -> bool {
         listed.host.url.as_ref().zip(self.own_mirror).is_some_and(|(url, own)| leads_to(url, own))
     }
@@ -283,7 +283,8 @@ pub(crate) fn registry_faults(registries: &[RegistryConfig]) -> Vec<ConfigFault>
 fn own_client(
     registry: &RegistryConfig,
     system: &Trust,
-    (timeouts, proxies): (&Timeouts, &Arc<Proxies>),
+    timeouts: &Timeouts,
+    proxies: &Arc<Proxies>,
 ) -> Result<Option<HttpClient>, ConfigFault> {
     let Some(path) = &registry.ca_file else { return Ok(None) };
     let trust = system
@@ -297,7 +298,8 @@ fn own_client(
 fn listed_client(
     host: &certs::Host,
     system: &Trust,
-    (timeouts, proxies): (&Timeouts, &Arc<Proxies>),
+    timeouts: &Timeouts,
+    proxies: &Arc<Proxies>,
 ) -> Result<Option<HttpClient>, String> {
     let plain = host.files().next().is_none() && !host.skip_verify;
     if plain && host.dial_timeout.is_none() {

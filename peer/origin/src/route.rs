@@ -7,9 +7,9 @@ use crate::error::OriginError;
 use crate::patience::Patience;
 use crate::registry::Endpoint;
 
-/// Whom one read asks, in which order, for how long. A mirror that has failed, for whatever reason, is left for the next one, and the last of
-/// them for the registry itself, which is asked again as long as there is patience. Where that cannot be reached, perhaps by nobody here, the
-/// mirrors that had a passing trouble have another round in between.
+/// The hosts that one read asks, in which order and for how long. A mirror that has failed, for whatever reason, is left for the next
+/// one, and the last of them for the registry itself, which is asked again as long as there is patience. Where that cannot be reached,
+/// perhaps by nobody here, the mirrors that had a passing trouble have another round in between.
 pub(crate) struct Route {
     /// The registry itself is the last.
     endpoints: Vec<Endpoint>,
@@ -18,12 +18,12 @@ pub(crate) struct Route {
     round: VecDeque<usize>,
     /// Those that may be asked in another one.
     again: VecDeque<usize>,
-    /// How many times in a row the registry has to be out of reach for that.
+    /// The number of times in a row that the registry has to be out of reach before the mirrors get another round.
     least_unreached: u32,
     unreached: u32,
     /// The registry at another port, should nobody listen at the usual one.
     elsewhere: Option<Endpoint>,
-    /// Whether it is asked instead.
+    /// True when `elsewhere` is asked instead of the usual port.
     is_elsewhere: bool,
     /// Nobody is asked before this time.
     pause: Option<Instant>,
@@ -68,10 +68,10 @@ impl Route {
         self.endpoints.len() - 1
     }
 
-    /// Whom to ask now, after the pause that the last failure called for.
+    /// The endpoint to ask now, after the pause that the last failure called for.
     ///
     /// # Errors
-    /// When too many attempts were begun and dropped.
+    /// Too many attempts were begun and dropped.
     pub async fn next(&mut self) -> Result<(&Endpoint, &mut Patience), OriginError> {
         if let Some(time) = self.pause {
             self.patience.rest_until(time).await;
@@ -237,7 +237,7 @@ mod tests {
         let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
         let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
         origin.fetcher.transport.hosts.get("localhost").bulk_heads.record(Duration::from_millis(3));
-        let mut route = origin.route(("localhost", "app"), Capability::Pull).await.unwrap();
+        let mut route = origin.route("localhost", "app", Capability::Pull).await.unwrap();
         for _ in 0..3 {
             assert_eq!(route.next().await.unwrap().0.name, "localhost");
             route.after(refused()).unwrap();

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::pace::{Heads, Pace};
+use crate::pace::{Heads, HostThroughput};
 
 /// Hosts that are counted by name. Redirects may name any number of them; the rest share one entry.
 const MAX_HOSTS: usize = 256;
@@ -17,7 +17,7 @@ const PARTS_PER_HOST: usize = 32;
 /// The name of that entry.
 const OTHER_HOSTS: &str = "other";
 
-/// What was asked of each host since the start, in the order of their names.
+/// Statistics of the requests to each host since the start, sorted by host name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OriginStats {
     pub hosts: Vec<HostStats>,
@@ -51,7 +51,7 @@ pub(crate) struct Host {
     pub parts: Arc<Semaphore>,
     pub requests: AtomicU64,
     pub bytes: AtomicU64,
-    pub pace: Pace,
+    pub pace: HostThroughput,
     /// Of blobs: a cache may have to fetch them first.
     pub bulk_heads: Heads,
     pub quick_heads: Heads,
@@ -86,7 +86,7 @@ impl Hosts {
                 quick: Arc::new(Semaphore::new(QUICK_PER_HOST)),
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),
-                pace: Pace::default(),
+                pace: HostThroughput::default(),
                 bulk_heads: Heads::default(),
                 quick_heads: Heads::default(),
                 pause: Mutex::default(),

@@ -25,13 +25,13 @@ pub enum CaFileError {
     NoCertificate(PathBuf),
 }
 
-/// Whom to believe that it is the registry.
+/// The certificates that are accepted as proof that a host is the registry.
 #[derive(Debug, Clone)]
 pub(crate) struct Trust {
     roots: RootCertStore,
     /// The certificates of a caFile, as they are.
     own: Vec<CertificateDer<'static>>,
-    /// Who we are to the registry.
+    /// The client certificate and key that identify us to the registry.
     identity: Option<Arc<Identity>>,
     anybody: bool,
 }
@@ -80,7 +80,7 @@ impl Trust {
         Ok(Self { identity: Some(Arc::new(Identity { chain, key })), ..self })
     }
 
-    /// Whoever answers is believed: somebody has written `skip_verify`.
+    /// Any server is trusted: somebody has configured `skip_verify`.
     pub fn of_anybody(self) -> Self {
         Self { anybody: true, ..self }
     }

@@ -29,7 +29,7 @@ use crate::transport::{Ask, Lane, Transport, host_and_port};
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 /// The longest token in use (a cloud's, with claims) has some 10 KiB.
 const MAX_TOKEN_ANSWER_BYTES: usize = 64 << 10;
-/// What a token lives when the answer does not say so (distribution specification, token authentication).
+/// The lifetime of a token when the answer does not state one (distribution specification, token authentication).
 const DEFAULT_LIFE: Duration = Duration::from_secs(60);
 /// Tokens that claim more, and passwords, are renewed after this, so that a withdrawn credential is noticed.
 pub(crate) const MAX_LIFE: Duration = Duration::from_secs(300);
@@ -53,7 +53,7 @@ struct Key {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct TokenSlot {
     /// One dance per repository at a time; the others wait and take its result.
     turn: Semaphore,
     latest: Mutex<Option<Latest>>,
@@ -61,16 +61,16 @@ struct Slot {
     stale: AtomicU32,
 }
 
-/// What the last dance brought, and what it took.
+/// The outcome of the last token exchange, with the challenge and the credentials that it used.
 #[derive(Debug)]
 struct Latest {
     challenge: Challenge,
     credentials: Option<Credentials>,
-    outcome: Result<Authorization, Refusal>,
+    outcome: Result<Authorization, CachedRefusal>,
 }
 
 #[derive(Debug)]
-struct Refusal {
+struct CachedRefusal {
     error: OriginError,
     until: Instant,
 }
@@ -81,16 +81,16 @@ struct Refusal {
 pub(crate) struct Tokens {
     transport: Arc<Transport>,
     store: CredentialStore,
-    slots: Mutex<LruCache<Key, Arc<Slot>>>,
-    /// What others obtained for us.
+    slots: Mutex<LruCache<Key, Arc<TokenSlot>>>,
+    /// Tokens that others obtained for us.
     granted: Mutex<LruCache<Key, PullToken>>,
     /// For one repository each.
     logins: Mutex<LruCache<Key, Credentials>>,
-    /// Whoever they are of is given nothing that is configured here for its registries.
+    /// True when these tokens are a visitor's, who is given nothing that is configured here for the registries.
     are_a_visitors: bool,
 }
 
-/// Whom a token is for.
+/// The endpoint and the repository that a token is for.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub endpoint: &'a Endpoint,
@@ -122,7 +122,7 @@ impl Tokens {
         Self { are_a_visitors: true, ..Self::new(self.transport.clone(), store.unwrap_or(nobody)) }
     }
 
-    /// What the last dance for this repository brought, while it lives.
+    /// The authorization from the last token exchange for this repository, until it expires.
     pub fn current(&self, target: Target<'_>) -> Option<Authorization> {
         self.slot(target).authorization()
     }
@@ -165,7 +165,7 @@ impl Tokens {
         Ok(latest.as_ref().filter(changed).map(|latest| latest.challenge.clone()))
     }
 
-    /// What [`Self::renew`] brought was refused with `error`. A token is made anew a few times; else the same credentials
+    /// The authorization from [`Self::renew`] was refused with `error`. A token is made anew a few times; else the same credentials
     /// are not tried again for a while.
     pub fn refuse(&self, target: Target<'_>, rejected: &Authorization, error: OriginError) -> OriginError {
         let slot = self.slot(target);
@@ -178,7 +178,8 @@ impl Tokens {
             return again;
         }
         slot.stale.store(0, Ordering::Relaxed);
-        latest_one.outcome = Err(Refusal { error: error.clone(), until: Instant::now() + REFUSAL_LIFE });
+        latest_one.outcome =
+            Err(CachedRefusal { error: error.clone(), until: Instant::now() + REFUSAL_LIFE });
         // The next request goes by what is configured.
         let mut logins = self.logins.lock();
         if latest_one.credentials.is_some()
@@ -189,7 +190,7 @@ impl Tokens {
         error
     }
 
-    /// What [`Self::renew`] brought was taken.
+    /// The authorization from [`Self::renew`] was accepted.
     pub fn taken(&self, target: Target<'_>) {
         self.slot(target).stale.store(0, Ordering::Relaxed);
     }
@@ -220,7 +221,7 @@ impl Tokens {
         (Instant::now() < authorization.expires).then(|| authorization.clone())
     }
 
-    /// Whether `rejected` was granted; it is not tried again then.
+    /// True when `rejected` was a granted token; it is not tried again then.
     pub fn withdraw(&self, target: Target<'_>, rejected: &Authorization) -> bool {
         let mut granted = self.granted.lock();
         let known = granted.peek(&Key::of(target)).is_some_and(|token| token.authorization() == rejected);
@@ -230,12 +231,12 @@ impl Tokens {
         known
     }
 
-    /// Where the credentials for a registry come from, for people.
+    /// The source of the credentials for a registry, described for people.
     pub async fn credentials_source(&self, registry: &str) -> String {
         self.store.source(registry).await
     }
 
-    /// Whether anybody is logged in to the registry here.
+    /// True when anybody is logged in to the registry here.
     pub async fn has_login(&self, target: Target<'_>) -> Result<bool, OriginError> {
         Ok(self.credentials(target).await?.is_some())
     }
@@ -253,14 +254,14 @@ impl Tokens {
             (Challenge::Basic, Some(_)) => None,
             (Challenge::Bearer(bearer), credentials) => {
                 let bearer = Bearer { scope: None, ..bearer.clone() };
-                let request = token_request(target, &bearer, (credentials, self.own_headers(target)))?;
+                let request = token_request(target, &bearer, credentials, self.own_headers(target))?;
                 PullToken::of(fetch_token(&self.transport, target, request, patience).await?)
             }
         };
         Ok(token.map_or(PullAccess::Password, PullAccess::Token))
     }
 
-    /// What the host is always sent, and its token service, too, unless somebody else asks.
+    /// The headers that are always sent to the host and to its token service; none when a visitor asks.
     pub fn own_headers(&self, target: Target<'_>) -> HeaderMap {
         if self.are_a_visitors { HeaderMap::new() } else { target.endpoint.headers.clone() }
     }
@@ -291,15 +292,20 @@ impl Tokens {
             }
             (Challenge::Basic, _) => Err(refused(target)),
             (Challenge::Bearer(bearer), credentials) => {
-                let request = token_request(target, bearer, (credentials, self.own_headers(target)))?;
+                let request = token_request(target, bearer, credentials, self.own_headers(target))?;
                 fetch_token(&self.transport, target, request, patience).await
             }
         }
     }
 
-    fn slot(&self, target: Target<'_>) -> Arc<Slot> {
-        let new =
-            || Arc::new(Slot { turn: Semaphore::new(1), latest: Mutex::default(), stale: AtomicU32::new(0) });
+    fn slot(&self, target: Target<'_>) -> Arc<TokenSlot> {
+        let new = || {
+            Arc::new(TokenSlot {
+                turn: Semaphore::new(1),
+                latest: Mutex::default(),
+                stale: AtomicU32::new(0),
+            })
+        };
         self.slots.lock().get_or_insert(Key::of(target), new).clone()
     }
 }
@@ -314,7 +320,7 @@ impl Key {
     }
 }
 
-impl Slot {
+impl TokenSlot {
     fn authorization(&self) -> Option<Authorization> {
         let latest = self.latest.lock();
         let authorization = latest.as_ref()?.outcome.as_ref().ok()?;
@@ -341,7 +347,7 @@ impl Slot {
     ) {
         let outcome = match outcome {
             Err(error) if error.is_transient() => return,
-            Err(error) => Err(Refusal { error: error.clone(), until: Instant::now() + REFUSAL_LIFE }),
+            Err(error) => Err(CachedRefusal { error: error.clone(), until: Instant::now() + REFUSAL_LIFE }),
             Ok(authorization) => Ok(authorization.clone()),
         };
         *self.latest.lock() = Some(Latest { challenge: challenge.clone(), credentials, outcome });
@@ -383,7 +389,8 @@ struct TokenRequest {
 fn token_request(
     target: Target<'_>,
     bearer: &Bearer,
-    (credentials, mut headers): (Option<Credentials>, HeaderMap),
+    credentials: Option<Credentials>,
+    mut headers: HeaderMap,
 ) -> Result<TokenRequest, OriginError> {
     let mut url = realm(target.endpoint, &bearer.realm)?;
     let own_scope = format!("repository:{}:pull", target.repository);

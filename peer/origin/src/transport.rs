@@ -68,14 +68,14 @@ pub(crate) struct Transport {
     pub max_retry_after: Duration,
 }
 
-/// What to do where the host has asked us to stay away.
+/// The action to take when the host has asked us to stay away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Paused {
     Wait,
     Leave,
 }
 
-/// Which of a host's connection slots a request takes.
+/// The kind of connection slot that a request takes at a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     Bulk,
@@ -94,7 +94,7 @@ pub(crate) struct Ask<'a> {
 }
 
 pub(crate) struct Reply {
-    /// Who answered, with the port where it is not the scheme's own.
+    /// The host that answered, with the port where it is not the scheme's own.
     pub host: String,
     pub status: StatusCode,
     pub headers: HeaderMap,
@@ -114,8 +114,14 @@ impl Transport {
             host.pause_until(Instant::now() + pause.min(self.max_retry_after));
         }
         let idle = self.timeouts.idle;
-        let body =
-            Body { incoming, host, idle, waited: Duration::ZERO, window: Window::default(), _slot: slot };
+        let body = Body {
+            incoming,
+            host,
+            idle,
+            waited: Duration::ZERO,
+            window: SpeedWindow::default(),
+            _slot: slot,
+        };
         Ok(Reply { host: name, status: head.status, headers: head.headers, body })
     }
 
@@ -204,14 +210,14 @@ pub(crate) struct Body {
     idle: Duration,
     /// For the next bytes, so far.
     waited: Duration,
-    window: Window,
+    window: SpeedWindow,
     _slot: OwnedSemaphorePermit,
 }
 
-/// What has come since the pace was last looked at, and how long it was waited for. Time that the reader takes does not
+/// The bytes that have arrived since the pace was last checked, and the time spent waiting for them. Time that the reader takes does not
 /// count.
 #[derive(Debug, Default)]
-struct Window {
+struct SpeedWindow {
     bytes: u64,
     waited: Duration,
 }
@@ -260,7 +266,7 @@ impl Body {
 
     /// At the end of a window: keeps what the host gave, and lets go of a connection that drips.
     fn look_at_pace(&mut self, patience: &mut Patience) -> Result<(), BodyFault> {
-        let Window { bytes, waited } = std::mem::take(&mut self.window);
+        let SpeedWindow { bytes, waited } = std::mem::take(&mut self.window);
         let rate = (bytes as f64 / waited.as_secs_f64().max(0.001)) as u64;
         let floor = self.host.pace.floor();
         self.host.pace.record(rate);

@@ -1,4 +1,5 @@
-//! What is done for the store without being asked: damage is found and mended.
+//! Unprompted upkeep of the store: damage is found and mended.
 
+pub mod dedup;
 pub mod scrub;
 pub mod written;

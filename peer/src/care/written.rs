@@ -1,4 +1,4 @@
-//! What the disk has refused after it was kept; and what is held in memory of layers that nobody uses.
+//! Periodic care for writes that the disk refused after they were accepted, and for the memory held by layers that nobody uses.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,21 +7,21 @@ use std::time::Duration;
 use d7y_store::{Layer, Scrub, Store, Unwritten};
 
 use crate::engine::bring::Lost;
+use crate::engine::entry::Engine;
 use crate::engine::failure::chain;
-use crate::engine::layers::Layers;
 
 /// Between one look and the next. By then the kernel has written most of it by itself: dirty pages expire after 30 s.
 const EVERY: Duration = Duration::from_secs(60);
 
 /// Waits, from time to time, for the disk to take what was kept, and looks at what it has refused: that is mended, or no
 /// longer believed and fetched. Never ends.
-pub async fn watch(layers: Arc<Layers>) {
+pub async fn watch(engine: Arc<Engine>) {
     let mut refused_before = HashSet::new();
     loop {
         tokio::time::sleep(EVERY).await;
-        layers.store.rest(EVERY);
-        for layer in layers.store.layers().into_iter().filter(|layer| layer.has_written()) {
-            let (store, written) = (layers.store.clone(), layer.clone());
+        engine.store.rest(EVERY);
+        for layer in engine.store.layers().into_iter().filter(|layer| layer.has_written()) {
+            let (store, written) = (engine.store.clone(), layer.clone());
             let looked = tokio::task::spawn_blocking(move || write_out(&store, &written)).await;
             let Ok(Some(lost)) = looked else {
                 refused_before.remove(&layer.digest());
@@ -29,7 +29,7 @@ pub async fn watch(layers: Arc<Layers>) {
             };
             // Once: a disk that goes on refusing would be given the same again every minute. Readers still ask.
             if refused_before.insert(layer.digest())
-                && let Err(error) = layers.refetch(&layer, lost).await
+                && let Err(error) = engine.refetch(&layer, lost).await
             {
                 tracing::warn!(layer = %layer.digest(), error = chain(&error), "what the disk has refused is not fetched yet");
             }
@@ -37,7 +37,7 @@ pub async fn watch(layers: Arc<Layers>) {
     }
 }
 
-/// What is lost, where the disk has refused anything.
+/// Writes a layer out and returns the lost chunks, if the disk has refused any.
 fn write_out(store: &Arc<Store>, layer: &Arc<Layer>) -> Option<Lost> {
     let Unwritten { error, chunks } = layer.write_out()?;
     tracing::warn!(layer = %layer.digest(), chunks = chunks.len(), %error, "the disk has refused what was kept of a layer; it is looked at again");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use d7y_chassis::tasks::Tasks;
 use d7y_identity::Identity;
 use d7y_manager_client::{Asking, Discovered, ManagerConfig, Member};
+use d7y_peer_core::{Event, SessionState};
 use d7y_proto::manager::{Kind, Register};
 use d7y_proto::scheduler::{self, Announce};
 use tokio::sync::{Notify, mpsc, watch};
@@ -16,16 +17,17 @@ use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
 use crate::engine::cluster::Cluster;
 use crate::engine::metrics::Metrics;
-use crate::engine::seeds::Seeds;
+use crate::engine::seeds::SeedBook;
 use crate::start::{supervise, supervise_until_closing};
 
 /// Orders that wait.
 const ORDER_QUEUE: usize = 64;
 
-/// What talks to scheduler and manager once it has begun.
+/// The peer's client of scheduler and manager, which talks to them once it is started.
 pub struct Control {
     identity: Identity,
     cluster: Arc<Cluster>,
+    pub seeds: Arc<SeedBook>,
     announce: Announce,
     /// host:port of the configured scheduler; empty without one.
     scheduler: String,
@@ -66,15 +68,19 @@ impl Control {
             member: (config.role == Role::Seed)
                 .then(|| (config.manager.clone(), register(config, &announce))),
         });
-        let seeds =
-            Seeds::new(identity.clone(), announce.address.clone(), config.seeds.clone(), discovered.clone());
-        let cluster =
-            Arc::new(Cluster::new(peer_id.clone(), config.role.into(), Arc::new(seeds), metrics.clone()));
+        let seeds = SeedBook::new(
+            identity.clone(),
+            announce.address.clone(),
+            config.seeds.clone(),
+            discovered.clone(),
+        );
+        let cluster = Arc::new(Cluster::new(metrics.clone()));
         let scheduler = config.scheduler.address.clone();
         let identity = identity.clone();
         let this = Self {
             identity,
             cluster: cluster.clone(),
+            seeds: Arc::new(seeds),
             announce,
             scheduler,
             discovered,
@@ -84,7 +90,7 @@ impl Control {
         (cluster, this)
     }
 
-    /// What the manager says, from now on.
+    /// A subscription to the manager's answers; nothing without a manager.
     pub fn discovered(&self) -> Option<watch::Receiver<Discovered>> {
         self.manager.as_ref().map(|manager| manager.known.subscribe())
     }
@@ -104,10 +110,11 @@ impl Control {
                 );
             }
         }
-        supervise(tasks, "seeds", self.cluster.seeds().clone().learn());
+        supervise(tasks, "seeds", self.seeds.learn());
         let (send_orders, orders) = mpsc::channel(ORDER_QUEUE);
         if is_scheduled {
             let (cluster, closing) = (self.cluster.clone(), tasks.shutdown().closing());
+            let fetcher = observed.engine.fetcher.clone();
             let session = Session {
                 identity: self.identity,
                 cluster: self.cluster,
@@ -121,7 +128,9 @@ impl Control {
             };
             supervise(tasks, "scheduler session", async move {
                 closing.run_until_cancelled(session.run()).await;
-                cluster.leave();
+                // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.
+                cluster.end_session();
+                fetcher.feed(Event::Session(SessionState::Left)).await;
             });
         }
         orders

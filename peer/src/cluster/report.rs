@@ -1,4 +1,4 @@
-//! What people at the manager's console see of this peer.
+//! This peer's report for the manager's console.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -6,26 +6,25 @@ use std::sync::Arc;
 use d7y_chassis::metrics::Health;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
 use d7y_store::Layer;
-use d7y_types::Content;
 
 use crate::daemon::DAEMON;
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 use crate::engine::metrics::{BySource, Source};
 
 const MAX_NAME_CHARS: usize = 256;
 
 #[derive(Clone)]
 pub struct Observed {
-    pub layers: Arc<Layers>,
+    pub engine: Arc<Engine>,
     pub health: Health,
 }
 
 impl Observed {
     /// Never waits for the store: a heartbeat carries them.
     pub fn vitals(&self) -> Vitals {
-        let metrics = &self.layers.metrics;
+        let metrics = &self.engine.metrics;
         let from = |source| metrics.received_bytes.get(&BySource { source }).map_or(0, |bytes| bytes.get());
-        let doubted = self.layers.origin_reads.trust.doubted_seeds().into_iter().next();
+        let doubted = self.engine.origin_reads.trust.doubted_seeds().into_iter().next();
         Vitals {
             version: DAEMON.version.to_owned(),
             traffic: Some(Traffic {
@@ -47,10 +46,10 @@ impl Observed {
         let this = self.clone();
         let (of_store, starts) = tokio::join!(
             tokio::task::spawn_blocking(move || this.of_store()),
-            self.layers.cluster.starts.ask()
+            self.engine.cluster.starts.ask()
         );
         let parents = self
-            .layers
+            .engine
             .metrics
             .tally
             .parents()
@@ -62,29 +61,28 @@ impl Observed {
     }
 
     fn of_store(&self) -> Report {
-        let mut all = self.layers.store.layers();
+        let mut all = self.engine.store.layers();
         all.sort_by_cached_key(|task| Reverse((task.last_use(), task.digest())));
         let tasks = all.iter().take(Report::MAX_TASKS).map(|task| self.task(task)).collect();
         Report { tasks, task_count: all.len() as u64, ..Report::default() }
     }
 
     fn task(&self, task: &Layer) -> Task {
-        let name = match task.reference() {
-            Content::Layer(layer) => format!("{}/{}", layer.registry, layer.repository),
+        let content = task.reference();
+        let name = match content.is_verbatim() {
+            false => format!("{}/{}", content.host(), content.repository()),
             // A path may be all that protects a file.
-            Content::File(file) => file
-                .without_query()
-                .parse::<http::Uri>()
-                .unwrap_or_default()
+            true => content
                 .host()
-                .unwrap_or_default()
-                .to_owned(),
+                .parse::<http::uri::Authority>()
+                .map(|at| at.host().to_owned())
+                .unwrap_or_default(),
         };
         let present = std::cmp::max_by_key(task.readable(), task.shareable(), |bits| bits.count());
-        let received = self.layers.metrics.tally.of(task.digest());
+        let received = self.engine.metrics.tally.of(task.digest());
         Task {
             id: task.digest().to_string(),
-            is_layer: matches!(task.reference(), Content::Layer(_)),
+            is_layer: !content.is_verbatim(),
             name: name.chars().take(MAX_NAME_CHARS).collect(),
             bytes: task.content_bytes(),
             pieces: task.chunk_count(),

@@ -9,10 +9,13 @@ use std::time::Duration;
 use d7y_chassis::Backoff;
 use d7y_identity::{Component, Identity};
 use d7y_manager_client::Discovered;
+use d7y_peer_core::{Event, Lease, Parent, Plan, SessionState, TaskEvent};
+use d7y_proto::scheduler::Assignment;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{
     Announce, EndPreheat, PeerMessage, Preheat, PullGrant, SchedulerMessage, peer_message, scheduler_message,
 };
+use d7y_types::Sha256Digest;
 use prost::Message;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Interval};
@@ -40,17 +43,17 @@ pub struct Session {
     pub announce: Announce,
     /// host:port of the scheduler; empty to take the manager's word.
     pub scheduler: String,
-    /// What the manager says, if there is one.
+    /// The manager's answers, if there is a manager.
     pub discovered: watch::Receiver<Discovered>,
     /// Has the manager asked again.
     pub ask_manager: Arc<Notify>,
     pub orders: mpsc::Sender<Order>,
 }
 
-/// What the scheduler wants on this peer's disk.
+/// An order from the scheduler about the content of this peer's disk.
 #[derive(Debug)]
 pub enum Order {
-    /// What opens layers for a while.
+    /// A grant that opens layers for a limited time.
     Grant(PullGrant),
     Preheat(Preheat),
     End(EndPreheat),
@@ -58,7 +61,7 @@ pub enum Order {
     Anew,
 }
 
-/// Why there is no session.
+/// The reason why there is no session.
 enum SessionError {
     /// Another peer has this one's id.
     Taken(String),
@@ -84,6 +87,7 @@ impl Session {
             let began = Instant::now();
             let ended = self.speak(&scheduler).await;
             let was_heard = self.cluster.end_session();
+            self.tell(Event::Session(SessionState::Ended)).await;
             match ended {
                 Ok(()) => {}
                 Err(SessionError::Taken(error)) if !taken => {
@@ -142,6 +146,7 @@ impl Session {
         let _ = send.try_send(message(peer_message::Message::Announce(self.announce.clone())));
         self.order(Order::Anew).await;
         self.cluster.begin_session();
+        self.tell(Event::Session(SessionState::Begun)).await;
         let mut client = SchedulerClient::new(channel);
         let answer = client.session(ReceiverStream::new(outbound)).await?;
         let mut inbound = answer.into_inner();
@@ -188,6 +193,7 @@ impl Session {
     async fn hear(&self, message: SchedulerMessage, heartbeat: &mut Interval) {
         match message.message {
             Some(scheduler_message::Message::Welcome(welcome)) => {
+                self.tell(Event::Session(SessionState::Heard)).await;
                 self.cluster.is_heard();
                 // Traffic is counted from the first one on.
                 self.cluster.beat();
@@ -199,12 +205,18 @@ impl Session {
                 *heartbeat = tokio::time::interval_at(Instant::now() + every, every);
             }
             Some(scheduler_message::Message::Assignment(assignment)) => {
-                if let Some((task, parents)) = self.cluster.hear_assignment(assignment) {
-                    self.observed.layers.fetcher.set_parents(task, parents).await;
+                if let Some(task) = digest(&assignment.task) {
+                    self.tell(Event::Task(
+                        task,
+                        TaskEvent::Assigned(plan_of(assignment, self.identity.name())),
+                    ))
+                    .await;
                 }
             }
             Some(scheduler_message::Message::Trace(trace)) => {
-                self.cluster.hear_trace(&trace.image, trace.body);
+                if let Some(image) = digest(&trace.image) {
+                    self.cluster.hear_trace(image, trace.body);
+                }
             }
             Some(scheduler_message::Message::Inspect(_)) => self.inspected.notify_one(),
             Some(scheduler_message::Message::Grant(grant)) => self.order(Order::Grant(grant)).await,
@@ -214,8 +226,39 @@ impl Session {
         }
     }
 
+    async fn tell(&self, event: Event) {
+        self.observed.engine.fetcher.feed(event).await;
+    }
+
     async fn order(&self, order: Order) {
         // The preheater ends with the peer.
         let _ = self.orders.send(order).await;
     }
+}
+
+fn digest(raw: &[u8]) -> Option<Sha256Digest> {
+    raw.try_into().ok().map(Sha256Digest)
+}
+
+/// The ingester first: while it reads the layer it is the only one that has anything.
+fn plan_of(assignment: Assignment, me: &str) -> Plan {
+    let mut plan = Plan { ingest: assignment.ingest_yourself, leased: true, ..Plan::default() };
+    let fallback = assignment.fallback.as_ref().map(|parent| parent.peer_id.as_str());
+    if fallback == Some(me) {
+        plan.lease = Lease::Myself;
+    }
+    let named = assignment.ingester.iter().chain(&assignment.parents).chain(&assignment.fallback);
+    for named in named.filter(|parent| parent.peer_id != me) {
+        let parent = Parent {
+            address: named.address.as_str().into(),
+            seed: named.role() == d7y_proto::scheduler::Role::Seed,
+        };
+        if fallback == Some(named.peer_id.as_str()) {
+            plan.lease = Lease::Other(parent.clone());
+        }
+        if !plan.ask.iter().any(|known| known.address == parent.address) {
+            plan.ask.push(parent);
+        }
+    }
+    plan
 }

@@ -6,11 +6,8 @@ use d7y_image::Chunk;
 use d7y_store::{Layer, Recovered, Scrubbed, StoreError};
 use d7y_types::{ByteRange, Caller, Lane};
 
+use crate::engine::entry::Engine;
 use crate::engine::fetch::{Brought, FetchError, Giver, unreadable};
-use crate::engine::layers::Layers;
-
-/// So many times the patience of a node what the disk lost is waited for: it stays wanted afterwards, behind everything else.
-const REFETCH: u32 = 12;
 
 /// Chunks that were no longer here as they were.
 #[derive(Debug, Default)]
@@ -33,7 +30,7 @@ impl Lost {
     }
 }
 
-impl Layers {
+impl Engine {
     /// Makes a range of the device readable: from what this node has of it, else from the swarm. Has no end of its own: the
     /// caller drops it at the read's deadline.
     pub async fn make_readable(
@@ -113,14 +110,12 @@ impl Layers {
         lost.mended.iter().for_each(|number| self.haves.announce(layer.pack(), *number));
         if !lost.frames.is_empty() {
             self.fetcher.refetch(layer.clone(), lost.frames).await;
-            self.find_parents(layer).await;
         }
         if lost.data.is_empty() {
             return Ok(());
         }
         self.engage(layer).await;
-        self.find_parents(layer).await;
-        let deadline = self.config.origin_fallback_after * REFETCH;
+        let deadline = self.config.policy().refetch_within();
         let fetched = tokio::time::timeout(deadline, self.fetcher.ensure(layer, lost.data, None)).await;
         fetched.map_err(|_| FetchError::Deadline)?.map(drop)
     }
@@ -128,8 +123,7 @@ impl Layers {
     /// Replaces a damaged index: from another peer that has the layer, else the layer goes and is opened anew when it is
     /// wanted. False when neither can be done, because it is mounted and nobody else has it.
     pub async fn replace_index(&self, layer: &Arc<Layer>) -> Result<bool, StoreError> {
-        self.cluster.plan(layer.digest()).await;
-        for parent in self.cluster.parents(layer.digest()) {
+        for parent in self.fetcher.holders(layer.digest()).await {
             match self.upstream.receive_index(&parent.address, layer).await {
                 Ok(()) => return Ok(true),
                 Err(failure) => {
@@ -142,7 +136,7 @@ impl Layers {
         tokio::task::spawn_blocking(move || store.drop_damaged(&damaged)).await.unwrap_or(Ok(false))
     }
 
-    /// What of these chunks is not on this disk after all, and whether another layer had one of the others.
+    /// Returns those of the chunks that are not on this disk after all, and true if dedup took any of the rest from another layer.
     async fn recover(&self, layer: &Arc<Layer>, numbers: Vec<u32>) -> (Vec<u32>, bool) {
         let (store, known, asked) = (self.store.clone(), layer.clone(), numbers.clone());
         let recover = move || asked.iter().map(|number| store.recover(&known, *number)).collect::<Vec<_>>();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use d7y_image::LayerIndex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What all of them may take together. The largest is taken alone.
+/// The memory that all indexes being decoded may take together. The largest is decoded alone.
 const MOST_MIB: u32 = 128;
 
 /// The indexes of an image come together, and each may be as large as all may be: one waits for the other.

@@ -18,8 +18,8 @@ use ring::digest::{Context, SHA256};
 
 use crate::engine::clock;
 use crate::engine::content::IsAlive;
+use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, chain};
-use crate::engine::layers::Layers;
 use crate::engine::metrics::Source;
 use crate::engine::reader::{self, Part};
 
@@ -27,7 +27,7 @@ use crate::engine::reader::{self, Part};
 const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 pub struct Deliveries {
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     forwarder: Arc<Forwarder>,
     patience: Duration,
     /// Hosts with a file of which the swarm did not even begin.
@@ -48,12 +48,12 @@ pub enum Unshared {
 }
 
 impl Deliveries {
-    pub fn new(layers: Arc<Layers>, forwarder: Arc<Forwarder>) -> Arc<Self> {
-        let patience = layers.config.policy().patience_of_programs();
+    pub fn new(engine: Arc<Engine>, forwarder: Arc<Forwarder>) -> Arc<Self> {
+        let patience = engine.config.policy().patience_of_programs();
         let (silent, spoiled) =
             (Mutex::new(LruCache::new(MAX_FAULTS)), Mutex::new(LruCache::new(MAX_FAULTS)));
         Arc::new(Self {
-            layers,
+            engine,
             forwarder,
             patience,
             silent,
@@ -78,7 +78,7 @@ impl Deliveries {
             all: self.clone(),
             delivery: Delivery::new(range, self.patience, clock::now()),
             swarm: stream::pending().boxed(),
-            is_alive: self.layers.signs_of(file.task()),
+            is_alive: self.engine.signs_of(file.task()),
             has_begun: false,
             origin: None,
             origin_bytes: 0,
@@ -105,7 +105,7 @@ impl Deliveries {
     }
 
     pub fn unshared(&self, file: &FileRef, range: ByteRange) -> Option<Unshared> {
-        let Layers { store, openings, .. } = &*self.layers;
+        let Engine { store, openings, .. } = &*self.engine;
         match file.version.bytes? {
             _ if store.layer(file.task()).is_some() || openings.running(file.task()).is_some() => None,
             size if size > store.usage().limit_bytes => Some(Unshared::TooLarge),
@@ -115,7 +115,7 @@ impl Deliveries {
 
     /// True when all of the file is on this node.
     pub fn is_here(&self, task: TaskId) -> bool {
-        self.layers.store.has_whole(task)
+        self.engine.store.has_whole(task)
     }
 
     /// True when a program may hold a wrong beginning of the file, and must not be given the rest alone.
@@ -139,7 +139,7 @@ struct Download {
     hash: Option<Context>,
 }
 
-enum Event {
+enum Stir {
     Swarm(Option<Result<Part, OpenFailure>>),
     Stalled,
     Origin(Option<io::Result<(u64, Bytes)>>),
@@ -156,21 +156,19 @@ impl Download {
                 }
                 Await::Swarm(patience) => {
                     self.origin = None;
-                    tokio::time::timeout(patience, self.swarm.next())
-                        .await
-                        .map_or(Event::Stalled, Event::Swarm)
+                    tokio::time::timeout(patience, self.swarm.next()).await.map_or(Stir::Stalled, Stir::Swarm)
                 }
                 Await::Origin(rest) => {
                     let origin = self.origin.take().unwrap_or_else(|| self.ask_origin(rest));
                     tokio::select! {
                         biased;
-                        part = self.swarm.next() => Event::Swarm(part),
-                        part = self.origin.insert(origin).next() => Event::Origin(part),
+                        part = self.swarm.next() => Stir::Swarm(part),
+                        part = self.origin.insert(origin).next() => Stir::Origin(part),
                     }
                 }
             };
-            if let Event::Origin(Some(Ok((_, bytes)))) = &event {
-                self.all.layers.rates.back_to_source.pay(bytes.len()).await;
+            if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
+                self.all.engine.rates.back_to_source.pay(bytes.len()).await;
             }
             if let Some(bytes) = self.apply(event).filter(|bytes| !bytes.is_empty()) {
                 return self.check(bytes).await.map(Some);
@@ -178,10 +176,10 @@ impl Download {
         }
     }
 
-    fn apply(&mut self, event: Event) -> Option<Bytes> {
+    fn apply(&mut self, event: Stir) -> Option<Bytes> {
         let url = self.file.without_query();
         match event {
-            Event::Swarm(Some(Ok(Part::Bytes(at, bytes)))) => {
+            Stir::Swarm(Some(Ok(Part::Bytes(at, bytes)))) => {
                 (self.has_begun, self.origin) = (true, None);
                 let new = bytes.slice(self.delivery.swarm_brought(at, bytes.len()));
                 if new.is_empty() {
@@ -189,10 +187,10 @@ impl Download {
                 }
                 return Some(new);
             }
-            Event::Swarm(Some(Ok(Part::FarAhead)))
+            Stir::Swarm(Some(Ok(Part::FarAhead)))
                 if self.has_begun || self.all.wanted_whole.lock().get(&self.file.task()).is_some() => {}
-            Event::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => self.delivery.stalled(Stall::Silent),
-            Event::Swarm(ended) => {
+            Stir::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => self.delivery.stalled(Stall::Silent),
+            Stir::Swarm(ended) => {
                 let error = ended.and_then(Result::err).map(|failure| failure.message);
                 tracing::warn!(
                     url,
@@ -202,7 +200,7 @@ impl Download {
                 self.swarm = stream::pending().boxed();
                 self.delivery.swarm_failed();
             }
-            Event::Stalled => {
+            Stir::Stalled => {
                 let stall = if (self.is_alive)() { Stall::AtWork } else { Stall::Silent };
                 if self.origin_bytes == 0 {
                     tracing::warn!(
@@ -217,13 +215,13 @@ impl Download {
                 self.delivery.stalled(stall);
             }
             // It was asked for less than is wanted of it by now.
-            Event::Origin(None) => self.origin = None,
-            Event::Origin(Some(Ok((at, bytes)))) => {
+            Stir::Origin(None) => self.origin = None,
+            Stir::Origin(Some(Ok((at, bytes)))) => {
                 self.origin_bytes += bytes.len() as u64;
-                self.all.layers.metrics.received(Source::origin, bytes.len() as u64);
+                self.all.engine.metrics.received(Source::origin, bytes.len() as u64);
                 return Some(bytes.slice(self.delivery.origin_brought(at, bytes.len())));
             }
-            Event::Origin(Some(Err(error))) => {
+            Stir::Origin(Some(Err(error))) => {
                 tracing::warn!(url, error = chain(&error), "the origin does not give the rest of a file");
                 self.origin = None;
                 self.delivery.origin_failed(clock::now());
@@ -234,12 +232,12 @@ impl Download {
 
     /// From the byte on that the program lacks.
     fn ask_swarm(&mut self) {
-        let file = Content::File(self.file.clone());
-        self.swarm = reader::read(self.all.layers.clone(), file, self.access.clone(), self.delivery.rest());
+        let file = Content::from(self.file.clone());
+        self.swarm = reader::read(self.all.engine.clone(), file, self.access.clone(), self.delivery.rest());
     }
 
     fn ask_origin(&self, rest: ByteRange) -> BoxStream<'static, io::Result<(u64, Bytes)>> {
-        self.all.layers.metrics.hedged_downloads.inc();
+        self.all.engine.metrics.hedged_downloads.inc();
         let (forwarder, file, access) = (self.all.forwarder.clone(), self.file.clone(), self.access.clone());
         async move { forwarder.read(&file, &access, rest).await }.try_flatten_stream().boxed()
     }
@@ -264,7 +262,7 @@ impl Download {
             "a file has another digest than its origin says; it is cut off"
         );
         self.all.spoiled.lock().put(self.file.task(), ());
-        let store = self.all.layers.store.clone();
+        let store = self.all.engine.store.clone();
         if let Some(bad) = store.layer(self.file.task()).filter(|_| self.origin_bytes == 0) {
             let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&bad)).await;
         }

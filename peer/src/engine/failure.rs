@@ -1,4 +1,4 @@
-//! Why a layer could not be opened, and how each side hears of it.
+//! The failures of opening a layer, and their form for each side that hears of them.
 
 use d7y_image::{BuildError, Fault};
 use d7y_origin::OriginError;
@@ -6,7 +6,7 @@ use d7y_proto::local::Reason;
 
 pub use d7y_types::{FailureCode, OpenFailure, chain};
 
-/// How the snapshotter hears of it.
+/// The failure as it is reported to the snapshotter.
 pub fn reason(failure: &OpenFailure) -> Reason {
     match failure.code {
         FailureCode::Internal | FailureCode::Untrusted | FailureCode::Changed => Reason::Internal,

@@ -6,20 +6,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::TrustError;
-use d7y_peer_core::{Opening, Parent, Refusal, Sign};
+use d7y_peer_core::policy::LONGEST_CHAIN;
+use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
 use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
-use d7y_types::{Content, FailureCode};
+use d7y_types::{Content, FailureCode, Moment, TaskId};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::clock;
 use crate::engine::decoding::Decoding;
 use crate::engine::failure::{OpenFailure, chain};
+use crate::engine::fetch::Fetcher;
 use crate::engine::metrics::{Metrics, Source};
 use crate::engine::openings::{Reporter, WORKING_EVERY};
 use crate::engine::rates::Rates;
-use crate::engine::seeds::Seeds;
+use crate::engine::seeds::SeedBook;
 use crate::engine::staged::Staged;
 use crate::engine::trust::Trust;
 
@@ -27,16 +29,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A parent that is at work says so; one that hangs, or follows a peer that does, is given up.
 const IDLE_TIMEOUT: Duration = WORKING_EVERY.saturating_mul(5);
 
-/// Peers that receive a layer one from the other: more are not what any scheduler makes of them.
-const LONGEST_CHAIN: usize = 32;
+/// Of many pieces in a row the core hears this often.
+const SIGN_EVERY: Duration = Duration::from_millis(100);
 
 /// The opening of a task at a parent.
 struct Following<'a> {
-    parent: &'a Parent,
+    task: TaskId,
     reporter: &'a Reporter,
-    opening: &'a mut Opening,
-    /// Where to say who has the pieces; gone once that was said.
+    /// The way to say who has the pieces; gone once that was said.
     relay: Option<oneshot::Sender<String>>,
+    /// The last sign of life that the core was told.
+    told: Option<(Sign, Moment)>,
 }
 
 #[derive(Clone)]
@@ -44,17 +47,18 @@ pub struct Upstream {
     pub identity: Identity,
     pub store: Arc<Store>,
     pub trust: Arc<Trust>,
-    pub seeds: Arc<Seeds>,
+    pub seeds: Arc<SeedBook>,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
-    /// Whether all of a task is fetched, and not only what is read.
+    /// True when all of a task is fetched, not only the parts that are read.
     pub background: bool,
     pub decoding: Decoding,
+    pub fetcher: Fetcher,
 }
 
-/// Why a peer that was asked does not read a layer again.
+/// The reason why a peer that was asked does not go back to source for a layer.
 #[derive(Debug, thiserror::Error)]
-pub enum NoRefill {
+pub enum NoConsent {
     #[error("{0}")]
     Refused(String),
     /// It was not reached, or gave no answer.
@@ -66,7 +70,7 @@ fn unreachable(error: ClientError) -> OpenFailure {
     OpenFailure::new(FailureCode::Unavailable, chain(&error))
 }
 
-fn gives_up(why: &str) -> Refusal {
+pub fn gives_up(why: &str) -> Refusal {
     Refusal::Failed(OpenFailure::new(FailureCode::Unavailable, why))
 }
 
@@ -75,20 +79,20 @@ impl Upstream {
     pub async fn receive(
         &self,
         parent: &Parent,
-        (content, grant): (&Content, Option<Grant>),
+        content: &Content,
+        grant: Option<Grant>,
         reporter: &Reporter,
-        opening: &mut Opening,
     ) -> Result<Arc<Layer>, Refusal> {
         // Of a file some pieces may be here.
-        let begun = match content {
-            Content::File(_) => Some(self.stage(parent, content, reporter).await?),
-            Content::Layer(_) => None,
+        let begun = match content.is_verbatim() {
+            true => Some(self.stage(parent, content, reporter).await?),
+            false => None,
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
         let open = Open { from, grant, relay: self.relay(content), ..Open::new(content) };
         let connected = OpenStream::connect(&*parent.address, &self.identity, &open, CONNECT_TIMEOUT).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
-        opening.reached(parent, clock::now());
+        self.tell(content.task(), Headway::Reached).await;
         let id = stream.peer_id().clone();
         self.seeds.heard(&parent.address, &id);
         if id == *self.identity.name() {
@@ -103,7 +107,7 @@ impl Upstream {
         let (name, named) = oneshot::channel();
         let enough = CancellationToken::new();
         let followed = async {
-            let following = Following { parent, reporter, opening, relay: Some(name) };
+            let following = Following { task: content.task(), reporter, relay: Some(name), told: None };
             let sealed = self.follow(following, &mut stream, &mut staged).await;
             enough.cancel();
             sealed
@@ -112,16 +116,15 @@ impl Upstream {
         self.take(parent, content, staging, sealed?).await
     }
 
-    /// Where this peer passes on what it is sent; nothing where it is not to have pieces before it is asked for them: it takes them slowly
-    /// on purpose, fetches only what is read, or has most of them from another version of the image.
+    /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked: it is rate-limited,
+    /// fetches only what is read, or has most of them from another version of the image.
     fn relay(&self, content: &Content) -> Option<String> {
-        let wants_all = match content {
-            Content::File(_) => true,
-            Content::Layer(layer) => {
-                let is_of_image = |known: &Content| matches!(known, Content::Layer(known) if known.repository == layer.repository && known.registry == layer.registry);
-                self.background && !self.store.layers().iter().any(|known| is_of_image(known.reference()))
-            }
+        let is_of_image = |known: &Content| {
+            !known.is_verbatim()
+                && (known.host(), known.repository()) == (content.host(), content.repository())
         };
+        let wants_all = content.is_verbatim()
+            || (self.background && !self.store.layers().iter().any(|known| is_of_image(known.reference())));
         let takes_all = wants_all && self.rates.portion(content.task()).is_none();
         takes_all.then(|| self.seeds.own_address().to_owned())
     }
@@ -133,7 +136,7 @@ impl Upstream {
         stream: &mut OpenStream,
         staged: &mut Staged,
     ) -> Result<Bytes, Refusal> {
-        let Following { parent, reporter, opening, relay } = &mut following;
+        let Following { task, reporter, relay, told } = &mut following;
         let id = stream.peer_id().clone();
         loop {
             let said = stream.next(IDLE_TIMEOUT).await;
@@ -145,18 +148,16 @@ impl Upstream {
                     self.rates.download.pay(frame.len()).await;
                     self.rates.pay(staged.staging.reference().task(), frame.len() as u64).await;
                     let sign = staged.push(number, &record, frame).await?;
-                    if opening.sign(parent, sign, clock::now()) {
-                        reporter.supplied();
+                    let is_told =
+                        |(last, at): (Sign, Moment)| last == sign && clock::now().since(at) < SIGN_EVERY;
+                    if !told.is_some_and(is_told) {
+                        *told = Some((sign, clock::now()));
+                        self.tell(*task, Headway::Sign(sign)).await;
                     }
                 }
                 said @ (Opened::Working | Opened::Supplied) => {
                     let sign = if matches!(said, Opened::Supplied) { Sign::Supplied } else { Sign::Working };
-                    if opening.sign(parent, sign, clock::now()) {
-                        reporter.supplied();
-                    }
-                    if opening.gets_nowhere(parent, clock::now()) {
-                        return Err(gives_up("the peer that reads the layer gets nowhere"));
-                    }
+                    self.tell(*task, Headway::Sign(sign)).await;
                     reporter.working();
                 }
                 Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
@@ -177,13 +178,16 @@ impl Upstream {
                     return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }));
                 }
                 Opened::Failed { code, message } => {
-                    if parent.seed || opening.has_worked(parent) {
-                        reporter.refused(&message);
-                    }
+                    self.tell(*task, Headway::Declined(message.clone())).await;
                     return Err(Refusal::Failed(OpenFailure::new(code, message)));
                 }
             }
         }
+    }
+
+    /// Tells the core how the opening of a task goes.
+    pub async fn tell(&self, task: TaskId, headway: Headway) {
+        self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
     }
 
     /// Takes a layer's pieces from the peer that is named, until there are enough or it has no more. What is wrong with it costs nothing
@@ -225,7 +229,7 @@ impl Upstream {
         let committed = self.commit(content, staging, sealed.clone()).await;
         match &committed {
             // Files are believed whoever has signed them.
-            Ok(_) if parent.seed && matches!(content, Content::Layer(_)) => {
+            Ok(_) if parent.seed && !content.is_verbatim() => {
                 self.trust.believes_seed(&parent.address);
             }
             Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
@@ -247,17 +251,17 @@ impl Upstream {
     }
 
     /// Asks a peer to read a layer again of which no peer holds what this one wants, this chunk first. Ok when it sees to it.
-    pub async fn ask_to_refill(
+    pub async fn ask_to_read(
         &self,
         at: &str,
         content: &Content,
         first: Option<u32>,
         grant: Option<Grant>,
-    ) -> Result<(), NoRefill> {
-        let open = Open { grant, ..Open::to_refill(content, first) };
+    ) -> Result<(), NoConsent> {
+        let open = Open { grant, ..Open::back_to_source(content, first) };
         let stream = OpenStream::connect(at, &self.identity, &open, CONNECT_TIMEOUT);
         match stream.await?.next(IDLE_TIMEOUT).await? {
-            Opened::Failed { message, .. } => Err(NoRefill::Refused(message)),
+            Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),
             _ => Ok(()),
         }
     }
@@ -318,7 +322,7 @@ impl Upstream {
                 }
                 _ => Refusal::Lied(OpenFailure::internal(&error)),
             })?;
-            let is_file = matches!(content, Content::File(_));
+            let is_file = content.is_verbatim();
             if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
             {
                 let problem =

@@ -8,11 +8,11 @@ use d7y_transfer::Grant;
 use d7y_types::{ByteRange, Content};
 
 use crate::engine::content::blob_of;
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 
-impl Layers {
-    /// What a seed lacks that is not logged in where this node is: a token that opens the layer's repository and nothing else.
-    /// Where this node gets in without one, the seed is to try again: it was refused once, or as a host.
+impl Engine {
+    /// A grant for a seed that lacks this node's login: a token that opens the layer's repository and nothing else.
+    /// If this node gets in without a token, the seed is to try again: it was refused once, or as a host.
     pub(super) async fn grant_for(&self, parent: &Parent, content: &Content) -> Option<Grant> {
         let blob = blob_of(content).filter(|_| parent.seed && !self.upstream.identity.is_open())?;
         match self.origin_reads.origin.pull_access_to(&blob).await {

@@ -15,8 +15,8 @@ use d7y_store::{Layer, Store};
 use d7y_types::Sha256Digest;
 use tokio::sync::Mutex;
 
+use crate::engine::entry::Engine;
 use crate::engine::failure::chain;
-use crate::engine::layers::Layers;
 
 /// The fetch loop lets go of the files of a layer that has gone within a second, and only then is their space free.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,10 +24,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 pub struct Images {
     store: Arc<Store>,
-    /// Whether a layer is being opened: then it will be in the store, also when its image has gone meanwhile.
+    /// True for a layer that is being opened: it will be in the store, even if its image has gone meanwhile.
     is_coming: Box<dyn Fn(Sha256Digest) -> bool + Send + Sync>,
     file: PathBuf,
-    /// Whoever waits for a disk that stands still waits for his turn, and takes no thread for it.
+    /// An async lock: callers that wait for a stalled disk queue here, and take no thread for it.
     layers: Arc<Mutex<OfImages>>,
 }
 
@@ -44,12 +44,12 @@ struct OfImages {
 pub struct Dropped(Vec<Weak<Layer>>);
 
 impl Images {
-    pub fn of(layers: &Arc<Layers>) -> Arc<Self> {
-        let openings = layers.clone();
+    pub fn of(engine: &Arc<Engine>) -> Arc<Self> {
+        let openings = engine.clone();
         let is_coming = move |layer| {
             openings.openings.running(layer).is_some_and(|progress| progress.borrow().outcome.is_none())
         };
-        Arc::new(Self::open(layers.store.clone(), is_coming))
+        Arc::new(Self::open(engine.store.clone(), is_coming))
     }
 
     fn open(store: Arc<Store>, is_coming: impl Fn(Sha256Digest) -> bool + Send + Sync + 'static) -> Self {
@@ -139,8 +139,9 @@ impl Dropped {
     /// Waits until nobody has them open: an open file keeps its space.
     pub async fn closed(self) {
         let closed = async {
+            let mut every = tokio::time::interval(LOOK_EVERY);
             while self.0.iter().any(|layer| layer.strong_count() > 0) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                every.tick().await;
             }
         };
         let _ = tokio::time::timeout(CLOSING_TIMEOUT, closed).await;

@@ -20,7 +20,7 @@ use crate::engine::failure::chain;
 
 /// Of more, those that came longest ago are forgotten.
 const MAX_LOGINS: usize = 1024;
-/// What is sealed here opens as nothing else.
+/// The associated data of the seal: data sealed here cannot be opened for another purpose.
 const PURPOSE: &[u8] = b"d7y logins 1";
 
 pub struct Logins {

@@ -13,7 +13,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use crate::daemon::DAEMON;
 use crate::engine::tally::Tally;
 
-/// Where bytes came from.
+/// The source of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Source {
     #[expect(non_camel_case_types, reason = "label values are lower case")]
@@ -78,7 +78,7 @@ impl Labels for ByWay {
     }
 }
 
-/// How the index of a layer became known, or did not.
+/// The outcomes of opening a layer: the way in which its index became known, or the failure.
 pub mod opened {
     pub const FAILED: &str = "failed";
     pub const INGESTED: &str = "ingested";

@@ -1,8 +1,8 @@
-//! What brings content to this node: origins, other peers, and what lies on its disk already.
+//! The engine, which brings content to this node: from origins, from other peers, and from its own disk.
 //!
-//! [`layers`] is the one way in. It carries out what the core decides: `content` reads an origin, `follow` another peer that
-//! does, `fetch` brings single chunks, `back_to_source` sees to those that nobody holds, `dedup` and `recheck` to those that are
-//! here. `cluster` is what is known of others and what they are to be told.
+//! [`entry`] is the one way in. [`fetch`] is the loop around the core, which takes every decision. The rest carries them out: `content`
+//! reads an origin, `follow` another peer that does, `back_to_source` runs the errands for pieces that nobody holds, `dedup` and
+//! `recheck` find those that are here, and `cluster` has the words for the scheduler.
 
 mod back_to_source;
 pub mod bring;
@@ -12,26 +12,25 @@ mod content;
 mod decoding;
 mod dedup;
 pub mod deliver;
+pub mod entry;
 pub mod failure;
 pub mod fetch;
 pub mod follow;
 mod grants;
 pub mod haves;
 pub mod images;
-pub mod layers;
+mod inventory;
 pub mod logins;
 pub mod metrics;
 mod names;
 pub mod openings;
 mod progress;
-mod ranges;
 pub mod rates;
 pub mod reader;
 mod recheck;
 mod reporter;
 mod reread;
 pub mod seeds;
-mod shared_blob;
 mod shares;
 mod shown;
 mod slots;
@@ -41,4 +40,3 @@ pub mod starts;
 pub mod tally;
 pub mod traces;
 pub mod trust;
-mod watch;

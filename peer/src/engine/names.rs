@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 const MAX_NAMES: usize = 4;
 
-/// Where a task may be read, and with what right.
+/// A location from which a task may be read, with the credentials for it.
 #[derive(Debug, Clone)]
 pub struct Name {
     pub content: Content,
@@ -17,8 +17,8 @@ pub struct Name {
     pub access: FileAccess,
 }
 
-/// Where tasks may be read: the registries and URLs under which they were asked for, newest first. One that has gone,
-/// or that somebody made up, keeps nobody from the others.
+/// The locations of tasks: the registries and URLs under which they were requested, newest first. One that has gone, or that somebody made
+/// up, does not block the others.
 #[derive(Debug)]
 pub struct Names(Mutex<LruCache<TaskId, Vec<Name>>>);
 
@@ -27,14 +27,16 @@ impl Names {
         Self(Mutex::new(LruCache::new(MAX_TASKS)))
     }
 
-    /// Under `access`, or, without one, under what is known of this very name.
-    pub fn note(&self, content: &Content, access: Option<FileAccess>) {
+    /// Under `access`, or, without one, under what is known of this very name. True for a new one.
+    pub fn note(&self, content: &Content, access: Option<FileAccess>) -> bool {
         let mut names = self.0.lock();
         let names = names.get_or_insert_mut(content.task(), Vec::new);
         let known = names.iter().position(|name| name.content == *content).map(|at| names.remove(at));
+        let is_new = known.is_none();
         let access = access.or_else(|| known.map(|name| name.access)).unwrap_or_else(FileAccess::of_stranger);
         names.insert(0, Name { content: content.clone(), access });
         names.truncate(MAX_NAMES);
+        is_new
     }
 
     /// The names of a task, and this one at last if it is none of them. Those that say something else of its content are not.

@@ -30,7 +30,7 @@ const MAX_OPENINGS: usize = 4096;
 /// Failures that are remembered at once: of more, each costs the origin one more refusal.
 const MAX_FAILURES: usize = 4096;
 
-/// Who asks decides whether this peer may go to the origin for it.
+/// The asker of a task, which decides whether this peer may go to the origin for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asker {
     /// This node's own snapshotter.
@@ -41,7 +41,7 @@ pub enum Asker {
     Peer,
 }
 
-struct Opening {
+struct Registered {
     /// As it was asked for first: a forged config must not stand between others and their layer.
     content: Content,
     progress: watch::Receiver<Progress>,
@@ -54,8 +54,8 @@ struct Opening {
     share: Option<Share>,
 }
 
-impl Opening {
-    /// Whether its failure says anything of this layer. What another registry refused, this one may have; only the layer's
+impl Registered {
+    /// True when its failure says anything of this layer. What another registry refused, this one may have; only the layer's
     /// own bytes are the same everywhere.
     fn speaks_for(&self, content: &Content) -> bool {
         let of_bytes = matches!(
@@ -91,13 +91,13 @@ impl Default for Openings {
 
 #[derive(Default)]
 struct Table {
-    by_task: HashMap<Sha256Digest, Opening>,
+    by_task: HashMap<Sha256Digest, Registered>,
     /// Those of them that have failed, by the end of their failure.
     failures: BTreeSet<(Instant, Sha256Digest)>,
 }
 
 impl Table {
-    fn get(&self, task: &Sha256Digest) -> Option<&Opening> {
+    fn get(&self, task: &Sha256Digest) -> Option<&Registered> {
         self.by_task.get(task)
     }
 
@@ -129,7 +129,7 @@ impl Table {
     }
 }
 
-/// Whether the caller has to do the work.
+/// The caller's part in an opening: it does the work, or follows.
 pub enum Join {
     Follow(watch::Receiver<Progress>),
     Lead(watch::Receiver<Progress>, Reporter),
@@ -162,7 +162,7 @@ impl Openings {
             return Err(OpenFailure::new(FailureCode::Unavailable, problem));
         }
         let (progress, reporter) = Reporter::new(asker == Asker::Local);
-        let opening = Opening {
+        let opening = Registered {
             content: content.clone(),
             progress: progress.clone(),
             given_up: reporter.given_up.clone(),
@@ -226,13 +226,13 @@ impl Openings {
         })
     }
 
-    /// Whether any layer of the same repository is on its way.
+    /// True when any layer of the same repository is on its way.
     fn is_read(&self, content: &Content) -> bool {
-        let same = |opening: &&Opening| source(&opening.content) == source(content);
-        self.table.lock().by_task.values().filter(same).any(Opening::is_supplied)
+        let same = |opening: &&Registered| source(&opening.content) == source(content);
+        self.table.lock().by_task.values().filter(same).any(Registered::is_supplied)
     }
 
-    /// Whether the layer was refused to somebody who asked for it elsewhere: then it is worth opening.
+    /// True when the layer was refused to somebody who asked for it elsewhere: then it is worth opening.
     pub fn failed_elsewhere(&self, content: &Content) -> bool {
         let openings = self.table.lock();
         openings
@@ -248,7 +248,7 @@ impl Openings {
     /// Somebody has brought what opens the layer.
     pub fn forget_denial(&self, layer: Sha256Digest) {
         let mut openings = self.table.lock();
-        let is_denied = |opening: &Opening| {
+        let is_denied = |opening: &Registered| {
             let progress = opening.progress.borrow();
             let code = |outcome: &Outcome| match outcome {
                 Outcome::Failed(failure) => Some(failure.code),
@@ -261,7 +261,7 @@ impl Openings {
         }
     }
 
-    /// Whether the layer is on its way from another registry than the one that is named.
+    /// True when the layer is on its way from another registry than the one that is named.
     pub fn is_read_elsewhere(&self, content: &Content) -> bool {
         let openings = self.table.lock();
         let running = openings.get(&content.task()).filter(|opening| opening.failed_until.is_none());
@@ -284,16 +284,11 @@ impl Openings {
 /// Waits for the outcome of an opening.
 pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Outcome {
     let lost = || OpenFailure::new(FailureCode::Unavailable, "the peer is stopping; try again");
-    if let Ok(progress) = progress.wait_for(|progress| progress.outcome.is_some()).await {
-        return progress.outcome.clone().unwrap_or_else(|| Outcome::Failed(lost()));
-    }
-    // At the end of this process its connections close, and who asked asks the successor. Told of a failure first, a
-    // snapshotter would leave the layer to containerd.
-    tokio::time::sleep(policy::CONNECTIONS_CLOSE).await;
-    Outcome::Failed(lost())
+    let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
+    ended.ok().and_then(|progress| progress.outcome.clone()).unwrap_or_else(|| Outcome::Failed(lost()))
 }
 
-/// What a caller of `open` follows.
+/// A task that is here, or its opening.
 pub enum Open {
     Ready(Arc<d7y_store::Layer>),
     Following(watch::Receiver<Progress>),
@@ -319,18 +314,6 @@ mod tests {
     use super::*;
 
     const WITHIN: Duration = Duration::from_secs(15);
-
-    #[tokio::test]
-    async fn an_opening_that_ends_with_the_process_is_left_to_the_successor() {
-        let (sender, progress) = watch::channel(Progress::default());
-        drop(sender);
-        let began = Instant::now();
-        assert!(matches!(outcome(progress).await, Outcome::Failed(_)));
-        assert!(
-            began.elapsed() >= policy::CONNECTIONS_CLOSE,
-            "who asked is told before the connection closes"
-        );
-    }
 
     fn layer(number: u8, repository: &str) -> Content {
         layer_at("r.example", number, repository).into()

@@ -1,4 +1,4 @@
-//! How far an opening is, for those who wait for it.
+//! The progress of an opening, for those who wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ pub enum Outcome {
     Failed(OpenFailure),
 }
 
-/// How often whoever works on a layer says so while there is nothing else to say.
+/// The interval at which a peer that works on a layer says so, while it has nothing else to say.
 pub const WORKING_EVERY: Duration = Duration::from_secs(1);
 
-/// What can be seen of an opening from outside.
+/// The state of an opening as seen from outside.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     /// The peer that the layer is received from at present, the one that it receives it from, and so on.
@@ -29,22 +29,22 @@ pub struct Progress {
     /// Grows whenever whoever reads the origin shows that it is at work, through whatever peers in between. A peer
     /// adds nothing of its own to what it only waits for: peers that waited for each other would wait for ever.
     pub signs: u64,
-    /// Where chunks are staged, once they are; replaced when another source is tried.
+    /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
-    /// Who is sent the chunks of a layer as they are staged.
+    /// The place of the one follower that is sent the chunks of a layer as they are staged.
     pub ahead: Ahead,
     /// The same of those who pass them on: who stands first in their line.
     pub head: Ahead,
-    /// Who passes the task on to whom.
+    /// The line of followers that pass the task on to each other.
     pub relay: Arc<Mutex<Relay>>,
     /// Of a file: by whose word its first so many pieces are proven. All of them, for who follows far behind.
     pub seals: Arc<Mutex<BTreeMap<u32, Seal>>>,
     /// Nothing more is staged: the store has no room.
     pub is_full: bool,
-    /// Whether bytes of the layer have come: from the origin, or from a peer to which they come from there.
+    /// True when bytes of the layer have come: from the origin, or from a peer that gets them from there.
     pub supplied: bool,
-    /// How often a peer that reads the origin for others has said that it cannot, and what it said last.
+    /// The number of refusals by peers that read the origin for others, and the text of the last one.
     pub refused: (u32, Arc<str>),
     pub outcome: Option<Outcome>,
 }
@@ -71,13 +71,13 @@ impl Drop for Taken {
 }
 
 impl Progress {
-    /// Whether this very peer is reading the layer from its origin.
+    /// True when this peer itself is reading the layer from its origin.
     pub fn reads_origin(&self) -> bool {
         self.staging.is_some() && self.chain.is_empty()
     }
 }
 
-/// Whether a layer can be had, as far as its opening shows.
+/// The availability of a layer, as far as its opening shows.
 #[derive(Debug, Clone)]
 pub enum Supply {
     Shown,

@@ -1,11 +1,9 @@
 use std::num::{NonZeroU64, NonZeroUsize};
-use std::time::Duration;
 
 use d7y_transfer::Throttle;
 use d7y_types::TaskId;
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 /// Tasks with a limit; of more, the one that was slowed down longest ago has none any more.
 const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
@@ -22,8 +20,7 @@ pub struct Rates {
 #[derive(Debug)]
 struct Rate {
     bytes_per_second: NonZeroU64,
-    /// When all that was received so far is paid for.
-    paid: Instant,
+    throttle: Throttle,
 }
 
 impl Default for Rates {
@@ -40,25 +37,25 @@ impl Rates {
         match bytes_per_second {
             None => drop(rates.pop(&task)),
             Some(rate) => {
-                let new = || Rate { bytes_per_second: rate, paid: Instant::now() };
-                rates.get_or_insert_mut(task, new).bytes_per_second = rate;
+                let known = rates.get_or_insert_mut(task, || Rate {
+                    bytes_per_second: rate,
+                    throttle: Throttle::default(),
+                });
+                known.bytes_per_second = rate;
+                known.throttle.set(rate.get());
             }
         }
     }
 
     /// Waits until so many bytes may have been received.
     pub async fn pay(&self, task: TaskId, bytes: u64) {
-        let paid = self.tasks.lock().get_mut(&task).map(|rate| {
-            let time = Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second.get() as f64);
-            rate.paid = rate.paid.max(Instant::now()) + time;
-            rate.paid
-        });
-        if let Some(paid) = paid {
-            tokio::time::sleep_until(paid).await;
+        let throttle = self.tasks.lock().get(&task).map(|rate| rate.throttle.clone());
+        if let Some(throttle) = throttle {
+            throttle.pay(bytes as usize).await;
         }
     }
 
-    /// How many bytes to ask for at a time; nothing for all.
+    /// The number of bytes to request at a time; nothing for no limit.
     pub fn portion(&self, task: TaskId) -> Option<u64> {
         let rates = self.tasks.lock();
         rates.peek(&task).map(|rate| (rate.bytes_per_second.get() / 4).max(1))
@@ -68,6 +65,7 @@ impl Rates {
 #[cfg(test)]
 mod tests {
     use d7y_types::Sha256Digest;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -80,9 +78,10 @@ mod tests {
             rates.pay(free, 1 << 30).await;
             rates.pay(slow, 500).await;
         }
-        assert_eq!(began.elapsed().as_millis(), 2500);
+        let took = began.elapsed();
+        assert!((2500..2575).contains(&took.as_millis()), "{took:?}");
         rates.set(slow, None);
         rates.pay(slow, 1 << 30).await;
-        assert_eq!(began.elapsed().as_millis(), 2500);
+        assert_eq!(began.elapsed(), took);
     }
 }

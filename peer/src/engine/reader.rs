@@ -18,9 +18,9 @@ use futures_util::stream::{self, BoxStream};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
 use crate::engine::fetch::{FetchError, Uncached};
-use crate::engine::layers::Layers;
 use crate::engine::openings::{Open, Outcome, Progress};
 
 /// Made readable at once: whole pieces, of whatever length.
@@ -45,12 +45,12 @@ pub enum Part {
 /// A range of a file. Nothing is read from the disk before it is asked for. A file that is not whole anywhere yet comes as far as
 /// the reader of its origin has signed it; the digest of all is for the caller to check. Ends after a failure.
 pub fn read(
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     file: Content,
     access: FileAccess,
     range: ByteRange,
 ) -> BoxStream<'static, Result<Part, OpenFailure>> {
-    let reader = Reader::new(layers, file, access, range);
+    let reader = Reader::new(engine, file, access, range);
     // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
     let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
         let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
@@ -60,8 +60,8 @@ pub fn read(
 }
 
 /// The same of a file that is read without headers, for who waits however long it takes.
-pub fn bytes(layers: Arc<Layers>, file: Content, range: ByteRange) -> BoxStream<'static, io::Result<Bytes>> {
-    let bytes = read(layers, file, FileAccess::default(), range).filter_map(async |part| match part {
+pub fn bytes(engine: Arc<Engine>, file: Content, range: ByteRange) -> BoxStream<'static, io::Result<Bytes>> {
+    let bytes = read(engine, file, FileAccess::default(), range).filter_map(async |part| match part {
         Ok(Part::Bytes(_, bytes)) => Some(Ok(bytes)),
         Ok(Part::FarAhead | Part::NoRoom) => None,
         Err(failure) => Some(Err(io::Error::other(failure.message))),
@@ -80,20 +80,20 @@ pub enum Found {
 
 /// All of a short range, for who can read it from the disk himself: that saves five copies.
 pub async fn find(
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     file: Content,
     access: FileAccess,
     range: ByteRange,
     far: Far,
 ) -> Result<Found, OpenFailure> {
-    let mut reader = Reader::new(layers, file, access, range);
+    let mut reader = Reader::new(engine, file, access, range);
     reader.may_be_far = far == Far::Say;
     loop {
         match reader.state.clone() {
             State::Closed => reader.open().await?,
             State::Known { task, .. } => {
                 let uncached =
-                    reader.layers.make_readable(&task, range, None).await.map_err(unavailable)?.uncached;
+                    reader.engine.make_readable(&task, range, None).await.map_err(unavailable)?.uncached;
                 let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
                 if pieces.all(|number| task.readable().get(number)) {
                     return Ok(Found::In(task.device_file().clone()));
@@ -130,7 +130,7 @@ pub enum Far {
 }
 
 struct Reader {
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     file: Content,
     access: FileAccess,
     rest: Range<u64>,
@@ -155,10 +155,10 @@ enum State {
 }
 
 impl Reader {
-    fn new(layers: Arc<Layers>, file: Content, access: FileAccess, range: ByteRange) -> Self {
+    fn new(engine: Arc<Engine>, file: Content, access: FileAccess, range: ByteRange) -> Self {
         let (rest, buffers) = (range.offset..range.end(), VecDeque::new());
         Self {
-            layers,
+            engine,
             file,
             access,
             rest,
@@ -200,26 +200,26 @@ impl Reader {
     }
 
     async fn open(&mut self) -> Result<(), OpenFailure> {
-        let task = match self.layers.open_file(&self.file, self.access.clone()).await? {
+        let task = match self.engine.open_file(&self.file, self.access.clone()).await? {
             Open::Ready(task) => task,
             Open::Following(progress) => {
                 self.state = State::Following(progress);
                 return Ok(());
             }
         };
-        if matches!(&self.file, Content::File(file) if file.version.bytes != Some(task.content_bytes())) {
+        if self.file.bytes() != Some(task.content_bytes()) {
             return Err(OpenFailure::new(
                 FailureCode::Changed,
                 "the file has another length than its origin says",
             ));
         }
-        let table = self.layers.wake(&task).await.map_err(unavailable)?;
+        let table = self.engine.wake(&task).await.map_err(unavailable)?;
         let wanted = task.chunks_in(self.up_to(u64::MAX)).map_err(|error| OpenFailure::internal(&error))?;
         let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
         // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
         if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES {
-            self.layers.engage(&task).await;
-            self.layers.fetcher.complete(task.clone(), missing).await;
+            self.engine.engage(&task).await;
+            self.engine.fetcher.complete(task.clone(), missing).await;
         }
         self.state = State::Known { task, _table: table };
         Ok(())
@@ -275,9 +275,9 @@ impl Reader {
 
     async fn read_known(&mut self, task: Arc<Layer>) -> Result<Bytes, OpenFailure> {
         // In use: others are evicted first.
-        self.layers.store.layer(task.digest());
+        self.engine.store.layer(task.digest());
         let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
-        let uncached = self.layers.make_readable(&task, window, None).await.map_err(unavailable)?.uncached;
+        let uncached = self.engine.make_readable(&task, window, None).await.map_err(unavailable)?.uncached;
         let part = if uncached.is_empty() && self.wide.is_none() {
             self.up_to(PART_BYTES.min(window.length))
         } else {

@@ -1,4 +1,4 @@
-//! What a machine that went down left on this disk counts again only once it is hashed. A chunk that a reader wants is
+//! The recheck: data that a crashed machine left on this disk counts again only once it is hashed. A chunk that a reader wants is
 //! hashed at once (`Store::recover`), the rest of its layer from the first use on: a start reads nothing, and layers that
 //! nobody uses are never read.
 
@@ -11,9 +11,8 @@ use tokio::sync::Semaphore;
 
 use crate::engine::cluster::Cluster;
 use crate::engine::failure::chain;
-use crate::engine::fetch::Fetcher;
+use crate::engine::fetch::{Fetcher, inventory_state};
 use crate::engine::haves::Haves;
-use crate::engine::layers::inventory_state;
 
 /// Chunks hashed in one turn, some 4 MiB. Layers take turns: a large one does not hold up the others.
 const TURN_CHUNKS: usize = 64;
@@ -25,7 +24,7 @@ pub struct Rechecker {
     pub haves: Arc<Haves>,
     pub cluster: Arc<Cluster>,
     pub tasks: Tasks,
-    /// Whether what proves damaged is to be fetched before somebody asks for it.
+    /// True when damaged chunks are to be fetched before a reader asks for them.
     pub background: bool,
     /// One thread of hashing leaves the others to readers.
     pub turn: Arc<Semaphore>,
@@ -34,18 +33,18 @@ pub struct Rechecker {
 impl Rechecker {
     /// Sees to it that all that earlier boots claim of a layer is confirmed or withdrawn.
     pub fn start(&self, layer: &Arc<Layer>) {
-        if !layer.begin_confirming() {
+        if !layer.begin_recheck() {
             return;
         }
         let (this, layer) = (self.clone(), layer.clone());
         let stopping = self.tasks.shutdown().stopping();
-        self.tasks.spawn("confirm a layer", OnEnd::Expected, async move {
-            stopping.run_until_cancelled(this.confirm(layer)).await;
+        self.tasks.spawn("recheck a layer", OnEnd::Expected, async move {
+            stopping.run_until_cancelled(this.recheck(layer)).await;
             Ok::<_, Infallible>(())
         });
     }
 
-    async fn confirm(self, layer: Arc<Layer>) {
+    async fn recheck(self, layer: Arc<Layer>) {
         let claimed = layer.claimed();
         for numbers in claimed.chunks(TURN_CHUNKS) {
             let _turn = self.turn.acquire().await.expect("never closed");
@@ -54,7 +53,7 @@ impl Rechecker {
             }
             let (numbers, hashed) = (numbers.to_vec(), layer.clone());
             let hash = move || {
-                let confirmed = numbers.iter().try_for_each(|number| hashed.confirm(*number));
+                let confirmed = numbers.iter().try_for_each(|number| hashed.recheck(*number));
                 confirmed
                     .map(|()| numbers.into_iter().filter(|number| hashed.shareable().get(*number)).collect())
             };
@@ -69,11 +68,11 @@ impl Rechecker {
             };
             shareable.into_iter().for_each(|number| self.haves.announce(layer.pack(), number));
         }
-        if let Err(error) = layer.end_confirming() {
+        if let Err(error) = layer.end_recheck() {
             tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer will be confirmed once more");
         }
         tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "what was on disk before the boot is confirmed");
         self.cluster.announce(layer.digest(), inventory_state(&layer));
-        self.fetcher.add_layer(layer.clone(), self.background && !layer.readable().is_full()).await;
+        self.fetcher.recount(layer.clone(), self.background && !layer.readable().is_full()).await;
     }
 }

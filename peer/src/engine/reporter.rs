@@ -1,4 +1,4 @@
-//! How whoever works on an opening tells those who wait for it.
+//! The reports from the worker of an opening to those who wait for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +8,7 @@ use d7y_peer_core::Followers;
 use d7y_peer_core::policy::LOOK_FOR_FOLLOWERS;
 use d7y_store::Staging;
 use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::progress::{Outcome, Progress, WORKING_EVERY};
@@ -31,8 +32,10 @@ impl Reporter {
     /// Returns when all who wanted the layer have gone, and none of them was this node's own.
     pub async fn deserted(&self) {
         let mut followers = Followers::default();
+        let mut every = tokio::time::interval_at(Instant::now() + LOOK_FOR_FOLLOWERS, LOOK_FOR_FOLLOWERS);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tokio::time::sleep(LOOK_FOR_FOLLOWERS).await;
+            every.tick().await;
             // The list of openings follows, too.
             let followed = self.progress.receiver_count() > 1 || self.wanted_here.load(Ordering::Relaxed);
             if followers.are_gone(followed) {

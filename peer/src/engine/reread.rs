@@ -5,10 +5,10 @@ use std::sync::Arc;
 use d7y_store::{Layer, Scrub, Store};
 use d7y_types::{ByteRange, Caller};
 
+use crate::engine::entry::Engine;
 use crate::engine::fetch::{Brought, FetchError, Uncached, unreadable};
-use crate::engine::layers::Layers;
 
-impl Layers {
+impl Engine {
     /// Looks at a range as a scrub does: what is damaged is mended where that can be done, and fetched otherwise. What the
     /// device still does not hold afterwards comes with the answer.
     pub async fn reread(

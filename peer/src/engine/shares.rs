@@ -4,11 +4,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use d7y_peer_core::policy::FREE_FOR_EACH_HELD;
 use parking_lot::Mutex;
-
-/// An address gets another opening while more than so many are free for each that it has. Alone it has an eighth of all, and each
-/// further one an eighth of the rest: dozens of hostile ones leave room for the layers of an image.
-const FREE_FOR_EACH_HELD: usize = 7;
 
 #[derive(Debug, Clone)]
 pub struct Shares(Arc<Mutex<Held>>);

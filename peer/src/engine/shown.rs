@@ -1,4 +1,4 @@
-//! Which registries have shown that they have a layer.
+//! The registries that have shown that they have a layer.
 //!
 //! An image can name any digest. If that alone opened a layer, whoever knows the digest of somebody else's private one would push a
 //! manifest with it to a registry of his own, and have it from the swarm. So a peer gives a layer to those only who name a registry from
@@ -31,7 +31,7 @@ type Claim = (TaskId, String);
 #[derive(Debug)]
 pub struct Shown {
     shown: Mutex<LruCache<Claim, ()>>,
-    /// What is being looked at: many who ask cost a registry one look.
+    /// The checks in progress: many askers cost a registry one check.
     looking: Mutex<HashMap<Claim, watch::Receiver<Progress>>>,
     /// So that nobody knows which part he is asked for, however often he tries.
     salt: [u8; 32],
@@ -43,7 +43,7 @@ impl Shown {
         Self { shown, looking: Mutex::default(), salt: rand::rng().random() }
     }
 
-    /// Whether the layer came from the registry that is named. Of a file each asker has asked its host.
+    /// True when the layer came from the named registry, or that registry has shown it. For a file, each asker has asked its host.
     pub fn is_by(&self, known: &Layer, content: &Content) -> bool {
         is_of_same_registry(known.reference(), content) || self.shown.lock().get(&claim(content)).is_some()
     }
@@ -85,13 +85,13 @@ pub fn is_same(one: &Content, other: &Content) -> bool {
     is_of_same_registry(one, other) && one.is_at_same_place(other)
 }
 
-/// Whether both are said to be at one registry. Files that are no blobs are asked for at their hosts by whoever wants them.
+/// True when both name the same registry. Files that are not blobs pass: each asker requests them from their hosts itself.
 fn is_of_same_registry(one: &Content, other: &Content) -> bool {
-    match (one, other) {
-        (Content::File(one), Content::File(other)) if one.blob().is_none() && other.blob().is_none() => true,
+    match one.is_verbatim() {
+        _ if !one.is_blob() && !other.is_blob() => true,
         // Their names come from clients, with the ports.
-        (Content::File(_), _) => one.host() == other.host(),
-        (Content::Layer(_), _) => registry(one.host()) == registry(other.host()),
+        true => one.host() == other.host(),
+        false => registry(one.host()) == registry(other.host()),
     }
 }
 

@@ -1,63 +1,53 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use d7y_peer_core::policy::{
+    BACK_TO_SOURCE_SLOTS, FIRST_READ_SLOTS, IMAGE_SLOTS, IMAGE_SLOTS_OF_ONE, REGISTRY_SLOTS, SHARED_SLOTS,
+    SLOTS_OF_ONE, SMALL_FILE_BYTES,
+};
 use d7y_types::Content;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Layers read from origins at once, but for the first ones: each holds a connection, a thread and about 4 MiB.
-const OPENINGS: usize = 8;
-/// Beside them, of those that are read again because containers wait for what no peer holds.
-const REFILLS: usize = 3;
-/// Beside them, of those whose blobs come through peers: whoever reads such a blob has a slot for it.
-const SHARED: usize = 4;
-/// Of one registry: one that drips leaves room for the others.
-const OF_ONE: usize = 6;
-/// Each registry may have one read beside all those, so that however many drip, the next one is read at once. Of so many.
-const FIRSTS: usize = 16;
-/// And each repository: however many images are new, each shows soon that it comes. Of so many.
-const IMAGES: usize = 16;
-/// Of one registry.
-const IMAGES_OF_ONE: usize = 8;
-const SMALL_FILE_BYTES: u64 = 16 << 20;
-
-/// How many layers are read at a time.
+/// The limits on the number of layers and files that are read at a time.
 #[derive(Debug)]
 pub struct ReadSlots {
     openings: Slots,
     files: Slots,
     small_files: Slots,
-    refills: Slots,
+    back_to_source: Slots,
     pub shared: Slots,
 }
 
 impl Default for ReadSlots {
     fn default() -> Self {
-        let [openings, refills, shared] = [OPENINGS, REFILLS, SHARED].map(Slots::new);
-        Self { openings, files: Slots::new(OPENINGS), small_files: Slots::new(OPENINGS), refills, shared }
+        let [openings, back_to_source, shared] =
+            [FIRST_READ_SLOTS, BACK_TO_SOURCE_SLOTS, SHARED_SLOTS].map(Slots::new);
+        Self {
+            openings,
+            files: Slots::new(FIRST_READ_SLOTS),
+            small_files: Slots::new(FIRST_READ_SLOTS),
+            back_to_source,
+            shared,
+        }
     }
 }
 
 impl ReadSlots {
     /// Those for reading a task again.
-    pub fn refills(&self, content: &Content) -> &Slots {
-        match content {
-            Content::File(file) if file.blob().is_none() => &self.files,
-            _ => &self.refills,
-        }
+    pub fn back_to_source(&self, content: &Content) -> &Slots {
+        if content.is_blob() { &self.back_to_source } else { &self.files }
     }
 
     /// One for the first read of a task. No layer waits behind files, and no package behind weights; the shards of a model count as
     /// images do, so that 14 of one host are read at once.
     pub async fn opening(&self, content: &Content) -> Slot {
-        match content {
-            Content::File(file) if file.blob().is_none() => {
-                let is_small = file.version.bytes.is_some_and(|bytes| bytes < SMALL_FILE_BYTES);
-                let slots = if is_small { &self.small_files } else { &self.files };
-                slots.acquire(file.host(), &file.task().to_hex()).await
-            }
-            _ => self.openings.acquire(content.host(), content.repository()).await,
+        if content.is_blob() {
+            return self.openings.acquire(content.host(), content.repository()).await;
         }
+        let is_small = content.bytes().is_some_and(|bytes| bytes < SMALL_FILE_BYTES);
+        let slots = if is_small { &self.small_files } else { &self.files };
+        slots.acquire(content.host(), &content.task().to_hex()).await
     }
 }
 
@@ -79,7 +69,8 @@ pub struct Slot {
 
 impl Slots {
     fn new(all: usize) -> Self {
-        let [all, firsts, images] = [all, FIRSTS, IMAGES].map(|most| Arc::new(Semaphore::new(most)));
+        let [all, firsts, images] =
+            [all, REGISTRY_SLOTS, IMAGE_SLOTS].map(|most| Arc::new(Semaphore::new(most)));
         Self { all, firsts, images, known: Mutex::default() }
     }
 
@@ -104,7 +95,7 @@ impl Slots {
         Some(Slot { _permits: permits })
     }
 
-    /// What each way to a slot takes: as the registry's first, as the repository's, and as any.
+    /// The semaphores needed for each way to a slot: as the registry's first read, as the repository's first, and as any other.
     fn ways(&self, registry: &str, repository: &str) -> [Vec<Arc<Semaphore>>; 3] {
         let mut known = self.known.lock();
         // A permit that is held, or waited for, holds its semaphore.
@@ -115,8 +106,12 @@ impl Slots {
         };
         [
             vec![of("first", 1), self.firsts.clone()],
-            vec![of(&format!("image {repository}"), 1), of("images", IMAGES_OF_ONE), self.images.clone()],
-            vec![of("others", OF_ONE - 1), self.all.clone()],
+            vec![
+                of(&format!("image {repository}"), 1),
+                of("images", IMAGE_SLOTS_OF_ONE),
+                self.images.clone(),
+            ],
+            vec![of("others", SLOTS_OF_ONE - 1), self.all.clone()],
         ]
     }
 }
@@ -141,12 +136,12 @@ mod tests {
 
     #[tokio::test]
     async fn however_many_registries_drip_the_next_one_is_read_at_once() {
-        let slots = Slots::new(OPENINGS);
+        let slots = Slots::new(FIRST_READ_SLOTS);
         // Its first, its repository's, and the others.
         let slow = take_all(&slots, "slow");
-        assert_eq!(slow.len(), 1 + OF_ONE);
+        assert_eq!(slow.len(), 1 + SLOTS_OF_ONE);
         let drips = take_all(&slots, "drips");
-        assert_eq!(drips.len(), 2 + OPENINGS - (OF_ONE - 1));
+        assert_eq!(drips.len(), 2 + FIRST_READ_SLOTS - (SLOTS_OF_ONE - 1));
         let other = slots.acquire("other", "app").await;
         let image = slots.acquire("other", "app").await;
         assert!(slots.try_acquire("other", "app").is_none(), "its third one waits");
@@ -158,21 +153,21 @@ mod tests {
     /// The seventh image of a rollout was pulled plainly by every node: for 15 s nothing had shown that its layers would come.
     #[tokio::test]
     async fn however_many_images_are_new_several_are_begun_at_once_and_no_registry_takes_all() {
-        let slots = Slots::new(OPENINGS);
+        let slots = Slots::new(FIRST_READ_SLOTS);
         let one: Vec<_> = from_fn(|| slots.try_acquire("one", "app")).collect();
         let new = |registry| {
             (0..100).filter_map(|n| slots.try_acquire(registry, &n.to_string())).collect::<Vec<_>>()
         };
         let images = new("one");
-        assert_eq!((one.len(), images.len()), (1 + OF_ONE, IMAGES_OF_ONE - 1));
+        assert_eq!((one.len(), images.len()), (1 + SLOTS_OF_ONE, IMAGE_SLOTS_OF_ONE - 1));
         let (two, three) = (new("two"), new("three"));
-        assert!(two.len() > IMAGES_OF_ONE && !three.is_empty());
+        assert!(two.len() > IMAGE_SLOTS_OF_ONE && !three.is_empty());
     }
 
     #[tokio::test]
     async fn who_waits_gets_what_is_given_back_first() {
-        let slots = Slots::new(OPENINGS);
-        for given_back in [0, OF_ONE - 1] {
+        let slots = Slots::new(FIRST_READ_SLOTS);
+        for given_back in [0, SLOTS_OF_ONE - 1] {
             let mut slow = take_all(&slots, "slow");
             let next = slots.acquire("slow", "app");
             let give_back = async { drop(slow.remove(given_back)) };

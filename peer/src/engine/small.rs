@@ -5,10 +5,10 @@ use std::sync::Arc;
 use d7y_store::Layer;
 use d7y_types::TaskId;
 
+use crate::engine::entry::Engine;
 use crate::engine::failure::chain;
-use crate::engine::layers::Layers;
 
-impl Layers {
+impl Engine {
     /// The store's task, in use or at rest. One that cannot be read counts as absent.
     pub async fn stored(&self, task: TaskId) -> Option<Arc<Layer>> {
         let found = self.store.layer(task);

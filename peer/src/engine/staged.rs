@@ -89,7 +89,7 @@ impl Staged {
         let chunk = Chunk::decode(record, self.previous.as_ref())
             .ok_or_else(|| lie("a parent sent a malformed chunk record"))?;
         // Of a layer one of zeros may be as long as its device; a file's are read into memory.
-        if matches!(self.staging.reference(), Content::File(_)) && chunk.bytes() > MAX_CHUNK_BYTES {
+        if self.staging.reference().is_verbatim() && chunk.bytes() > MAX_CHUNK_BYTES {
             return Err(lie("a parent sent a piece of a file that is longer than any"));
         }
         (self.next, self.previous) = (number + 1, Some(chunk));

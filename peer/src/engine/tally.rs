@@ -1,4 +1,4 @@
-//! Who gave what, by layer, since the peer started: for people who look at the node, not for decisions.
+//! The bytes received since the peer started, by layer and source: for people who look at the node, not for decisions.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::engine::metrics::Source;
 /// Layers that are remembered; of more, those that received nothing for longest are forgotten.
 const MAX_LAYERS: usize = 4096;
 
-/// What a layer received.
+/// The bytes received for one layer, by source.
 #[derive(Debug, Clone, Copy)]
 pub struct Received {
     pub origin_bytes: u64,
@@ -62,7 +62,7 @@ impl Received {
         Self { origin_bytes: 0, seed_bytes: 0, node_bytes: 0, last: Instant::now() }
     }
 
-    /// How long ago the last bytes came.
+    /// The time since the last bytes came.
     pub fn quiet(&self) -> Duration {
         self.last.elapsed()
     }

@@ -27,7 +27,7 @@ pub struct Trust {
     keys: TrustedKeys,
     /// Knows those of the cluster.
     identity: Identity,
-    /// Whether the index of a file is believed whoever has signed it.
+    /// True when the index of a file is trusted regardless of its signer.
     files_of_anybody: bool,
     /// Registries.
     published: Vec<String>,
@@ -37,7 +37,7 @@ pub struct Trust {
     pub sealing_key: [u8; 32],
 }
 
-/// Whose word is taken, by the configuration.
+/// The configured signing key and trusted signers.
 pub struct TrustConfig<'a> {
     /// Empty for the one in the file.
     pub signing_key: &'a str,
@@ -118,7 +118,7 @@ impl Trust {
         self.signer.sign(&statement(task, records))
     }
 
-    /// Whether somebody who is believed has signed that.
+    /// True when a trusted signer has signed these records of the task.
     pub fn proves(&self, task: TaskId, records: &blake3::Hasher, seal: &Seal) -> bool {
         let statement = statement(task, records);
         if self.files_of_anybody {
@@ -130,9 +130,9 @@ impl Trust {
 
     /// Opens an index that another peer has sent, in the room that it takes.
     pub fn open(&self, content: &Content, sealed: &[u8], _: &Room) -> Result<LayerIndex, TrustError> {
-        match content {
-            Content::File(_) if self.files_of_anybody => open_unchanged(sealed),
-            _ => self.believed().open(sealed),
+        match content.is_verbatim() && self.files_of_anybody {
+            true => open_unchanged(sealed),
+            false => self.believed().open(sealed),
         }
     }
 
@@ -148,7 +148,7 @@ impl Trust {
         Ok((index, if is_better { self.signer.sign_again(sealed)? } else { sealed.to_vec() }))
     }
 
-    /// Whether somebody who is believed has signed this index, which the store has found unchanged.
+    /// True when a trusted signer has signed this index, which the store has found unchanged.
     pub fn is_vouched_for(&self, sealed: &[u8]) -> bool {
         self.believed().know_signer_of(sealed)
     }

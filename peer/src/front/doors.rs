@@ -19,17 +19,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::config::Config;
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 use crate::front::gateway::Gateway;
 use crate::front::hub::HubEndpoint;
 use crate::front::mirror::Mirror;
 use crate::front::proxy::Proxy;
 use crate::front::s3::{self, S3Gateway};
-use crate::front::web::{self, Answer, Visit};
+use crate::front::web::{self, Visit, WebAnswer};
 
 /// Of one listener, tunnels included; more wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 2048;
-/// When descriptors or memory ran out others have to give them back.
+/// The pause after a failed accept: when descriptors or memory have run out, others have to give them back.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// A client that takes nothing, or whose machine does not answer, for this long is cut off: others wait for its place.
 const STALLED_SECONDS: u32 = 120;
@@ -74,26 +74,26 @@ impl Listeners {
     pub fn open(
         self,
         config: &Config,
-        layers: &Arc<Layers>,
+        engine: &Arc<Engine>,
     ) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
         let forwarder =
-            config.proxy.listen.or(config.hub.listen).map(|_| layers.origin_reads.origin.guarded_forwarder());
+            config.proxy.listen.or(config.hub.listen).map(|_| engine.origin_reads.origin.guarded_forwarder());
         let gateway = forwarder
             .transpose()
             .map_err(Obstacle::configured)?
-            .map(|forwarder| Arc::new(Gateway::new(layers, forwarder)));
+            .map(|forwarder| Arc::new(Gateway::new(engine, forwarder)));
         let mut serving = Vec::new();
         for (address, listener) in self.0 {
             let gateway_at = |listen| gateway.clone().filter(|_| listen == Some(address));
             let proxy = gateway_at(config.proxy.listen).map(|gateway| Proxy::new(gateway, config));
             let hub = gateway_at(config.hub.listen).map(|gateway| HubEndpoint::new(gateway, &config.hub));
             let mirror = (config.mirror.listen == Some(address))
-                .then(|| Mirror::new(layers.clone(), config.mirror.clone()));
+                .then(|| Mirror::new(engine.clone(), config.mirror.clone()));
             let s3 = (config.s3.listen == Some(address))
-                .then(|| S3Gateway::new(layers, &config.s3))
+                .then(|| S3Gateway::new(engine, &config.s3))
                 .transpose()?;
             let doors = Doors { mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
-            serving.push(Arc::new(doors).serve(listener, layers.tasks.clone()));
+            serving.push(Arc::new(doors).serve(listener, engine.tasks.clone()));
         }
         Ok(serving)
     }
@@ -135,7 +135,7 @@ impl Doors {
         Ok(())
     }
 
-    async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> Answer {
+    async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         let is_of_proxy = request.uri().authority().is_some();
         let is_of_registry = request.uri().path().split('/').nth(1) == Some("v2");
         let not_here = |problem| web::whole(StatusCode::BAD_REQUEST, HeaderMap::new(), problem);

@@ -21,9 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
 use crate::engine::deliver::{Deliveries, Unshared};
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 use crate::engine::metrics::{ByWay, Metrics, Way};
-use crate::front::web::{self, Answer, Visit};
+use crate::front::web::{self, Visit, WebAnswer};
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
 const MAX_DOWNLOADS: usize = 1024;
@@ -70,19 +70,19 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new(layers: &Arc<Layers>, forwarder: Forwarder) -> Self {
+    pub fn new(engine: &Arc<Engine>, forwarder: Forwarder) -> Self {
         let forwarder = Arc::new(forwarder);
         Self {
-            deliveries: Deliveries::new(layers.clone(), forwarder.clone()),
+            deliveries: Deliveries::new(engine.clone(), forwarder.clone()),
             forwarder,
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
-            metrics: layers.metrics.clone(),
+            metrics: engine.metrics.clone(),
             via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
         }
     }
 
     /// Answers a GET that has these headers.
-    pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<Answer, Bypass> {
+    pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<WebAnswer, Bypass> {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
         let Offer { file, access, mut headers } = offer;
         let (task, size) = (file.task(), file.version.bytes.ok_or(Bypass("no-length"))?);
@@ -115,7 +115,7 @@ impl Gateway {
     }
 
     /// Sends a request with an absolute URI on, and its answer back.
-    pub async fn pass(&self, mut request: Request<Incoming>, why: Bypass, visit: &Visit) -> Answer {
+    pub async fn pass(&self, mut request: Request<Incoming>, why: Bypass, visit: &Visit) -> WebAnswer {
         if web::list(request.headers(), VIA).contains(&self.via) {
             return self.refuse(
                 StatusCode::LOOP_DETECTED,
@@ -150,7 +150,7 @@ impl Gateway {
     }
 
     /// The origin's answer, for the client.
-    pub fn pass_back(&self, mut answer: Response<Incoming>, why: Bypass) -> Answer {
+    pub fn pass_back(&self, mut answer: Response<Incoming>, why: Bypass) -> WebAnswer {
         if !is_plainly_framed(answer.headers()) {
             return self
                 .refuse(StatusCode::BAD_GATEWAY, "the origin uses another transfer coding than chunked");
@@ -163,7 +163,7 @@ impl Gateway {
         self.ended(answer, Way::passed, &format!("fwd=bypass; detail={}", why.0))
     }
 
-    pub fn refuse(&self, status: StatusCode, problem: &str) -> Answer {
+    pub fn refuse(&self, status: StatusCode, problem: &str) -> WebAnswer {
         self.count(if status.is_server_error() { Way::failed } else { Way::refused });
         let headers =
             HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))]);
@@ -176,7 +176,7 @@ impl Gateway {
     }
 
     /// The answer where the origin gave none.
-    pub fn fail(&self, error: &OriginError) -> Answer {
+    pub fn fail(&self, error: &OriginError) -> WebAnswer {
         let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
         let cause = causes.last().map(ToString::to_string).unwrap_or_default();
         let (status, problem) = match error {
@@ -201,7 +201,7 @@ impl Gateway {
         self.metrics.proxied_requests.get_or_create(&ByWay { way }).inc();
     }
 
-    fn ended(&self, mut answer: Answer, way: Way, status: &str) -> Answer {
+    fn ended(&self, mut answer: WebAnswer, way: Way, status: &str) -> WebAnswer {
         self.count(way);
         answer.headers_mut().append("cache-status", web::value(format!("d7y; {status}")));
         answer

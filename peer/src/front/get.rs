@@ -22,8 +22,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
+use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, of_origin, reason};
-use crate::engine::layers::Layers;
 
 use crate::engine::reader::{self, Far, Found};
 
@@ -64,35 +64,35 @@ impl Checks {
     }
 }
 
-pub async fn get(layers: &Arc<Layers>, checks: &Checks, wanted: GetFile) -> Answer {
+pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answer {
     let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
     let (rate, lane) = (NonZeroU64::new(wanted.rate), lane(wanted.priority()));
     let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
-    let (file, access, stale) = match resolve(layers, wanted).await {
+    let (file, access, stale) = match resolve(engine, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
-    if is_too_large(layers, &file) {
+    if is_too_large(engine, &file) {
         return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
-    let is_here = layers.store.has_whole(file.task());
+    let is_here = engine.store.has_whole(file.task());
     if only_here && !is_here {
         return Answer::failure(Reason::NotFound, "the file is not on this node");
     }
     let content = Content::File(file);
-    layers.rates.set(content.task(), rate);
-    let task = match tokio::time::timeout(deadline, whole(layers, checks, &content, (access, lane))).await {
+    engine.rates.set(content.task(), rate);
+    let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, lane)).await {
         Ok(Ok(task)) => Some(task),
         Ok(Err(failure)) => return refuse(&failure),
         Err(_) => None,
     };
-    let layers = layers.clone();
+    let engine = engine.clone();
     // It opens a file, and may read an index.
     let answer = move || {
-        let mut progress = progress(&layers, &content, stale);
+        let mut progress = progress(&engine, &content, stale);
         let device = match task {
-            None => is_ahead.then(|| so_far(&layers, content.task(), &mut progress)).flatten(),
+            None => is_ahead.then(|| so_far(&engine, content.task(), &mut progress)).flatten(),
             Some(task) => {
                 if is_first && is_here {
                     (progress.origin_bytes, progress.seed_bytes, progress.node_bytes) = (0, 0, 0);
@@ -127,12 +127,12 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
 }
 
 pub async fn read(
-    layers: &Arc<Layers>,
+    engine: &Arc<Engine>,
     ReadFile { wanted, offset, length, waits_far_ahead }: ReadFile,
 ) -> Answer {
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
-    let (file, access, _) = match resolve(layers, wanted).await {
+    let (file, access, _) = match resolve(engine, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
@@ -141,15 +141,15 @@ pub async fn read(
         return Answer::failure(Reason::Invalid, "the range lies outside the file");
     }
     let (mut is_alive, no_room) =
-        (layers.signs_of(file.task()), || OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
+        (engine.signs_of(file.task()), || OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     is_alive();
     let gathering = async {
-        if is_too_large(layers, &file) {
+        if is_too_large(engine, &file) {
             return Err(no_room());
         }
         let far = if waits_far_ahead { Far::Wait } else { Far::Say };
         let with = |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
-        match reader::find(layers.clone(), Content::File(file), access, ByteRange::new(offset, length), far)
+        match reader::find(engine.clone(), Content::File(file), access, ByteRange::new(offset, length), far)
             .await?
         {
             Found::In(file) => Ok(Answer {
@@ -167,16 +167,16 @@ pub async fn read(
         Err(_) => Answer::failure(Reason::Deadline, "the swarm brings nothing of it"),
         Ok(Err(failure)) => refuse(&failure),
     };
-    layers.metrics.hedged_downloads.inc();
+    engine.metrics.hedged_downloads.inc();
     refusal
 }
 
-fn is_too_large(layers: &Layers, file: &FileRef) -> bool {
-    file.version.bytes > Some(layers.store.usage().limit_bytes) && layers.store.layer(file.task()).is_none()
+fn is_too_large(engine: &Engine, file: &FileRef) -> bool {
+    file.version.bytes > Some(engine.store.usage().limit_bytes) && engine.store.layer(file.task()).is_none()
 }
 
 /// The file with its version, and whether that is what the origin had when it could be reached last.
-async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAccess, bool), OpenFailure> {
+async fn resolve(engine: &Engine, wanted: GetFile) -> Result<(FileRef, FileAccess, bool), OpenFailure> {
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
     let is_known = wanted.file.as_ref().is_some_and(|file| file.version.is_some());
     let mut file =
@@ -185,7 +185,7 @@ async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAcces
         if let Some(login) =
             wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
         {
-            layers.origin_reads.origin.lend((&blob.registry, &blob.repository), &login.value);
+            engine.origin_reads.origin.lend(&blob.registry, &blob.repository, &login.value);
         }
         return Ok((file, FileAccess::default(), false));
     }
@@ -201,7 +201,7 @@ async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAcces
         return Ok((file, access, false));
     }
     let fresh = wanted.fresh;
-    match layers.origin_reads.origin.find_file(&file.url, &access).await {
+    match engine.origin_reads.origin.find_file(&file.url, &access).await {
         Ok(version) => {
             file.version = with_step(version, fresh);
             Ok((file, access, false))
@@ -214,7 +214,7 @@ async fn resolve(layers: &Layers, wanted: GetFile) -> Result<(FileRef, FileAcces
             if !is_away || access.has_headers() || fresh {
                 return Err(failure);
             }
-            let version = last_version(layers, &file).await.ok_or_else(|| failure.clone())?;
+            let version = last_version(engine, &file).await.ok_or_else(|| failure.clone())?;
             tracing::warn!(url = file.without_query(), error = failure.message, "the last version is given");
             Ok((FileRef { version, ..file }, access, true))
         }
@@ -229,7 +229,7 @@ fn lane(priority: Priority) -> Lane {
     }
 }
 
-/// Who says nothing of his versions is asked again after a while, and for a fresh copy at once.
+/// An origin that names no versions is asked again after a while, and for a fresh copy at once.
 fn with_step(version: FileVersion, fresh: bool) -> FileVersion {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let step = match (fresh, version.is_named()) {
@@ -241,47 +241,49 @@ fn with_step(version: FileVersion, fresh: bool) -> FileVersion {
 }
 
 /// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
-async fn last_version(layers: &Layers, wanted: &FileRef) -> Option<FileVersion> {
-    let (store, wanted) = (layers.store.clone(), wanted.clone());
+async fn last_version(engine: &Engine, wanted: &FileRef) -> Option<FileVersion> {
+    let (store, wanted) = (engine.store.clone(), wanted.clone());
     let find = move || {
         let mut tasks = store.layers();
         tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
-        let files = tasks.iter().filter_map(|task| match task.reference() {
-            Content::File(file) => Some(file.clone()),
+        let content = Content::File(wanted.clone());
+        let known = tasks.iter().map(|task| task.reference().clone()).chain(store.small_versions(&content));
+        let mut files = known.filter_map(|known| match known {
+            Content::File(file) => Some(file),
             Content::Layer(_) => None,
         });
         let is_same = |file: &FileRef| {
             FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == wanted
         };
-        let content = Content::File(wanted.clone());
-        files.chain(store.small_versions(&content)).find(is_same).map(|file| file.version)
+        files.find(is_same).map(|file| file.version)
     };
     tokio::task::spawn_blocking(find).await.ok()?
 }
 
 async fn whole(
-    layers: &Arc<Layers>,
+    engine: &Arc<Engine>,
     checks: &Checks,
     file: &Content,
-    (access, lane): (FileAccess, Lane),
+    access: FileAccess,
+    lane: Lane,
 ) -> Result<Arc<Layer>, OpenFailure> {
-    let task = layers.open_file(file, access).await?.ready().await?;
-    let brought = layers.make_whole(&task, lane).await;
+    let task = engine.open_file(file, access).await?.ready().await?;
+    let brought = engine.make_whole(&task, lane).await;
     let brought = brought.map_err(|error| OpenFailure::new(FailureCode::Unavailable, error.to_string()))?;
     if !brought.uncached.is_empty() {
         return Err(OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
     if matches!(file, Content::File(FileRef { digest: Some(_), .. })) {
-        let (layers, checked) = (layers.clone(), task.clone());
-        checks.once(task.pack(), move || check_digest(&layers, &checked)).await?;
+        let (engine, checked) = (engine.clone(), task.clone());
+        checks.once(task.pack(), move || check_digest(&engine, &checked)).await?;
     }
     Ok(task)
 }
 
-/// What a peer has said that nobody vouches for is compared with the digest that the caller wants.
-fn check_digest(layers: &Layers, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+/// A table that nobody vouches for is compared with the digest that the caller wants.
+fn check_digest(engine: &Engine, task: &Arc<Layer>) -> Result<(), OpenFailure> {
     let sealed = task.sealed_index().map_err(|error| OpenFailure::internal(&error))?;
-    if layers.upstream.trust.is_vouched_for(&sealed) {
+    if engine.upstream.trust.is_vouched_for(&sealed) {
         return Ok(());
     }
     let (mut hash, mut at) = (Sha256::new(), 0);
@@ -295,29 +297,29 @@ fn check_digest(layers: &Layers, task: &Arc<Layer>) -> Result<(), OpenFailure> {
     if task.reference().accepts(Sha256Digest(hash.finalize().into())) {
         return Ok(());
     }
-    layers.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
+    engine.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
     Err(OpenFailure::new(FailureCode::BadReply, "a peer gave other bytes than the digest says; try again"))
 }
 
 /// The device of a file that is not whole yet; says which of its pieces are there.
-fn so_far(layers: &Layers, task: TaskId, progress: &mut FileProgress) -> Option<File> {
-    if let Some(task) = layers.store.layer(task) {
+fn so_far(engine: &Engine, task: TaskId, progress: &mut FileProgress) -> Option<File> {
+    if let Some(task) = engine.store.layer(task) {
         (progress.piece_bytes, progress.pieces_here) =
             (task.held_chunks()?.first()?.bytes(), task.readable().to_bytes());
         return task.open_device().ok();
     }
-    let staging = layers.openings.running(task)?.borrow().staging.clone()?;
+    let staging = engine.openings.running(task)?.borrow().staging.clone()?;
     (progress.piece_bytes, progress.pieces_here) =
         (staging.chunk(0)?.0.bytes(), vec![u8::MAX; staging.len() as usize / 8]);
     File::open(staging.device_path()).ok()
 }
 
-fn progress(layers: &Layers, content: &Content, stale: bool) -> FileProgress {
+fn progress(engine: &Engine, content: &Content, stale: bool) -> FileProgress {
     let Content::File(file) = content else { return FileProgress::default() };
     let task = content.task();
-    let received = layers.metrics.tally.of(task);
-    let staged = layers.openings.running(task).and_then(|progress| progress.borrow().staging.clone());
-    let bytes_done = match (layers.store.layer(task), staged) {
+    let received = engine.metrics.tally.of(task);
+    let staged = engine.openings.running(task).and_then(|progress| progress.borrow().staging.clone());
+    let bytes_done = match (engine.store.layer(task), staged) {
         (Some(task), _) => {
             let chunks = task.chunks().unwrap_or_default();
             let here = (0..).zip(&*chunks).filter(|(number, _)| task.readable().get(*number));

@@ -28,7 +28,7 @@ use url::Url;
 use crate::config::HubConfig;
 use crate::engine::metrics::Way;
 use crate::front::gateway::{Bypass, Gateway, Offer};
-use crate::front::web::{self, Answer, Visit};
+use crate::front::web::{self, Visit, WebAnswer};
 
 /// A page of a listing has 1,000 entries of some hundred bytes.
 const MAX_LISTING_BYTES: usize = 8 << 20;
@@ -53,7 +53,7 @@ pub struct HubEndpoint {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum HubRequest {
     File,
     Listing,
     Other,
@@ -73,7 +73,7 @@ impl HubEndpoint {
         })
     }
 
-    pub async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> Answer {
+    pub async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         let path = request.uri().to_string();
         if let Some(path) = path.strip_prefix(modelscope::PREFIX) {
             modelscope::answer(&self.gateway, &self.modelscope, path, request, visit).await
@@ -87,35 +87,35 @@ impl HubEndpoint {
         }
     }
 
-    async fn hugging_face(&self, mut request: Request<Incoming>, visit: &Visit) -> Answer {
+    async fn hugging_face(&self, mut request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         let url = request.uri().path_and_query().and_then(|path| self.hub.url(path.as_str()));
         let Some((uri, url)) = url.and_then(|url| Some((url.as_str().parse().ok()?, url))) else {
             return self.gateway.refuse(StatusCode::BAD_REQUEST, "this is no path of the hub");
         };
         let asked = asked(request.method(), request.uri().path());
         let given = match asked {
-            Asked::File => self.file(&request, &url).await,
-            Asked::Listing | Asked::Other => Err(Bypass("no-rule")),
+            HubRequest::File => self.file(&request, &url).await,
+            HubRequest::Listing | HubRequest::Other => Err(Bypass("no-rule")),
         };
         let why = match given {
             Ok(answer) => return answer,
             Err(why) => why,
         };
         let here = request.headers_mut().remove(HOST);
-        if asked == Asked::Listing {
+        if asked == HubRequest::Listing {
             request.headers_mut().remove(ACCEPT_ENCODING);
         }
         *request.uri_mut() = uri;
         let mut answer = self.gateway.pass(request, why, visit).await;
         self.lead_here(answer.headers_mut(), &url, here.as_ref().and_then(|host| host.to_str().ok()));
-        if asked == Asked::Listing && answer.status() == StatusCode::OK {
+        if asked == HubRequest::Listing && answer.status() == StatusCode::OK {
             self.listing(answer).await
         } else {
             answer
         }
     }
 
-    async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<Answer, Bypass> {
+    async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Bypass> {
         let found = match self.resolve(request.method(), url, request.headers().get(AUTHORIZATION)).await {
             Ok(Resolved::File(found)) => *found,
             // Loaders look for many files that a model need not have.
@@ -179,7 +179,7 @@ impl HubEndpoint {
         }
     }
 
-    async fn listing(&self, answer: Answer) -> Answer {
+    async fn listing(&self, answer: WebAnswer) -> WebAnswer {
         let mut room =
             self.listings.clone().acquire_many_owned(MAX_LISTING_BYTES as u32).await.expect("never closed");
         let (mut head, body) = answer.into_parts();
@@ -215,7 +215,7 @@ fn without_xet(page: Bytes) -> Bytes {
     Value::Array(entries).to_string().into()
 }
 
-fn asked(method: &Method, path: &str) -> Asked {
+fn asked(method: &Method, path: &str) -> HubRequest {
     let parts: Vec<_> = path.split('/').skip(1).take(5).collect();
     // Behind the name of a repository, which has one part or two.
     let has = |rest: &[&str], word| rest.iter().skip(1).take(2).any(|part| *part == word);
@@ -223,15 +223,15 @@ fn asked(method: &Method, path: &str) -> Asked {
         (&Method::GET | &Method::POST, ["api", "models" | "datasets" | "spaces" | "kernels", rest @ ..])
             if has(rest, "tree") || has(rest, "paths-info") =>
         {
-            Asked::Listing
+            HubRequest::Listing
         }
-        (_, ["api" | "buckets", ..]) => Asked::Other,
+        (_, ["api" | "buckets", ..]) => HubRequest::Other,
         (&Method::GET | &Method::HEAD, ["datasets" | "spaces" | "kernels", rest @ ..] | rest)
             if has(rest, "resolve") =>
         {
-            Asked::File
+            HubRequest::File
         }
-        _ => Asked::Other,
+        _ => HubRequest::Other,
     }
 }
 
@@ -242,15 +242,15 @@ mod tests {
     #[test]
     fn files_and_listings_are_known_by_their_paths() {
         for (method, path, expected) in [
-            (Method::GET, "/gpt2/resolve/main/config.json", Asked::File),
-            (Method::HEAD, "/org/name/resolve/refs%2Fpr%2F1/a/b.bin", Asked::File),
-            (Method::GET, "/datasets/org/name/resolve/main/a.parquet", Asked::File),
-            (Method::GET, "/api/models/org/name/tree/main", Asked::Listing),
-            (Method::POST, "/api/datasets/name/paths-info/main", Asked::Listing),
-            (Method::GET, "/api/models/resolve/name", Asked::Other),
-            (Method::GET, "/org/name/blob/main/resolve", Asked::Other),
-            (Method::PUT, "/org/name/resolve/main/a", Asked::Other),
-            (Method::GET, "/", Asked::Other),
+            (Method::GET, "/gpt2/resolve/main/config.json", HubRequest::File),
+            (Method::HEAD, "/org/name/resolve/refs%2Fpr%2F1/a/b.bin", HubRequest::File),
+            (Method::GET, "/datasets/org/name/resolve/main/a.parquet", HubRequest::File),
+            (Method::GET, "/api/models/org/name/tree/main", HubRequest::Listing),
+            (Method::POST, "/api/datasets/name/paths-info/main", HubRequest::Listing),
+            (Method::GET, "/api/models/resolve/name", HubRequest::Other),
+            (Method::GET, "/org/name/blob/main/resolve", HubRequest::Other),
+            (Method::PUT, "/org/name/resolve/main/a", HubRequest::Other),
+            (Method::GET, "/", HubRequest::Other),
         ] {
             assert_eq!(asked(&method, path), expected, "{path}");
         }

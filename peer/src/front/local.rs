@@ -1,4 +1,4 @@
-//! What the snapshotter and tools of this node see of the peer.
+//! The peer's interface for the snapshotter and the tools of this node.
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::fd::OwnedFd;
@@ -16,10 +16,10 @@ use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
 
 use crate::engine::clock;
+use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, chain, reason};
 use crate::engine::fetch::{Brought, FetchError, Giver};
 use crate::engine::images::Images;
-use crate::engine::layers::Layers;
 use crate::engine::logins::Logins;
 use crate::engine::openings::{self, Asker, Open, Outcome, Supply};
 use crate::engine::reader::assemble;
@@ -32,7 +32,7 @@ use crate::front::{get, tasks};
 const MAX_RANGE_BYTES: u64 = 4 << 20;
 /// Layers of one image; containerd itself stops earlier.
 const MAX_IMAGE_LAYERS: usize = 1024;
-/// How long a trace waits for the layers' indexes before it is of no use.
+/// The time that a trace waits for the layers' indexes before it is of no use.
 const TRACE_PATIENCE: Duration = Duration::from_secs(600);
 
 /// A read that waited this long is in the log of an ordinary day.
@@ -40,7 +40,7 @@ const SLOW_READ: Duration = Duration::from_secs(1);
 
 pub struct LocalService {
     pub peer_id: Arc<str>,
-    pub layers: Arc<Layers>,
+    pub engine: Arc<Engine>,
     pub images: Arc<Images>,
     pub traces: Arc<Traces>,
     pub logins: Arc<Logins>,
@@ -64,19 +64,19 @@ impl Handler for LocalService {
             Some(request::Kind::SetImageLayers(images)) => self.set_image_layers(&images.digests).await,
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
-            Some(request::Kind::GetFile(wanted)) => get::get(&self.layers, &self.checks, wanted).await,
+            Some(request::Kind::GetFile(wanted)) => get::get(&self.engine, &self.checks, wanted).await,
             Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
-                get::read(&self.layers, read).await
+                get::read(&self.engine, read).await
             }
             Some(request::Kind::ReadFile(_)) => Answer::failure(Reason::Invalid, "the range is too long"),
             Some(request::Kind::OfferStarts(_)) => {
-                match descriptor.map(|socket| self.layers.cluster.starts.offered(socket)) {
+                match descriptor.map(|socket| self.engine.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),
                     _ => Answer::failure(Reason::Invalid, "OfferStarts came without a socket"),
                 }
             }
-            Some(request::Kind::ListTasks(list)) => tasks::list(&self.layers, list.from).await,
-            Some(request::Kind::ChangeTask(change)) => tasks::change(&self.layers, change).await,
+            Some(request::Kind::ListTasks(list)) => tasks::list(&self.engine, list.from).await,
+            Some(request::Kind::ChangeTask(change)) => tasks::change(&self.engine, change).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),
         }
     }
@@ -92,14 +92,14 @@ impl LocalService {
         };
         let mut opens = Vec::new();
         for layer in &layers {
-            if let Ok(open) = self.layers.open(&layer.into(), Asker::Local).await {
+            if let Ok(open) = self.engine.open(&layer.into(), Asker::Local).await {
                 opens.push(open);
             }
         }
         let trace = self.traces.find(manifest).await;
         let has_trace = trace.is_some();
         if let Some(trace) = trace {
-            self.tasks.spawn("replay a trace", OnEnd::Expected, replay(self.layers.clone(), opens, trace));
+            self.tasks.spawn("replay a trace", OnEnd::Expected, replay(self.engine.clone(), opens, trace));
         }
         Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace }))
     }
@@ -113,7 +113,7 @@ impl LocalService {
         let supply = Duration::from_millis(u64::from(open.supply_deadline_ms)).checked_sub(deadline);
         let opened = async {
             loop {
-                let progress = match self.layers.open(&layer, Asker::Local).await? {
+                let progress = match self.engine.open(&layer, Asker::Local).await? {
                     Open::Ready(ready) => return Ok(ready),
                     Open::Following(progress) => progress,
                 };
@@ -122,7 +122,7 @@ impl LocalService {
                     // Opened for another image, which calls it otherwise.
                     Outcome::Ready(_) => {}
                     // It was under way already, from another registry.
-                    Outcome::Failed(_) if self.layers.openings.failed_elsewhere(&layer) => {}
+                    Outcome::Failed(_) if self.engine.openings.failed_elsewhere(&layer) => {}
                     Outcome::Failed(failure) => return Err(failure),
                 }
             }
@@ -145,7 +145,7 @@ impl LocalService {
     /// The index is not here yet; `supply` is how long one waits who wants to know whether it ever will be.
     async fn not_yet(&self, layer: &Content, supply: Option<Duration>) -> Answer {
         let supply = match supply {
-            Some(within) => self.layers.openings.supply(layer, within).await,
+            Some(within) => self.engine.openings.supply(layer, within).await,
             None => Supply::Shown,
         };
         match supply {
@@ -157,7 +157,7 @@ impl LocalService {
 
     async fn ensure_range(&self, wanted: EnsureRange) -> Answer {
         let range = ByteRange::new(wanted.offset, wanted.length);
-        let layer = digest_from_wire(&wanted.digest).ok().and_then(|digest| self.layers.store.layer(digest));
+        let layer = digest_from_wire(&wanted.digest).ok().and_then(|digest| self.engine.store.layer(digest));
         let Some(layer) = layer else {
             return Answer::failure(Reason::NotFound, "the layer is not in the store; open it again");
         };
@@ -173,8 +173,8 @@ impl LocalService {
         let in_name_of = span.map(|span| span.caller()).or(caller);
         let bringing = async {
             match wanted.unreadable {
-                true => self.layers.reread(&layer, range, in_name_of).await,
-                false => self.layers.make_readable(&layer, range, in_name_of).await,
+                true => self.engine.reread(&layer, range, in_name_of).await,
+                false => self.engine.make_readable(&layer, range, in_name_of).await,
             }
         };
         let brought = tokio::time::timeout(deadline, bringing).await.unwrap_or(Err(FetchError::Deadline));
@@ -193,7 +193,7 @@ impl LocalService {
             Err(FetchError::Deadline) => {
                 // An answer of before still holds: the origin is asked further and further apart.
                 let since = clock::now() - deadline * 2;
-                let cause = self.layers.rescue_failure(&layer, since);
+                let cause = self.engine.fetcher.origin_failure(layer.digest(), since).await;
                 Answer::failure(Reason::Deadline, in_time(range, layer.digest(), cause))
             }
             Err(FetchError::Refused(failure)) => {
@@ -209,13 +209,13 @@ impl LocalService {
     /// Pinned layers are in use: what they still lack is fetched, also after a restart of the peer.
     fn pin(&self, digests: &[Vec<u8>]) -> Answer {
         let digests: Vec<_> = digests.iter().filter_map(|raw| digest_from_wire(raw).ok()).collect();
-        self.layers.store.pin(digests.iter().copied());
-        let (layers, images) = (self.layers.clone(), self.images.clone());
+        self.engine.store.pin(digests.iter().copied());
+        let (engine, images) = (self.engine.clone(), self.images.clone());
         self.tasks.spawn("engage pinned layers", OnEnd::Expected, async move {
-            for layer in digests.into_iter().filter_map(|digest| layers.store.layer(digest)) {
+            for layer in digests.into_iter().filter_map(|digest| engine.store.layer(digest)) {
                 // What is mounted does not rest: its index may be damaged when it is needed.
-                let _ = layers.wake(&layer).await;
-                layers.engage(&layer).await;
+                let _ = engine.wake(&layer).await;
+                engine.engage(&layer).await;
             }
             images.look_again().await;
             Ok::<_, std::convert::Infallible>(())
@@ -229,7 +229,7 @@ impl LocalService {
         else {
             return Answer::failure(Reason::Invalid, "a digest is malformed");
         };
-        if !self.layers.config.seed {
+        if !self.engine.config.seed {
             self.images.have(layers).await.closed().await;
         }
         done()
@@ -251,7 +251,7 @@ impl LocalService {
         let Some(Ok(layer)) = read.layer.map(layer_from_wire) else {
             return Answer::failure(Reason::Invalid, "the layer reference is malformed");
         };
-        match blob::blob(&self.layers, layer).await {
+        match blob::blob(&self.engine, layer).await {
             Ok(stream) => Answer { descriptor: Some(stream), ..done() },
             Err(failure) => refuse(&failure),
         }
@@ -286,7 +286,7 @@ impl LocalService {
     }
 
     fn status(&self) -> Answer {
-        let usage = self.layers.store.usage();
+        let usage = self.engine.store.usage();
         let layer_status = |layer: Arc<Layer>| LayerStatus {
             digest: layer.digest().0.to_vec(),
             chunks: layer.chunk_count(),
@@ -297,8 +297,8 @@ impl LocalService {
         };
         Answer::of(response::Kind::Status(Status {
             peer_id: self.peer_id.to_string(),
-            scheduler_connected: self.layers.cluster.is_connected(),
-            layers: self.layers.store.layers().into_iter().map(layer_status).collect(),
+            scheduler_connected: self.engine.cluster.is_connected(),
+            layers: self.engine.store.layers().into_iter().map(layer_status).collect(),
             store_bytes: usage.kept_bytes,
             store_limit_bytes: usage.limit_bytes,
             lacked_room: usage.lacked_room,
@@ -344,7 +344,7 @@ impl Read {
     }
 }
 
-async fn replay(layers: Arc<Layers>, opens: Vec<Open>, trace: RecordTrace) -> anyhow::Result<()> {
+async fn replay(engine: Arc<Engine>, opens: Vec<Open>, trace: RecordTrace) -> anyhow::Result<()> {
     let mut lengths: HashMap<Sha256Digest, u32> = HashMap::new();
     let indexes = async {
         for open in opens {
@@ -359,7 +359,7 @@ async fn replay(layers: Arc<Layers>, opens: Vec<Open>, trace: RecordTrace) -> an
         }
     };
     tokio::time::timeout(TRACE_PATIENCE, indexes).await?;
-    layers.fetcher.prefetch(chunks(&trace, &lengths)).await;
+    engine.fetcher.prefetch(chunks(&trace, &lengths)).await;
     Ok(())
 }
 
@@ -382,7 +382,7 @@ fn done() -> Answer {
     Answer::of(response::Kind::Done(Done {}))
 }
 
-/// Why a read ended with nothing, and what its origin said when it was last asked for the layer.
+/// The message for a read that timed out, with the origin's answer when it was last asked for the layer.
 fn in_time(range: ByteRange, layer: Sha256Digest, origin: Option<OpenFailure>) -> String {
     let nobody = format!("no parent and no origin gave {} bytes of layer {layer} in time", range.length);
     origin.map_or(nobody.clone(), |origin| format!("{nobody}; its origin: {origin}"))

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use d7y_origin::{PassedOn, Question};
+use d7y_origin::{PassedOn, PassthroughRequest};
 use d7y_types::{Content, FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
@@ -17,15 +17,15 @@ use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use self::admission::{Admissions, Client};
-use self::paths::{Asked, parse};
+use self::paths::{MirrorPath, parse};
 use crate::config::MirrorConfig;
+use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, of_origin};
-use crate::engine::layers::Layers;
 use crate::engine::reader;
-use crate::front::web::{self, Answer, value, whole};
+use crate::front::web::{self, WebAnswer, value, whole};
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
-/// What a client may want to know of an answer that was passed on.
+/// The headers of a registry's answer that are passed on to the client.
 const PASSED: [HeaderName; 7] = [
     CONTENT_TYPE,
     CONTENT_DIGEST,
@@ -37,17 +37,17 @@ const PASSED: [HeaderName; 7] = [
 ];
 
 pub struct Mirror {
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     config: MirrorConfig,
     admissions: Admissions,
 }
 
 impl Mirror {
-    pub fn new(layers: Arc<Layers>, config: MirrorConfig) -> Self {
-        Self { layers, config, admissions: Admissions::new() }
+    pub fn new(engine: Arc<Engine>, config: MirrorConfig) -> Self {
+        Self { engine, config, admissions: Admissions::new() }
     }
 
-    pub async fn answer(&self, request: &Request<Incoming>) -> Answer {
+    pub async fn answer(&self, request: &Request<Incoming>) -> WebAnswer {
         let Some((client, asked)) = self.parse(request) else {
             return refuse(
                 StatusCode::NOT_FOUND,
@@ -63,16 +63,16 @@ impl Mirror {
             );
         }
         let answered = match asked {
-            Asked::Base => Ok(whole(StatusCode::OK, HeaderMap::new(), "{}")),
-            Asked::Blob(digest) => self.blob(&client, digest, request).await,
-            Asked::Other(path) => {
+            MirrorPath::Base => Ok(whole(StatusCode::OK, HeaderMap::new(), "{}")),
+            MirrorPath::Blob(digest) => self.blob(&client, digest, request).await,
+            MirrorPath::Other(path) => {
                 self.pass(&client, path, request).await.map_err(|failure| refuse_for(&failure))
             }
         };
         answered.unwrap_or_else(|refusal| refusal)
     }
 
-    fn parse(&self, request: &Request<Incoming>) -> Option<(Client, Asked)> {
+    fn parse(&self, request: &Request<Incoming>) -> Option<(Client, MirrorPath)> {
         let query = request.uri().query().unwrap_or_default();
         let named =
             query.split('&').find_map(|pair| pair.strip_prefix("ns=")).map(|name| name.replace("%3A", ":"));
@@ -88,16 +88,16 @@ impl Mirror {
         client: &Client,
         path: String,
         request: &Request<Incoming>,
-    ) -> Result<Answer, OpenFailure> {
+    ) -> Result<WebAnswer, OpenFailure> {
         let is_manifest = path.starts_with("manifests/");
-        let question = Question {
+        let question = PassthroughRequest {
             path,
             query: request.uri().query().and_then(without_registry),
             accept: request.headers().get_all(ACCEPT).iter().cloned().collect(),
             head: request.method() == Method::HEAD,
         };
-        let origin = &self.layers.origin_reads.origin;
-        let passed = client.origin(origin).pass_on((&client.registry, &client.repository), &question).await;
+        let origin = &self.engine.origin_reads.origin;
+        let passed = client.origin(origin).pass_on(&client.registry, &client.repository, &question).await;
         let PassedOn { status, headers, body } = passed.map_err(|error| of_origin(&error))?;
         if status.is_success() && is_manifest {
             self.admissions.admit(client, origin);
@@ -113,15 +113,19 @@ impl Mirror {
         Ok(whole(status, kept, body))
     }
 
-    /// How long a blob is that the registry gives to this client; else what it says to him.
-    async fn size(&self, client: &Client, digest: Sha256Digest) -> Result<u64, Answer> {
+    /// The length of a blob that the registry gives to this client; otherwise the refusal to send to the client.
+    async fn size(&self, client: &Client, digest: Sha256Digest) -> Result<u64, WebAnswer> {
         if let Some(size) = self.admissions.size(client, digest) {
             return Ok(size);
         }
-        let question =
-            Question { path: format!("blobs/{digest}"), query: None, accept: Vec::new(), head: true };
-        let origin = &self.layers.origin_reads.origin;
-        let asked = client.origin(origin).pass_on((&client.registry, &client.repository), &question).await;
+        let question = PassthroughRequest {
+            path: format!("blobs/{digest}"),
+            query: None,
+            accept: Vec::new(),
+            head: true,
+        };
+        let origin = &self.engine.origin_reads.origin;
+        let asked = client.origin(origin).pass_on(&client.registry, &client.repository, &question).await;
         let PassedOn { status, headers, .. } = asked.map_err(|error| refuse_for(&of_origin(&error)))?;
         let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         // Of a redirect to a storage that is the length of its own body.
@@ -150,7 +154,7 @@ impl Mirror {
         client: &Client,
         digest: Sha256Digest,
         request: &Request<Incoming>,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<WebAnswer, WebAnswer> {
         let size = self.size(client, digest).await?;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -168,7 +172,7 @@ impl Mirror {
             compression: d7y_types::Compression::None,
             format: d7y_types::Format::Tar,
         };
-        let parts = reader::bytes(self.layers.clone(), Content::File(FileRef::of_blob(&blob)), range);
+        let parts = reader::bytes(self.engine.clone(), Content::File(FileRef::of_blob(&blob)), range);
         let parts = parts
             .inspect_err(move |error| tracing::warn!(%digest, %error, "a blob was not given to its end"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
@@ -180,7 +184,7 @@ impl Mirror {
 }
 
 /// As the distribution specification has errors ("Error codes").
-fn refuse(status: StatusCode, code: &str, message: &str) -> Answer {
+fn refuse(status: StatusCode, code: &str, message: &str) -> WebAnswer {
     let text = serde_json::json!({ "errors": [{ "code": code, "message": message }] }).to_string();
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     whole(status, headers, text)
@@ -192,7 +196,7 @@ fn without_registry(query: &str) -> Option<String> {
     Some(rest.join("&")).filter(|rest| !rest.is_empty())
 }
 
-fn refuse_for(failure: &OpenFailure) -> Answer {
+fn refuse_for(failure: &OpenFailure) -> WebAnswer {
     let (status, code) = match failure.code {
         FailureCode::Unauthorized => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
         FailureCode::NotFound => (StatusCode::NOT_FOUND, "BLOB_UNKNOWN"),

@@ -1,4 +1,4 @@
-//! Whom this peer serves: the node's own snapshotter and tools, other peers, and people who look at it.
+//! The peer's servers: for the node's own snapshotter and tools, for other peers, and for people who look at it.
 
 mod blob;
 pub mod doors;

@@ -1,4 +1,4 @@
-//! What other peers see of this one.
+//! The piece protocol's front: this peer as others see it.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
-use crate::engine::layers::Layers;
 use crate::engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
 use d7y_types::FailureCode;
 
@@ -27,7 +27,7 @@ const SLOW_ANSWER: Duration = Duration::from_secs(1);
 
 pub struct Uploads {
     pub peer_id: Arc<str>,
-    pub layers: Arc<Layers>,
+    pub engine: Arc<Engine>,
     pub tasks: Tasks,
     pub spans: Spans,
     pub promised: Promised,
@@ -39,36 +39,32 @@ pub type Promised = Arc<Mutex<HashSet<Sha256Digest>>>;
 impl Uploads {
     /// The layer, when its chunks here are those that the other side means.
     fn known(&self, pack: PackId) -> Option<Arc<Layer>> {
-        self.layers.store.layer(pack.layer).filter(|layer| layer.pack() == pack)
+        self.engine.store.layer(pack.layer).filter(|layer| layer.pack() == pack)
     }
 }
 
 impl Provider for Uploads {
     fn open(&self, open: Open, asker: Client) -> Feed {
         let (send, receive) = Feed::channel();
-        let (layers, closing) = (self.layers.clone(), self.tasks.shutdown().closing());
-        let (tasks, promised) = (self.tasks.clone(), self.promised.clone());
+        let (engine, closing) = (self.engine.clone(), self.tasks.shutdown().closing());
+        let promised = self.promised.clone();
         self.tasks.spawn("serve an opening", OnEnd::Expected, async move {
             if let Some(grant) = &open.grant {
-                layers.take_grant(&open.content, grant);
+                engine.take_grant(&open.content, grant);
             }
-            let last = match open_within_share(&layers, &open.content, asker.address).await {
+            let plea = Plea { asker: asker.peer_id.clone(), first: open.first_wanted() };
+            let last = match open_within_share(&engine, &open.content, asker.address).await {
                 Ok(openings::Open::Ready(ready)) => match open.purpose {
                     Purpose::Index => {
                         send_small(&ready, &send, open.from, open.relay.as_deref()).await;
                         index_of(ready).await
                     }
-                    Purpose::Refill => refilling(&layers, &ready, (&asker.peer_id, open.first_wanted())),
+                    Purpose::BackToSource => plea.answer(&engine, ready).await,
                 },
-                Ok(openings::Open::Following(progress)) if open.purpose == Purpose::Refill => {
-                    promise(
-                        &tasks,
-                        &promised,
-                        &layers,
-                        (open.content.task(), progress.clone(), asker.peer_id.clone(), open.first_wanted()),
-                    );
-                    let refilled = refilled(&layers, progress, (&asker.peer_id, open.first_wanted()), &send);
-                    closing.run_until_cancelled(refilled).await.unwrap_or_else(stopping)
+                Ok(openings::Open::Following(progress)) if open.purpose == Purpose::BackToSource => {
+                    plea.clone().promise(&promised, &engine, open.content.task(), progress.clone());
+                    let answered = plea.answer_once_open(&engine, progress, &send);
+                    closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
                 }
                 Ok(openings::Open::Following(progress)) => match relay_for(&open, &progress) {
                     Some(relay) => Opening::Elsewhere(relay.to_string()),
@@ -77,7 +73,7 @@ impl Provider for Uploads {
                 Err(failure) => failed(failure),
             };
             let last = match last {
-                Opening::Index(sealed) => vouched(&layers, sealed).await,
+                Opening::Index(sealed) => vouched(&engine, sealed).await,
                 last => last,
             };
             // An asker that went away needs no answer.
@@ -93,23 +89,23 @@ impl Provider for Uploads {
 
     fn holding(&self, pack: PackId) -> Option<Holding> {
         let known = self.known(pack)?;
-        self.layers.rechecker.start(&known);
+        self.engine.rechecker.start(&known);
         // Listening first: what arrives in between is said twice rather than never.
-        let haves = self.layers.haves.follow(pack);
+        let haves = self.engine.haves.follow(pack);
         Some(Holding { bits: known.shareable().to_bytes(), haves })
     }
 
     fn wanted(&self, pack: PackId, lane: Lane, chunks: Vec<u32>) {
-        let Some(known) = self.known(pack).filter(|known| known.has_spans() && !self.layers.is_whole(known))
+        let Some(known) = self.known(pack).filter(|known| known.has_spans() && !self.engine.is_whole(known))
         else {
             return;
         };
-        self.layers.fetcher.want_for_another(known.clone(), lane, chunks);
+        self.engine.fetcher.want_for_another(known.clone(), lane, chunks);
         // After a restart nobody here has opened it.
-        if !self.layers.engaged.has(&known) && self.promised.lock().insert(pack.layer) {
-            let (layers, promised) = (self.layers.clone(), self.promised.clone());
+        if !self.engine.engaged.has(&known) && self.promised.lock().insert(pack.layer) {
+            let (engine, promised) = (self.engine.clone(), self.promised.clone());
             self.tasks.spawn("engage a layer for another peer", OnEnd::Expected, async move {
-                layers.engage(&known).await;
+                engine.engage(&known).await;
                 promised.lock().remove(&pack.layer);
                 Ok::<_, std::convert::Infallible>(())
             });
@@ -117,7 +113,7 @@ impl Provider for Uploads {
     }
 
     fn uploaded(&self, bytes: u64) {
-        self.layers.metrics.uploaded_bytes.inc_by(bytes);
+        self.engine.metrics.uploaded_bytes.inc_by(bytes);
     }
 
     fn served(&self, served: &Served) {
@@ -147,29 +143,31 @@ impl Provider for Uploads {
 
 /// An address that has begun its share of openings still gets what is here or on its way.
 async fn open_within_share(
-    layers: &Arc<Layers>,
+    engine: &Arc<Engine>,
     content: &Content,
     address: IpAddr,
 ) -> Result<openings::Open, OpenFailure> {
     let task = content.task();
-    let share = layers.openings.share_of(address);
-    if share.is_none() && !layers.openings.is_running(task) && layers.store.layer(task).is_none() {
+    let share = engine.openings.share_of(address);
+    if share.is_none() && !engine.openings.is_running(task) && engine.store.layer(task).is_none() {
         let problem = "this peer opens too many layers for the asker's address already; try again";
         return Err(OpenFailure::new(FailureCode::Unavailable, problem));
     }
-    let opened = layers.open(content, Asker::Peer).await?;
+    let opened = engine.open(content, Asker::Peer).await?;
     if let Some(share) = share {
-        layers.openings.charge(task, share);
+        engine.openings.charge(task, share);
     }
     Ok(opened)
 }
 
 /// The peer to which whoever opens a file is sent.
 fn relay_for(open: &Open, progress: &watch::Receiver<Progress>) -> Option<Arc<str>> {
-    let Content::File(file) = &open.content else { return None };
+    if !open.content.is_verbatim() {
+        return None;
+    }
     let relay = progress.borrow().relay.clone();
-    let asker = d7y_peer_core::Asker { address: open.relay.as_ref()?, has: open.from };
-    relay.lock().of_file(asker, file.version.bytes)
+    let asker = d7y_peer_core::Newcomer { address: open.relay.as_ref()?, has: open.from };
+    relay.lock().of_file(asker, open.content.bytes())
 }
 
 /// A peer that follows an opening here.
@@ -180,11 +178,11 @@ struct Follower<'a> {
     sent: u32,
     /// Those of them that it knows to be proven.
     sealed: u32,
-    /// Where those came from. Another source's chunks need not be the same: after a change it gets no more of them.
+    /// The source of those. Another source's chunks need not be the same: after a change it gets no more of them.
     staging: Option<Arc<Staging>>,
-    /// Whether it is the one that gets chunks of a layer before the index from here.
+    /// Its place as the one that gets chunks of a layer before the index from here.
     ahead: Option<Taken>,
-    /// Where it passes them on, if it does.
+    /// The address at which it passes them on, if it does.
     relay: Option<String>,
     /// It was told who gives them to it.
     is_told: bool,
@@ -192,9 +190,9 @@ struct Follower<'a> {
     signs: u64,
     /// Staged chunks that it knows of.
     known: u32,
-    /// Whether it knows that bytes come from the origin.
+    /// True when it knows that bytes come from the origin.
     supplied: bool,
-    /// Whom it was told this peer follows.
+    /// The peers that this one follows, as it was told.
     chain: Arc<[String]>,
     closing: CancellationToken,
 }
@@ -282,15 +280,14 @@ impl<'a> Follower<'a> {
         }
         let staging = now.staging.as_ref().filter(|_| self.sent < now.staged_chunks)?;
         // What has come of a file is of use before the rest.
-        if let Content::Layer(layer) = staging.reference()
-            && self.ahead.is_none()
-        {
+        if !staging.reference().is_verbatim() && self.ahead.is_none() {
+            let bytes = staging.reference().bytes().unwrap_or_default();
             if self.is_told {
                 return None;
             }
             let place = if self.relay.is_some() { &now.head } else { &now.ahead };
             self.ahead = place.take();
-            let before = self.relay.as_ref().and_then(|asker| now.relay.lock().of_layer(asker, layer.size));
+            let before = self.relay.as_ref().and_then(|asker| now.relay.lock().of_layer(asker, bytes));
             if self.ahead.is_none() {
                 self.is_told = before.is_some();
                 return before.map(|relay| Opening::PiecesAt(relay.to_string()));
@@ -315,62 +312,71 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Sees to a layer once it is open, whether or not the one who asked is still there: one task for all who ask.
-fn promise(tasks: &Tasks, promised: &Promised, layers: &Arc<Layers>, opening: Asked) {
-    let (layer, progress, asker, first) = opening;
-    if !promised.lock().insert(layer) {
-        return;
-    }
-    let (promised, layers, closing) = (promised.clone(), layers.clone(), tasks.shutdown().closing());
-    tasks.spawn("refill what is being opened", OnEnd::Expected, async move {
-        let outcome = closing.run_until_cancelled(openings::outcome(progress)).await;
-        promised.lock().remove(&layer);
-        if let Some(Outcome::Ready(ready)) = outcome
-            && let Err(failure) = layers.asked_to_refill(&ready, (&asker, first))
-        {
-            tracing::debug!(%layer, error = failure.message, "it is not read again");
-        }
-        Ok::<_, std::convert::Infallible>(())
-    });
+/// Another peer's wish that this one goes back to source.
+#[derive(Clone)]
+struct Plea {
+    asker: Arc<str>,
+    /// The piece that its readers wait for.
+    first: Option<u32>,
 }
 
-/// Which opening, who wants more than that, and which chunk first.
-type Asked = (Sha256Digest, watch::Receiver<Progress>, Arc<str>, Option<u32>);
-
-/// The asker hears once that this peer is at work and follows nothing: it has the index. What is opened here for it may
-/// come without chunks, from a peer that has no more of it than the asker.
-async fn refilled(
-    layers: &Arc<Layers>,
-    mut progress: watch::Receiver<Progress>,
-    asker: (&str, Option<u32>),
-    send: &Feeder,
-) -> Opening {
-    let mut told = false;
-    loop {
-        let now = progress.borrow_and_update().clone();
-        match now.outcome {
-            Some(Outcome::Ready(ready)) => return refilling(layers, &ready, asker),
-            Some(Outcome::Failed(failure)) => return failed(failure),
-            None => {}
-        }
-        if !told && now.signs > 0 {
-            told = true;
-            // Whether or not it is still there, the layer is seen to.
-            let _ = send.send(Opening::Working).await;
-        }
-        tokio::select! {
-            changed = progress.changed() => if changed.is_err() {
-                return stopping();
-            },
-            () = send.closed() => return unavailable("the asker is gone"),
-        }
+impl Plea {
+    async fn answer(self, engine: &Engine, layer: Arc<Layer>) -> Opening {
+        engine.asked_to_read(layer, self.asker, self.first).await.map_or_else(failed, |()| Opening::Working)
     }
-}
 
-fn refilling(layers: &Arc<Layers>, layer: &Arc<Layer>, asker: (&str, Option<u32>)) -> Opening {
-    match layers.asked_to_refill(layer, asker) {
-        Ok(()) => Opening::Working,
-        Err(failure) => failed(failure),
+    /// Sees to a task once it is open, whether or not the asker is still there: one task for all who ask.
+    fn promise(
+        self,
+        promised: &Promised,
+        engine: &Arc<Engine>,
+        task: Sha256Digest,
+        progress: watch::Receiver<Progress>,
+    ) {
+        if !promised.lock().insert(task) {
+            return;
+        }
+        let (promised, this, closing) = (promised.clone(), engine.clone(), engine.tasks.shutdown().closing());
+        engine.tasks.spawn("back to source once open", OnEnd::Expected, async move {
+            let outcome = closing.run_until_cancelled(openings::outcome(progress)).await;
+            promised.lock().remove(&task);
+            if let Some(Outcome::Ready(ready)) = outcome
+                && let Opening::Failed { message, .. } = self.answer(&this, ready).await
+            {
+                tracing::debug!(layer = %task, error = message, "it is not read again");
+            }
+            Ok::<_, std::convert::Infallible>(())
+        });
+    }
+
+    /// The asker hears once that this peer is at work and follows nothing: it has the index. The task may come here without
+    /// pieces, from a peer that has no more of it than the asker.
+    async fn answer_once_open(
+        self,
+        engine: &Engine,
+        mut progress: watch::Receiver<Progress>,
+        send: &Feeder,
+    ) -> Opening {
+        let mut told = false;
+        loop {
+            let now = progress.borrow_and_update().clone();
+            match now.outcome {
+                Some(Outcome::Ready(ready)) => return self.answer(engine, ready).await,
+                Some(Outcome::Failed(failure)) => return failed(failure),
+                None => {}
+            }
+            if !told && now.signs > 0 {
+                told = true;
+                // The task is seen to whether or not the asker is still there.
+                let _ = send.send(Opening::Working).await;
+            }
+            tokio::select! {
+                changed = progress.changed() => if changed.is_err() {
+                    return stopping();
+                },
+                () = send.closed() => return unavailable("the asker is gone"),
+            }
+        }
     }
 }
 
@@ -412,8 +418,8 @@ async fn index_of(layer: Arc<Layer>) -> Opening {
 }
 
 /// Signing takes as long as the index is.
-async fn vouched(layers: &Arc<Layers>, sealed: Bytes) -> Opening {
-    let trust = layers.origin_reads.trust.clone();
+async fn vouched(engine: &Arc<Engine>, sealed: Bytes) -> Opening {
+    let trust = engine.origin_reads.trust.clone();
     match tokio::task::spawn_blocking(move || trust.vouch(sealed)).await {
         Ok(sealed) => Opening::Index(sealed),
         Err(panic) => failed(OpenFailure::internal(&panic)),

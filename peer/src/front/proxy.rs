@@ -31,7 +31,7 @@ use self::sharing::Sharing;
 use crate::config::Config;
 use crate::engine::metrics::Way;
 use crate::front::gateway::{Gateway, splice};
-use crate::front::web::{self, Answer, Visit};
+use crate::front::web::{self, Visit, WebAnswer};
 
 /// Requests at once in one connection of HTTP/2: the least that RFC 9113 recommends (section 6.5.2).
 const MAX_STREAMS: u32 = 100;
@@ -42,7 +42,7 @@ pub struct Proxy {
     gate: Gate,
     rules: Rules,
     sharing: Sharing,
-    /// Where any host is decrypted.
+    /// The certificate authority, present when any host is decrypted.
     authority: Option<Authority>,
     distrusted: Once,
 }
@@ -60,7 +60,7 @@ impl Proxy {
         })
     }
 
-    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> Answer {
+    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         if !self.gate.knows(request.headers()) {
             let problem = "this proxy wants the login of proxy.login: http://user:password@host:port";
             let mut refusal = self.gateway.refuse(StatusCode::PROXY_AUTHENTICATION_REQUIRED, problem);
@@ -78,7 +78,7 @@ impl Proxy {
         }
     }
 
-    fn refusal(&self, target: &Target) -> Option<Answer> {
+    fn refusal(&self, target: &Target) -> Option<WebAnswer> {
         if !self.gate.has_room(Instant::now()) {
             let mut refusal = self
                 .gateway
@@ -89,7 +89,7 @@ impl Proxy {
         self.rules.blocks(target).then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
     }
 
-    async fn request(&self, mut request: Request<Incoming>, asked: &Target, visit: &Visit) -> Answer {
+    async fn request(&self, mut request: Request<Incoming>, asked: &Target, visit: &Visit) -> WebAnswer {
         let method = request.method().clone();
         let (target, shared) = self.rules.apply(&method, asked, request.headers_mut());
         if !method.is_safe() {
@@ -119,7 +119,12 @@ impl Proxy {
         self.gateway.pass(request, why, visit).await
     }
 
-    async fn connect(self: &Arc<Self>, request: Request<Incoming>, target: Target, visit: &Visit) -> Answer {
+    async fn connect(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        target: Target,
+        visit: &Visit,
+    ) -> WebAnswer {
         if !self.rules.connects_to(&target) {
             return self
                 .gateway
@@ -146,7 +151,7 @@ impl Proxy {
                 Err(error) => return self.gateway.fail(&error),
             },
         }
-        Answer::default()
+        WebAnswer::default()
     }
 
     async fn decrypt(
@@ -162,7 +167,7 @@ impl Proxy {
             self.distrusted.call_once(|| tracing::warn!(host = tunnel.host(), %error, "a client of the proxy refuses TLS: {remedy}"));
         })?;
         let is_http2 = client.get_ref().1.alpn_protocol() == Some(b"h2");
-        let service = service_fn(move |request| -> BoxFuture<'static, Result<Answer, Infallible>> {
+        let service = service_fn(move |request| -> BoxFuture<'static, Result<WebAnswer, Infallible>> {
             let (this, tunnel, visit) = (self.clone(), tunnel.clone(), visit.clone());
             Box::pin(async move { Ok(this.decrypted(request, &tunnel, &visit).await) })
         });
@@ -179,7 +184,7 @@ impl Proxy {
         served.map_err(io::Error::other)
     }
 
-    async fn decrypted(&self, request: Request<Incoming>, tunnel: &Target, visit: &Visit) -> Answer {
+    async fn decrypted(&self, request: Request<Incoming>, tunnel: &Target, visit: &Visit) -> WebAnswer {
         let named = request
             .uri()
             .authority()

@@ -40,11 +40,11 @@ use self::heads::Heads;
 use self::store::{Store, of_upload};
 use self::upload::Upload;
 use crate::config::{ANY_BUCKET, S3Config, S3Key};
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 use crate::engine::metrics::Way;
 
 use crate::front::gateway::{Bypass, Gateway, Offer, end_to_end};
-use crate::front::web::{self, Answer};
+use crate::front::web::{self, WebAnswer};
 
 const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
 /// The headers of S3's own that change nothing of an object's bytes, or of who gets them.
@@ -61,7 +61,7 @@ const MAX_WAITING: usize = 4096;
 
 pub struct S3Gateway {
     gateway: Gateway,
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     keys: Vec<S3Key>,
     stores: Vec<Store>,
     heads: Mutex<Heads>,
@@ -70,14 +70,14 @@ pub struct S3Gateway {
 }
 
 impl S3Gateway {
-    pub fn new(layers: &Arc<Layers>, config: &S3Config) -> anyhow::Result<Arc<Self>> {
+    pub fn new(engine: &Arc<Engine>, config: &S3Config) -> anyhow::Result<Arc<Self>> {
         // The configuration names the hosts, and no client.
-        let gateway = Gateway::new(layers, layers.origin_reads.origin.forwarder()?);
+        let gateway = Gateway::new(engine, engine.origin_reads.origin.forwarder()?);
         let stores = config.stores.iter().map(|store| Store::new(store.clone(), gateway.forwarder.clone()));
         Ok(Arc::new(Self {
             stores: stores.collect::<Result<_, _>>()?,
             gateway,
-            layers: layers.clone(),
+            engine: engine.clone(),
             keys: config.keys.clone(),
             heads: Mutex::new(Heads::new()),
             preheats: Semaphore::new(MAX_PREHEATS),
@@ -85,7 +85,7 @@ impl S3Gateway {
         }))
     }
 
-    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> Answer {
+    pub async fn answer(self: &Arc<Self>, request: Request<Incoming>) -> WebAnswer {
         let (expects, is_empty) =
             (request.headers().contains_key(EXPECT), hyper::body::Body::is_end_stream(request.body()));
         let answering = async { without_credentials(self.carry_out(request).await?).await };
@@ -100,7 +100,7 @@ impl S3Gateway {
         answer
     }
 
-    async fn carry_out(self: &Arc<Self>, request: Request<Incoming>) -> Result<Answer, S3Error> {
+    async fn carry_out(self: &Arc<Self>, request: Request<Incoming>) -> Result<WebAnswer, S3Error> {
         let (head, body) = request.into_parts();
         let mut call = Call::parse(head.method, &head.uri, head.headers)?;
         let (key, chain) =
@@ -145,7 +145,7 @@ impl S3Gateway {
     }
 
     /// ListBuckets, where no one store's answer is the right one.
-    fn named_buckets(&self, key: &S3Key) -> Answer {
+    fn named_buckets(&self, key: &S3Key) -> WebAnswer {
         let named = self.stores.iter().flat_map(|store| &store.config.buckets).chain(&key.buckets);
         let open: BTreeSet<_> =
             named.filter(|name| *name != ANY_BUCKET && key.opens(name) && self.store(name).is_ok()).collect();
@@ -164,7 +164,7 @@ impl S3Gateway {
     }
 
     /// GetObject and HeadObject, as far as they succeed with nothing but the object. The store words every refusal.
-    async fn object(&self, store: &Store, call: &Call) -> Result<Answer, Bypass> {
+    async fn object(&self, store: &Store, call: &Call) -> Result<WebAnswer, Bypass> {
         is_plain_read(call)?;
         let range = web::text(&call.headers, RANGE);
         if call.method == Method::HEAD && (range.is_some() || store.config.revalidate_after.get().is_zero()) {
@@ -191,7 +191,7 @@ impl S3Gateway {
             .inspect_err(|_| self.heads.lock().forget(&call.resource))
     }
 
-    async fn offer(&self, store: &Store, asked: heads::Asked, query: &Query) -> Result<Offer, Bypass> {
+    async fn offer(&self, store: &Store, asked: heads::HeadKey, query: &Query) -> Result<Offer, Bypass> {
         let fresh_for =
             Some(store.config.revalidate_after.get()).filter(|time| !time.is_zero() && query.0.is_empty());
         let headers = match fresh_for.and_then(|time| self.heads.lock().get(&asked, time)) {
@@ -227,16 +227,16 @@ impl S3Gateway {
         let store = self.store(&resource.bucket).ok()?;
         let Offer { file, access, .. } =
             self.offer(store, (resource, false), &Query::default()).await.ok()?;
-        file.version.bytes.filter(|bytes| *bytes <= self.layers.store.usage().limit_bytes)?;
-        let (file, upstream) = (Content::File(file), &self.layers.upstream);
-        let task = self.layers.open_file(&file, access).await.ok()?.ready().await.ok()?;
+        file.version.bytes.filter(|bytes| *bytes <= self.engine.store.usage().limit_bytes)?;
+        let (file, upstream) = (Content::File(file), &self.engine.upstream);
+        let task = self.engine.open_file(&file, access).await.ok()?.ready().await.ok()?;
         let mut wanted = store.config.replicas;
         for seed in upstream.seeds.of(file.task()) {
             if wanted > 0 && upstream.have_opened(&seed.address, &file).await {
                 wanted -= 1;
             }
         }
-        self.layers.make_whole(&task, Lane::Background).await.ok().map(drop)
+        self.engine.make_whole(&task, Lane::Background).await.ok().map(drop)
     }
 }
 
@@ -257,7 +257,7 @@ impl Drop for Write {
     fn drop(&mut self) {
         self.forget();
         if self.is_replicated {
-            let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.layers.tasks);
+            let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.engine.tasks);
             let stopping = tasks.shutdown().stopping();
             tasks.spawn("the replicas of a written object", OnEnd::Expected, async move {
                 if stopping.run_until_cancelled(s3.preheat(resource.clone())).await == Some(None) {
@@ -285,7 +285,7 @@ async fn deletions(call: &Call, body: StreamedBody) -> Result<StreamedBody, S3Er
 }
 
 /// A store that refuses a signature quotes it, with the session token.
-async fn without_credentials(answer: Answer) -> Result<Answer, S3Error> {
+async fn without_credentials(answer: WebAnswer) -> Result<WebAnswer, S3Error> {
     if !matches!(answer.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
         return Ok(answer);
     }
@@ -323,11 +323,8 @@ fn is_plain_read(call: &Call) -> Result<(), Bypass> {
     ])
 }
 
-async fn head(
-    store: &Store,
-    (resource, checksums): &heads::Asked,
-    query: &Query,
-) -> Result<HeaderMap, Bypass> {
+async fn head(store: &Store, asked: &heads::HeadKey, query: &Query) -> Result<HeaderMap, Bypass> {
+    let (resource, checksums) = asked;
     let mut call = Call {
         method: Method::HEAD,
         resource: resource.clone(),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Role};
 use crate::engine::cluster::Cluster;
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 use crate::engine::metrics::Metrics;
 use crate::engine::trust::Trust;
 
@@ -67,11 +67,11 @@ pub struct LayerView {
     pub node_bytes: u64,
     /// Not transferred: other layers of this node have the same chunks.
     pub reused_bytes: u64,
-    /// How long ago the last bytes came; nothing when none came since the start.
+    /// The time since the last bytes came; nothing when none came since the start.
     pub quiet_ms: Option<u64>,
 }
 
-/// What the view is made of.
+/// The inputs of the status view.
 struct Sources {
     peer_id: Arc<str>,
     role: Role,
@@ -83,17 +83,17 @@ struct Sources {
     trust: Arc<Trust>,
 }
 
-/// What the peer serves beside its metrics.
-pub(crate) fn views(config: &Config, peer_id: &Arc<str>, layers: &Layers) -> Views {
+/// The views that the peer serves beside its metrics.
+pub(crate) fn views(config: &Config, peer_id: &Arc<str>, engine: &Engine) -> Views {
     let sources = Sources {
         peer_id: peer_id.clone(),
         role: config.role,
         standalone: config.standalone,
         store_directory: config.store.directory.display().to_string(),
-        cluster: layers.cluster.clone(),
-        store: layers.store.clone(),
-        metrics: layers.metrics.clone(),
-        trust: layers.origin_reads.trust.clone(),
+        cluster: engine.cluster.clone(),
+        store: engine.store.clone(),
+        metrics: engine.metrics.clone(),
+        trust: engine.origin_reads.trust.clone(),
     };
     Views::default().with("/status", move || status(&sources))
 }

@@ -7,8 +7,8 @@ use d7y_proto::local::{Change, ChangeTask, Done, Reason, Task, Tasks, response};
 use d7y_store::{Page, Store, Summary};
 use d7y_types::Content;
 
+use crate::engine::entry::Engine;
 use crate::engine::failure::chain;
-use crate::engine::layers::Layers;
 
 /// With these all tasks that are not at rest in segments fit into one answer.
 const MAX_NAME_BYTES: usize = 512;
@@ -16,12 +16,12 @@ const MAX_VERSION_BYTES: usize = 128;
 /// Small files in one answer, and the rest of a segment.
 const PAGE_TASKS: usize = 4096;
 
-pub async fn list(layers: &Layers, from: u64) -> Answer {
-    let store = layers.store.clone();
+pub async fn list(engine: &Engine, from: u64) -> Answer {
+    let store = engine.store.clone();
     let read = move || if from == 0 { first_page(&store) } else { store.page(from, PAGE_TASKS) };
     match tokio::task::spawn_blocking(read).await {
         Ok(page) => Answer::of(response::Kind::Tasks(Tasks {
-            tasks: page.tasks.iter().map(|task| describe(layers, task)).collect(),
+            tasks: page.tasks.iter().map(|task| describe(engine, task)).collect(),
             next: page.next.unwrap_or_default(),
         })),
         Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
@@ -34,9 +34,9 @@ fn first_page(store: &Store) -> Page {
     Page { tasks: all.iter().map(|task| task.summary()).collect(), next: Some(u64::MAX) }
 }
 
-pub async fn change(layers: &Layers, wanted: ChangeTask) -> Answer {
+pub async fn change(engine: &Engine, wanted: ChangeTask) -> Answer {
     let found = match wanted.id.parse() {
-        Ok(id) => layers.stored(id).await,
+        Ok(id) => engine.stored(id).await,
         Err(_) => None,
     };
     let Some(task) = found else {
@@ -48,7 +48,7 @@ pub async fn change(layers: &Layers, wanted: ChangeTask) -> Answer {
             "a layer stays and goes with its images: pull or remove those",
         );
     }
-    let store = layers.store.clone();
+    let store = engine.store.clone();
     let changing = match wanted.change() {
         Change::Remove => tokio::task::spawn_blocking(move || store.drop_damaged(&task).map(drop)),
         Change::Pin => tokio::task::spawn_blocking(move || task.retain()),
@@ -62,7 +62,7 @@ pub async fn change(layers: &Layers, wanted: ChangeTask) -> Answer {
     }
 }
 
-fn describe(layers: &Layers, task: &Summary) -> Task {
+fn describe(engine: &Engine, task: &Summary) -> Task {
     let (name, version) = match &task.reference {
         Content::Layer(layer) => (format!("{}/{}", layer.registry, layer.repository), String::new()),
         Content::File(file) => (
@@ -74,7 +74,7 @@ fn describe(layers: &Layers, task: &Summary) -> Task {
     let clip = |text: &str, bytes| {
         text[..text.floor_char_boundary(bytes)].trim().chars().filter(|c| !c.is_control()).collect()
     };
-    let received = layers.metrics.tally.of(task.task);
+    let received = engine.metrics.tally.of(task.task);
     Task {
         id: task.task.to_string(),
         is_layer: matches!(task.reference, Content::Layer(_)),

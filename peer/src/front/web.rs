@@ -24,7 +24,7 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Of the head of a request. Also, no further part of a body is read while this much waits for the client.
 pub const BUFFER_BYTES: usize = 64 << 10;
 
-pub type Answer = Response<StreamedBody>;
+pub type WebAnswer = Response<StreamedBody>;
 
 /// A client's connection. Its place among those of the listener is free when all that was spawned for it has ended.
 #[derive(Clone)]
@@ -57,7 +57,7 @@ pub fn http1() -> http1::Builder {
     server
 }
 
-pub fn whole(status: StatusCode, headers: HeaderMap, body: impl Into<Bytes>) -> Answer {
+pub fn whole(status: StatusCode, headers: HeaderMap, body: impl Into<Bytes>) -> WebAnswer {
     let body = Full::new(body.into()).map_err(|never: Infallible| match never {});
     let mut answer = Response::new(body.boxed_unsync());
     (*answer.status_mut(), *answer.headers_mut()) = (status, headers);
@@ -72,7 +72,7 @@ pub async fn begun(mut parts: BoxStream<'static, io::Result<Bytes>>) -> io::Resu
 
 /// The head of the answer for a file that has these headers and this size, and the bytes that belong into its body (RFC 9110,
 /// section 14). Several ranges, or one of another version, are answered with the whole.
-pub fn ranged(asked: &HeaderMap, mut headers: HeaderMap, size: u64) -> (Answer, ByteRange) {
+pub fn ranged(asked: &HeaderMap, mut headers: HeaderMap, size: u64) -> (WebAnswer, ByteRange) {
     let is_current = |version: &HeaderValue| {
         !version.as_bytes().starts_with(b"W/")
             && [ETAG, LAST_MODIFIED].iter().any(|name| headers.get(name) == Some(version))

@@ -1,3 +1,3 @@
-//! What others order this peer to do.
+//! The jobs that others order this peer to do.
 
 pub mod preheat;

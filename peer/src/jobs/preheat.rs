@@ -13,10 +13,10 @@ use std::time::Duration;
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_origin::PullToken;
 use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
-use d7y_peer_core::{Attempts, Lack, Login, Standstill, is_preheat_over};
+use d7y_peer_core::{Attempts, Lack, Login, Standstill, TaskEvent, is_preheat_over};
 use d7y_proto::scheduler::{LayerProgress, Preheat, PreheatState, PullGrant};
 use d7y_store::{Layer, Staging};
-use d7y_types::{Content, FailureCode, FileRef, Format, LayerRef, Moment};
+use d7y_types::{Content, FailureCode, Moment};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -25,27 +25,27 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Order;
 use crate::config::Role;
 use crate::engine::clock;
+use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, chain};
-use crate::engine::layers::Layers;
 use crate::engine::openings::{Asker, Open, Outcome, Progress};
 
 /// Jobs at once; the scheduler has as many for the whole cluster.
 const MAX_JOBS: usize = 1024;
 /// Layers of one job under way at once; the origin has a limit of its own.
 const LAYERS_AT_ONCE: usize = 4;
-/// How often progress is told at most.
+/// The shortest interval between progress reports.
 const TELL_EVERY: Duration = Duration::from_millis(300);
-/// How often a layer is looked at of which nothing comes.
+/// The interval between checks of a layer of which nothing arrives.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often it is looked for preheats that have ended while there was no session.
+/// The interval between checks for preheats that ended while there was no session.
 const ENDED_EVERY: Duration = Duration::from_secs(10);
 const NO_ROOM: &str =
     "this peer's store has no room for all layers at once; raise store.limit, or preheat fewer images";
 
-/// What preheating works with.
+/// The runner of this peer's preheat jobs.
 pub struct Preheater {
     role: Role,
-    layers: Arc<Layers>,
+    engine: Arc<Engine>,
     tasks: Tasks,
     jobs: Mutex<HashMap<String, Arc<Job>>>,
 }
@@ -55,13 +55,13 @@ struct Job {
     name: Arc<str>,
     login: Login,
     cancelled: CancellationToken,
-    /// When it was ordered last.
+    /// The time at which it was last ordered.
     ordered: Mutex<Moment>,
-    /// What was told last of each layer.
+    /// The progress last reported for each layer.
     told: Mutex<Vec<LayerProgress>>,
 }
 
-/// Why a layer is not here yet.
+/// The reason why a layer is not here yet.
 struct Missing {
     lack: Lack,
     why: String,
@@ -74,9 +74,9 @@ impl Missing {
 }
 
 impl Preheater {
-    pub fn new(role: Role, layers: &Arc<Layers>) -> Self {
-        let layers = layers.clone();
-        Self { role, tasks: layers.tasks.clone(), layers, jobs: Mutex::default() }
+    pub fn new(role: Role, engine: &Arc<Engine>) -> Self {
+        let engine = engine.clone();
+        Self { role, tasks: engine.tasks.clone(), engine, jobs: Mutex::default() }
     }
 
     /// Takes orders for as long as the peer runs.
@@ -107,13 +107,14 @@ impl Preheater {
             tracing::warn!(registry = grant.registry, "a malformed token for preheating is dropped");
             return;
         };
-        self.layers.origin_reads.origin.grant(&grant.registry, &grant.repository, token);
+        self.engine.origin_reads.origin.grant(&grant.registry, &grant.repository, token);
     }
 
     fn begin(self: &Arc<Self>, order: Preheat) {
-        let parsed = order.layers.into_iter().map(|layer| d7y_proto::layer_from_wire(layer).map(content));
+        let parsed =
+            order.layers.into_iter().map(|layer| d7y_proto::layer_from_wire(layer).map(Content::of_entry));
         let parsed = parsed
-            .chain(order.files.into_iter().map(|file| d7y_proto::file_from_wire(file).map(Content::File)))
+            .chain(order.files.into_iter().map(|file| d7y_proto::file_from_wire(file).map(Content::from)))
             .collect();
         let Ok(layers): Result<Vec<Content>, _> = parsed else {
             tracing::warn!(job = order.job, "an order to preheat names a malformed layer and is dropped");
@@ -122,7 +123,7 @@ impl Preheater {
         let mut jobs = self.jobs.lock();
         if let Some(job) = jobs.get(&order.job) {
             *job.ordered.lock() = clock::now();
-            return job.tell_again(&self.layers);
+            return job.tell_again(&self.engine);
         }
         if jobs.len() >= MAX_JOBS {
             tracing::warn!(job = order.job, "too many preheats are under way; the scheduler asks again");
@@ -151,7 +152,7 @@ impl Preheater {
 
     /// A layer is done when all are: one that is fetched may evict one that was.
     async fn fetch_all(&self, job: &Job, layers: Vec<Content>) {
-        let teller = |number| Teller { job, number, layers: &self.layers };
+        let teller = |number| Teller { job, number, engine: &self.engine };
         let mut wanted: Vec<(u32, Content)> = (0..).zip(layers).collect();
         let mut fetched: HashMap<u32, (Content, u64)> = HashMap::new();
         for _ in 0..PREHEAT_ROUNDS {
@@ -172,46 +173,47 @@ impl Preheater {
                 break;
             }
             // Perhaps what no container uses can go: who keeps it mounted hears of it, and has a moment.
-            self.layers.store.lacks_room();
+            self.engine.store.lacks_room();
             tokio::time::sleep(ROOM_COMES).await;
         }
         for (number, (layer, total)) in fetched {
             match self.is_here(&layer) {
-                true => teller(number).tell(PreheatState::Done, (total, total), ""),
-                false => teller(number).tell(PreheatState::Failed, (0, total), NO_ROOM),
+                true => teller(number).tell(PreheatState::Done, total, total, ""),
+                false => teller(number).tell(PreheatState::Failed, 0, total, NO_ROOM),
             }
         }
     }
 
     fn is_here(&self, layer: &Content) -> bool {
-        match self.layers.store.layer(layer.task()) {
+        match self.engine.store.layer(layer.task()) {
             Some(layer) => (0..layer.chunk_count()).all(|number| self.has(&layer, number)),
-            None => self.layers.store.is_in_segment(layer.task()),
+            None => self.engine.store.is_in_segment(layer.task()),
         }
     }
 
     /// Until the layer is here: how many bytes that are; nothing when it never will be.
     async fn fetch(&self, layer: &Content, teller: &Teller<'_>) -> Option<u64> {
         let mut attempts = Attempts::new(teller.job.login);
-        self.layers.begin_anew(layer.task());
+        self.engine.fetcher.tell(layer.task(), TaskEvent::Renewed).await;
         loop {
             let Missing { lack, why } = match self.attempt(layer, teller).await {
                 Ok(total) => return Some(total),
                 Err(missing) => missing,
             };
             let Some(pause) = attempts.next(lack, clock::now()) else {
-                teller.tell(PreheatState::Failed, (0, 0), &why);
+                teller.tell(PreheatState::Failed, 0, 0, &why);
                 return None;
             };
             tracing::debug!(layer = %layer.task(), why, "a layer to preheat is not here yet");
-            teller.tell(PreheatState::Fetching, teller.bytes(), &why);
+            let (done, total) = teller.bytes();
+            teller.tell(PreheatState::Fetching, done, total, &why);
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Opens the layer and waits for all of it; returns how many bytes that are.
     async fn attempt(&self, layer: &Content, teller: &Teller<'_>) -> Result<u64, Missing> {
-        let ready = match self.layers.open(layer, Asker::Local).await.map_err(Missing::from)? {
+        let ready = match self.engine.open(layer, Asker::Local).await.map_err(Missing::from)? {
             Open::Ready(ready) => ready,
             Open::Following(progress) => follow(progress, teller).await?,
         };
@@ -220,26 +222,26 @@ impl Preheater {
 
     /// Wants what is missing, and waits for it.
     async fn complete(&self, layer: &Arc<Layer>, teller: &Teller<'_>) -> Result<u64, Missing> {
-        let mut arrivals = self.layers.haves.follow(layer.pack());
+        let mut arrivals = self.engine.haves.follow(layer.pack());
         self.recover(layer).await;
-        self.layers.dedup.look_and_take(layer).await;
-        self.layers.fetcher.complete(layer.clone(), self.missing(layer)).await;
-        let patience = self.layers.config.origin_fallback_after;
-        let full_before = self.layers.metrics.store_full.get();
+        self.engine.dedup.look_and_take(layer).await;
+        self.engine.fetcher.complete(layer.clone(), self.missing(layer)).await;
+        let patience = self.engine.config.origin_fallback_after;
+        let full_before = self.engine.metrics.store_full.get();
         let asked = clock::now();
         let mut stands = Standstill::new(0, asked);
         loop {
             let (done, total) = self.bytes(layer)?;
-            teller.tell(PreheatState::Fetching, (done, total), "");
+            teller.tell(PreheatState::Fetching, done, total, "");
             // What is being fetched is in use: others are evicted first.
-            let held = self.layers.store.layer(layer.digest());
+            let held = self.engine.store.layer(layer.digest());
             if !held.is_some_and(|held| Arc::ptr_eq(&held, layer)) {
                 return Err(Missing::yet("the layer was evicted from this peer's store"));
             }
             if done == total {
                 return Ok(total);
             }
-            let failure = self.layers.rescue_failure(layer, asked);
+            let failure = self.engine.fetcher.origin_failure(layer.digest(), asked).await;
             if let Some(failure) = failure.clone().filter(|failure| failure.code != FailureCode::Changed) {
                 return Err(failure.into());
             }
@@ -247,11 +249,9 @@ impl Preheater {
                 Duration::ZERO => {}
                 lasts if lasts >= patience => return Err(self.stalled(full_before, failure)),
                 // What a reader wanted besides and gave up waiting for stands behind all else by now.
-                _ => self.layers.fetcher.complete(layer.clone(), self.missing(layer)).await,
+                _ => self.engine.fetcher.complete(layer.clone(), self.missing(layer)).await,
             }
-            if self.layers.fetcher.is_orphan(layer.digest()).await {
-                self.layers.wait_for(layer, asked);
-            }
+            self.engine.fetcher.tell(layer.digest(), TaskEvent::Awaited(asked)).await;
             // Whatever arrives, a look now and then is enough.
             let _ = tokio::time::timeout(patience.min(LOOK_EVERY), arrivals.recv()).await;
             tokio::time::sleep(TELL_EVERY).await;
@@ -263,22 +263,24 @@ impl Preheater {
     /// not come to it yet, or has found other chunks there: then only who held the layer could help, and nobody has come back.
     fn stalled(&self, full_before: u64, failure: Option<OpenFailure>) -> Missing {
         let why = match failure {
-            _ if self.layers.metrics.store_full.get() > full_before => NO_ROOM.to_owned(),
+            _ if self.engine.metrics.store_full.get() > full_before => NO_ROOM.to_owned(),
             Some(failure) => failure.message,
             None => return Missing::yet("no peer gives what is missing"),
         };
         Missing { lack: Lack::Lasting, why }
     }
 
-    /// What lies here as a frame, or from an earlier boot, needs no network.
+    /// Recovers chunks that are here as frames, or from an earlier boot: they need no network.
     async fn recover(&self, layer: &Arc<Layer>) {
-        let (role, layer, store) = (self.role, layer.clone(), self.layers.store.clone());
+        let (role, layer, store) = (self.role, layer.clone(), self.engine.store.clone());
         let recover = move || {
             let here = (0..layer.chunk_count()).filter(|number| layer.may_be_here(*number));
             for number in here {
                 // What cannot be recovered is fetched like all else.
                 match role {
-                    Role::Seed => drop(layer.confirm(number).and_then(|()| store.take_twin(&layer, number))),
+                    Role::Seed => {
+                        drop(layer.recheck(number).and_then(|()| store.take_duplicate(&layer, number)))
+                    }
                     Role::Node if layer.readable().get(number) => {}
                     Role::Node => drop(store.recover(&layer, number)),
                 }
@@ -320,7 +322,7 @@ async fn follow(mut progress: watch::Receiver<Progress>, teller: &Teller<'_>) ->
             None => {}
         }
         let staged = now.staging.as_deref().map_or(0, staged_bytes);
-        teller.tell(PreheatState::Fetching, (staged, 0), "");
+        teller.tell(PreheatState::Fetching, staged, 0, "");
         if progress.changed().await.is_err() {
             return Err(Missing::yet("the peer is stopping"));
         }
@@ -342,11 +344,11 @@ fn staged_bytes(staging: &Staging) -> u64 {
 struct Teller<'a> {
     job: &'a Job,
     number: u32,
-    layers: &'a Layers,
+    engine: &'a Engine,
 }
 
 impl Teller<'_> {
-    fn tell(&self, state: PreheatState, (bytes_done, bytes_total): (u64, u64), error: &str) {
+    fn tell(&self, state: PreheatState, bytes_done: u64, bytes_total: u64, error: &str) {
         let now = LayerProgress {
             bytes_done,
             bytes_total,
@@ -359,7 +361,7 @@ impl Teller<'_> {
         };
         *before = now.clone();
         drop(told);
-        self.job.say(self.layers, now);
+        self.job.say(self.engine, now);
     }
 
     fn bytes(&self) -> (u64, u64) {
@@ -369,18 +371,14 @@ impl Teller<'_> {
 }
 
 impl Job {
-    fn tell_again(&self, layers: &Layers) {
+    fn tell_again(&self, engine: &Engine) {
         let told = self.told.lock().clone();
-        told.into_iter().for_each(|progress| self.say(layers, progress));
+        told.into_iter().for_each(|progress| self.say(engine, progress));
     }
 
-    fn say(&self, layers: &Layers, progress: LayerProgress) {
-        layers.cluster.preheat_progress(&self.name, progress);
+    fn say(&self, engine: &Engine, progress: LayerProgress) {
+        engine.cluster.preheat_progress(&self.name, progress);
     }
-}
-
-fn content(layer: LayerRef) -> Content {
-    if layer.format == Format::File { Content::File(FileRef::of_blob(&layer)) } else { Content::Layer(layer) }
 }
 
 fn progress(layer: u32, state: PreheatState) -> LayerProgress {

@@ -8,14 +8,14 @@ use d7y_image::{Chunk, Codec};
 use crate::bitmap::Bitmap;
 use crate::form::bits_of;
 
-/// What an earlier boot says is here and this one has not hashed yet.
+/// Chunks that an earlier boot says are here and this one has not hashed yet.
 #[derive(Debug)]
 pub(crate) struct Claims;
 
 impl Claims {
     /// Takes the bits of a task's directory for claims when another boot wrote them last; empty bits take their place.
     /// Within a boot, takes those for claims that only one of the two copies has. True when that is damage.
-    pub fn set_aside(directory: &Path, boot: &str, (forms, chunks): (&[&str], usize)) -> io::Result<bool> {
+    pub fn set_aside(directory: &Path, boot: &str, forms: &[&str], chunks: usize) -> io::Result<bool> {
         let vouched = directory.join("boot");
         let same_boot = fs::read_to_string(&vouched).is_ok_and(|last| last == boot);
         let mut damaged = false;
@@ -32,7 +32,7 @@ impl Claims {
         Ok(damaged)
     }
 
-    /// What is claimed of a form and not valid. Zeros need no proof.
+    /// The chunks of a form that are claimed and not valid. Zeros need no proof.
     pub fn load(directory: &Path, form: &str, chunks: &[Chunk], valid: &Bitmap) -> io::Result<Bitmap> {
         let claimed = read(&directory.join(claims_of(form)))?.unwrap_or_default();
         let claimed = Bitmap::in_memory(claimed, valid.len());

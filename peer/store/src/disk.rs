@@ -12,7 +12,7 @@ use crate::error::StoreError;
 
 const FORMAT_VERSION: u32 = 1;
 
-/// What is left of it goes at the next start.
+/// Remains of it go at the next start.
 pub(crate) fn delete(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path) {
         tracing::warn!(path = %path.display(), %error, "cannot delete what the store has dropped");
@@ -55,7 +55,7 @@ impl Lock {
         Ok(Lock(file))
     }
 
-    /// Whether it is still the file of this name that is locked.
+    /// True when it is still the file of this name that is locked.
     pub fn is_of(&self, directory: &Path) -> bool {
         let [held, there] = [self.0.metadata(), fs::metadata(lock_path(directory))]
             .map(|file| file.ok().map(|file| (file.dev(), file.ino())));
@@ -84,7 +84,7 @@ pub(crate) fn check_format(directory: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether the directory holds a store, without opening it; one of another version is an error.
+/// True when the directory holds a store, without opening it; one of another version is an error.
 pub fn stored_format(directory: &Path) -> Result<bool, StoreError> {
     let path = directory.join("format");
     let Some(found) = durable::read(&path).map_err(StoreError::io(&path))? else { return Ok(false) };

@@ -30,7 +30,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether a layer that does not open for this reason is lost. Of any other failure its files know nothing.
+    /// True when a layer that does not open for this reason is lost. Of any other failure its files know nothing.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Index(_) | Self::Damaged { .. } => true,
@@ -39,14 +39,14 @@ impl StoreError {
         }
     }
 
-    /// Whether the disk does not give back what it was given.
+    /// True when the disk does not give back what it was given.
     pub(crate) fn is_unreadable(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
         let errno = source.raw_os_error().map(Errno::from_raw_os_error);
         matches!(errno, Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
     }
 
-    /// Whether it is this process that lacks something, so that the next layer would fare no better.
+    /// True when it is this process that lacks something, so that the next layer would fare no better.
     pub(crate) fn is_shortage(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
         let errno = source.raw_os_error().map(Errno::from_raw_os_error);

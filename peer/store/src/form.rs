@@ -49,7 +49,7 @@ impl Form {
         Ok(Self { name: DEVICE, file: Arc::new(file), bits: none(), claims: none() })
     }
 
-    /// Whether the piece is here, or said to be.
+    /// True when the piece is here, or said to be.
     pub fn may_have(&self, number: u32) -> bool {
         self.bits.get(number) || self.claims.get(number)
     }

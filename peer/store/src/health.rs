@@ -1,4 +1,4 @@
-//! Whether the disk takes what it is given, and the directory is still this process's own.
+//! The store's health: the disk takes what it is given, and the directory is still this process's own.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::store::Store;
 
 impl Store {
-    /// Whether layers can be made and chunks be kept: a disk may become read-only or fail, and somebody may delete the
+    /// Ok when layers can be made and chunks be kept: a disk may become read-only or fail, and somebody may delete the
     /// directory where it cannot be made again, or start another peer there. Says nothing about room.
     pub fn check_directories(&self) -> Result<(), StoreError> {
         for path in ["layers", "staging"].map(|name| self.options.directory.join(name)) {
@@ -77,7 +77,7 @@ impl Store {
         self.claim()
     }
 
-    /// Whoever deleted the directory took its lock and its version along: another peer could have it then.
+    /// A deleted directory has taken its lock and its version along: another peer could have it then.
     fn claim(&self) -> Result<(), StoreError> {
         let directory = &self.options.directory;
         let mut lock = self.lock.lock();

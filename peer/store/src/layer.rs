@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
 use crate::claims::Claims;
+use crate::dedup::Duplicates;
 use crate::error::StoreError;
 use crate::form::{DEVICE, Form, PACK, clone_range};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::Table;
-use crate::twins::Twins;
 use crate::written::Written;
 
 pub(crate) mod small;
@@ -47,18 +47,18 @@ pub struct Layer {
     device: Form,
     /// A file has none: its pieces travel as they lie on the device.
     pack: Option<Form>,
-    is_confirmed: AtomicBool,
+    is_rechecked: AtomicBool,
     pub(crate) retained: AtomicBool,
     /// Of the index as it lay there at the opening.
     sealed_hash: blake3::Hash,
-    /// Whether that was found at the opening; what the bits lost is among the claims.
+    /// True when the opening found its bits damaged; what the bits lost is among the claims.
     pub(crate) bits_damaged: bool,
-    /// What the store's limit counts: chunks and frames that are here or claimed to be, and the layer's small files.
+    /// The bytes that the store's limit counts: chunks and frames that are here or claimed to be, and the layer's small files.
     pub(crate) kept: Kept,
     pub(crate) last_use: LastUse,
     /// Held by who writes a chunk: a clone that proves wrong must not end up over bytes that are right.
     writing: [Mutex<()>; WRITERS],
-    pub(crate) twins: Twins,
+    pub(crate) duplicates: Duplicates,
     pub(crate) written: Written,
     /// While it is being sent.
     shared_index: Mutex<Weak<Vec<u8>>>,
@@ -77,7 +77,7 @@ impl Layer {
         let reference = KeptReference::read(&reference)
             .ok_or(StoreError::Damaged { path: at("reference.json"), problem: "not as it was written" })?;
         let forms: &[&str] = if index.is_file() { &[DEVICE] } else { &[DEVICE, PACK] };
-        let bits_damaged = Claims::set_aside(directory, boot, (forms, index.chunks.len()));
+        let bits_damaged = Claims::set_aside(directory, boot, forms, index.chunks.len());
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
         let form = |name| Form::open(directory, name, &index.chunks);
         let (device, pack) = (form(DEVICE)?, if index.is_file() { None } else { Some(form(PACK)?) });
@@ -93,14 +93,14 @@ impl Layer {
             content_digest: index.diff_id,
             device,
             pack,
-            is_confirmed: AtomicBool::new(false),
+            is_rechecked: AtomicBool::new(false),
             retained: at(RETAINED).exists().into(),
             has_spans: LayerIndex::has_spans(&sealed),
             table: Table::new(index.chunks),
             kept: Kept::default(),
             last_use: LastUse::default(),
             writing: Default::default(),
-            twins: Twins::default(),
+            duplicates: Duplicates::default(),
             written: Written::default(),
             shared_index: Mutex::default(),
             reused_bytes: AtomicU64::new(0),
@@ -113,7 +113,7 @@ impl Layer {
         Ok(layer)
     }
 
-    /// What a layer takes before its first chunk: the index, two files of bits, `reference.json`, `boot`, the directory,
+    /// The bytes that a layer takes before its first chunk: the index, two files of bits, `reference.json`, `boot`, the directory,
     /// and the end of the pack, in whole blocks.
     pub(crate) fn overhead_bytes(sealed_bytes: usize, chunks: usize) -> u64 {
         let blocks = |bytes: usize| (bytes as u64).next_multiple_of(BLOCK_BYTES);
@@ -129,7 +129,7 @@ impl Layer {
         self.pack_id.layer
     }
 
-    /// Whose chunks these are: peers with the same can trade them.
+    /// The id of its chunk table: peers with the same can trade them.
     pub fn pack(&self) -> PackId {
         self.pack_id
     }
@@ -139,7 +139,7 @@ impl Layer {
         self.last_use.place()
     }
 
-    /// Where the layer comes from: its origin, and what it must hash to.
+    /// The layer's origin, and what it must hash to.
     pub fn reference(&self) -> &Content {
         &self.reference
     }
@@ -168,7 +168,7 @@ impl Layer {
         &self.frames().bits
     }
 
-    /// Where frames lie.
+    /// The form that holds the frames.
     fn frames(&self) -> &Form {
         self.pack.as_ref().unwrap_or(&self.device)
     }
@@ -224,7 +224,7 @@ impl Layer {
         Ok(sealed)
     }
 
-    /// Whether this is an index of the same chunks, as somebody signed it.
+    /// True when this is an index of the same chunks, as somebody signed it.
     pub(crate) fn check_index(&self, sealed: &[u8]) -> Result<(), StoreError> {
         // Every follower is served one: taking it apart each time would cost more than sending it.
         if blake3::hash(sealed) == self.sealed_hash {
@@ -240,7 +240,7 @@ impl Layer {
         Ok(())
     }
 
-    /// Where a frame can be read, if it is here.
+    /// The place of a frame, if it is here.
     pub fn frame(&self, number: u32) -> Option<FrameLocation> {
         let frames = self.frames();
         if !frames.bits.get(number) {
@@ -276,7 +276,7 @@ impl Layer {
         self.keep_frame(number, frame)
     }
 
-    /// What a chunk takes on disk.
+    /// The bytes that a chunk takes on disk.
     pub(crate) fn cost(&self, frame: &[u8], data: &[u8]) -> u64 {
         let frame = if self.pack.is_some() { frame.len() } else { 0 };
         (frame + data.len()) as u64
@@ -286,16 +286,16 @@ impl Layer {
         // A file's frames are its data.
         let Some(pack) = &self.pack else { return self.keep_data(number, frame) };
         let offset = self.chunk(number)?.pack_offset;
-        self.write(pack, number, (frame, offset))
+        self.write(pack, number, frame, offset)
     }
 
-    /// What is valid is not written again: it may be mounted.
+    /// A valid chunk is not written again: it may be mounted.
     pub(crate) fn keep_data(&self, number: u32, data: &[u8]) -> Result<(), StoreError> {
         let offset = self.chunk(number)?.device_range().offset;
-        self.write(&self.device, number, (data, offset))
+        self.write(&self.device, number, data, offset)
     }
 
-    fn write(&self, form: &Form, number: u32, (bytes, offset): (&[u8], u64)) -> Result<(), StoreError> {
+    fn write(&self, form: &Form, number: u32, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
         let _writing = self.writing(number);
         if form.bits.get(number) {
             return Ok(());
@@ -327,7 +327,7 @@ impl Layer {
         &self.device.file
     }
 
-    /// Whether frames lie in a file of their own.
+    /// True when frames lie in a file of their own.
     pub(crate) fn has_pack(&self) -> bool {
         self.pack.is_some()
     }
@@ -394,26 +394,26 @@ impl Layer {
     }
 
     /// Hashes what an earlier boot claims of a chunk: what is as the index says counts from now on, the rest is absent.
-    pub fn confirm(&self, number: u32) -> Result<(), StoreError> {
-        self.confirm_data(number)?;
-        self.confirm_frame(number)
+    pub fn recheck(&self, number: u32) -> Result<(), StoreError> {
+        self.recheck_data(number)?;
+        self.recheck_frame(number)
     }
 
-    pub(crate) fn confirm_data(&self, number: u32) -> Result<(), StoreError> {
+    pub(crate) fn recheck_data(&self, number: u32) -> Result<(), StoreError> {
         if !self.device.claims.get(number) {
             return Ok(());
         }
         let chunk = self.chunk(number)?;
-        self.decide(&self.device, number, (self.device_matches(&chunk), chunk.bytes()))
+        self.decide(&self.device, number, self.device_matches(&chunk), chunk.bytes())
     }
 
-    pub(crate) fn confirm_frame(&self, number: u32) -> Result<(), StoreError> {
+    pub(crate) fn recheck_frame(&self, number: u32) -> Result<(), StoreError> {
         let Some(pack) = self.pack.as_ref().filter(|pack| pack.claims.get(number)) else { return Ok(()) };
         let chunk = self.chunk(number)?;
-        self.decide(pack, number, (self.pack_matches(number, &chunk), u64::from(chunk.frame_bytes)))
+        self.decide(pack, number, self.pack_matches(number, &chunk), u64::from(chunk.frame_bytes))
     }
 
-    fn decide(&self, form: &Form, n: u32, (is_valid, bytes): (bool, u64)) -> Result<(), StoreError> {
+    fn decide(&self, form: &Form, n: u32, is_valid: bool, bytes: u64) -> Result<(), StoreError> {
         if form.decide(n, is_valid).map_err(StoreError::io(&self.directory))? {
             self.kept.subtract(bytes);
             tracing::warn!(layer = %self.digest(), chunk = n, "a damaged chunk on disk is withdrawn and will be refetched");
@@ -439,38 +439,39 @@ impl Layer {
         Ok(())
     }
 
-    /// Whether the caller is to confirm all chunks in [`Self::claimed`]: true once, when there are any.
-    pub fn begin_confirming(&self) -> bool {
+    /// True once, when there are chunks in [`Self::claimed`]: the caller is to recheck them all.
+    pub fn begin_recheck(&self) -> bool {
         let is_claimed = self.forms().any(|form| !form.claims.is_empty());
-        is_claimed && !self.is_confirmed.swap(true, Ordering::Relaxed)
+        is_claimed && !self.is_rechecked.swap(true, Ordering::Relaxed)
     }
 
     /// Chunks of which an earlier boot has claimed something that is not confirmed yet.
     pub fn claimed(&self) -> Vec<u32> {
         let is_claimed = |n: &u32| self.forms().any(|form| form.claims.get(*n));
-        (0..self.chunk_count()).filter(is_claimed).collect()
+        let any = self.forms().any(|form| !form.claims.is_empty());
+        (0..if any { self.chunk_count() } else { 0 }).filter(is_claimed).collect()
     }
 
     /// All chunks are confirmed or withdrawn.
-    pub fn end_confirming(&self) -> Result<(), StoreError> {
+    pub fn end_recheck(&self) -> Result<(), StoreError> {
         let mut forms = self.forms();
         forms
             .try_for_each(|form| Claims::end(&self.directory, form.name))
             .map_err(StoreError::io(&self.directory))
     }
 
-    /// Whether a reader may find the chunk on this disk: the device may turn out to hold it, there is a frame, or another
+    /// True when a reader may find the chunk on this disk: the device may turn out to hold it, there is a frame, or another
     /// layer has it.
     pub fn may_be_here(&self, number: u32) -> bool {
-        self.may_give(number, false) || self.device.claims.get(number) || self.twins.has(number)
+        self.may_give(number, false) || self.device.claims.get(number) || self.duplicates.has(number)
     }
 
-    /// Whether a chunk need not be fetched, as far as is known: it is readable, claimed, or in another layer.
+    /// True when a chunk need not be fetched, as far as is known: it is readable, claimed, or in another layer.
     pub fn counts_on(&self, number: u32) -> bool {
-        self.device.may_have(number) || self.twins.has(number)
+        self.device.may_have(number) || self.duplicates.has(number)
     }
 
-    /// Whether this layer's own files may hold the chunk, as a frame or, where devices count, in any form.
+    /// True when this layer's own files may hold the chunk, as a frame or, where devices count, in any form.
     pub(crate) fn may_give(&self, number: u32, devices: bool) -> bool {
         self.frames().may_have(number) || (devices && self.device.may_have(number))
     }

@@ -24,7 +24,7 @@
 //!
 //! Order of writes: data, then the bit. The page cache keeps both over a kill of the process. After a crash of the
 //! machine the bits may be ahead of the data, so the first open in a new boot sets them aside as claims; a chunk counts
-//! again once it is hashed ([`Layer::confirm`]), when a reader wants it or at its turn.
+//! again once it is hashed ([`Layer::recheck`]), when a reader wants it or at its turn.
 //! A disk may refuse what the page cache has taken: [`Layer::write_out`] tells.
 //! One process owns a store; others may read `device` and `device.bits` of it, which change only from 0 to 1 as long as
 //! the disk keeps what it was given. The kernel may have the device of a complete layer mounted (`docs/adr/0004`): what a
@@ -35,6 +35,7 @@ mod bitmap;
 mod catalogue;
 mod chunks;
 mod claims;
+mod dedup;
 mod disk;
 mod error;
 mod files;
@@ -51,7 +52,6 @@ mod staging;
 mod store;
 mod summary;
 mod table;
-mod twins;
 mod uncached;
 mod verify;
 mod written;

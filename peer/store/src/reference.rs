@@ -1,4 +1,4 @@
-//! Where a task comes from, and where its frames lie.
+//! A task's origin, and the places of its frames.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use d7y_types::Content;
 use serde::{Deserialize, Serialize};
 
-/// Where a frame lies in a pack: what an upload reads.
+/// The place of a frame in a pack, which an upload reads.
 #[derive(Debug, Clone)]
 pub struct FrameLocation {
     pub file: Arc<File>,

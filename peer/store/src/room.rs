@@ -1,4 +1,4 @@
-//! What the store takes of its disk, and what is left there for others.
+//! The store's share of its disk, and the room that is left there for others.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub const RESERVE_BYTES: u64 = 256 << 20;
 const LOOK_BYTES: u64 = 16 << 20;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What keeps something from being kept.
+/// The reason why something is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shortage {
     /// `store.limit` is reached.
@@ -24,7 +24,7 @@ pub enum Shortage {
     Disk,
 }
 
-/// Which layers that nobody has mounted may go.
+/// The layers that may go, of those that nobody has mounted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Idle {
     pub unused_for: Duration,
@@ -38,7 +38,7 @@ pub(crate) struct Idle {
 /// are opened one after the other, and pinned once all are mounted. Without this they would push each other out.
 const SPARED: Duration = Duration::from_secs(60);
 
-/// What was short last, and what is spared while the disk is.
+/// The last shortage, and the layers that are spared while the disk is short.
 #[derive(Debug)]
 pub(crate) struct Short {
     pub last: Mutex<Shortage>,
@@ -96,11 +96,11 @@ impl LastUse {
     }
 }
 
-/// Which layers images of this node have, and whether they stay whatever the limit is.
+/// The layers that images of this node have, and whether they stay whatever the limit is.
 #[derive(Debug, Default)]
 pub(crate) struct OfImages {
     known: Mutex<(HashSet<Sha256Digest>, bool)>,
-    /// What the layers that are spared keep.
+    /// The bytes of the layers that are spared.
     pub bytes: Arc<AtomicU64>,
 }
 
@@ -135,7 +135,7 @@ struct Seen {
 }
 
 impl FreeSpace {
-    /// Whether the file system would have less than the reserve after `bytes` more. Where that cannot be known, it has room.
+    /// True when the file system would have less than the reserve after `bytes` more. Where that cannot be known, it has room.
     pub fn is_short(&self, directory: &Path, bytes: u64) -> bool {
         let mut seen = self.0.lock();
         let is_stale = |seen: &Seen| seen.written_bytes >= LOOK_BYTES || seen.at.elapsed() >= LOOK_EVERY;
@@ -172,7 +172,7 @@ fn free_bytes(path: &Path) -> Option<u64> {
     stat.f_bavail.checked_mul(stat.f_frsize)
 }
 
-/// What one layer keeps; part of a running total while the layer is in the store.
+/// The bytes that one layer keeps; part of a running total while the layer is in the store.
 #[derive(Debug, Default)]
 pub(crate) struct Kept(Mutex<Counted>);
 
@@ -213,7 +213,7 @@ impl Kept {
         total.fetch_add(counted.bytes, Ordering::Relaxed);
     }
 
-    /// What it was until now.
+    /// Leaves the total, and gives its bytes.
     pub fn leave(&self) -> u64 {
         let mut counted = self.0.lock();
         if let Some(total) = counted.total.take() {

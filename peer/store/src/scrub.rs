@@ -39,11 +39,11 @@ pub struct Scrub {
     pack: Option<Uncached>,
 }
 
-/// What looking at a chunk came to.
+/// The result of looking at a chunk.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Scrubbed {
     pub read_bytes: u64,
-    /// What was damaged and could not be mended from what is here: it is to be fetched.
+    /// The forms that were damaged and could not be mended from what is here: they are to be fetched.
     pub data_lost: bool,
     pub frame_lost: bool,
     /// The frame was damaged and is as it was again.
@@ -135,7 +135,7 @@ impl Scrub {
         Ok(scrubbed)
     }
 
-    /// What the frame decodes to, where there is one: nothing when it is damaged.
+    /// The decoded frame, where there is one: nothing when it is damaged.
     fn decoded_frame(
         &mut self,
         number: u32,
@@ -213,13 +213,13 @@ impl Scrub {
 }
 
 impl Layer {
-    /// What was staged has been written as well.
+    /// Staged chunks have been written as well.
     pub(crate) fn note_all_written(&self) {
         let bits = self.shareable();
         self.written.note_all((0..bits.len()).filter(|number| bits.get(*number)));
     }
 
-    /// Whether anything was written since [`Self::write_out`].
+    /// True when anything was written since [`Self::write_out`].
     pub fn has_written(&self) -> bool {
         !self.written.is_empty()
     }

@@ -173,7 +173,7 @@ impl Slot {
 impl Record {
     /// True of a task that belongs into a segment.
     pub fn fits(reference: &Content, index: &LayerIndex, sealed: &[u8]) -> bool {
-        matches!(reference, Content::File(_))
+        reference.is_verbatim()
             && index.is_file()
             && index.layer == reference.task()
             && index.device_bytes() <= SMALL_FILE_BYTES
@@ -211,8 +211,8 @@ impl Record {
 
 /// A short hash of a file's URL, by which its versions are found without a look at the disk.
 pub(crate) fn name_of(reference: &Content) -> u32 {
-    let Content::File(file) = reference else { return 0 };
-    let [a, b, c, d, ..] = checksum(file.url.as_bytes());
+    let Some(url) = reference.url() else { return 0 };
+    let [a, b, c, d, ..] = checksum(url.as_bytes());
     u32::from_le_bytes([a, b, c, d])
 }
 

@@ -32,9 +32,9 @@ pub struct Staging {
     reference: Content,
     pub(crate) directory: PathBuf,
     pub(crate) keep: Keep,
-    /// Where pieces lie uncompressed, where that is wanted.
+    /// The file of the uncompressed pieces, where that is wanted.
     device: Option<Arc<File>>,
-    /// Where frames lie. A file has none of its own: its pieces travel as they are.
+    /// The file of the frames. A file has none of its own: its pieces travel as they are.
     pack: Option<Arc<File>>,
     pieces: Mutex<Pieces>,
     /// Of a file.
@@ -42,7 +42,7 @@ pub struct Staging {
     /// False of what an earlier process has left, until it has been looked at.
     is_sound: Mutex<bool>,
     bytes: AtomicU64,
-    /// What all that is being staged takes together; the store's limit counts it.
+    /// The bytes of all that is being staged; the store's limit counts them.
     total_bytes: Arc<AtomicU64>,
     pub(crate) last_use: Mutex<Instant>,
 }
@@ -56,7 +56,7 @@ struct Pieces {
     hashed: blake3::Hasher,
 }
 
-/// Which forms are kept: nodes mount layers, seeds only pass frames on.
+/// The forms that are kept: nodes mount layers, seeds only pass frames on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     Frames,
@@ -139,7 +139,7 @@ impl Staging {
         })
     }
 
-    /// What an earlier process has left of a file; nothing where it is no file, or cannot be gone on with.
+    /// The part that an earlier process has left of a file; nothing where it is no file, or cannot be gone on with.
     pub(crate) fn reopen(directory: &Path, total_bytes: Arc<AtomicU64>) -> io::Result<Option<Self>> {
         let open = |name: &str| OpenOptions::new().read(true).write(true).open(directory.join(name));
         let records = match fs::read(directory.join(PROVEN)) {
@@ -292,7 +292,7 @@ impl Staging {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// What was counted here is counted elsewhere from now on.
+    /// The bytes that were counted here are counted elsewhere from now on.
     pub(crate) fn hand_over(&self) {
         self.release(self.bytes());
     }

@@ -35,7 +35,7 @@ pub struct Usage {
     pub limit_bytes: u64,
     pub layers: usize,
     pub evicted_layers: u64,
-    /// How often there was no room for something, and no layer that could be evicted, since the start.
+    /// The number of times that there was no room for something, and no layer that could be evicted, since the start.
     pub lacked_room: u64,
     /// Of frames that were taken from other layers instead of being fetched, since the start.
     pub reused_bytes: u64,
@@ -43,7 +43,7 @@ pub struct Usage {
     pub damaged_chunks: u64,
 }
 
-/// What came of looking for a chunk on this disk.
+/// The result of looking for a chunk on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovered {
     No,
@@ -77,7 +77,7 @@ pub struct Store {
     staged_bytes: Arc<AtomicU64>,
     /// Files of which a part is here.
     unfinished: Unfinished,
-    /// What is in the directory besides layers.
+    /// The bytes in the directory besides layers.
     beside_bytes: AtomicU64,
     /// Of layers that are being deleted.
     leaving_bytes: AtomicU64,
@@ -86,11 +86,11 @@ pub struct Store {
     /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
     /// which readers need and which nobody holds while he waits for the disk.
     naming: Mutex<()>,
-    /// Whether files of this file system can share blocks.
+    /// True when files of this file system can share blocks.
     clones: bool,
     pub(crate) reused_bytes: AtomicU64,
     pub(crate) damaged_chunks: AtomicU64,
-    /// What was written last and refused, for want of anything but room.
+    /// The last write that was refused, for want of anything but room.
     pub(crate) refused: Mutex<Option<Refused>>,
     pub(crate) lock: Mutex<Lock>,
 }
@@ -154,7 +154,7 @@ impl Store {
         &self.boot
     }
 
-    /// Where others may keep what [`Self::count_beside`] is told of.
+    /// The directory in which others may keep what [`Self::count_beside`] is told of.
     pub fn directory(&self) -> &Path {
         &self.options.directory
     }
@@ -166,7 +166,7 @@ impl Store {
         all
     }
 
-    /// Whether this is still the store's own; false after an eviction.
+    /// True when this is still the store's own; false after an eviction.
     pub fn holds(&self, layer: &Arc<Layer>) -> bool {
         let all = if layer.is_small() { &self.loaded } else { &self.layers };
         all.lock().get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer))
@@ -220,14 +220,14 @@ impl Store {
 
     /// Makes a chunk readable from what is here of it: what an earlier boot wrote, a frame, or another layer.
     pub fn recover(&self, layer: &Layer, number: u32) -> Result<Recovered, StoreError> {
-        layer.confirm_data(number)?;
+        layer.recheck_data(number)?;
         if layer.readable().get(number) {
             return Ok(Recovered::Here);
         }
         if self.recover_frame(layer, number)? {
             return Ok(Recovered::Here);
         }
-        if self.take_twin(layer, number)? {
+        if self.take_duplicate(layer, number)? {
             return Ok(Recovered::OtherLayer);
         }
         // Somebody else may have brought it meanwhile.
@@ -235,7 +235,7 @@ impl Store {
     }
 
     fn recover_frame(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        layer.confirm_frame(number)?;
+        layer.recheck_frame(number)?;
         if !layer.shareable().get(number) {
             return Ok(false);
         }
@@ -255,12 +255,12 @@ impl Store {
         tracing::warn!(layer = %layer.digest(), chunk = number, "a chunk on disk is not what it was");
     }
 
-    /// Whether what is wanted here is what can be mounted, rather than only what can be passed on.
+    /// True when layers are kept to be mounted, rather than only to be passed on.
     pub(crate) fn keeps_devices(&self) -> bool {
         self.options.devices
     }
 
-    /// Whether the store's file system shares blocks between files.
+    /// True when the store's file system shares blocks between files.
     pub fn clones(&self) -> bool {
         self.clones
     }

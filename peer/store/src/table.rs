@@ -12,10 +12,10 @@ const STEP: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Table {
-    /// How the hash of each chunk begins.
+    /// The beginning of each chunk's hash.
     pub prefixes: Box<[u32]>,
     frame_bytes: Box<[u32]>,
-    /// Where every [`STEP`]th frame begins in the pack.
+    /// The offset of every [`STEP`]th frame in the pack.
     offsets: Box<[u64]>,
     /// Of the first chunk, on the device.
     first_bytes: u64,
@@ -33,7 +33,7 @@ impl Table {
         }
     }
 
-    /// Where a frame lies in the pack, and its length. Whoever serves it reads no table for it.
+    /// The offset of a frame in the pack, and its length. Whoever serves it reads no table for it.
     pub fn frame(&self, number: u32) -> Option<(u64, u32)> {
         let (number, length) = (number as usize, *self.frame_bytes.get(number as usize)?);
         let between = self.frame_bytes[number - number % STEP..number].iter();
@@ -41,7 +41,7 @@ impl Table {
         Some((offset, length))
     }
 
-    /// Where a piece of a file lies: all but the last are of one length.
+    /// The offset of a piece of a file: all but the last are of one length.
     pub fn piece_offset(&self, number: u32) -> u64 {
         u64::from(number) * self.first_bytes
     }

@@ -1,4 +1,4 @@
-//! Whether the disk has taken what it was given.
+//! Write-back errors: chunks that the page cache has taken and the disk has not.
 //!
 //! A chunk is written to the page cache, its bit after it, and both go to the disk when the kernel finds the time. When the
 //! disk refuses them then, the kernel tells whoever next waits for the file, once, and keeps the pages no longer: from then

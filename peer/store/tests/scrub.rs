@@ -189,8 +189,8 @@ fn a_flip_in_any_file_is_found_after_a_restart() {
                 rig.assert_believes_no_lie(&case);
             }
             // At the first use: what is true is kept, the rest withdrawn.
-            layer.claimed().into_iter().for_each(|n| layer.confirm(n).unwrap());
-            layer.end_confirming().unwrap();
+            layer.claimed().into_iter().for_each(|n| layer.recheck(n).unwrap());
+            layer.end_recheck().unwrap();
             rig.scrub();
             // A lost copy of a bit looks as a kill in the middle of setting it; of the boot's name nothing is known.
             assert!(rig.damaged() == 1 || matches!(name, "device.bits" | "pack.bits" | "boot"), "{case}");
@@ -224,7 +224,7 @@ fn what_only_one_copy_has_is_hashed_and_no_damage() {
         let rig = rig.restart(|_| {});
         let layer = rig.layer().unwrap();
         assert_eq!((layer.claimed(), rig.damaged()), (vec![0, 1, 3], 0), "claims survive a kill");
-        layer.claimed().into_iter().for_each(|n| layer.confirm(n).unwrap());
+        layer.claimed().into_iter().for_each(|n| layer.recheck(n).unwrap());
         rig.assert_whole("confirmed");
     }
 }

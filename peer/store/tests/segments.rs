@@ -58,10 +58,7 @@ fn small_files_share_a_segment_also_after_a_restart() {
     let store = open(directory.path(), ROOMY);
     assert_eq!((store.usage().kept_bytes, store.usage().layers), (kept_bytes, 5));
     assert_eq!(given(&store, &files), [true; 5]);
-    assert_eq!(
-        store.small_versions(&content(2, 7)).map(Content::File).collect::<Vec<_>>(),
-        [content(2, 4096)]
-    );
+    assert_eq!(store.small_versions(&content(2, 7)).collect::<Vec<_>>(), [content(2, 4096)]);
 }
 
 #[test]

@@ -200,9 +200,9 @@ fn a_new_boot_withdraws_what_the_disk_lost() {
     assert_eq!(layer.kept_bytes(), kept, "it takes its space all the same");
     assert_eq!(layer.claimed(), [0, 1, 3]);
 
-    layer.confirm(0).unwrap();
+    layer.recheck(0).unwrap();
     assert_eq!(bits(&layer), [vec![true, false, true, false], vec![true, false, true, false]]);
-    layer.confirm(1).unwrap();
+    layer.recheck(1).unwrap();
     assert!(!layer.readable().get(1), "the damaged chunk must be fetched again");
     assert!(layer.frame(1).is_some(), "its frame is whole");
     assert_eq!(layer.kept_bytes(), kept - CHUNK_BYTES as u64);
@@ -222,7 +222,7 @@ fn claims_outlive_kills_and_crashes_until_they_are_settled() {
     let again = |settled: &[u32]| {
         let store = open(directory.path(), 1 << 30);
         let layer = store.layer(fixture.reference.digest).unwrap();
-        settled.iter().for_each(|n| layer.confirm(*n).unwrap());
+        settled.iter().for_each(|n| layer.recheck(*n).unwrap());
         layer
     };
     again(&[0]);
@@ -233,10 +233,10 @@ fn claims_outlive_kills_and_crashes_until_they_are_settled() {
     crash(&path, "yet another boot");
     fs::remove_file(path.join("device.bits")).unwrap();
     let layer = again(&[]);
-    assert!(layer.begin_confirming());
-    assert!(!layer.begin_confirming(), "one is enough");
+    assert!(layer.begin_recheck());
+    assert!(!layer.begin_recheck(), "one is enough");
     drop(layer);
-    again(&[0, 1, 3]).end_confirming().unwrap();
+    again(&[0, 1, 3]).end_recheck().unwrap();
     assert!(again(&[]).readable().is_full() && !path.join("device.claims").exists());
 }
 

@@ -101,11 +101,11 @@ impl Seed {
     }
 }
 
-/// Under an id of its own each time. Half of them ask for a refill: those go on without their asker.
+/// Under an id of its own each time. Half of them ask it to go back to source: those go on without their asker.
 async fn open_and_leave(seed: SocketAddr, like: &LayerRef) {
     let digest = Sha256Digest(rand::random());
     let layer = LayerRef { digest, diff_id: digest, ..like.clone() };
-    let open = if rand::random() { Open::new(layer) } else { Open::to_refill(layer, None) };
+    let open = if rand::random() { Open::new(layer) } else { Open::back_to_source(layer, None) };
     OpenStream::connect(seed, &Identity::unencrypted(&digest.to_hex()), &open, PATIENCE).await.unwrap();
 }
 

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::{Component, Identity};
-use d7y_types::{Caller, Content, Lane, PackId};
+use d7y_types::{Caller, Lane, PackId};
 use tokio::io::BufReader;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -203,10 +203,7 @@ impl OpenStream {
         let sent = send(&mut writer, &open.encode()).await;
         sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
         let (peer_id, answers) = (hello.name(), OpenAnswers::default());
-        let least_bytes = match open.content {
-            Content::Layer(_) => FIRST_CREDIT_BYTES,
-            Content::File(_) => FILE_WINDOW_BYTES,
-        };
+        let least_bytes = if open.content.is_verbatim() { FILE_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
         let window = Window::new(least_bytes, round_trip, Instant::now());
         Ok(Self { address: text, peer_id, reader, writer, answers, window })
     }

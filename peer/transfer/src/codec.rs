@@ -28,7 +28,7 @@ pub enum Purpose {
     Index = 0,
     /// The asker has the index, but no peer that it knows holds what its readers wait for: whoever is asked reads the
     /// task again from its origin, if that is for it to do. The first answer says whether.
-    Refill = 1,
+    BackToSource = 1,
 }
 
 /// The number of an Elsewhere after which the index still comes from here.
@@ -36,7 +36,7 @@ pub(crate) const PIECES_ONLY: u32 = 1;
 
 impl Purpose {
     pub(crate) fn from_number(number: u32) -> Option<Self> {
-        [Self::Index, Self::Refill].into_iter().find(|purpose| *purpose as u32 == number)
+        [Self::Index, Self::BackToSource].into_iter().find(|purpose| *purpose as u32 == number)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::codec::{Header, Kind, Purpose, WireError, frame, numbers, numbers_for
 pub struct Open {
     pub content: Content,
     pub purpose: Purpose,
-    /// The first piece that the asker does not have; for [`Purpose::Refill`] as [`Self::first_wanted`] reads it.
+    /// The first piece that the asker does not have; for [`Purpose::BackToSource`] as [`Self::first_wanted`] reads it.
     pub from: u32,
     /// Only ever said to a seed that has shown that it is one.
     pub grant: Option<Grant>,
@@ -65,11 +65,11 @@ impl Open {
     }
 
     /// To have it read again by whoever is asked, this piece as soon as can be.
-    pub fn to_refill(content: impl Into<Content>, first: Option<u32>) -> Self {
-        Self { purpose: Purpose::Refill, from: first.unwrap_or(NO_PIECE), ..Self::new(content) }
+    pub fn back_to_source(content: impl Into<Content>, first: Option<u32>) -> Self {
+        Self { purpose: Purpose::BackToSource, from: first.unwrap_or(NO_PIECE), ..Self::new(content) }
     }
 
-    /// The first piece that readers wait for who ask for a refill.
+    /// The first piece that the readers of a peer wait for, which asks another one to go back to source.
     pub fn first_wanted(&self) -> Option<u32> {
         Some(self.from).filter(|from| *from != NO_PIECE)
     }

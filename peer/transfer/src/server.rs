@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::{Component, Identity};
-use d7y_types::{Caller, Content, Lane, PackId, advertised};
+use d7y_types::{Caller, Lane, PackId, advertised};
 use tokio::io::BufReader;
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -231,8 +231,7 @@ impl<P: Provider> Connection<P> {
             let request = tokio::time::timeout(patience, self.next_request(reader)).await;
             let (header, payload) = request.map_err(|_| WireError::Protocol("no request in time"))??;
             let request = Request::parse(header, &payload)?;
-            let is_for_file =
-                matches!(&request, Request::Open(open) if matches!(open.content, Content::File(_)));
+            let is_for_file = matches!(&request, Request::Open(open) if open.content.is_verbatim());
             let undecided = self.undecided.take().filter(|_| !is_for_file);
             undecided.map_or(Ok(()), Undecided::for_readers)?;
             let gone = match request {

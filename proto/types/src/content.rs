@@ -110,6 +110,46 @@ impl Content {
         }
     }
 
+    /// True when its pieces are the origin's bytes as they are. Then they are of use before its table is whole, and a read that has
+    /// ended goes on where it stood.
+    pub fn is_verbatim(&self) -> bool {
+        matches!(self, Self::File(_))
+    }
+
+    /// True when a registry has it, under its digest.
+    pub fn is_blob(&self) -> bool {
+        match self {
+            Self::Layer(_) => true,
+            Self::File(file) => file.blob().is_some(),
+        }
+    }
+
+    /// True when its caller names a digest for which no manifest vouches.
+    pub fn claims_digest(&self) -> bool {
+        matches!(self, Self::File(file) if file.digest.is_some())
+    }
+
+    /// The URL of all its versions; a layer has none.
+    pub fn url(&self) -> Option<&str> {
+        match self {
+            Self::Layer(_) => None,
+            Self::File(file) => Some(&file.url),
+        }
+    }
+
+    /// Its length at the origin, where that is known.
+    pub fn bytes(&self) -> Option<u64> {
+        match self {
+            Self::Layer(layer) => Some(layer.size),
+            Self::File(file) => file.version.bytes,
+        }
+    }
+
+    /// The content of an entry in an image's manifest: that of an artifact is a file.
+    pub fn of_entry(layer: LayerRef) -> Self {
+        if layer.format == Format::File { Self::File(FileRef::of_blob(&layer)) } else { Self::Layer(layer) }
+    }
+
     pub fn is_seekable(&self) -> bool {
         matches!(self, Self::Layer(layer) if layer.format.is_seekable())
     }
@@ -134,6 +174,12 @@ impl Content {
 impl From<LayerRef> for Content {
     fn from(layer: LayerRef) -> Self {
         Self::Layer(layer)
+    }
+}
+
+impl From<FileRef> for Content {
+    fn from(file: FileRef) -> Self {
+        Self::File(file)
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use d7y_image::{INDEX_HEADER_BYTES, LayerIndex, MAX_INDEX_BYTES, TrustError, open_unchanged};
-use d7y_peer_client::{ClientError, Link, LocalClient};
+use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_proto::local::{LayerOpened, Reason};
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use parking_lot::RwLock;
@@ -40,7 +40,7 @@ pub struct Device {
     /// Says where everything lies: two indexes of one layer may differ in that.
     pub layout: Sha256Digest,
     /// The connection over which it was opened: another peer process may have another index.
-    link: Link,
+    link: LinkState,
     file: File,
     table: ChunkTable,
     present: Present,
@@ -232,10 +232,14 @@ impl DeviceSlot {
         Ok((device, Decoded { index, share }))
     }
 
-    async fn ask(&self, peer: &LocalClient, deadline: Instant) -> Result<(Link, LayerOpened), DeviceError> {
+    async fn ask(
+        &self,
+        peer: &LocalClient,
+        deadline: Instant,
+    ) -> Result<(LinkState, LayerOpened), DeviceError> {
         let layer = self.task;
         let mut link = peer.link();
-        let wait = link.wait_for(|link| matches!(link, Link::Up(_)));
+        let wait = link.wait_for(|link| matches!(link, LinkState::Up(_)));
         let link = match tokio::time::timeout_at(deadline.into(), wait).await {
             Ok(Ok(link)) => *link,
             _ => return Err(DeviceError::Busy { layer }),
@@ -262,7 +266,11 @@ pub fn remaining(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-fn load(layer: Sha256Digest, link: Link, opened: &LayerOpened) -> Result<(Device, LayerIndex), DeviceError> {
+fn load(
+    layer: Sha256Digest,
+    link: LinkState,
+    opened: &LayerOpened,
+) -> Result<(Device, LayerIndex), DeviceError> {
     let index_file = open(layer, &opened.index_path)?;
     let sealed = read_index(&index_file).map_err(|source| DeviceError::File {
         layer,
@@ -322,12 +330,12 @@ mod tests {
         std::fs::write(&opened.device_path, "").unwrap();
         std::fs::write(&opened.bitmap_path, "").unwrap();
         std::fs::write(&opened.index_path, &sealed).unwrap();
-        assert_eq!(load(layer, Link::Down, &opened).unwrap().1, index);
+        assert_eq!(load(layer, LinkState::Down, &opened).unwrap().1, index);
         for at in 0..sealed.len() {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
             std::fs::write(&opened.index_path, bad).unwrap();
-            let found = load(layer, Link::Down, &opened);
+            let found = load(layer, LinkState::Down, &opened);
             assert!(matches!(found, Err(DeviceError::Index { .. })), "a flip at {at} went unseen");
         }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use d7y_fuse::mounts::{self, DeviceReads, ErofsSource, Stacked};
 use d7y_image::{Tree, read_bootstrap};
-use d7y_peer_client::{Link, LocalClient};
+use d7y_peer_client::{LinkState, LocalClient};
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -41,7 +41,7 @@ const PEER_COMES: Duration = Duration::from_secs(30);
 
 async fn is_there(peer: &LocalClient, deadline: Instant) -> bool {
     let mut link = peer.link();
-    let wait = link.wait_for(|link| matches!(link, Link::Up(_)));
+    let wait = link.wait_for(|link| matches!(link, LinkState::Up(_)));
     matches!(tokio::time::timeout_at(deadline.into(), wait).await, Ok(Ok(_)))
 }
 
@@ -150,7 +150,7 @@ impl Layers {
         };
         let peer = &self.parts.peer;
         // Without a peer, what is mounted still serves: what is on the node is read, and for the rest readers wait.
-        if *peer.link().borrow() == Link::Down
+        if *peer.link().borrow() == LinkState::Down
             && let Some(mounted) = self.mounted_already(chain)
         {
             return Ok(mounted);

@@ -1,17 +1,14 @@
-//! One peer: its cores, and what it holds.
+//! One peer: its core, its disk and its sockets.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
-use d7y_peer_core::{
-    BackToSource, Bits, LayerKey, Limits, Links, Parent, ParentId, Plan, Planner, Policy, Refill,
-};
-use d7y_scheduler_core::{Assignment, IndexState, Lease, PeerInfo};
-use d7y_types::rendezvous::NameHash;
-use d7y_types::{Lane, Moment, Role};
+use d7y_peer_core::{Bits, Core, ParentId, Policy, Stock};
+use d7y_scheduler_core::{HoldState, PeerInfo};
+use d7y_types::{Moment, Role};
 
 use crate::incident::Condition;
 use crate::network::Pipe;
-use crate::task::Task;
+use crate::task::{Asker, Task};
 
 /// A connection to a parent.
 #[derive(Debug, Clone, Copy)]
@@ -31,60 +28,101 @@ pub struct Peer {
     pub in_session: bool,
     /// What has come while it stood still.
     pub held_back: Vec<Task>,
-    /// Pieces on its disk.
+    /// The table and the pieces on its disk.
+    pub has_table: bool,
     pub pieces: Bits,
+    pub piece_count: u32,
     pub complete_at: Option<Moment>,
+    /// Reads of its container that are still to come.
+    pub reads_left: u32,
+    /// Its openings at parents so far, in all lives.
+    pub asked: u32,
     pub process: Process,
-    next_link: u32,
 }
 
-/// What a peer loses when it dies.
+/// The things that a peer loses when it dies.
 #[derive(Debug)]
 pub struct Process {
-    pub planner: Planner,
-    pub links: Links,
-    pub back_to_source: BackToSource,
-    pub plan: Plan,
+    pub core: Core,
+    /// The core knows the task.
+    pub is_known: bool,
+    /// The core wants the scheduler's word.
+    pub wants: bool,
     pub uplinks: BTreeMap<ParentId, Uplink>,
-    /// Who has a connection to this peer, and how it numbers it.
+    /// The peers that have a connection to this one, with their numbers for it.
+    pub children: Vec<(usize, ParentId)>,
+    /// Those of them that have bound the task.
     pub followers: Vec<(usize, ParentId)>,
     /// Pieces that followers have not heard of.
-    pub news: Vec<u32>,
-    /// It knows the table.
-    pub is_open: bool,
+    pub haves: Vec<u32>,
+    pub opening: Option<Opening>,
+    /// Its container has waited for a piece since then.
+    pub reads_since: Option<Moment>,
+    /// A preheat has waited for all since then.
+    pub awaited_since: Option<Moment>,
+    pub origin_bytes: u64,
+    pub wake_at: Option<Moment>,
+    /// The core has had an event since its last tick.
+    pub is_to_tick: bool,
+}
+
+/// A peer's way to the table.
+#[derive(Debug, Default)]
+pub struct Opening {
+    /// Peers that wait for it.
+    pub askers: Vec<Asker>,
+    pub following: Option<Following>,
     pub reads_origin: bool,
-    /// It plans again at a time of its own.
-    pub is_to_wake: bool,
+    /// Grows while the origin is read, here or behind the parent that is followed.
+    pub signs: u64,
+    /// Another peer has asked that the origin is read again, once the table is here.
+    pub is_promised: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Following {
+    pub parent: usize,
+    /// The parent's signs that were seen, and when the last one was.
+    pub signs: u64,
+    pub heard_at: Moment,
 }
 
 impl Process {
-    pub fn new(name: &str, policy: Policy) -> Self {
+    pub fn new(info: &PeerInfo, policy: Policy) -> Self {
         Self {
-            planner: Planner::new(Limits::default(), NameHash::of(name)),
-            links: Links::default(),
-            back_to_source: BackToSource::new(policy).of(name),
-            plan: Plan::default(),
+            core: Core::new(info.id.as_str().into(), info.role, policy),
+            is_known: false,
+            wants: false,
             uplinks: BTreeMap::new(),
+            children: Vec::new(),
             followers: Vec::new(),
-            news: Vec::new(),
-            is_open: false,
-            reads_origin: false,
-            is_to_wake: false,
+            haves: Vec::new(),
+            opening: None,
+            reads_since: None,
+            awaited_since: None,
+            origin_bytes: 0,
+            wake_at: None,
+            is_to_tick: false,
         }
     }
 }
 
 impl Peer {
+    /// With all pieces it has the table too.
     pub fn new(info: PeerInfo, pieces: Bits, policy: Policy) -> Self {
+        let is_whole = pieces.count() == pieces.len();
         Self {
             condition: Condition::Absent,
             condition_since: Moment::START,
             life: 0,
             in_session: false,
             held_back: Vec::new(),
-            complete_at: (pieces.count() == pieces.len()).then_some(Moment::START),
-            process: Process::new(info.id.as_str(), policy),
-            next_link: 0,
+            has_table: is_whole,
+            piece_count: pieces.count(),
+            complete_at: is_whole.then_some(Moment::START),
+            reads_left: 0,
+            asked: 0,
+            process: Process::new(&info, policy),
             pieces,
             info,
         }
@@ -109,68 +147,23 @@ impl Peer {
         (self.condition == Condition::Apart) == (other.condition == Condition::Apart)
     }
 
-    /// It does something, and lacks something.
+    /// True for a node that does something, and lacks something.
     pub fn is_at_work(&self) -> bool {
-        self.is_there() && self.condition != Condition::Stopped && self.complete_at.is_none()
+        let is_awake = self.is_there() && self.condition != Condition::Stopped;
+        self.info.role == Role::Node && is_awake && self.complete_at.is_none()
     }
 
-    /// The table is known: from now on all pieces are wanted.
-    pub fn open(&mut self, task: LayerKey, piece_bytes: u32, now: Moment) {
-        self.process.is_open = true;
-        let sizes = vec![piece_bytes; self.pieces.len() as usize];
-        self.process.planner.add_layer(task, sizes, &self.pieces);
-        self.process.planner.want(task, 0..self.pieces.len(), Lane::Preheat, now);
+    pub fn stock(&self) -> Stock {
+        let is_whole = self.complete_at.is_some();
+        Stock { count: self.piece_count, is_whole, has_all_frames: is_whole, has_unchecked: false }
     }
 
-    /// Takes over what the scheduler says; true when the table can be had now.
-    pub fn assigned(&mut self, assignment: &Assignment) -> bool {
-        let parent =
-            |peer: &PeerInfo| Parent { address: peer.address.as_str().into(), seed: peer.role == Role::Seed };
-        let known = assignment.index == IndexState::Known;
-        let refill = match &assignment.lease {
-            Lease::Yourself(_) if known => Refill::Myself,
-            Lease::Peer(peer) if known => Refill::Other(parent(peer)),
-            _ => Refill::Nobody,
-        };
-        let ask: Vec<Parent> = assignment.parents.iter().map(|peer| parent(peer)).collect();
-        self.process.plan = Plan { leased: true, refill, ask, ..Plan::default() };
-        known && !self.process.is_open
-    }
-
-    /// Tells the planner whom the scheduler names.
-    pub fn name_parents(&mut self, task: LayerKey) {
-        let Process { planner, plan, uplinks, .. } = &mut self.process;
-        let named: Vec<usize> = plan.ask.iter().filter_map(|parent| parent.address.parse().ok()).collect();
-        let connected = uplinks.iter().filter(|(_, uplink)| named.contains(&uplink.parent));
-        planner.set_parents(task, &plan.ask, connected.map(|(id, _)| *id).collect());
-    }
-
-    /// Whom to connect to now.
-    pub fn dial(&mut self, now: Moment) -> Vec<(ParentId, Parent)> {
-        if self.complete_at.is_some() {
-            return Vec::new();
+    pub fn hold_state(&self) -> HoldState {
+        match &self.process.opening {
+            _ if self.complete_at.is_some() => HoldState::Complete,
+            _ if self.has_table => HoldState::Partial,
+            Some(Opening { reads_origin: true, .. }) => HoldState::Ingesting,
+            _ => HoldState::None,
         }
-        let named: HashMap<Parent, u32> =
-            self.process.plan.ask.iter().map(|parent| (parent.clone(), 1)).collect();
-        let dialled = self.process.links.to_dial(&named, now);
-        let numbered = dialled.into_iter().map(|parent| {
-            self.next_link += 1;
-            (ParentId(self.next_link), parent)
-        });
-        numbered.collect()
-    }
-
-    /// A piece has come, from whomever; true when it was the last one.
-    pub fn keep(&mut self, task: LayerKey, piece: u32, now: Moment) -> bool {
-        self.process.planner.arrived(task, piece, now);
-        if !self.pieces.get(piece) {
-            self.pieces.set(piece);
-            self.process.news.push(piece);
-        }
-        let is_last = self.complete_at.is_none() && self.process.planner.is_complete(task);
-        if is_last {
-            self.complete_at = Some(now);
-        }
-        is_last
     }
 }

@@ -70,11 +70,12 @@ pub fn settings(number: u64) -> Settings {
     if draws.below(4) == 0 {
         settings.incidents.push(Incident { at: draws.milliseconds(span), what: What::SchedulerRestarts });
     }
+    (settings.is_seeded, settings.reads) = (draws.below(4) > 0, draws.one_of(&[0, 0, 10, 40]));
     settings.incidents.sort_by_key(|incident| incident.at);
     settings
 }
 
-/// Runs a scenario.
+/// Runs a scenario twice.
 ///
 /// # Errors
 /// What does not hold, with all that is needed to see it again.
@@ -82,15 +83,16 @@ pub fn check(number: u64) -> Result<Report, String> {
     let settings = settings(number);
     let report = std::panic::catch_unwind(|| run(&settings));
     let fault = match &report {
+        Ok(report) if *report != run(&settings) => Some("it is another one the second time".to_owned()),
         Ok(report) => fault(&settings, report),
-        Err(_) => Some("it does not end".to_owned()),
+        Err(_) => Some("it does not end, or a core does what it never may".to_owned()),
     };
     let describe = |fault| {
-        let Settings { nodes, seeds, pieces, node_rate, seed_rate, .. } = &settings;
+        let Settings { nodes, seeds, pieces, node_rate, seed_rate, is_seeded, reads, .. } = &settings;
         let script: String = settings.incidents.iter().map(|incident| format!("\n  {incident}")).collect();
         format!(
             "scenario {number}: {fault}\n  {nodes} nodes ({node_rate:.0} B/s), {seeds} seeds ({seed_rate:.0} B/s), \
-             {pieces} pieces{script}\n  again: cargo run --release -p d7y-sim --example scenarios -- {number} 1"
+             {pieces} pieces, seeded: {is_seeded}, {reads} reads{script}\n  again: cargo run --release -p d7y-sim --example scenarios -- {number} 1"
         )
     };
     match (report, fault) {
@@ -108,7 +110,8 @@ fn longest_wait(settings: &Settings) -> Duration {
 fn fault(settings: &Settings, report: &Report) -> Option<String> {
     let copies = report.origin_bytes as f64 / report.task_bytes as f64;
     let ill = settings.incidents.iter().filter(|incident| is_illness(incident)).count();
-    if copies > if ill == 0 { 0.0 } else { 1.15 + ill as f64 } {
+    let first = if settings.is_seeded { 0.0 } else { 1.0 };
+    if copies > first + if ill == 0 { 0.0 } else { 1.15 + ill as f64 } {
         return Some(format!("the origin gave {copies:.2} copies for {ill} illnesses"));
     }
     if report.most_origin_bytes > report.task_bytes {
@@ -116,6 +119,9 @@ fn fault(settings: &Settings, report: &Report) -> Option<String> {
     }
     if report.standstill > longest_wait(settings) {
         return Some(format!("nothing came to anybody for {:?}", report.standstill));
+    }
+    if report.longest_read > longest_wait(settings) {
+        return Some(format!("a container waited for {:?}", report.longest_read));
     }
     (report.most_queued > 64).then(|| format!("{} pieces waited at one parent", report.most_queued))
 }

@@ -1,11 +1,17 @@
 use std::time::Duration;
 
+use d7y_types::Role;
+
 use crate::incident::Incident;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub nodes: usize,
     pub seeds: usize,
+    /// The seeds have the task from the beginning; otherwise nobody has it.
+    pub is_seeded: bool,
+    /// Pieces that a container on each node reads, one after the other, before the node wants all.
+    pub reads: u32,
     pub pieces: u32,
     pub piece_bytes: u32,
     /// Bytes per second, in each direction.
@@ -24,6 +30,8 @@ impl Settings {
         Self {
             nodes,
             seeds: 1,
+            is_seeded: true,
+            reads: 0,
             pieces: 800,
             piece_bytes: 128 << 10,
             node_rate: GIGABIT,
@@ -32,6 +40,10 @@ impl Settings {
             patience: Duration::from_secs(10),
             incidents: Vec::new(),
         }
+    }
+
+    pub(crate) fn rate_of(&self, role: Role) -> f64 {
+        if role == Role::Seed { self.seed_rate } else { self.node_rate }
     }
 
     pub(crate) fn task_bytes(&self) -> u64 {
@@ -57,7 +69,7 @@ pub struct Report {
     /// What the links allow at best.
     pub bound: Duration,
     pub origin_bytes: u64,
-    /// What the peer that read the most of it has read.
+    /// Of the process that has read the most of it.
     pub most_origin_bytes: u64,
     pub seed_bytes: u64,
     pub task_bytes: u64,
@@ -65,6 +77,10 @@ pub struct Report {
     pub standstill: Duration,
     /// Pieces that waited at one parent for one child, at most.
     pub most_queued: usize,
+    /// Of any container.
+    pub longest_read: Duration,
+    /// Of pieces that came to a peer that had them.
+    pub twice_bytes: u64,
     pub events: u64,
     /// Of all events with their times.
     pub trace: u64,

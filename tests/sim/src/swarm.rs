@@ -1,7 +1,10 @@
 //! The cluster's events, in order of time.
 
+mod actions;
+mod container;
 mod exchange;
 mod incidents;
+mod opening;
 mod origin;
 mod session;
 
@@ -42,11 +45,15 @@ enum Happening {
 /// What is counted for the report.
 #[derive(Debug, Default)]
 struct Tally {
-    origin_bytes: Vec<u64>,
+    origin_bytes: u64,
+    most_origin_bytes: u64,
     seed_bytes: u64,
     last_progress: Moment,
     standstill: Duration,
     most_queued: usize,
+    longest_read: Duration,
+    /// Pieces that were sent to a peer that had them.
+    twice_bytes: u64,
     events: u64,
     trace: DefaultHasher,
 }
@@ -68,10 +75,10 @@ struct Swarm {
     tally: Tally,
 }
 
-/// Distributes one task from its seeds, which hold it whole, to all nodes.
+/// Distributes one task to all nodes.
 ///
 /// # Panics
-/// When a node never has all.
+/// When a node never has all, or a core does what it never may: asks a parent for what that never had, lets a reader read a hole.
 pub fn run(settings: &Settings) -> Report {
     let mut swarm = Swarm::new(settings.clone());
     while swarm.unfinished + swarm.incidents_left > 0 {
@@ -116,14 +123,12 @@ impl Swarm {
     fn add(&mut self, name: &str, role: Role) {
         let id = PeerId::new(name).expect("a name without spaces");
         let info = PeerInfo { id: id.clone(), role, address: self.peers.len().to_string() };
-        let (pieces, rate) = match role {
-            Role::Seed => (Bits::all(self.settings.pieces), self.settings.seed_rate),
-            Role::Node => (Bits::new(self.settings.pieces), self.settings.node_rate),
-        };
-        self.network.host(rate);
+        let is_whole = role == Role::Seed && self.settings.is_seeded;
+        let pieces = if is_whole { Bits::all(self.settings.pieces) } else { Bits::new(self.settings.pieces) };
+        self.network.host(self.settings.rate_of(role));
         self.numbers.insert(id, self.peers.len());
-        self.tally.origin_bytes.push(0);
-        self.peers.push(Peer::new(info, pieces, self.policy()));
+        let reads_left = if role == Role::Node { self.settings.reads } else { 0 };
+        self.peers.push(Peer { reads_left, ..Peer::new(info, pieces, self.policy()) });
     }
 
     fn policy(&self) -> Policy {
@@ -191,24 +196,25 @@ impl Swarm {
 
     fn act(&mut self, peer: usize, task: Task) {
         match task {
-            Task::Watch => self.watch(peer),
-            Task::Wake => {
-                self.peers[peer].process.is_to_wake = false;
-                self.plan(peer);
+            Task::Feed(event) => self.feed(peer, *event),
+            Task::Wake(at) => {
+                let process = &mut self.peers[peer].process;
+                process.is_to_tick |= process.wake_at.take_if(|due| *due == at).is_some();
             }
-            Task::SpreadNews => self.spread_news(peer),
+            Task::SpreadHaves => self.spread_haves(peer),
             Task::Announce => self.announce(peer),
-            Task::Assigned(assignment) => self.assigned(peer, &assignment),
             Task::Dialled { id, parent, tries } => self.dialled(peer, id, parent, tries),
-            Task::Give { child, id, pieces } => self.give(child, id, pieces),
-            Task::TakeBack { child, id, pieces } => self.take_back(child, id, &pieces),
+            Task::Serve { child, id, wish } => self.serve(child, id, wish),
             Task::Receive(load) => self.receive(&load),
-            Task::Missing(id, pieces) => self.missing(peer, id, &pieces),
             Task::Hear(id, pieces) => self.hear(peer, id, &pieces),
-            Task::Read(piece) => self.read(peer, piece),
-            Task::Silence(silent) => self.complain_of(peer, silent),
-            Task::StillSilent(silent) => self.end_silence(peer, &silent),
+            Task::OpenFor(asker) => self.open_for(peer, asker),
+            Task::Opened(number, headway) => self.opened(peer, number, headway.map(|headway| *headway)),
+            Task::Follow(number) => self.follow(peer, number),
+            Task::AskedToRead { asker, life, first } => self.asked_to_read(peer, asker, life, first),
+            Task::Read { piece, end } => self.read(peer, piece..end),
+            Task::Touch => self.touch(peer),
         }
+        self.tick(peer);
     }
 
     fn report(self) -> Report {
@@ -219,12 +225,14 @@ impl Swarm {
             makespan: done.last().copied().unwrap_or_default(),
             median: done.get(done.len() / 2).copied().unwrap_or_default(),
             bound: self.settings.bound(),
-            origin_bytes: self.tally.origin_bytes.iter().sum(),
-            most_origin_bytes: self.tally.origin_bytes.iter().max().copied().unwrap_or_default(),
+            origin_bytes: self.tally.origin_bytes,
+            most_origin_bytes: self.tally.most_origin_bytes,
             seed_bytes: self.tally.seed_bytes,
             task_bytes: self.settings.task_bytes(),
             standstill: self.tally.standstill,
             most_queued: self.tally.most_queued,
+            longest_read: self.tally.longest_read,
+            twice_bytes: self.tally.twice_bytes,
             events: self.tally.events,
             trace: self.tally.trace.finish(),
         }

@@ -1,46 +1,72 @@
 use std::rc::Rc;
 
-use d7y_peer_core::{Parent, ParentId};
-use d7y_scheduler_core::Assignment;
+use d7y_peer_core::{Event, Headway, ParentId};
+use d7y_types::Moment;
 
-/// What a peer has to do.
+/// A thing that a peer has to do.
 #[derive(Debug)]
 pub enum Task {
-    Watch,
-    Wake,
-    SpreadNews,
+    /// An event for its core.
+    Feed(Box<Event>),
+    /// The tick that its core has asked for at that moment.
+    Wake(Moment),
+    SpreadHaves,
     /// A session with the scheduler can be had again.
     Announce,
-    Assigned(Box<Assignment>),
-    /// The end of dialling a parent for the so manieth time.
+    /// The end of dialling a parent, after so many tries before.
     Dialled {
         id: ParentId,
-        parent: Parent,
+        parent: usize,
         tries: usize,
     },
-    /// A child asks for pieces.
-    Give {
+    /// A child's words on its link of this number.
+    Serve {
         child: usize,
         id: ParentId,
-        pieces: Vec<u32>,
-    },
-    /// A child does not want these any more.
-    TakeBack {
-        child: usize,
-        id: ParentId,
-        pieces: Vec<u32>,
+        wish: Wish,
     },
     Receive(Load),
-    /// A parent says that it does not have these.
-    Missing(ParentId, Vec<u32>),
     /// A parent has more.
     Hear(ParentId, Rc<[u32]>),
-    /// These have not answered who were asked to read the origin.
-    Silence(Vec<Parent>),
-    /// Nor has the scheduler named others.
-    StillSilent(Vec<Parent>),
-    /// The origin has sent one more piece.
-    Read(u32),
+    /// Another peer opens the task here.
+    OpenFor(Asker),
+    /// An answer to this peer's opening of that number at a parent; without headway it is the table.
+    Opened(u32, Option<Box<Headway>>),
+    /// That opening looks for signs of life.
+    Follow(u32),
+    /// Another peer, in this life of its own, asks that the origin is read again.
+    AskedToRead {
+        asker: usize,
+        life: u32,
+        first: Option<u32>,
+    },
+    /// The origin has sent this piece, and sends those before `end`.
+    Read {
+        piece: u32,
+        end: u32,
+    },
+    /// The container reads its next piece.
+    Touch,
+}
+
+impl Task {
+    pub fn feed(event: Event) -> Self {
+        Self::Feed(Box::new(event))
+    }
+}
+
+#[derive(Debug)]
+pub enum Wish {
+    Bind,
+    Get(Vec<u32>),
+    Cancel(Vec<u32>),
+}
+
+/// One opening of a peer at a parent.
+#[derive(Debug, Clone, Copy)]
+pub struct Asker {
+    pub peer: usize,
+    pub number: u32,
 }
 
 /// A piece on its way from a parent.

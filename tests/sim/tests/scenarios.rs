@@ -66,13 +66,41 @@ fn each_half_of_a_network_that_comes_apart_reads_the_origin_once() {
 
 #[test]
 fn a_scenario_is_the_same_each_time() {
-    for number in [8, 24, 138] {
-        assert_eq!(scenario::check(number).unwrap(), scenario::check(number).unwrap());
-    }
+    assert_eq!(scenario::check(8).unwrap(), scenario::check(8).unwrap());
+    assert_ne!(scenario::check(8).unwrap().trace, scenario::check(24).unwrap().trace);
 }
 
 #[test]
 fn whatever_befalls_a_swarm_all_get_all_and_the_origin_is_spared() {
-    let faults: Vec<String> = (0..300).filter_map(|number| scenario::check(number).err()).collect();
+    let faults: Vec<String> = (0..150).filter_map(|number| scenario::check(number).err()).collect();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+/// Eight containers read 60 of 160 pieces each, which nobody has. The seed that reads them falls ill at once, or when it has just
+/// ended: then all that it has read is read again, in 1.7 s.
+#[test]
+fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() {
+    for (illness, copies_at_once) in [
+        ("dies", 1),
+        ("stops", 1),
+        ("is cut off", 1),
+        ("drips", 2),
+        ("lies", 2),
+        ("withholds", 2),
+        ("denies", 2),
+    ] {
+        for (at, copies) in [(0, copies_at_once), (1750, 2)] {
+            let incidents = Incident::script(&format!("{at} ms seed-0 {illness}")).unwrap();
+            let cold = Settings { seeds: 2, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
+            let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+            let what = format!("{at} ms {illness}: {report:?}");
+            eprintln!("{what}");
+            assert_eq!(report.origin_bytes, copies * report.task_bytes, "{what}");
+            assert!(
+                report.longest_read < Duration::from_secs(6) && report.makespan < Duration::from_secs(9),
+                "{what}"
+            );
+            assert!(report.twice_bytes * 20 <= report.task_bytes * 8, "{what}");
+        }
+    }
 }

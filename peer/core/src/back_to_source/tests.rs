@@ -2,7 +2,7 @@ use super::*;
 
 use Reason::{Alone, Asked, Early, Readers, Turn};
 
-const LAYER: Sha256Digest = Sha256Digest([7; 32]);
+const TASK: TaskId = d7y_types::Sha256Digest([7; 32]);
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLICY: Policy = Policy { patience: PATIENCE };
 
@@ -22,7 +22,7 @@ impl Rig {
     fn wait(&mut self, most: Duration) -> Option<Reason> {
         let until = self.now + most;
         while self.now <= until {
-            self.cases.somebody_waits(LAYER, 3, self.now, self.now);
+            self.cases.somebody_waits(TASK, 3, self.now, self.now);
             if let Some((_, reason)) = self.cases.due(self.now).pop() {
                 assert_eq!(self.cases.due(self.now), [], "under way");
                 return Some(reason);
@@ -36,7 +36,7 @@ impl Rig {
     fn attempts<const N: usize>(&mut self, end: impl Fn(Reason) -> End) -> [(f32, Reason); N] {
         std::array::from_fn(|_| {
             let reason = self.wait(MOST_PAUSE).expect("something is due");
-            self.cases.end(LAYER, Ok(end(reason)), self.now);
+            self.cases.end(TASK, Ok(end(reason)), self.now);
             (self.now.since(self.began).as_secs_f32(), reason)
         })
     }
@@ -48,7 +48,7 @@ fn lease_holder(reason: Reason) -> End {
 }
 
 #[test]
-fn each_attempt_that_does_not_fill_the_layer_makes_the_next_one_rarer() {
+fn each_attempt_that_does_not_fill_the_task_makes_the_next_one_rarer() {
     let mut rig = Rig::new();
     let attempts: [_; 40] = rig.attempts(|reason| match reason {
         Early => End::Elsewhere,
@@ -62,41 +62,41 @@ fn each_attempt_that_does_not_fill_the_layer_makes_the_next_one_rarer() {
 }
 
 #[test]
-fn an_origin_with_other_content_is_left_alone_and_a_filled_layer_is_a_new_case() {
+fn an_origin_with_other_content_is_left_alone_and_a_filled_task_is_a_new_case() {
     let mut rig = Rig::new();
     rig.attempts::<3>(|_| End::Elsewhere);
     assert!(rig.wait(MOST_PAUSE).is_some());
-    rig.cases.end(LAYER, Ok(End::Whole), rig.now);
+    rig.cases.end(TASK, Ok(End::Whole), rig.now);
     rig.began = rig.now;
     assert_eq!(rig.attempts(|_| End::Elsewhere), [(1.0, Early), (2.0, Early)]);
     assert!(rig.wait(MOST_PAUSE).is_some());
-    let never = OpenFailure::new(FailureCode::Changed, "other chunks");
-    rig.cases.end(LAYER, Err(never), rig.now);
+    let never = OpenFailure::new(FailureCode::Changed, "other pieces");
+    rig.cases.end(TASK, Err(never), rig.now);
     let changed = rig.now;
-    rig.cases.begin_anew(LAYER, rig.now);
+    rig.cases.begin_anew(TASK, rig.now);
     let mut reads_after = None;
     while reads_after.is_none() {
         match rig.wait(CHANGED).expect("others are asked") {
-            Early => rig.cases.end(LAYER, Ok(End::Elsewhere), rig.now),
+            Early => rig.cases.end(TASK, Ok(End::Elsewhere), rig.now),
             _ => reads_after = Some(rig.now.since(changed)),
         }
-        let is_told = rig.cases.failure(LAYER, rig.now).is_some();
+        let is_told = rig.cases.failure(TASK, rig.now).is_some();
         assert!(is_told || reads_after.is_some(), "and everybody who waits hears why");
     }
     assert!(reads_after >= Some(CHANGED) && reads_after < Some(CHANGED * 2), "{reads_after:?}");
 }
 
-/// Its index could not be read once: nobody was asked for the layer any more, and for ten minutes nobody read it.
+/// Its index could not be read once: nobody was asked for the task any more, and for ten minutes nobody read it.
 #[test]
 fn a_fault_of_this_peers_own_is_no_other_content() {
     let mut rig = Rig::new();
     while rig.wait(MOST_PAUSE) == Some(Early) {
-        rig.cases.end(LAYER, Ok(End::Elsewhere), rig.now);
+        rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
     }
     let (failed, disk) = (rig.now, OpenFailure::new(FailureCode::Internal, "an I/O error"));
-    rig.cases.end(LAYER, Err(disk), rig.now);
+    rig.cases.end(TASK, Err(disk), rig.now);
     while rig.wait(MOST_PAUSE) == Some(Early) {
-        rig.cases.end(LAYER, Ok(End::Elsewhere), rig.now);
+        rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
     }
     assert!(rig.now.since(failed) <= PATIENCE * 2, "{:?}", rig.now.since(failed));
 }
@@ -110,7 +110,7 @@ fn what_the_origin_does_not_have_is_waited_for_as_long_as_its_holder_may_come_ba
     for began in [0, 100, 300, 600] {
         rig.now = Moment::after_start(Duration::from_secs(began));
         let told = loop {
-            rig.cases.somebody_waits(LAYER, 3, rig.now, rig.now);
+            rig.cases.somebody_waits(TASK, 3, rig.now, rig.now);
             if let Some((_, failure)) = rig.cases.given_up(rig.now).pop() {
                 assert_eq!(failure.code, FailureCode::NotFound);
                 break rig.now.since_start().as_secs() - began;
@@ -118,12 +118,12 @@ fn what_the_origin_does_not_have_is_waited_for_as_long_as_its_holder_may_come_ba
             for (_, reason) in rig.cases.due(rig.now) {
                 reads += u32::from(reason != Early);
                 let ended = if reason == Early { Ok(End::Unanswered) } else { Err(gone.clone()) };
-                rig.cases.end(LAYER, ended, rig.now);
+                rig.cases.end(TASK, ended, rig.now);
             }
             rig.now += Duration::from_millis(250);
         };
         assert_eq!(told, PATIENCE.as_secs(), "at {began} s");
-        assert!(!rig.cases.is_waiting(LAYER, rig.now), "they have been told");
+        assert!(!rig.cases.is_waiting(TASK, rig.now), "they have been told");
     }
     assert!(reads <= 4, "{reads}");
 }
@@ -133,19 +133,19 @@ fn what_the_origin_does_not_have_is_waited_for_as_long_as_its_holder_may_come_ba
 fn nobody_gives_up_what_another_peer_sees_to() {
     let (mut rig, gone) = (Rig::new(), OpenFailure::new(FailureCode::NotFound, "no such blob"));
     while rig.wait(MOST_PAUSE) == Some(Early) {
-        rig.cases.end(LAYER, Ok(End::Unanswered), rig.now);
+        rig.cases.end(TASK, Ok(End::Unanswered), rig.now);
     }
-    rig.cases.end(LAYER, Err(gone.clone()), rig.now);
+    rig.cases.end(TASK, Err(gone.clone()), rig.now);
     assert!(rig.wait(MOST_PAUSE).is_some());
-    rig.cases.end(LAYER, Ok(End::Elsewhere), rig.now);
+    rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
     rig.now += PATIENCE;
-    rig.cases.somebody_waits(LAYER, 3, rig.began, rig.now);
+    rig.cases.somebody_waits(TASK, 3, rig.began, rig.now);
     assert!(rig.cases.given_up(rig.now).is_empty());
     while rig.wait(MOST_PAUSE) == Some(Early) {
-        rig.cases.end(LAYER, Ok(End::Refused), rig.now);
+        rig.cases.end(TASK, Ok(End::Refused), rig.now);
     }
-    rig.cases.end(LAYER, Err(gone), rig.now);
-    rig.cases.somebody_waits(LAYER, 3, rig.began, rig.now);
+    rig.cases.end(TASK, Err(gone), rig.now);
+    rig.cases.somebody_waits(TASK, 3, rig.began, rig.now);
     assert_eq!(rig.cases.given_up(rig.now).len(), 1, "it did not help either");
 }
 
@@ -180,9 +180,9 @@ fn who_does_not_answer_is_asked_again_soon_and_for_as_long_as_it_takes() {
     let expected =
         [(1.0, Early), (1.5, Early), (2.5, Turn), (4.5, Turn), (8.5, Turn), (10.0, Readers), (14.0, Readers)];
     assert_eq!(rig.attempts(|_| End::Unanswered), expected);
-    rig.cases.end(LAYER, Ok(End::Elsewhere), rig.now);
+    rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
     let again =
-        |rig: &mut Rig| rig.wait(MOST_PAUSE).map(|_| rig.cases.end(LAYER, Ok(End::Unanswered), rig.now));
+        |rig: &mut Rig| rig.wait(MOST_PAUSE).map(|_| rig.cases.end(TASK, Ok(End::Unanswered), rig.now));
     let began = rig.now;
     assert!(again(&mut rig).is_some() && again(&mut rig).is_some());
     assert!(rig.now.since(began) <= PATIENCE + UNANSWERED, "an answer makes it soon again");
@@ -192,28 +192,28 @@ fn who_does_not_answer_is_asked_again_soon_and_for_as_long_as_it_takes() {
 fn what_comes_meanwhile_does_not_keep_another_peer_from_being_asked() {
     let mut rig = Rig::new();
     for have in 0..2 {
-        rig.cases.somebody_waits(LAYER, have, rig.now, rig.now);
+        rig.cases.somebody_waits(TASK, have, rig.now, rig.now);
         assert_eq!(rig.cases.due(rig.now), []);
         rig.now += ASK_AFTER / 2;
     }
-    rig.cases.somebody_waits(LAYER, 2, rig.now, rig.now);
-    assert_eq!(rig.cases.due(rig.now), [(LAYER, Early)]);
+    rig.cases.somebody_waits(TASK, 2, rig.now, rig.now);
+    assert_eq!(rig.cases.due(rig.now), [(TASK, Early)]);
 }
 
 #[test]
 fn who_could_not_read_says_so_until_it_tries_again() {
     let mut rig = Rig::new();
-    assert!(rig.cases.refusal(LAYER, rig.now).is_none());
-    rig.cases.asked(LAYER, None, rig.now);
-    rig.cases.asked(LAYER, Some(3), rig.now);
-    rig.cases.asked(LAYER, Some(9), rig.now);
-    assert_eq!(rig.cases.asked_for(LAYER), Some(3), "whoever waits for more gets it later");
-    assert_eq!(rig.cases.due(rig.now), [(LAYER, Asked)]);
-    rig.cases.end(LAYER, Err(OpenFailure::new(FailureCode::Unauthorized, "no credentials")), rig.now);
-    assert_eq!(rig.cases.refusal(LAYER, rig.now).unwrap().message, "no credentials");
-    assert!(rig.cases.refusal(LAYER, rig.now + PATIENCE).is_none());
-    rig.cases.begin_anew(LAYER, rig.now);
-    assert!(rig.cases.refusal(LAYER, rig.now).is_none());
+    assert!(rig.cases.refusal(TASK, rig.now).is_none());
+    rig.cases.asked(TASK, None, rig.now);
+    rig.cases.asked(TASK, Some(3), rig.now);
+    rig.cases.asked(TASK, Some(9), rig.now);
+    assert_eq!(rig.cases.asked_for(TASK), Some(3), "whoever waits for more gets it later");
+    assert_eq!(rig.cases.due(rig.now), [(TASK, Asked)]);
+    rig.cases.end(TASK, Err(OpenFailure::new(FailureCode::Unauthorized, "no credentials")), rig.now);
+    assert_eq!(rig.cases.refusal(TASK, rig.now).unwrap().message, "no credentials");
+    assert!(rig.cases.refusal(TASK, rig.now + PATIENCE).is_none());
+    rig.cases.begin_anew(TASK, rig.now);
+    assert!(rig.cases.refusal(TASK, rig.now).is_none());
 }
 
 #[test]
@@ -227,13 +227,13 @@ fn the_leases_holder_waits_for_a_part_of_its_patience() {
 }
 
 #[test]
-fn a_layer_that_is_wanted_and_lost_again_and_again_is_asked_for_no_more_often_than_ever() {
+fn a_task_that_is_wanted_and_lost_again_and_again_is_asked_for_no_more_often_than_ever() {
     let mut rig = Rig::new();
     let mut waits = Vec::new();
     for have in 0..6 {
-        rig.cases.somebody_waits(LAYER, have, rig.now, rig.now);
+        rig.cases.somebody_waits(TASK, have, rig.now, rig.now);
         rig.began = rig.now;
-        rig.cases.somebody_waits(LAYER, 3, rig.now, rig.now);
+        rig.cases.somebody_waits(TASK, 3, rig.now, rig.now);
         let [(after, _)] = rig.attempts(|_| End::Elsewhere);
         waits.push(after);
     }
@@ -247,8 +247,8 @@ fn a_layer_that_is_wanted_and_lost_again_and_again_is_asked_for_no_more_often_th
 fn arrivals_begin_the_wait_anew() {
     let mut rig = Rig::new();
     rig.attempts::<8>(|_| End::Elsewhere);
-    rig.cases.somebody_waits(LAYER, 4, rig.now, rig.now);
-    rig.cases.somebody_waits(LAYER, 3, rig.now, rig.now);
+    rig.cases.somebody_waits(TASK, 4, rig.now, rig.now);
+    rig.cases.somebody_waits(TASK, 3, rig.now, rig.now);
     rig.now += PATIENCE;
     assert_eq!(rig.wait(Duration::ZERO), Some(Readers));
 }
@@ -256,14 +256,14 @@ fn arrivals_begin_the_wait_anew() {
 #[test]
 fn what_another_peer_asks_for_is_done_at_once_and_once() {
     let mut rig = Rig::new();
-    rig.cases.asked(LAYER, None, rig.now);
-    assert_eq!(rig.cases.due(rig.now), [(LAYER, Asked)]);
-    rig.cases.asked(LAYER, None, rig.now);
-    rig.cases.end(LAYER, Ok(End::Partly), rig.now);
+    rig.cases.asked(TASK, None, rig.now);
+    assert_eq!(rig.cases.due(rig.now), [(TASK, Asked)]);
+    rig.cases.asked(TASK, None, rig.now);
+    rig.cases.end(TASK, Ok(End::Partly), rig.now);
     assert_eq!(rig.cases.due(rig.now + PATIENCE), []);
-    rig.cases.asked(LAYER, None, rig.now);
+    rig.cases.asked(TASK, None, rig.now);
     assert_eq!(rig.cases.due(rig.now), [], "not so soon");
-    assert_eq!(rig.cases.due(rig.now + PATIENCE), [(LAYER, Asked)]);
+    assert_eq!(rig.cases.due(rig.now + PATIENCE), [(TASK, Asked)]);
 }
 
 #[test]
@@ -271,10 +271,10 @@ fn why_the_origin_did_not_help_is_told_to_who_waits_since_before() {
     let mut rig = Rig::new();
     rig.wait(PATIENCE).unwrap();
     let refused = OpenFailure::new(FailureCode::Unauthorized, "no");
-    rig.cases.end(LAYER, Err(refused), rig.now);
-    assert_eq!(rig.cases.failure(LAYER, rig.now).unwrap().code, FailureCode::Unauthorized);
-    assert!(rig.cases.failure(LAYER, rig.now + PATIENCE).is_none());
-    rig.cases.begin_anew(LAYER, rig.now);
+    rig.cases.end(TASK, Err(refused), rig.now);
+    assert_eq!(rig.cases.failure(TASK, rig.now).unwrap().code, FailureCode::Unauthorized);
+    assert!(rig.cases.failure(TASK, rig.now + PATIENCE).is_none());
+    rig.cases.begin_anew(TASK, rig.now);
     assert_eq!(rig.wait(ASK_AFTER), Some(Early), "an order does not wait for what failed before it");
 }
 
@@ -283,8 +283,8 @@ fn a_wait_counts_from_the_read_and_not_from_the_end_of_a_parent_that_hung() {
     let mut rig = Rig::new();
     let read = rig.now;
     rig.now += Duration::from_secs(3);
-    rig.cases.somebody_waits(LAYER, 0, read, rig.now);
-    assert_eq!(rig.cases.due(rig.now), [(LAYER, Turn)]);
+    rig.cases.somebody_waits(TASK, 0, read, rig.now);
+    assert_eq!(rig.cases.due(rig.now), [(TASK, Turn)]);
 }
 
 #[test]
@@ -301,15 +301,15 @@ fn what_another_peer_wants_is_waited_for_as_long_as_somebody_may_have_it() {
 fn who_reads_again() {
     let parent = |address: &str| Parent { address: address.into(), seed: true };
     let (holder, seeds) = (parent("holder:1"), vec![parent("a:1"), parent("b:1")]);
-    let leased = |refill| Plan { leased: true, refill, ..Plan::default() };
-    let other = || leased(Refill::Other(holder.clone()));
+    let leased = |lease| Plan { leased: true, lease, ..Plan::default() };
+    let other = || leased(Lease::Other(holder.clone()));
     let node = Parent { address: "node:1".into(), seed: false };
     let holders = || vec![seeds[0].clone(), node.clone()];
     let table = [
         (
             "the lease is here",
-            leased(Refill::Myself),
-            [Act::Fill, Act::Wait, Act::Read, Act::Read, Act::Read],
+            leased(Lease::Myself),
+            [Act::Fill, Act::AwaitTurn, Act::Read, Act::Read, Act::Read],
         ),
         (
             "the lease is elsewhere",
@@ -322,10 +322,10 @@ fn who_reads_again() {
                 Act::Read,
             ],
         ),
-        ("nobody may read", leased(Refill::Nobody), [Act::Wait, Act::Wait, Act::Wait, Act::Wait, Act::Read]),
+        ("nobody may read", leased(Lease::Nobody), [Act::Wait, Act::Wait, Act::Wait, Act::Wait, Act::Read]),
         (
             "somebody has it all, as the scheduler knows",
-            Plan { ask: vec![node.clone(), seeds[0].clone()], ..leased(Refill::Nobody) },
+            Plan { ask: vec![node.clone(), seeds[0].clone()], ..leased(Lease::Nobody) },
             [Act::Wait, Act::ReadIfSilent(holders()), Act::ReadIfSilent(holders()), Act::Wait, Act::Read],
         ),
         (
@@ -360,12 +360,12 @@ fn of_a_thousand_that_wait_alone_few_read_before_the_first_has_brought_something
     while reading.len() < peers.len() {
         let read_before = reading.len();
         for peer in &mut peers {
-            peer.somebody_waits(LAYER, 3, Moment::START, now);
+            peer.somebody_waits(TASK, 3, Moment::START, now);
             for (_, reason) in peer.due(now) {
                 if reason == Alone {
                     reading.push(now.since_start());
                 } else {
-                    peer.end(LAYER, Ok(End::Unanswered), now);
+                    peer.end(TASK, Ok(End::Unanswered), now);
                 }
             }
         }

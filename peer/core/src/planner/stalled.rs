@@ -1,32 +1,32 @@
-//! What a reader waits for is asked of another holder when the first one brings nothing.
+//! Stalled parents: a piece that a reader waits for is requested from another holder when the first one delivers nothing.
 
 use std::collections::BTreeSet;
 
 use d7y_types::{Lane, Moment};
 
 use super::{InFlight, ParentId, Planner};
-use crate::layers::LayerId;
 use crate::owed::Unwanted;
 use crate::parent::Parent;
 use crate::policy::{GIVEN_UP, STALL_LOOKS};
+use crate::tasks::TaskNumber;
 
 impl Planner {
-    /// Chunks that have come, and that these parents were asked for as well. The one that sent a chunk is among them.
+    /// Pieces that have come, and that these parents were asked for as well. The one that sent a piece is among them.
     pub fn take_unwanted(&mut self) -> Unwanted {
         self.owed.take_unwanted()
     }
 
-    /// Has a chunk asked of somebody else, while its parent may still send it.
-    pub(super) fn ask_another(&mut self, id: LayerId, chunk: u32) {
-        if let Some(flight) = self.in_flight.get(&(id, chunk)) {
-            self.owed.note(id, chunk, flight.parent);
+    /// Has a piece asked of somebody else, while its parent may still send it.
+    pub(super) fn ask_another(&mut self, id: TaskNumber, piece: u32) {
+        if let Some(flight) = self.in_flight.get(&(id, piece)) {
+            self.owed.note(id, piece, flight.parent);
         }
-        self.put_back(id, chunk);
+        self.put_back(id, piece);
     }
 
-    /// How many chunks were asked for twice since the last call.
+    /// The number of pieces that were requested twice since the last call.
     pub fn take_hedged(&mut self) -> u64 {
-        std::mem::take(&mut self.hedge.chunks)
+        std::mem::take(&mut self.hedge.pieces)
     }
 
     /// Asks others for what readers wait for at parents that stall. What the first one sends after all is not lost.
@@ -45,25 +45,25 @@ impl Planner {
         let owed = self.in_flight.iter().filter(|(_, flight)| waits(flight));
         let mut owed: Vec<_> = owed.map(|(key, flight)| (*key, flight.parent)).collect();
         owed.sort_unstable();
-        owed.retain(|(key, from)| self.may_ask_another(*key, *from, now));
+        owed.retain(|((task, piece), from)| self.may_ask_another(*task, *piece, *from, now));
         // Backwards, so that the first is the first again.
-        for ((layer, chunk), from) in owed.into_iter().rev() {
+        for ((task, piece), from) in owed.into_iter().rev() {
             self.parents.entry(from).and_modify(|parent| parent.is_left_by_readers(now));
-            self.ask_another(layer, chunk);
+            self.ask_another(task, piece);
         }
     }
 
-    /// Whether somebody else holds a chunk who does not stall, and not too much was asked for twice.
-    fn may_ask_another(&mut self, (layer, chunk): (LayerId, u32), from: ParentId, now: Moment) -> bool {
-        let Some((_, state)) = self.layers.by_id(layer) else { return false };
+    /// True when another parent that does not stall holds the piece, and the budget for double requests allows it; spends that budget.
+    fn may_ask_another(&mut self, task: TaskNumber, piece: u32, from: ParentId, now: Moment) -> bool {
+        let Some((_, state)) = self.tasks.by_id(task) else { return false };
         let serves = |parent: &Parent| !parent.stalls(now) && !parent.has_stalled(now);
-        let mut others = state.holders.iter().filter(|(id, bits)| **id != from && bits.get(chunk));
+        let mut others = state.holders.iter().filter(|(id, bits)| **id != from && bits.get(piece));
         let is_given_up = self.parents.get(&from).is_some_and(|parent| parent.stalls_for(GIVEN_UP, now));
         others.any(|(id, _)| self.parents.get(id).is_some_and(serves))
-            && self.hedge.spend(if is_given_up { 0 } else { state.weight(chunk) })
+            && self.hedge.spend(if is_given_up { 0 } else { state.weight(piece) })
     }
 
-    /// Parents that let chunks become overdue are thought slower from now on, so that others are asked.
+    /// Parents that let pieces become overdue are thought slower from now on, so that others are asked.
     pub(super) fn requeue_overdue(&mut self, now: Moment) {
         let mut overdue = Vec::new();
         while let Some((key, since)) = self.asked.front() {
@@ -90,10 +90,10 @@ impl Planner {
         if self.unanswered.as_ref().is_some_and(is_deaf) {
             let holders = overdue
                 .iter()
-                .filter_map(|((id, chunk), _)| Some(self.layers.by_id(*id)?.1.holders_of(*chunk)));
+                .filter_map(|((id, piece), _)| Some(self.tasks.by_id(*id)?.1.holders_of(*piece)));
             self.hanging.extend(holders.flatten());
         }
         // Backwards, so that the first is the first again.
-        overdue.into_iter().rev().for_each(|((id, chunk), _)| self.ask_another(id, chunk));
+        overdue.into_iter().rev().for_each(|((id, piece), _)| self.ask_another(id, piece));
     }
 }

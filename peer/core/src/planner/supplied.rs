@@ -2,23 +2,22 @@
 
 use std::ops::Range;
 
-use d7y_types::{Lane, Moment, Span};
+use d7y_types::{Lane, Moment, Span, TaskId};
 
 use super::{ParentId, Planner, Request};
-use crate::LayerKey;
-use crate::layers::LayerId;
 use crate::policy::{BULK_READS, DEMAND_READS, FIRST_READS, Policy, SPANS_IDLE};
 use crate::spans::{SpanState, Supplier};
+use crate::tasks::TaskNumber;
 
 /// One request to an origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpanRead {
-    pub layer: LayerKey,
+    pub task: TaskId,
     pub lane: Lane,
     pub span: Span,
     /// The most urgent first; the span covers them all.
-    pub chunks: Vec<u32>,
-    id: LayerId,
+    pub pieces: Vec<u32>,
+    id: TaskNumber,
     began: Moment,
 }
 
@@ -26,90 +25,90 @@ pub struct SpanRead {
 pub enum SpanAction {
     /// To be ended by [`Planner::span_read`].
     Read(SpanRead),
-    /// Tell a parent that these chunks are wanted.
+    /// Tell a parent that these pieces are wanted.
     Tell(Request),
-    /// The parent does not supply the layer.
-    Complain(LayerKey, ParentId),
+    /// The parent does not supply the task.
+    Complain(TaskId, ParentId),
 }
 
 impl Planner {
-    /// Makes a layer seekable; `places` has one for each chunk. Its rest waits a moment: a container is about to start.
-    pub fn add_spans(&mut self, layer: LayerKey, places: Vec<Span>, policy: Policy, now: Moment) {
+    /// Makes a layer seekable; `places` has one for each piece. Its rest waits a moment: a container is about to start.
+    pub fn add_spans(&mut self, task: TaskId, places: Vec<Span>, policy: Policy, now: Moment) {
         if let Some((_, state)) =
-            self.layers.get_mut(layer).filter(|(_, state)| state.chunks.len() == places.len())
+            self.tasks.get_mut(task).filter(|(_, state)| state.pieces.len() == places.len())
         {
             state
                 .spans
-                .get_or_insert_with(|| Box::new(SpanState::new(places, policy, self.me.score(&layer), now)));
+                .get_or_insert_with(|| Box::new(SpanState::new(places, policy, self.me.score(&task), now)));
         }
     }
 
-    pub fn set_supplier(&mut self, layer: LayerKey, supplier: Supplier) {
-        if let Some((_, state)) = self.layers.get_mut(layer)
+    pub fn set_supplier(&mut self, task: TaskId, supplier: Supplier) {
+        if let Some((_, state)) = self.tasks.get_mut(task)
             && let Some(spans) = &mut state.spans
         {
             spans.set_supplier(supplier, &state.unheld);
         }
     }
 
-    /// The disk has not taken a chunk that was read.
-    pub fn lacks_room(&mut self, layer: LayerKey, now: Moment) {
-        if let Some(spans) = self.layers.get_mut(layer).and_then(|(_, state)| state.spans.as_mut()) {
+    /// The disk has not taken a piece that was read.
+    pub fn lacks_room(&mut self, task: TaskId, now: Moment) {
+        if let Some(spans) = self.tasks.get_mut(task).and_then(|(_, state)| state.spans.as_mut()) {
             spans.lacks_room(now);
         }
     }
 
-    /// Layers whose suppliers are to be asked for them anew.
-    pub fn take_forgotten(&mut self, now: Moment) -> Vec<LayerKey> {
-        let ids = self.layers.ids_with_spans().into_iter();
+    /// Tasks whose suppliers are to be asked for them anew.
+    pub fn take_forgotten(&mut self, now: Moment) -> Vec<TaskId> {
+        let ids = self.tasks.ids_with_spans().into_iter();
         ids.filter_map(|id| {
-            let (layer, state) = self.layers.by_id(id)?;
-            state.spans.as_mut()?.is_to_remind(&state.unheld, now).then_some(layer)
+            let (task, state) = self.tasks.by_id(id)?;
+            state.spans.as_mut()?.is_to_remind(&state.unheld, now).then_some(task)
         })
         .collect()
     }
 
-    /// This peer reads all that it wants of a layer, until its supplier brings something.
-    pub fn read_alone(&mut self, layer: LayerKey, now: Moment) {
-        if let Some(spans) = self.layers.get_mut(layer).and_then(|(_, state)| state.spans.as_mut()) {
+    /// This peer reads all that it wants of a task, until its supplier brings something.
+    pub fn read_alone(&mut self, task: TaskId, now: Moment) {
+        if let Some(spans) = self.tasks.get_mut(task).and_then(|(_, state)| state.spans.as_mut()) {
             spans.read_alone(now);
         }
     }
 
-    /// Another peer wants these chunks, and takes this one for the supplier.
-    pub fn want_for_another(&mut self, layer: LayerKey, chunks: &[u32], lane: Lane, now: Moment) {
-        let Some((id, state)) = self.layers.get_mut(layer) else { return };
+    /// Another peer wants these pieces, and takes this one for the supplier.
+    pub fn want_for_another(&mut self, task: TaskId, pieces: &[u32], lane: Lane, now: Moment) {
+        let Some((id, state)) = self.tasks.get_mut(task) else { return };
         if state.spans.as_ref().is_some_and(|spans| spans.is_full(now)) {
             return;
         }
-        let new = chunks.iter().filter(|chunk| state.want(**chunk, lane));
-        self.queues[lane as usize].extend(new.map(|chunk| (id, *chunk)));
+        let new = pieces.iter().filter(|piece| state.want(**piece, lane));
+        self.queues[lane as usize].extend(new.map(|piece| (id, *piece)));
     }
 
-    /// True while the chunks of a layer that no parent holds are on their way from its origin.
-    pub fn is_supplied(&self, layer: LayerKey, now: Moment) -> bool {
-        self.layers
-            .get(layer)
+    /// True while the pieces of a task that no parent holds are on their way from its origin.
+    pub fn is_supplied(&self, task: TaskId, now: Moment) -> bool {
+        self.tasks
+            .get(task)
             .and_then(|state| state.spans.as_ref())
             .is_some_and(|spans| spans.is_supplied(now))
     }
 
     /// To be asked after [`Self::next_requests`], which finds out what no parent holds.
     pub fn next_span_actions(&mut self, now: Moment) -> Vec<SpanAction> {
-        let (ids, mut actions, mut reads) = (self.layers.ids_with_spans(), Vec::new(), [0; Lane::COUNT]);
+        let (ids, mut actions, mut reads) = (self.tasks.ids_with_spans(), Vec::new(), [0; Lane::COUNT]);
         let mut urgent = self.last_urgent;
         for id in &ids {
-            let Some((layer, state)) = self.layers.by_id(*id) else { continue };
+            let Some((task, state)) = self.tasks.by_id(*id) else { continue };
             let Some(spans) = &mut state.spans else { continue };
             reads.iter_mut().zip(spans.reads).for_each(|(all, own)| *all += own);
             let gives_up = spans.note_waits(&state.unheld[Lane::Demand as usize], now);
             urgent = urgent.max(Some(spans.urgent));
             let untold = Lane::ALL.into_iter().zip(spans.take_untold(&state.unheld, now));
             let Supplier::Parent(parent) = spans.supplier else { continue };
-            actions.extend(gives_up.then_some(SpanAction::Complain(layer, parent)));
-            let untold = untold.filter(|(_, chunks)| !chunks.is_empty());
+            actions.extend(gives_up.then_some(SpanAction::Complain(task, parent)));
+            let untold = untold.filter(|(_, pieces)| !pieces.is_empty());
             actions.extend(
-                untold.map(|(lane, chunks)| SpanAction::Tell(Request { parent, layer, lane, chunks })),
+                untold.map(|(lane, pieces)| SpanAction::Tell(Request { parent, task, lane, pieces })),
             );
         }
         let is_quiet = urgent.is_none_or(|at| now.since(at) >= self.limits.quiet);
@@ -131,8 +130,14 @@ impl Planner {
     }
 
     /// `room` is from the reads that are under way in the lane to the most that there may be.
-    fn begin_span(&mut self, id: LayerId, lane: Lane, room: Range<usize>, now: Moment) -> Option<SpanRead> {
-        let (layer, state) = self.layers.by_id(id)?;
+    fn begin_span(
+        &mut self,
+        id: TaskNumber,
+        lane: Lane,
+        room: Range<usize>,
+        now: Moment,
+    ) -> Option<SpanRead> {
+        let (task, state) = self.tasks.by_id(id)?;
         let mut spans = state.spans.take_if(|spans| {
             let (own, is_due) = (
                 spans.reads[lane as usize],
@@ -140,17 +145,17 @@ impl Planner {
             );
             (own < DEMAND_READS && !room.is_empty()) || (own == 0 && is_due && room.start < FIRST_READS)
         })?;
-        let begun = spans.begin(lane, &state.unheld[lane as usize], |chunk| state.is_nowhere(chunk), now);
+        let begun = spans.begin(lane, &state.unheld[lane as usize], |piece| state.is_nowhere(piece), now);
         state.spans = Some(spans);
-        begun.map(|(span, chunks)| SpanRead { layer, lane, span, chunks, id, began: now })
+        begun.map(|(span, pieces)| SpanRead { task, lane, span, pieces, id, began: now })
     }
 
-    /// A read has ended. Those of its chunks that have not `failed` have [`arrived`](Self::arrived) before.
+    /// A read has ended. Those of its pieces that have not `failed` have [`arrived`](Self::arrived) before.
     pub fn span_read(&mut self, read: &SpanRead, failed: &[u32], now: Moment) {
-        let Some(spans) = self.layers.by_id(read.id).and_then(|(_, state)| state.spans.as_mut()) else {
+        let Some(spans) = self.tasks.by_id(read.id).and_then(|(_, state)| state.spans.as_mut()) else {
             return;
         };
-        spans.end(read.lane, &read.chunks, failed, now);
+        spans.end(read.lane, &read.pieces, failed, now);
         if failed.is_empty() {
             spans.delivered(read.span.range.length, now.since(read.began));
         }

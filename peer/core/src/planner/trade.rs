@@ -1,21 +1,21 @@
-//! What nobody waits for: every parent is kept busy with something, and seeds send each chunk about once.
+//! Trading of pieces that no reader waits for: every parent is kept busy, and seeds send each piece about once.
 
 use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Lane, Moment, Role};
 
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
-use crate::layer::LayerState;
-use crate::layers::LayerId;
 use crate::parent::Parent;
+use crate::pieces::Pieces;
 use crate::policy::{ALONE, BEHIND_RELAYS, LAST, RELAYS, SLOW};
+use crate::tasks::TaskNumber;
 use crate::turn::Turn;
 
 impl Planner {
-    /// Gives every parent with room something of what it holds. The queue alone would not: while its first chunks wait for the one
+    /// Gives every parent with room something of what it holds. The queue alone would not: while its first pieces wait for the one
     /// parent that has them, the others would have nothing to do.
     pub(super) fn plan_bulk(&mut self, lane: Lane, now: Moment, out: &mut Vec<Request>) {
-        let layers = self.layers.ids_with_bulk();
-        if layers.is_empty() {
+        let tasks = self.tasks.ids_with_bulk();
+        if tasks.is_empty() {
             return;
         }
         let window = self.window(lane);
@@ -24,24 +24,24 @@ impl Planner {
         let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue(), *id)).collect();
         free.sort_unstable();
         for (_, _, id) in free {
-            for layer in layers.iter().copied() {
+            for task in tasks.iter().copied() {
                 while self.parents[&id].has_room(lane, 1, window)
-                    && let Some(chunk) = self.next_bulk(layer, id, lane, now)
+                    && let Some(piece) = self.next_bulk(task, id, lane, now)
                 {
-                    self.ask(Question { layer, chunk, parent: id, lane }, now, out);
+                    self.ask(Question { task, piece, parent: id, lane }, now, out);
                 }
             }
         }
     }
 
-    /// Takes chunks that no parent holds out of a queue, up to the first that is held; true when there is none.
+    /// Takes pieces that no parent holds out of a queue, up to the first that is held; true when there is none.
     pub(super) fn set_unheld_aside(&mut self, lane: Lane) -> bool {
-        while let Some((id, chunk)) = self.queues[lane as usize].front().copied() {
-            if let Some((_, state)) = self.layers.by_id(id).filter(|(_, state)| state.waits_in(chunk, lane)) {
-                if state.is_held(chunk) {
+        while let Some((id, piece)) = self.queues[lane as usize].front().copied() {
+            if let Some((_, state)) = self.tasks.by_id(id).filter(|(_, state)| state.waits_in(piece, lane)) {
+                if state.is_held(piece) {
                     return false;
                 }
-                state.set_aside(chunk, lane);
+                state.set_aside(piece, lane);
             }
             self.queues[lane as usize].pop_front();
         }
@@ -64,19 +64,19 @@ impl Planner {
         let mut slow: Vec<_> = slow.map(|(key, flight)| (*key, *flight)).collect();
         slow.sort_unstable_by_key(|(key, _)| *key);
         // One at a time: then it is sure to go to another.
-        if let Some(((layer, chunk), flight)) =
-            slow.into_iter().find(|(key, flight)| self.has_another(*key, *flight))
+        if let Some(((task, piece), flight)) =
+            slow.into_iter().find(|((task, piece), flight)| self.has_another(*task, *piece, *flight))
         {
             self.parents.entry(flight.parent).and_modify(|parent| parent.is_late(now));
-            self.ask_another(layer, chunk);
+            self.ask_another(task, piece);
         }
     }
 
-    /// Whether a chunk can be asked now of another parent, that has not been late.
-    fn has_another(&mut self, (layer, chunk): (LayerId, u32), flight: InFlight) -> bool {
+    /// True when the piece can be requested now from another parent, one that has not been late.
+    fn has_another(&mut self, task: TaskNumber, piece: u32, flight: InFlight) -> bool {
         let window = self.window(flight.wanted);
-        let Some((_, state)) = self.layers.by_id(layer) else { return false };
-        let bytes = state.weight(chunk);
+        let Some((_, state)) = self.tasks.by_id(task) else { return false };
+        let bytes = state.weight(piece);
         let may_ask = |id: &ParentId| {
             let named = state.named.as_ref().is_none_or(|named| named.contains(id));
             let other =
@@ -86,12 +86,12 @@ impl Planner {
                 may_ask && parent.has_room(flight.wanted, bytes, window)
             })
         };
-        state.holders.iter().any(|(id, bits)| bits.get(chunk) && may_ask(id))
+        state.holders.iter().any(|(id, bits)| bits.get(piece) && may_ask(id))
     }
 
-    /// A chunk to ask this parent for.
-    fn next_bulk(&mut self, layer: LayerId, parent: ParentId, lane: Lane, now: Moment) -> Option<u32> {
-        let (_, state) = self.layers.by_id(layer)?;
+    /// A piece to ask this parent for.
+    fn next_bulk(&mut self, task: TaskNumber, parent: ParentId, lane: Lane, now: Moment) -> Option<u32> {
+        let (_, state) = self.tasks.by_id(task)?;
         if state.planned_since.is_none() {
             (state.planned_since, self.busy_until) = (Some(now), now);
         }
@@ -101,58 +101,64 @@ impl Planner {
         }
         let Parent { role, doubted, .. } = self.parents[&parent];
         if doubted {
-            return self.next_of_doubted(layer, parent, lane, now);
+            return self.next_of_doubted(task, parent, lane, now);
         }
-        let chunk = match role {
+        let piece = match role {
             Role::Node => state.next_of(parent, lane, |_, _| true)?,
-            Role::Seed if self.has_turn(layer, now) => self.next_of_seed(layer, parent, lane, now)?,
+            Role::Seed if self.has_turn(task, now) => self.next_of_seed(task, parent, lane, now)?,
             Role::Seed => return None,
         };
-        let (_, state) = self.layers.by_id(layer)?;
-        let bytes = state.weight(chunk);
-        self.parents[&parent].has_room(lane, bytes, self.window(lane)).then_some(chunk)
+        let (_, state) = self.tasks.by_id(task)?;
+        let bytes = state.weight(piece);
+        self.parents[&parent].has_room(lane, bytes, self.window(lane)).then_some(piece)
     }
 
-    /// A chunk that nobody has who is not doubted.
-    fn next_of_doubted(&mut self, layer: LayerId, parent: ParentId, lane: Lane, now: Moment) -> Option<u32> {
-        if self.parents[&parent].role == Role::Seed && !self.has_turn(layer, now) {
+    /// A piece that nobody has who is not doubted.
+    fn next_of_doubted(
+        &mut self,
+        task: TaskNumber,
+        parent: ParentId,
+        lane: Lane,
+        now: Moment,
+    ) -> Option<u32> {
+        if self.parents[&parent].role == Role::Seed && !self.has_turn(task, now) {
             return None;
         }
-        let (_, state) = self.layers.by_id(layer)?;
+        let (_, state) = self.tasks.by_id(task)?;
         let is_doubted = |id: &ParentId| self.parents.get(id).is_none_or(|parent| parent.doubted);
-        state.next_of(parent, lane, |state, chunk| state.holders_of(chunk).iter().all(is_doubted))
+        state.next_of(parent, lane, |state, piece| state.holders_of(piece).iter().all(is_doubted))
     }
 
-    /// A seed is asked for what no node has, first for the share of this peer: so it sends each chunk about once. For what nodes
+    /// A seed is asked for what no node has, first for the share of this peer: so it sends each piece about once. For what nodes
     /// have it is asked when they would take much longer.
-    fn next_of_seed(&mut self, layer: LayerId, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
-        let (_, state) = self.layers.by_id(layer)?;
+    fn next_of_seed(&mut self, task: TaskNumber, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
+        let (_, state) = self.tasks.by_id(task)?;
         let (me, turn) = (self.me, state.turn);
         let others = state.holders.keys().filter_map(|id| self.parents.get(id));
         let others = others.filter(|parent| parent.role == Role::Node).map(|parent| parent.name);
         let others: Vec<NameHash> = others.collect();
-        let is_mine = |state: &LayerState, chunk: u32| {
-            let score = |name: NameHash| rendezvous::mix(name.raw() ^ u64::from(chunk));
-            state.is_new(chunk)
+        let is_mine = |state: &Pieces, piece: u32| {
+            let score = |name: NameHash| rendezvous::mix(name.raw() ^ u64::from(piece));
+            state.is_new(piece)
                 && match turn {
-                    Turn::Relay(number) => chunk % RELAYS as u32 == number,
+                    Turn::Relay(number) => piece % RELAYS as u32 == number,
                     _ => others.iter().all(|other| score(*other) <= score(me)),
                 }
         };
         let own = state.next_of(seed, lane, is_mine);
-        if let Some(new) = own.or_else(|| state.next_of(seed, lane, LayerState::is_new)) {
+        if let Some(new) = own.or_else(|| state.next_of(seed, lane, Pieces::is_new)) {
             return Some(new);
         }
-        let chunk = state.next_of(seed, lane, |_, _| true)?;
+        let piece = state.next_of(seed, lane, |_, _| true)?;
         let terms = self.terms(lane, now);
-        let (_, state) = self.layers.by_id(layer)?;
-        let chosen = choose(&self.parents, state, chunk, terms);
-        matches!(chosen, Choice::Parent(chosen) if chosen == seed).then_some(chunk)
+        let (_, state) = self.tasks.by_id(task)?;
+        let chosen = choose(&self.parents, state, piece, terms);
+        matches!(chosen, Choice::Parent(chosen) if chosen == seed).then_some(piece)
     }
 
-    /// Whether this peer is one of those that fetch from seeds.
-    fn has_turn(&mut self, layer: LayerId, now: Moment) -> bool {
-        let Some((_, state)) = self.layers.by_id(layer) else { return false };
+    /// True when it is this peer's turn to fetch from seeds.
+    fn has_turn(&mut self, task: TaskNumber, now: Moment) -> bool {
+        let Some((_, state)) = self.tasks.by_id(task) else { return false };
         let since = state.planned_since.unwrap_or(now);
         match state.turn {
             Turn::WithAll | Turn::Relay(_) => true,

@@ -22,7 +22,7 @@ const MAX_REDIRECTS: usize = 10;
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
 
-/// What is asked of a file.
+/// The part of a file that is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Part {
     Head,

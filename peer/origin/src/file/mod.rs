@@ -59,7 +59,7 @@ impl FileAccess {
     /// With the caller's own headers, which go to the host of the URL only.
     ///
     /// # Errors
-    /// When one is malformed, or not the caller's to send.
+    /// A header is malformed, or is not the caller's to send.
     pub fn with_headers<'a>(
         headers: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, HeaderError> {
@@ -81,7 +81,7 @@ impl FileAccess {
         Self { headers: HeaderMap::new(), of_stranger: true }
     }
 
-    /// Whether the file may be one that not everybody can read.
+    /// True when the caller gave headers, so the file may be one that not everybody can read.
     pub fn has_headers(&self) -> bool {
         !self.headers.is_empty()
     }
@@ -96,7 +96,7 @@ impl std::fmt::Debug for FileAccess {
 /// As it is sent and named: http or https, without fragment, user and password, which come back as a header.
 ///
 /// # Errors
-/// When it is none.
+/// The text is not an http or https URL with a host.
 pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
     let bad = || OriginError::Url(text.split('?').next().unwrap_or_default().chars().take(256).collect());
     let mut url = Url::parse(text).map_err(|_| bad())?;
@@ -115,7 +115,7 @@ pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
 }
 
 impl Origin {
-    /// Which version of a file there is; asks for none of its bytes, or for one.
+    /// The current version of a file; asks for none of its bytes, or for one.
     ///
     /// # Errors
     /// Only what retrying did not or could not mend.

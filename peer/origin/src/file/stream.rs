@@ -17,7 +17,7 @@ use crate::transport::{Body, BodyFault};
 
 /// A file from this length on may be read over several connections: one alone is held back by many origins, or by a long way.
 const LARGE_BYTES: u64 = 16 << 20;
-/// What is asked for in one request then.
+/// The number of bytes asked for in one request when a file is read over several connections.
 const SPAN_BYTES: u64 = 4 << 20;
 
 /// The bytes of one version of a file in order, over as many connections as it takes.
@@ -25,10 +25,10 @@ pub struct FileStream {
     client: FileClient,
     version: FileVersion,
     position: u64,
-    state: State,
+    state: FileStreamState,
 }
 
-enum State {
+enum FileStreamState {
     Spans(Spans),
     /// One connection after the other, with what is known of how patient to be.
     One {
@@ -94,7 +94,7 @@ impl Spans {
 
 struct Connected {
     body: Body,
-    /// What comes before the position, from an origin that gives no parts.
+    /// Bytes left before the position, from an origin that ignores ranges.
     skip: u64,
 }
 
@@ -102,13 +102,13 @@ impl FileStream {
     pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
         let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
         let state = match left >= LARGE_BYTES {
-            true => State::Spans(Spans { next: position, ..Spans::default() }),
+            true => FileStreamState::Spans(Spans { next: position, ..Spans::default() }),
             false => one(&client),
         };
         Self { client, version, position, state }
     }
 
-    /// Where in the file the next bytes lie.
+    /// The offset of the next bytes in the file.
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -121,13 +121,13 @@ impl FileStream {
         let next = self.advance().await.transpose();
         match &next {
             Some(Ok(bytes)) => self.position += bytes.len() as u64,
-            Some(Err(_)) | None => self.state = State::Finished,
+            Some(Err(_)) | None => self.state = FileStreamState::Finished,
         }
         next
     }
 
     async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if let State::Spans(spans) = &mut self.state {
+        if let FileStreamState::Spans(spans) = &mut self.state {
             match spans.next(&self.client, &self.version).await {
                 // It gives the whole file or nothing.
                 Some(Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. })) => {
@@ -141,7 +141,7 @@ impl FileStream {
 
     async fn advance_one(&mut self) -> Result<Option<Bytes>, OriginError> {
         let Self { client, version, position, state } = self;
-        let State::One { patience, connected } = state else { return Ok(None) };
+        let FileStreamState::One { patience, connected } = state else { return Ok(None) };
         loop {
             let read = match connected {
                 Some(connected) => connected.read(patience).await,
@@ -183,8 +183,8 @@ impl FileStream {
     }
 }
 
-fn one(client: &FileClient) -> State {
-    State::One { patience: client.patience(), connected: None }
+fn one(client: &FileClient) -> FileStreamState {
+    FileStreamState::One { patience: client.patience(), connected: None }
 }
 
 /// Asks for the rest of the file.

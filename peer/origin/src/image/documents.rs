@@ -11,7 +11,7 @@ use serde::Deserialize;
 /// More layers than overlayfs can stack are refused (`OVL_MAX_STACK`).
 pub(crate) const MAX_LAYERS: usize = 500;
 
-/// What an image runs on: `linux/amd64`, `linux/arm64/v8`.
+/// The platform that an image runs on: `linux/amd64`, `linux/arm64/v8`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Platform {
     pub os: String,
@@ -25,13 +25,13 @@ pub struct PlatformError(String);
 
 #[derive(Debug)]
 pub(super) enum Document {
-    Index(Vec<Entry>),
+    Index(Vec<IndexEntry>),
     Manifest(Manifest),
 }
 
 /// One manifest of an index.
 #[derive(Debug, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     pub digest: Sha256Digest,
     platform: Option<PlatformJson>,
 }
@@ -63,7 +63,7 @@ struct PlatformJson {
 
 #[derive(Deserialize)]
 struct DocumentJson {
-    manifests: Option<Vec<Entry>>,
+    manifests: Option<Vec<IndexEntry>>,
     config: Option<Descriptor>,
     layers: Option<Vec<Descriptor>>,
 }
@@ -73,17 +73,17 @@ struct ConfigJson {
     rootfs: RootFs,
 }
 
-/// What a config says of the platform (OCI image specification, config.md).
+/// The platform fields of an image config (OCI image specification, config.md).
 type ConfigPlatform = PlatformJson;
 
-impl Entry {
-    /// Whether it says what it is for: attestations of buildkit say `unknown/unknown`.
+impl IndexEntry {
+    /// True when the entry names a platform: attestations of buildkit name `unknown/unknown`.
     pub fn names_platform(&self) -> bool {
         self.platform.as_ref().is_some_and(|of| !of.os.is_empty())
     }
 }
 
-/// Whether an image with this config is for the platform; one that does not say is for any.
+/// True when an image with this config is for the platform; one that names none is for any.
 pub(super) fn runs_on(config: &[u8], wanted: &Platform) -> bool {
     let Ok(of) = serde_json::from_slice::<ConfigPlatform>(config) else { return false };
     (of.os.is_empty() || of.os == wanted.os)
@@ -138,20 +138,20 @@ pub(crate) fn exercise(bytes: &[u8], platform: &Platform) {
     }
 }
 
-/// What an index may have for a platform: the entry that says so, then those that do not say what they are for, which
+/// The entries of an index that may fit a platform: the one that names it, then those that name no platform, which
 /// may be indexes themselves.
-pub(super) fn candidates<'a>(entries: &'a [Entry], wanted: &Platform) -> Vec<&'a Entry> {
+pub(super) fn candidates<'a>(entries: &'a [IndexEntry], wanted: &Platform) -> Vec<&'a IndexEntry> {
     let silent = entries.iter().filter(|entry| !entry.names_platform());
     choose(entries, wanted).into_iter().chain(silent).collect()
 }
 
 /// The entry for a platform: the same variant before one without, before any other.
-pub(super) fn choose<'a>(entries: &'a [Entry], wanted: &Platform) -> Option<&'a Entry> {
-    let fits = |entry: &&Entry| {
+pub(super) fn choose<'a>(entries: &'a [IndexEntry], wanted: &Platform) -> Option<&'a IndexEntry> {
+    let fits = |entry: &&IndexEntry| {
         let of = entry.platform.as_ref();
         of.is_some_and(|of| of.os == wanted.os && of.architecture == wanted.architecture)
     };
-    let distance = |entry: &&Entry| {
+    let distance = |entry: &&IndexEntry| {
         let variant = entry.platform.as_ref().and_then(|of| of.variant.as_ref());
         match variant {
             variant if variant == wanted.variant.as_ref() => 0,
@@ -164,8 +164,8 @@ pub(super) fn choose<'a>(entries: &'a [Entry], wanted: &Platform) -> Option<&'a 
     exact.then_some(found)
 }
 
-/// What an index has, for the sentence that says what it has not.
-pub(super) fn platforms(entries: &[Entry]) -> String {
+/// The platforms of an index, as text for the error that says that the wanted one is missing.
+pub(super) fn platforms(entries: &[IndexEntry]) -> String {
     let known = entries.iter().filter_map(|entry| entry.platform.as_ref());
     let names = known.filter(|of| !of.os.is_empty() && of.os != "unknown").map(|of| {
         let variant = of.variant.as_ref().map(|variant| format!("/{variant}")).unwrap_or_default();

@@ -5,7 +5,7 @@ use d7y_types::Sha256Digest;
 
 use crate::registry::{check_repository, parse_host};
 
-/// Where names without a host are looked for, as docker does it.
+/// The registry of names without a host, as in docker.
 const HUB: &str = "docker.io";
 /// The tag of names without one.
 const LATEST: &str = "latest";
@@ -103,7 +103,7 @@ impl ImageName {
     }
 }
 
-/// Whether the first part of a name is its host, as docker tells.
+/// True when the first part of a name is its host, by docker's rule.
 fn is_host(first: &str) -> bool {
     first.contains(['.', ':']) || first == "localhost"
 }

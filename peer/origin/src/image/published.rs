@@ -57,13 +57,11 @@ impl Origin {
         layer: &LayerRef,
         most_bytes: u64,
     ) -> Result<Option<Vec<u8>>, OriginError> {
-        let manifest = match self
-            .manifest((&layer.registry, &layer.repository), &tag(layer), MAX_MANIFEST_BYTES)
-            .await
-        {
-            Err(OriginError::NoImage { .. }) => return Ok(None),
-            manifest => manifest?,
-        };
+        let manifest =
+            match self.manifest(&layer.registry, &layer.repository, &tag(layer), MAX_MANIFEST_BYTES).await {
+                Err(OriginError::NoImage { .. }) => return Ok(None),
+                manifest => manifest?,
+            };
         let Some(Document::Manifest(manifest)) = Document::parse(&manifest) else { return Ok(None) };
         let index = manifest
             .layers
@@ -77,7 +75,7 @@ impl Origin {
     /// Pushes a blob into the repository of a layer, in one request.
     ///
     /// # Errors
-    /// What retrying did not mend; [`OriginError::Unauthorized`] without the right to push.
+    /// Failures that retrying did not mend; [`OriginError::Unauthorized`] without the right to push.
     pub async fn push_blob(&self, beside: &LayerRef, content: Vec<u8>) -> Result<Pushed, OriginError> {
         let pushed =
             Pushed { digest: Sha256Digest(Sha256::digest(&content).into()), bytes: content.len() as u64 };
@@ -109,7 +107,7 @@ impl Origin {
         body: Bytes,
     ) -> Result<(), OriginError> {
         let mut route =
-            self.route((&beside.registry, &beside.repository), Capability::Pull).await?.registry_only();
+            self.route(&beside.registry, &beside.repository, Capability::Pull).await?.registry_only();
         loop {
             let (endpoint, patience) = route.next().await?;
             match self

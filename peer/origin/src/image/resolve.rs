@@ -24,7 +24,7 @@ struct Candidate {
     platform_is_known: bool,
 }
 
-/// What a name meant when it was asked.
+/// The image that a name referred to when it was resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     /// Of the one platform's manifest.
@@ -33,7 +33,7 @@ pub struct Image {
     pub layers: Vec<LayerRef>,
 }
 
-/// Why an image's layers cannot be listed. Fit for whoever named the image.
+/// The reason that an image's layers cannot be listed. Fit to be shown to whoever named the image.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ImageError {
     #[error(transparent)]
@@ -54,7 +54,7 @@ impl Origin {
     /// Lists the layers of an image for one platform.
     ///
     /// # Errors
-    /// What the registry refused, or what is wrong with the image.
+    /// A refusal by the registry, or a fault of the image.
     pub async fn image(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
         let (digest, Manifest { config, layers }, config_text) = self.find(name, platform).await?;
@@ -125,7 +125,7 @@ impl Origin {
         self.until_sound(|| self.document_once(name, version)).await
     }
 
-    /// What comes cut or damaged is asked for again: the next reply, or the one after that, may be sound.
+    /// A document that arrives cut or damaged is asked for again: the next reply, or the one after that, may be sound.
     async fn until_sound<T, F>(&self, ask: impl Fn() -> F) -> Result<T, ImageError>
     where
         F: Future<Output = Result<T, ImageError>>,
@@ -148,8 +148,9 @@ impl Origin {
         version: &Version,
     ) -> Result<(Sha256Digest, Document), ImageError> {
         let document = "manifest";
-        let place = (name.registry.as_str(), name.repository.as_str());
-        let bytes = match self.manifest(place, &version.to_string(), MAX_DOCUMENT_BYTES).await {
+        let (registry, repository) = (name.registry.as_str(), name.repository.as_str());
+        let bytes = match self.manifest(registry, repository, &version.to_string(), MAX_DOCUMENT_BYTES).await
+        {
             Err(OriginError::TooLong { .. }) => {
                 return Err(ImageError::TooLarge { image: name.to_string(), document });
             }
@@ -198,7 +199,7 @@ pub(super) fn blob(name: &ImageName, descriptor: &Descriptor) -> LayerRef {
 }
 
 impl ImageError {
-    /// Whether the same question may be answered a little later without anybody changing anything.
+    /// True when the same request may succeed a little later without anybody changing anything.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Origin(error) if error.is_transient())
     }

@@ -9,7 +9,7 @@ use url::Url;
 use super::body::{Answer, whole};
 use super::{Seen, reply};
 
-/// Who may read blobs.
+/// The clients that may read blobs.
 #[derive(Debug, Clone)]
 pub enum Access {
     Open,
@@ -24,11 +24,11 @@ pub enum Access {
     },
     /// Tokens are issued to everybody, and refused with this status.
     Refused(u16),
-    /// Whoever has a token of the service at this URL; none is good.
+    /// The bearer of a token from the service at this URL; no token is accepted.
     Realm(String),
 }
 
-/// Whom `/token` gives a token.
+/// The clients to which `/token` gives a token.
 #[derive(Debug, Clone)]
 pub enum Login {
     Anybody,
@@ -45,7 +45,7 @@ pub(super) struct Gate {
     issued: usize,
     /// Seconds that new tokens claim to live.
     life: u64,
-    /// How many of the next tokens will be refused.
+    /// The number of upcoming tokens that will be refused.
     spoiled: usize,
 }
 

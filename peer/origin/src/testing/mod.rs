@@ -29,7 +29,7 @@ use access::Gate;
 pub use access::{Access, Login};
 use body::{Answer, cut, drip, endless, gzip, stall, whole};
 
-/// How the registry answers one GET of a blob that passed the access check.
+/// The way that the registry answers one GET of a blob that passed the access check.
 #[derive(Debug, Clone)]
 pub enum Turn {
     /// As it should.
@@ -76,7 +76,7 @@ impl Turn {
     }
 }
 
-/// What happens to connections that the registry ends.
+/// The way that the registry ends connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// FIN.
@@ -257,7 +257,7 @@ impl FakeRegistry {
         self.state.gate.lock().end_tokens();
     }
 
-    /// How long tokens claim to live from now on.
+    /// The lifetime that tokens claim from now on.
     pub fn set_token_life(&self, seconds: u64) {
         self.state.gate.lock().set_life(seconds);
     }

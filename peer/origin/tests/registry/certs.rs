@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
-use d7y_origin::{Origin, OriginConfig, Question, RegistryConfig};
+use d7y_origin::{Origin, OriginConfig, PassthroughRequest, RegistryConfig};
 use d7y_types::LayerRef;
 use tempfile::TempDir;
 
@@ -126,8 +126,8 @@ async fn tags_are_asked_only_of_those_who_may_say_what_they_mean() {
     let origin = origin(certs.path(), vec![]);
     let digest = format!("manifests/sha256:{}", "0".repeat(64));
     for (path, asked) in [("manifests/latest", [0, 1]), ("tags/list", [0, 2]), (&digest, [1, 2])] {
-        let question = Question { path: path.to_owned(), query: None, accept: vec![], head: false };
-        origin.pass_on(("registry.test", "app"), &question).await.unwrap();
+        let question = PassthroughRequest { path: path.to_owned(), query: None, accept: vec![], head: false };
+        origin.pass_on("registry.test", "app", &question).await.unwrap();
         assert_eq!([mirror.seen().len(), registry.seen().len()], asked, "{path}");
     }
 }

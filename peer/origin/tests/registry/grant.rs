@@ -20,7 +20,7 @@ fn login() -> Given {
 
 async fn token(origin: &Origin, registry: &FakeRegistry) -> PullToken {
     let manifest = registry.add_image("team/app", "1", &[]);
-    match origin.pull_access((&registry.host(), "team/app"), manifest).await.unwrap() {
+    match origin.pull_access(&registry.host(), "team/app", manifest).await.unwrap() {
         PullAccess::Token(token) => token,
         other => panic!("{other:?} instead of a token"),
     }
@@ -88,13 +88,13 @@ async fn what_others_need_depends_on_the_registry() {
             Some(given) => origin().logged_in(&registry.host(), given),
             None => origin(),
         };
-        let found = origin.pull_access((&registry.host(), "app"), manifest).await.unwrap();
+        let found = origin.pull_access(&registry.host(), "app", manifest).await.unwrap();
         assert_eq!(format!("{found:?}"), expected, "{name}");
     }
     let registry = FakeRegistry::start_with(with_password(9), Ending::Orderly).await;
     let manifest = registry.add_image("app", "1", &[]);
     let forged = origin().logged_in(&registry.host(), bearer());
-    let refused = forged.pull_access((&registry.host(), "app"), manifest).await.map(drop);
+    let refused = forged.pull_access(&registry.host(), "app", manifest).await.map(drop);
     assert_eq!(kind(&refused), "unauthorized 401", "a token is tried before it is passed on");
 }
 

@@ -1,4 +1,4 @@
-//! What an origin sends, pumped into a blocking reader.
+//! The body of an origin's reply, pumped into a blocking reader.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub struct Parts {
     is_alive: IsAlive,
 }
 
-/// Whether whoever passes a blob on has shown life since this was asked last.
+/// A check that returns true when the peer that passes a blob on has shown life since the last call.
 pub type IsAlive = Box<dyn FnMut() -> bool + Send>;
 
 impl Parts {
@@ -109,7 +109,7 @@ pub struct Body {
     parts: mpsc::Receiver<Option<Result<Bytes, OriginError>>>,
     rest: Bytes,
     has_ended: bool,
-    /// Why the content ended early, when it was the origin's fault.
+    /// The reason why the content ended early, when it was the origin's fault.
     pub failure: Option<OriginError>,
 }
 

@@ -15,7 +15,7 @@ use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersi
 use ring::digest::{Context, SHA256};
 
 use crate::engine::content::body::{Body, Stream};
-use crate::engine::content::{OriginReads, stage};
+use crate::engine::content::{Missing, OriginReads, stage};
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
 use crate::engine::openings::Reporter;
@@ -30,8 +30,6 @@ const USUAL_BYTES: u64 = 256 << 10;
 /// when this peer ends.
 const SEAL_PART: u32 = 64;
 
-type Ask<'a> = (&'a FileRef, &'a FileAccess);
-
 fn piece_bytes(version: &FileVersion) -> u64 {
     let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(LEAST_BYTES, MOST_BYTES);
     version.bytes.map_or(USUAL_BYTES, shared)
@@ -41,7 +39,8 @@ impl OriginReads {
     /// Goes on where an earlier read of the same version has ended.
     pub(super) async fn read_file(
         &self,
-        (file, access): Ask<'_>,
+        file: &FileRef,
+        access: &FileAccess,
         reporter: &Reporter,
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
@@ -53,16 +52,16 @@ impl OriginReads {
         for reply in 1.. {
             let staging = stage(&self.store, &content).await?;
             let begun = staging.clone();
-            let resumed = tokio::task::spawn_blocking(move || Pieces::resume(begun)).await;
+            let resumed = tokio::task::spawn_blocking(move || FileRead::resume(begun)).await;
             let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
             reporter.staging(&staging);
             if pieces.bytes > 0 {
                 tracing::info!(url = file.without_query(), from = pieces.bytes, "a file is gone on with");
             }
-            let stream = self.open_file((file, access), pieces.bytes).await?;
+            let stream = self.open_file(file, access, pieces.bytes).await?;
             let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
             let read = self.pump(content.task(), stream, move |body| {
-                this.read_pieces(&mut pieces, &reference, (body, &reports))?;
+                this.read_pieces(&mut pieces, &reference, body, &reports)?;
                 this.finish(pieces, &reference)
             });
             let failure = match read.await {
@@ -84,7 +83,7 @@ impl OriginReads {
     }
 
     /// From this byte on; a blob of a registry as layers are read.
-    async fn open_file(&self, (file, access): Ask<'_>, from: u64) -> Result<Stream, OpenFailure> {
+    async fn open_file(&self, file: &FileRef, access: &FileAccess, from: u64) -> Result<Stream, OpenFailure> {
         let stream = match file.blob() {
             Some(blob) => self.origin.open_blob(&blob, from).await.map(Stream::from),
             None => self.origin.open_file(file, access, from).map(Stream::from),
@@ -95,9 +94,10 @@ impl OriginReads {
     /// Takes pieces in until the content ends.
     fn read_pieces(
         &self,
-        pieces: &mut Pieces,
+        pieces: &mut FileRead,
         file: &FileRef,
-        (mut body, reporter): (Body, &Reporter),
+        mut body: Body,
+        reporter: &Reporter,
     ) -> Result<(), OpenFailure> {
         let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
         let mut buffer = vec![0; length];
@@ -119,7 +119,7 @@ impl OriginReads {
     }
 
     /// Signs now and then what is there, for those who follow.
-    fn seal(&self, pieces: &mut Pieces, reporter: &Reporter) {
+    fn seal(&self, pieces: &mut FileRead, reporter: &Reporter) {
         let count = pieces.staging.len();
         let is_due = pieces.sealed_at.is_none_or(|last| last.elapsed() >= SEAL_AFTER);
         if is_due || count >= pieces.sealed + count / SEAL_PART {
@@ -130,8 +130,8 @@ impl OriginReads {
     }
 
     /// Nothing when the content is not what was asked for.
-    fn finish(&self, pieces: Pieces, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
-        let Pieces { staging, hash, bytes, .. } = pieces;
+    fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
+        let FileRead { staging, hash, bytes, .. } = pieces;
         let mut digest = Sha256Digest([0; 32]);
         digest.0.copy_from_slice(hash.finish().as_ref());
         if file.digest.is_some_and(|wanted| wanted != digest) {
@@ -147,20 +147,22 @@ impl OriginReads {
     }
 
     /// Reads what is missing here, and no more of the file than lies between: first what is wanted, then what comes before it.
-    pub(super) async fn refill_file(
+    pub(super) async fn read_file_again(
         &self,
         task: &Arc<Layer>,
-        (file, access): Ask<'_>,
-        (fetcher, wanted): (&Fetcher, Range<u32>),
+        file: &FileRef,
+        access: &FileAccess,
+        missing: Missing<'_>,
     ) -> Result<(), OpenFailure> {
+        let Missing { fetcher, first: wanted } = missing;
         let is_missing = |number: &u32| !task.readable().get(*number);
         for Range { start: mut next, end } in [wanted.clone(), 0..wanted.start] {
             while let Some(first) = (next..end).find(is_missing) {
                 let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
                 let from = chunks[first as usize].device_range().offset;
-                let stream = self.open_file((file, access), from).await?;
+                let stream = self.open_file(file, access, from).await?;
                 let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
-                let fill = move |body| this.fill_pieces(&to, first..end, (body, &fetcher));
+                let fill = move |body| this.fill_pieces(&to, first..end, body, &fetcher);
                 next = self.pump(task.digest(), stream, fill).await?;
             }
         }
@@ -172,7 +174,8 @@ impl OriginReads {
         &self,
         task: &Arc<Layer>,
         missing: Range<u32>,
-        (mut body, fetcher): (Body, &Fetcher),
+        mut body: Body,
+        fetcher: &Fetcher,
     ) -> Result<u32, OpenFailure> {
         let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
         for (number, chunk) in missing.clone().zip(&chunks[missing.start as usize..]) {
@@ -200,7 +203,7 @@ impl OriginReads {
 }
 
 /// A file that is being read, from its beginning on.
-struct Pieces {
+struct FileRead {
     staging: Arc<Staging>,
     /// Of all content so far.
     hash: Context,
@@ -211,7 +214,7 @@ struct Pieces {
     sealed_at: Option<Instant>,
 }
 
-impl Pieces {
+impl FileRead {
     /// Takes over what an earlier read has left and the disk has kept.
     fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
         let failed = |error: StoreError| OpenFailure::internal(&error);

@@ -93,16 +93,17 @@ impl OriginReads {
         .await
     }
 
-    pub(super) async fn refill_layer(
+    pub(super) async fn read_layer_again(
         &self,
         layer: &Arc<Layer>,
         name: &LayerRef,
-        (fetcher, wanted): (&Fetcher, Range<u32>),
+        fetcher: &Fetcher,
+        wanted: Range<u32>,
     ) -> Result<(), OpenFailure> {
         let mut end = wanted.end;
         if let Some(checkpoint) = checkpoint_before(layer, wanted.start).await? {
             let (from, chunk) = (checkpoint.blob_offset(), checkpoint.chunk());
-            match self.refill_from(layer, name, (fetcher, end), checkpoint).await {
+            match self.read_end_again(self.missing_sink(layer, fetcher, end)?, name, checkpoint).await {
                 Ok(()) => end = chunk,
                 Err(failure) => {
                     let error = failure.message;
@@ -111,8 +112,8 @@ impl OriginReads {
             }
         }
         for reply in 1.. {
-            let Some(sink) = self.refill_sink(layer, fetcher, end)? else { break };
-            let Refilled { built, other_chunks, is_done } = self.refill_from_reply(sink, name, reply).await?;
+            let Some(sink) = self.missing_sink(layer, fetcher, end)? else { break };
+            let ReadAgain { built, other_chunks, is_done } = self.read_reply_again(sink, name, reply).await?;
             let failure = match built {
                 _ if is_done || self.wanted(layer).is_full() => break,
                 // The digest was right: whoever made the index cut the same layer up differently.
@@ -135,15 +136,14 @@ impl OriginReads {
     }
 
     /// Reads the end of a layer, for who would wait long for all that comes before.
-    async fn refill_from(
+    async fn read_end_again(
         &self,
-        layer: &Arc<Layer>,
+        sink: Option<MissingSink>,
         name: &LayerRef,
-        (fetcher, end): (&Fetcher, u32),
         checkpoint: Checkpoint,
     ) -> Result<(), OpenFailure> {
-        let Some(sink) = self.refill_sink(layer, fetcher, end)? else { return Ok(()) };
-        let mut sink = RefillSink { is_part: true, ..sink };
+        let Some(sink) = sink else { return Ok(()) };
+        let mut sink = MissingSink { is_part: true, ..sink };
         let blob = self.origin.open_blob(name, checkpoint.blob_offset()).await;
         let blob = blob.map_err(|error| failure::of_origin(&error))?;
         let options = self.options();
@@ -160,15 +160,15 @@ impl OriginReads {
     }
 
     /// For what is missing before this chunk; nothing where nothing is.
-    fn refill_sink(
+    fn missing_sink(
         &self,
         layer: &Arc<Layer>,
         fetcher: &Fetcher,
         end: u32,
-    ) -> Result<Option<RefillSink>, OpenFailure> {
+    ) -> Result<Option<MissingSink>, OpenFailure> {
         let here = self.wanted(layer);
         let Some(last) = (0..end).rfind(|number| !here.get(*number)) else { return Ok(None) };
-        Ok(Some(RefillSink {
+        Ok(Some(MissingSink {
             last,
             layer: layer.clone(),
             chunks: layer.chunks().map_err(|error| OpenFailure::internal(&error))?,
@@ -181,22 +181,22 @@ impl OriginReads {
         }))
     }
 
-    async fn refill_from_reply(
+    async fn read_reply_again(
         &self,
-        mut sink: RefillSink,
+        mut sink: MissingSink,
         name: &LayerRef,
         reply: u32,
-    ) -> Result<Refilled, OpenFailure> {
+    ) -> Result<ReadAgain, OpenFailure> {
         let (this, reference) = (self.clone(), name.clone());
         let blob = self.open_reply(name, reply).await?;
         let work = move |body| {
             let built = this.build(&reference, body, &mut sink)?;
-            Ok(Refilled { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
+            Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
         };
         self.pump(name.task(), blob.into(), work).await
     }
 
-    /// What this peer keeps of layers: seeds pass frames on, nodes mount what is unpacked.
+    /// The bitmap of the form in which this peer keeps layers: seeds pass frames on, nodes mount the unpacked data.
     fn wanted<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
         if self.devices { layer.readable() } else { layer.shareable() }
     }
@@ -255,8 +255,8 @@ impl ChunkSink for StagingSink {
     }
 }
 
-/// What one reply gave for a layer whose index is known.
-struct Refilled {
+/// The result of one origin reply for a layer whose index is known.
+struct ReadAgain {
     built: Result<LayerIndex, BuildError>,
     /// It had chunks that the index does not have.
     other_chunks: bool,
@@ -272,7 +272,7 @@ fn changed() -> OpenFailure {
 
 /// Keeps what is missing, up to the last of it, and reads on past what is something else: only the whole reply shows whose
 /// fault that is.
-struct RefillSink {
+struct MissingSink {
     layer: Arc<Layer>,
     chunks: Arc<[Chunk]>,
     store: Arc<Store>,
@@ -286,7 +286,7 @@ struct RefillSink {
     is_done: bool,
 }
 
-impl ChunkSink for RefillSink {
+impl ChunkSink for MissingSink {
     fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
         let known = self.chunks.get(number as usize);
         let Some(known) = known.filter(|known| known.hash == chunk.hash && known.blocks == chunk.blocks)

@@ -1,10 +1,12 @@
-//! How each kind of content is read from its origin: the only rooms that know what a layer or a file is.
+//! Origin reads for each kind of content: the only modules that know what a layer or a file is.
 
 mod body;
 mod file;
 mod layer;
 mod published;
+pub mod ranges;
 mod seekable;
+mod shared_blob;
 
 pub use body::{IsAlive, Parts};
 
@@ -16,16 +18,16 @@ use d7y_origin::Origin;
 use d7y_store::{Layer, Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
 
+use crate::engine::content::ranges::Ranges;
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
 use crate::engine::metrics::Metrics;
 use crate::engine::names::Name;
 use crate::engine::openings::Reporter;
-use crate::engine::ranges::Ranges;
 use crate::engine::rates::Rates;
 use crate::engine::trust::Trust;
 
-/// What reading from origins needs.
+/// The services and settings that origin reads need.
 #[derive(Clone)]
 pub struct OriginReads {
     pub origin: Arc<Origin>,
@@ -35,8 +37,14 @@ pub struct OriginReads {
     pub rates: Arc<Rates>,
     pub ranges: Ranges,
     pub zstd_level: i32,
-    /// Whether this peer's layers are mounted, rather than only passed on.
+    /// True when this peer's layers are mounted, rather than only passed on.
     pub devices: bool,
+}
+
+/// The pieces that are read again first, and the loop that hears of each.
+struct Missing<'a> {
+    first: Range<u32>,
+    fetcher: &'a Fetcher,
 }
 
 impl OriginReads {
@@ -55,11 +63,11 @@ impl OriginReads {
                 Some(ready) => Ok(ready),
                 None => self.read_layer(layer, reporter, replies).await,
             },
-            Content::File(file) => self.read_file((file, &name.access), reporter, replies).await,
+            Content::File(file) => self.read_file(file, &name.access, reporter, replies).await,
         }
     }
 
-    /// Whether another registry has what is here: it has to show two parts of it. False where nothing is known of any part.
+    /// True when another registry proves that it has this content, by showing two parts of it. False when no part is known to ask for.
     pub async fn look_at(
         &self,
         known: &Arc<Layer>,
@@ -111,16 +119,19 @@ impl OriginReads {
 
     /// Reads a task again whose index is known, under one of its names, because no parent holds what is missing here: the first of
     /// these chunks as soon as can be, then the others and what is missing before them.
-    pub async fn refill(
+    pub async fn read_again(
         &self,
         task: &Arc<Layer>,
         name: &Name,
-        (fetcher, wanted): (&Fetcher, Range<u32>),
+        fetcher: &Fetcher,
+        wanted: Range<u32>,
     ) -> Result<(), OpenFailure> {
         self.metrics.origin_refills.inc();
         match &name.content {
-            Content::Layer(layer) => self.refill_layer(task, layer, (fetcher, wanted)).await,
-            Content::File(file) => self.refill_file(task, (file, &name.access), (fetcher, wanted)).await,
+            Content::Layer(layer) => self.read_layer_again(task, layer, fetcher, wanted).await,
+            Content::File(file) => {
+                self.read_file_again(task, file, &name.access, Missing { fetcher, first: wanted }).await
+            }
         }
     }
 }
@@ -137,7 +148,7 @@ fn pieces(file: &Layer, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, Stor
     Ok(parts.map(|chunk| (chunk.device_range(), chunk.hash)).collect())
 }
 
-/// What of a registry the content is, if it is.
+/// The registry blob that the content is, if it is one.
 pub fn blob_of(content: &Content) -> Option<LayerRef> {
     match content {
         Content::Layer(layer) => Some(layer.clone()),

@@ -1,27 +1,35 @@
-//! What the fetch loop is told and asked.
+//! The way to the loop, and the jobs that it hands out.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_image::Spans;
-use d7y_peer_core::{Parent, ParentId, Planner, SpanRead};
+use d7y_peer_core::{Errand, Event, Order, Parent, ParentId, SpanRead, TaskEvent};
 use d7y_store::{Layer, StoreError};
-use d7y_transfer::{Client, Event};
-use d7y_types::{Caller, Lane, Moment, OpenFailure, Sha256Digest};
+use d7y_transfer::Client;
+use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::failure::chain;
+use crate::engine::slots::Slot;
 
 /// Commands that may wait for the loop; a full queue slows whoever sends.
-const COMMAND_QUEUE: usize = 4096;
+const MAX_COMMANDS: usize = 4096;
+/// Orders that may wait for an opening: the core gives five at most before it needs an answer.
+const MAX_ORDERS: usize = 8;
+/// A read whose deadline has passed waits this long to hear why.
+const CAUSE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Chunks that could not be kept, for the one who asked.
 pub type Uncached = Vec<(u32, Bytes)>;
 
-/// What waiting for chunks brought.
+/// The result of a wait for chunks.
 #[derive(Debug, Default)]
 pub struct Brought {
     pub uncached: Uncached,
-    /// Where the chunk that was waited for longest came from; nothing when none was waited for.
+    /// The source of the chunk that was waited for longest; nothing when none was waited for.
     pub last_from: Option<Giver>,
 }
 
@@ -51,70 +59,110 @@ pub fn unreadable(error: StoreError) -> FetchError {
     FetchError::Index(chain(&error))
 }
 
-pub(super) enum Command {
-    AddLayer { layer: Arc<Layer>, background: bool },
-    SetParents { layer: Sha256Digest, parents: Vec<Parent> },
-    Ensure { layer: Arc<Layer>, wanted: Wanted, reply: oneshot::Sender<Result<Brought, FetchError>> },
-    Prefetch(Vec<(Sha256Digest, u32)>),
-    Complete { layer: Arc<Layer>, missing: Vec<u32> },
-    Refetch { layer: Arc<Layer>, lost: Vec<u32> },
-    Connected { id: ParentId, parent: Parent, client: Option<Client> },
-    Event { parent: ParentId, event: Event },
-    Lost(ParentId),
-    Settled { from: Option<ParentId>, layer: Arc<Layer>, number: u32, outcome: Outcome },
-    Orphans { lane: Lane, reply: oneshot::Sender<Vec<Orphan>> },
-    Look(Box<dyn FnOnce(&mut Planner) + Send>),
-    Refuse { layer: Sha256Digest, failure: OpenFailure },
-    Spans(Arc<Layer>, SpanCommand),
+/// Work that the core wants done for a task, and that takes time.
+pub struct Job {
+    pub layer: Arc<Layer>,
+    pub work: Work,
 }
 
-/// Of a seekable layer.
+pub enum Work {
+    Errand(Errand),
+    /// Reads the origin again, these pieces first.
+    Read {
+        slot: Slot,
+        pieces: Range<u32>,
+    },
+}
+
+pub(super) enum Command {
+    Event(Event),
+    Open {
+        task: TaskId,
+        orders: mpsc::Sender<Order>,
+    },
+    Inquire {
+        task: TaskId,
+        reply: oneshot::Sender<Vec<Parent>>,
+    },
+    Add(Arc<Layer>, Interest),
+    Ensure {
+        layer: Arc<Layer>,
+        wanted: Wanted,
+        reply: oneshot::Sender<Result<Brought, FetchError>>,
+    },
+    Prefetch(Vec<(TaskId, u32)>),
+    AskedToRead {
+        layer: Arc<Layer>,
+        asker: Arc<str>,
+        first: Option<u32>,
+        reply: oneshot::Sender<Result<(), OpenFailure>>,
+    },
+    /// The end of a job.
+    Ended(Arc<Layer>, TaskEvent),
+    Slot {
+        layer: Arc<Layer>,
+        slot: Slot,
+        has_waited: bool,
+    },
+    Spans(Arc<Layer>, SpanCommand),
+    Settled {
+        from: Option<ParentId>,
+        layer: Arc<Layer>,
+        number: u32,
+        outcome: Settled,
+    },
+    Dialled {
+        link: ParentId,
+        client: Option<Client>,
+    },
+    Said {
+        link: ParentId,
+        said: d7y_transfer::Event,
+    },
+    OriginFailure {
+        task: TaskId,
+        since: Moment,
+        reply: oneshot::Sender<Option<OpenFailure>>,
+    },
+}
+
+/// The reason for which a task is brought to the loop. `background`: all that is missing is fetched, behind everything else.
+pub(super) enum Interest {
+    Engage { background: bool },
+    Recount { background: bool },
+    Complete(Vec<u32>),
+    Refetch(Vec<u32>),
+    Another(Lane, Vec<u32>),
+    ReadAlone,
+}
+
+/// A command about a seekable layer.
 pub(super) enum SpanCommand {
     Table(Spans),
-    /// By another peer.
-    Wanted {
-        lane: Lane,
-        chunks: Vec<u32>,
-    },
-    ReadAlone(oneshot::Sender<Result<(), OpenFailure>>),
-    Ended {
-        read: SpanRead,
-        failed: Vec<u32>,
-        outcome: Result<(), OpenFailure>,
-    },
+    Ended { read: SpanRead, failed: Vec<u32>, outcome: Result<(), OpenFailure> },
 }
 
-/// A layer of which somebody wants chunks that no parent holds.
-#[derive(Debug, Clone, Copy)]
-pub struct Orphan {
-    pub layer: Sha256Digest,
-    /// Since when the oldest reader has waited.
-    pub since: Moment,
-    /// The first chunk that readers wait for and nobody holds.
-    pub first: Option<u32>,
-}
-
-/// Chunks that a read needs, and which read that is.
+/// The pieces that a read needs, and the read's name.
 pub(super) struct Wanted {
-    pub chunks: Vec<u32>,
+    pub pieces: Vec<u32>,
     pub lane: Lane,
     pub caller: Option<Caller>,
 }
 
-/// What became of a chunk that arrived.
-pub(super) enum Outcome {
+/// The fate of a frame.
+pub(super) enum Settled {
     Kept,
     Uncached(Bytes),
     Rejected,
 }
 
-/// The way to the fetch loop.
+/// The way to the loop. Nothing is heard any more once the peer stops.
 #[derive(Clone)]
 pub struct Fetcher(mpsc::Sender<Command>);
 
 impl Fetcher {
     pub(super) fn new() -> (Self, mpsc::Receiver<Command>) {
-        let (send, commands) = mpsc::channel(COMMAND_QUEUE);
+        let (send, commands) = mpsc::channel(MAX_COMMANDS);
         (Self(send), commands)
     }
 
@@ -122,120 +170,126 @@ impl Fetcher {
         self.0.clone()
     }
 
-    pub async fn add_layer(&self, layer: Arc<Layer>, background: bool) {
-        let _ = self.0.send(Command::AddLayer { layer, background }).await;
+    pub async fn feed(&self, event: Event) {
+        self.send(Command::Event(event)).await;
     }
 
-    pub async fn set_parents(&self, layer: Sha256Digest, parents: Vec<Parent>) {
-        let _ = self.0.send(Command::SetParents { layer, parents }).await;
+    pub async fn tell(&self, task: TaskId, event: TaskEvent) {
+        self.feed(Event::Task(task, event)).await;
     }
 
-    /// All that is missing of a layer, behind everything that somebody waits for.
+    /// Begins the opening of a task, which gets its orders until it says that it has ended.
+    pub async fn open(&self, task: TaskId) -> mpsc::Receiver<Order> {
+        let (orders, ordered) = mpsc::channel(MAX_ORDERS);
+        self.send(Command::Open { task, orders }).await;
+        ordered
+    }
+
+    /// The peers that may have a task, best first. Waits a moment for the scheduler.
+    pub async fn holders(&self, task: TaskId) -> Vec<Parent> {
+        self.ask(|reply| Command::Inquire { task, reply }).await.unwrap_or_default()
+    }
+
+    /// The task is about to be read; with `background` all of it is fetched.
+    pub async fn engage(&self, layer: Arc<Layer>, background: bool) {
+        self.send(Command::Add(layer, Interest::Engage { background })).await;
+    }
+
+    /// The disk may hold less of the task than was thought.
+    pub async fn recount(&self, layer: Arc<Layer>, background: bool) {
+        self.send(Command::Add(layer, Interest::Recount { background })).await;
+    }
+
+    /// All that is missing of a task, behind everything that somebody waits for.
     pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
-        let _ = self.0.send(Command::Complete { layer, missing }).await;
+        self.send(Command::Add(layer, Interest::Complete(missing))).await;
     }
 
     /// Frames that were here: fetched behind everything else, also where only what can be mounted counts.
     pub async fn refetch(&self, layer: Arc<Layer>, lost: Vec<u32>) {
-        let _ = self.0.send(Command::Refetch { layer, lost }).await;
+        self.send(Command::Add(layer, Interest::Refetch(lost))).await;
     }
 
-    /// Chunks in the order in which a container will touch them.
-    pub async fn prefetch(&self, chunks: Vec<(Sha256Digest, u32)>) {
-        let _ = self.0.send(Command::Prefetch(chunks)).await;
+    /// Pieces in the order in which a container will touch them.
+    pub async fn prefetch(&self, pieces: Vec<(TaskId, u32)>) {
+        self.send(Command::Prefetch(pieces)).await;
     }
 
-    /// Waits until chunks are on this node. Who drops it has given up: nothing is owed any more.
+    /// Waits until pieces are on this node. A caller that drops it has given up: nothing is owed any more.
     pub async fn ensure(
         &self,
         layer: &Arc<Layer>,
-        chunks: Vec<u32>,
+        pieces: Vec<u32>,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { chunks, lane: Lane::Demand, caller }).await
+        self.want(layer, Wanted { pieces, lane: Lane::Demand, caller }).await
     }
 
-    /// The same for who wants all of a task and not one piece before the others.
+    /// The same for a caller that wants all of a task and not one piece before the others.
     pub async fn ensure_all(
         &self,
         layer: &Arc<Layer>,
-        chunks: Vec<u32>,
+        pieces: Vec<u32>,
         lane: Lane,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { chunks, lane, caller: None }).await
+        self.want(layer, Wanted { pieces, lane, caller: None }).await
     }
 
-    async fn want(&self, layer: &Arc<Layer>, wanted: Wanted) -> Result<Brought, FetchError> {
-        let (reply, answer) = oneshot::channel();
-        let command = Command::Ensure { layer: layer.clone(), wanted, reply };
-        self.0.send(command).await.map_err(|_| FetchError::Stopping)?;
-        answer.await.unwrap_or(Err(FetchError::Stopping))
+    /// Another peer wants pieces of a seekable layer. Dropped when the loop is busy: it says so again.
+    pub fn want_for_another(&self, layer: Arc<Layer>, lane: Lane, pieces: Vec<u32>) {
+        let _ = self.0.try_send(Command::Add(layer, Interest::Another(lane, pieces)));
     }
 
-    /// Another peer wants chunks of a seekable layer. Dropped when the loop is busy: it says so again.
-    pub fn want_for_another(&self, layer: Arc<Layer>, lane: Lane, chunks: Vec<u32>) {
-        let _ = self.0.try_send(Command::Spans(layer, SpanCommand::Wanted { lane, chunks }));
+    /// Has this peer read a seekable layer's origin, whoever is to.
+    pub async fn read_alone(&self, layer: Arc<Layer>) {
+        self.send(Command::Add(layer, Interest::ReadAlone)).await;
     }
 
-    /// Has this peer read a seekable layer's origin whoever is to; the receiver hears how the next read ends.
-    pub async fn read_alone(&self, layer: &Arc<Layer>) -> oneshot::Receiver<Result<(), OpenFailure>> {
-        let (reply, answer) = oneshot::channel();
-        let _ = self.0.send(Command::Spans(layer.clone(), SpanCommand::ReadAlone(reply))).await;
-        answer
+    /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
+    pub async fn asked_to_read(
+        &self,
+        layer: Arc<Layer>,
+        asker: Arc<str>,
+        first: Option<u32>,
+    ) -> Result<(), OpenFailure> {
+        let stopping = || Err(OpenFailure::new(FailureCode::Unavailable, "this peer is stopping"));
+        self.ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await.unwrap_or_else(stopping)
     }
 
-    /// A chunk that came from the origin was kept, or could not be.
+    /// The end of a job.
+    pub async fn ended(&self, layer: Arc<Layer>, event: TaskEvent) {
+        self.send(Command::Ended(layer, event)).await;
+    }
+
+    /// The end of [`Errand::TakeSlot`].
+    pub async fn has_slot(&self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
+        self.send(Command::Slot { layer, slot, has_waited }).await;
+    }
+
+    /// A piece that came from the origin was kept, or could not be. Blocks.
     pub fn settled_from_origin(&self, layer: &Arc<Layer>, number: u32, uncached: Option<Bytes>) {
-        let (layer, outcome) = (layer.clone(), uncached.map_or(Outcome::Kept, Outcome::Uncached));
+        let (layer, outcome) = (layer.clone(), uncached.map_or(Settled::Kept, Settled::Uncached));
         let _ = self.0.blocking_send(Command::Settled { from: None, layer, number, outcome });
     }
 
-    /// The origin refuses a layer for good: who waits for chunks of it that no parent holds hears of it now.
-    pub async fn refuse(&self, layer: Sha256Digest, failure: OpenFailure) {
-        let _ = self.0.send(Command::Refuse { layer, failure }).await;
+    /// The reason why nobody who has read the task's origin again since then has filled it.
+    pub async fn origin_failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
+        let asking = self.ask(|reply| Command::OriginFailure { task, since, reply });
+        tokio::time::timeout(CAUSE_TIMEOUT, asking).await.ok()??
     }
 
-    /// Layers of which readers wait for chunks that no parent holds.
-    pub async fn orphans(&self) -> Vec<Orphan> {
-        self.orphans_in(Lane::Demand).await
+    async fn want(&self, layer: &Arc<Layer>, wanted: Wanted) -> Result<Brought, FetchError> {
+        let answer = self.ask(|reply| Command::Ensure { layer: layer.clone(), wanted, reply }).await;
+        answer.unwrap_or(Err(FetchError::Stopping))
     }
 
-    /// Whether no parent holds some of what is to be complete of a layer.
-    pub async fn is_orphan(&self, layer: Sha256Digest) -> bool {
-        self.orphans_in(Lane::Preheat).await.iter().any(|orphan| orphan.layer == layer)
-    }
-
-    /// Whether a chunk is not here, and no parent holds it.
-    pub async fn is_unheld(&self, layer: Sha256Digest, chunk: u32) -> bool {
-        self.look(move |planner| planner.is_nowhere(layer, chunk)).await.unwrap_or_default()
-    }
-
-    /// The last of those chunks.
-    pub async fn last_unheld(&self, layer: &Layer) -> Option<u32> {
-        let (digest, chunks) = (layer.digest(), layer.chunk_count());
-        let last = move |planner: &mut Planner| (0..chunks).rfind(|chunk| planner.is_nowhere(digest, *chunk));
-        self.look(last).await.flatten()
-    }
-
-    /// Seekable layers of which the supplier has brought nothing for long.
-    pub async fn forgotten(&self, now: Moment) -> Vec<Sha256Digest> {
-        self.look(move |planner| planner.take_forgotten(now)).await.unwrap_or_default()
-    }
-
-    /// Nothing when the peer is stopping.
-    async fn look<T: Send + 'static>(
-        &self,
-        look: impl FnOnce(&mut Planner) -> T + Send + 'static,
-    ) -> Option<T> {
+    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
         let (reply, answer) = oneshot::channel();
-        let look = Box::new(|planner: &mut Planner| drop(reply.send(look(planner))));
-        let _ = self.0.send(Command::Look(look)).await;
+        self.send(command(reply)).await;
         answer.await.ok()
     }
 
-    async fn orphans_in(&self, lane: Lane) -> Vec<Orphan> {
-        let (reply, answer) = oneshot::channel();
-        let _ = self.0.send(Command::Orphans { lane, reply }).await;
-        answer.await.unwrap_or_default()
+    async fn send(&self, command: Command) {
+        let _ = self.0.send(command).await;
     }
 }

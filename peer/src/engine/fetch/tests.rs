@@ -1,20 +1,16 @@
-use d7y_identity::Identity;
-use tokio::sync::watch;
+use std::time::Duration;
 
+use d7y_identity::Identity;
+use d7y_types::Role;
+
+use super::handle::Settled;
 use super::*;
 use crate::engine::cluster::Cluster;
+use crate::engine::content::ranges::Ranges;
 use crate::engine::names::Names;
-use crate::engine::ranges::Ranges;
-use crate::engine::seeds::Seeds;
 use crate::testing::TestStore;
 
 fn fetch_loop(store: &TestStore) -> FetchLoop {
-    let seeds = Seeds::new(
-        Identity::unencrypted("test"),
-        String::new(),
-        Vec::new(),
-        watch::channel(Default::default()).1,
-    );
     let origin = Arc::new(d7y_origin::Origin::new(d7y_origin::OriginConfig::default()).unwrap());
     let ranges =
         Ranges { origin, names: Arc::new(Names::new()), metrics: Arc::default(), rates: Arc::default() };
@@ -27,10 +23,10 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         metrics: Arc::default(),
         haves: Arc::default(),
         engaged: Arc::default(),
-        cluster: Arc::new(Cluster::new("test".into(), Role::Node, Arc::new(seeds), Arc::default())),
-        devices: true,
+        cluster: Arc::new(Cluster::new(Arc::default())),
+        role: Role::Node,
     };
-    FetchLoop::new(context, mpsc::channel(1).0)
+    FetchLoop::new(context, &channel().0, |_| {})
 }
 
 #[test]
@@ -39,7 +35,7 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     let mut fetch_loop = fetch_loop(&store);
     let before = store.commit(1);
     let digest = before.digest();
-    fetch_loop.apply(Command::AddLayer { layer: before.clone(), background: false });
+    fetch_loop.apply(Command::Add(before.clone(), Interest::Engage { background: false }));
     store.keep(&before, 0);
     store.keep(&before, 1);
     store.evict(&before);
@@ -47,7 +43,7 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     let (reply, mut answer) = oneshot::channel();
     fetch_loop.apply(Command::Ensure {
         layer: after.clone(),
-        wanted: handle::Wanted { chunks: vec![0], lane: Lane::Demand, caller: None },
+        wanted: Wanted { pieces: vec![0], lane: Lane::Demand, caller: None },
         reply,
     });
 
@@ -55,14 +51,14 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
         from: None,
         layer: layer.clone(),
         number: 0,
-        outcome: Outcome::Kept,
+        outcome: Settled::Kept,
     };
     fetch_loop.apply(settled(&before));
-    assert!(!fetch_loop.planner.is_present(digest, 0));
+    assert!(!fetch_loop.core.is_present(digest, 0));
     assert!(answer.try_recv().is_err(), "nobody reads a hole");
     store.keep(&after, 0);
     fetch_loop.apply(settled(&after));
-    assert!(fetch_loop.planner.is_present(digest, 0));
+    assert!(fetch_loop.core.is_present(digest, 0));
     assert_eq!(answer.try_recv().unwrap().unwrap().uncached.len(), 0);
 }
 
@@ -72,14 +68,18 @@ async fn who_lets_go_of_a_layer_is_told_of_its_parents_again() {
     let store = TestStore::new();
     let mut fetch_loop = fetch_loop(&store);
     let layer = store.commit(1);
-    fetch_loop.apply(Command::AddLayer { layer: layer.clone(), background: false });
-    fetch_loop.context.engaged.add(&layer);
-    fetch_loop.drop_whole();
+    fetch_loop.apply(Command::Add(layer.clone(), Interest::Engage { background: false }));
+    fetch_loop.carry_out(Action::TakeStock);
     assert!(fetch_loop.context.engaged.has(&layer), "it is not whole");
     for number in 0..layer.chunk_count() {
         store.keep(&layer, number);
-        fetch_loop.planner.arrived(layer.digest(), number, clock::now());
+        fetch_loop.apply(Command::Settled {
+            from: None,
+            layer: layer.clone(),
+            number,
+            outcome: Settled::Kept,
+        });
     }
-    fetch_loop.drop_whole();
-    assert!(fetch_loop.layers.is_empty() && !fetch_loop.context.engaged.has(&layer));
+    fetch_loop.carry_out(Action::TakeStock);
+    assert!(fetch_loop.entries.is_empty() && !fetch_loop.context.engaged.has(&layer));
 }

@@ -1,4 +1,4 @@
-//! What becomes of a frame before anybody sees it. Runs on the blocking pool.
+//! The verification of a frame before anybody sees it. Runs on the blocking pool.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,7 +9,7 @@ use d7y_image::Chunk;
 use d7y_store::{Layer, Store, StoreError};
 use parking_lot::Mutex;
 
-use super::handle::Outcome;
+use super::handle::Settled;
 use crate::engine::failure::chain;
 
 /// Frames that wait for their turn. One thread looks at one after the other: each that decodes has tables and free memory of its own,
@@ -68,14 +68,14 @@ impl Turns {
 }
 
 /// Decodes, hashes and keeps a frame.
-pub(super) fn settle(store: &Store, layer: &Layer, (number, chunk): (u32, &Chunk), frame: &[u8]) -> Outcome {
-    let Ok(data) = d7y_store::verified(chunk, frame) else { return Outcome::Rejected };
+pub(super) fn settle(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, frame: &[u8]) -> Settled {
+    let Ok(data) = d7y_store::verified(chunk, frame) else { return Settled::Rejected };
     match store.keep(layer, number, frame, &data) {
-        Ok(()) => Outcome::Kept,
-        Err(StoreError::Full(_)) => Outcome::Uncached(data.into_owned().into()),
+        Ok(()) => Settled::Kept,
+        Err(StoreError::Full(_)) => Settled::Uncached(data.into_owned().into()),
         Err(error) => {
             tracing::error!(error = chain(&error), "a chunk could not be written and is served uncached");
-            Outcome::Uncached(data.into_owned().into())
+            Settled::Uncached(data.into_owned().into())
         }
     }
 }

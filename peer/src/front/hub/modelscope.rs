@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use url::Url;
 
 use crate::front::gateway::{Bypass, Gateway, Offer};
-use crate::front::web::{self, Answer, Visit};
+use crate::front::web::{self, Visit, WebAnswer};
 
 pub const PREFIX: &str = "/-/modelscope";
 
@@ -20,7 +20,7 @@ pub async fn answer(
     path: &str,
     mut request: Request<Incoming>,
     visit: &Visit,
-) -> Answer {
+) -> WebAnswer {
     let Some((uri, url)) = hub.url(path).and_then(|url| Some((url.as_str().parse().ok()?, url))) else {
         return gateway.refuse(StatusCode::BAD_REQUEST, "this is no path of the hub");
     };

@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 
 use super::HubEndpoint;
 use crate::front::gateway::{Bypass, Offer};
-use crate::front::web::{self, Answer};
+use crate::front::web::{self, WebAnswer};
 
 pub const PREFIX: &str = "/-/xet/";
 /// The most that the format allows.
@@ -81,7 +81,7 @@ impl HubEndpoint {
     }
 
     /// `path` is what follows [`PREFIX`].
-    pub(super) async fn xet(&self, path: &str, asked: &HeaderMap) -> Answer {
+    pub(super) async fn xet(&self, path: &str, asked: &HeaderMap) -> WebAnswer {
         let answer = match (&path.splitn(5, '/').collect::<Vec<_>>()[..], base(asked)) {
             (["xorbs", ticket, range], _) => self.xorb(ticket, range, asked).await,
             ([file, "token"], Some(base)) => Ok(token(&format!("{base}{file}"), asked)),
@@ -99,7 +99,7 @@ impl HubEndpoint {
         hash: &str,
         base: &str,
         asked: &HeaderMap,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<WebAnswer, Refusal> {
         let url = BASE64_URL_SAFE_NO_PAD
             .decode(file)
             .ok()
@@ -131,7 +131,7 @@ impl HubEndpoint {
         Ok(document(&reconstruction(task, range, &format!("{base}xorbs/{ticket}"))))
     }
 
-    async fn xorb(&self, ticket: &str, range: &str, asked: &HeaderMap) -> Result<Answer, Refusal> {
+    async fn xorb(&self, ticket: &str, range: &str, asked: &HeaderMap) -> Result<WebAnswer, Refusal> {
         let known =
             ticket.parse::<u128>().ok().and_then(|ticket| self.tickets.0.lock().get(&ticket).cloned());
         let (_, found) = known
@@ -202,7 +202,7 @@ fn reconstruction(task: TaskId, range: ByteRange, xorbs: &str) -> Value {
 }
 
 /// Some clients read the headers, some the body.
-fn token(server: &str, asked: &HeaderMap) -> Answer {
+fn token(server: &str, asked: &HeaderMap) -> WebAnswer {
     let (token, end) =
         (bearer(asked), (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() + TOKEN_STANDS).as_secs());
     let mut answer = document(&json!({ "casUrl": server, "accessToken": token, "exp": end }));
@@ -229,7 +229,7 @@ fn base(asked: &HeaderMap) -> Option<String> {
         .map(|host| format!("http://{host}{PREFIX}"))
 }
 
-fn document(body: &Value) -> Answer {
+fn document(body: &Value) -> WebAnswer {
     web::whole(
         StatusCode::OK,
         HeaderMap::from_iter([(CONTENT_TYPE, web::value("application/json"))]),

@@ -1,4 +1,4 @@
-//! Whom registries have let into which repositories.
+//! The clients that registries have admitted, by repository.
 
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// No blob is longer: what a registry says is no reason to reckon with more.
 const MAX_BLOB_BYTES: u64 = 1 << 40;
 
-/// Who asks for what.
+/// A client's credentials and the repository that it asks for.
 pub struct Client {
     pub registry: String,
     pub repository: String,
@@ -61,7 +61,7 @@ impl Admissions {
     pub fn admit(&self, client: &Client, origin: &Origin) {
         self.admitted.lock().put(self.key(client), Instant::now());
         let Some(header) = &client.authorization else { return };
-        origin.lend((&client.registry, &client.repository), header);
+        origin.lend(&client.registry, &client.repository, header);
     }
 
     /// The length of a blob of which the registry need not be asked.

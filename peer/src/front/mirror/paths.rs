@@ -1,11 +1,11 @@
-//! What clients of a registry ask for, by path and headers.
+//! The requests of registry clients, parsed from path and headers.
 
 use d7y_types::Sha256Digest;
 
-/// What a path below `/v2/` asks for.
+/// The resource that a path below `/v2/` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
-    /// Whether there is a registry.
+pub enum MirrorPath {
+    /// The check that there is a registry.
     Base,
     Blob(Sha256Digest),
     /// `manifests/NAME`, `tags/list` or `referrers/DIGEST`.
@@ -14,11 +14,11 @@ pub enum Asked {
 
 /// Registry, repository and what is asked there. A registry is named by containerd's `ns`, or by the first part of the path, as
 /// `mirror.example/registry.example/app` has it; without one the default is meant.
-pub fn parse(path: &str, named: Option<&str>, default: &str) -> Option<(String, String, Asked)> {
+pub fn parse(path: &str, named: Option<&str>, default: &str) -> Option<(String, String, MirrorPath)> {
     let rest = path.strip_prefix("/v2")?;
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     if rest.is_empty() {
-        return Some((default.to_owned(), String::new(), Asked::Base));
+        return Some((default.to_owned(), String::new(), MirrorPath::Base));
     }
     let found = ["/blobs/", "/manifests/", "/referrers/", "/tags/"]
         .into_iter()
@@ -30,13 +30,13 @@ pub fn parse(path: &str, named: Option<&str>, default: &str) -> Option<(String, 
         return None;
     }
     let asked = match word {
-        "/blobs/" => Asked::Blob(what.parse().ok()?),
+        "/blobs/" => MirrorPath::Blob(what.parse().ok()?),
         // Nothing that leads elsewhere once it is a URL.
         "/tags/" if what != "list" => return None,
         _ if what.starts_with('.') || !what.chars().all(is_of_version) => return None,
         // Some registries answer 500 to it.
         "/manifests/" if what.starts_with("sha256:") && what.parse::<Sha256Digest>().is_err() => return None,
-        _ => Asked::Other(rest[at + 1..].to_owned()),
+        _ => MirrorPath::Other(rest[at + 1..].to_owned()),
     };
     let (registry, repository) = match (named, name.split_once('/')) {
         (Some(named), _) => (named, name),
@@ -75,17 +75,17 @@ mod tests {
             let found = parse(&path, named, "docker.io");
             assert_eq!(
                 found,
-                Some((registry.to_owned(), repository.to_owned(), Asked::Blob(digest))),
+                Some((registry.to_owned(), repository.to_owned(), MirrorPath::Blob(digest))),
                 "{path}"
             );
         }
         let other = |path: &str| {
             parse(path, Some("r"), "docker.io").map(|(_, repository, asked)| (repository, asked))
         };
-        let passed = |path: &str| Some(("a/b".to_owned(), Asked::Other(path.to_owned())));
+        let passed = |path: &str| Some(("a/b".to_owned(), MirrorPath::Other(path.to_owned())));
         assert_eq!(other("/v2/a/b/manifests/1.2"), passed("manifests/1.2"));
         assert_eq!(other("/v2/a/b/tags/list"), passed("tags/list"));
-        assert_eq!(other("/v2/").map(|(_, asked)| asked), Some(Asked::Base));
+        assert_eq!(other("/v2/").map(|(_, asked)| asked), Some(MirrorPath::Base));
         let elsewhere =
             ["/v2/a/manifests/../../..", "/v2/a/manifests/..", "/v2/a/manifests/%2e%2e", "/v2/a/tags/x"];
         let none = [

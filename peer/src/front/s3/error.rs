@@ -3,7 +3,7 @@
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use crate::front::web::{self, Answer};
+use crate::front::web::{self, WebAnswer};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
@@ -34,7 +34,7 @@ impl S3Error {
         if holds { Ok(()) } else { Err(self) }
     }
 
-    pub fn answer(self) -> Answer {
+    pub fn answer(self) -> WebAnswer {
         let Self(code, message) = self;
         let status = match code {
             Code::AccessDenied
@@ -51,7 +51,7 @@ impl S3Error {
     }
 }
 
-pub fn xml(status: StatusCode, root: &str) -> Answer {
+pub fn xml(status: StatusCode, root: &str) -> WebAnswer {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/xml"))]);
     web::whole(status, headers, format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{root}"))
 }

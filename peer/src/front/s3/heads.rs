@@ -13,11 +13,11 @@ const MAX_HEADS: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
 const MAX_HEAD_BYTES: usize = 4096;
 
 /// An object, and whether its checksums were asked for.
-pub type Asked = (Resource, bool);
+pub type HeadKey = (Resource, bool);
 
 pub struct Heads {
     /// Each with its key as it was written.
-    known: LruCache<Asked, (Instant, String, HeaderMap)>,
+    known: LruCache<HeadKey, (Instant, String, HeaderMap)>,
     /// The last write through this peer.
     written: Option<Instant>,
 }
@@ -27,7 +27,7 @@ impl Heads {
         Self { known: LruCache::new(MAX_HEADS), written: None }
     }
 
-    pub fn get(&mut self, asked: &Asked, fresh_for: Duration) -> Option<HeaderMap> {
+    pub fn get(&mut self, asked: &HeadKey, fresh_for: Duration) -> Option<HeaderMap> {
         self.known
             .get(&(folded(&asked.0), asked.1))
             .filter(|(since, key, _)| since.elapsed() < fresh_for && *key == asked.0.key)
@@ -35,7 +35,7 @@ impl Heads {
     }
 
     /// The answer to a question of that moment, unless a write may have overtaken it.
-    pub fn put(&mut self, asked: Asked, since: Instant, head: &HeaderMap) {
+    pub fn put(&mut self, asked: HeadKey, since: Instant, head: &HeaderMap) {
         if self.written < Some(since)
             && head.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>()
                 <= MAX_HEAD_BYTES

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use rustix::fs::{SealFlags, fcntl_add_seals};
 
 use super::{Layer, hash_table};
+use crate::dedup::Duplicates;
 use crate::error::StoreError;
 use crate::form::{Form, memory_file};
 use crate::room::{Kept, LastUse};
 use crate::segments::Segments;
 use crate::table::Table;
-use crate::twins::Twins;
 use crate::written::Written;
 
 /// The part of a small file that other tasks have in their directories.
@@ -49,14 +49,14 @@ impl Layer {
             content_digest: index.diff_id,
             device,
             pack: None,
-            is_confirmed: AtomicBool::new(false),
+            is_rechecked: AtomicBool::new(false),
             retained: AtomicBool::new(false),
             has_spans: false,
             table: Table::new(index.chunks.clone()),
             kept: Kept::default(),
             last_use: LastUse::default(),
             writing: Default::default(),
-            twins: Twins::default(),
+            duplicates: Duplicates::default(),
             written: Written::default(),
             shared_index: Mutex::default(),
             reused_bytes: AtomicU64::new(0),

@@ -20,9 +20,9 @@ impl Store {
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
         match content.into() {
-            Content::File(file) if file.version.bytes.is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) => {
+            small if small.is_verbatim() && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) => {
                 let (directory, total) = (self.staging_path("small"), self.staged_bytes.clone());
-                Staging::in_memory(directory, Content::File(file), total).map(Arc::new)
+                Staging::in_memory(directory, small, total).map(Arc::new)
             }
             content => self.stage_on_disk(content),
         }
@@ -31,7 +31,7 @@ impl Store {
     fn stage_on_disk(&self, content: Content) -> Result<Arc<Staging>, StoreError> {
         self.make_directories()?;
         let task = content.task();
-        if let Content::File(_) = &content {
+        if content.is_verbatim() {
             self.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
             return self.noted(self.unfinished.stage(task, || {
                 let directory = self.options.directory.join("staging").join(Unfinished::name(task));

@@ -1,4 +1,4 @@
-//! What goes when there is too much.
+//! Eviction.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Store {
         self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
     }
 
-    /// What counts towards the limit.
+    /// The bytes that count towards the limit.
     pub(super) fn kept_bytes(&self) -> u64 {
         [&self.layer_bytes, &self.staged_bytes]
             .map(|bytes| bytes.load(Ordering::Relaxed))
@@ -74,7 +74,7 @@ impl Store {
         self.evict_until(user, || self.exceeds_limit(bytes).then_some(Shortage::Limit))
     }
 
-    /// Why something was not kept last.
+    /// The reason why something was not kept last.
     pub fn last_shortage(&self) -> Shortage {
         *self.short.last.lock()
     }

@@ -18,13 +18,13 @@ const CROWDED_PERCENT: u64 = 15;
 const ROOMY_PERCENT: u64 = 20;
 
 impl Store {
-    /// Which layers images of this node have. Replaces the earlier set.
+    /// The layers that images of this node have. Replaces the earlier set.
     pub fn set_images(&self, layers: impl IntoIterator<Item = Sha256Digest>) {
         self.images.set(layers);
         self.count_anew();
     }
 
-    /// Whether the layers of images stay whatever the limit is. False until this is called.
+    /// Lets the layers of images stay whatever the limit is. False until this is called.
     pub fn spare_images(&self, spared: bool) {
         self.images.spare(spared);
         self.count_anew();
@@ -49,7 +49,7 @@ impl Store {
     }
 }
 
-/// What is to go from a file system of which too little is free.
+/// The bytes that are to go from a file system of which too little is free.
 fn excess_bytes(directory: &Path) -> u64 {
     let Ok(stat) = rustix::fs::statvfs(directory) else { return 0 };
     let (all, free) = (stat.f_blocks, stat.f_bavail);

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d7y_image::LayerIndex;
-use d7y_types::{Content, FileRef, TaskId};
+use d7y_types::{Content, TaskId};
 
 use super::Store;
 use crate::error::StoreError;
@@ -73,11 +73,8 @@ impl Store {
     }
 
     /// The files in segments that have this one's URL, the one that was written last first.
-    pub fn small_versions(&self, file: &Content) -> impl Iterator<Item = FileRef> {
-        self.segments.named(file).filter_map(|stored| match stored.record.reference {
-            Content::File(file) => Some(file),
-            Content::Layer(_) => None,
-        })
+    pub fn small_versions(&self, file: &Content) -> impl Iterator<Item = Content> {
+        self.segments.named(file).map(|stored| stored.record.reference)
     }
 
     /// Of files that nobody has pinned, no more are kept in segments than this.

@@ -1,15 +1,15 @@
 //! What befalls peers and scheduler.
 
+use d7y_peer_core::{Event, LinkEvent, Refusal, Seeds};
 use d7y_types::Role;
 
-use super::origin::WATCH_EVERY;
-use super::{Swarm, TASK};
+use super::{LATENCY, Swarm};
 use crate::incident::{Condition, What};
 use crate::peer::Process;
 use crate::task::Task;
 
 /// Bytes per second of a peer that drips.
-const DRIP: f64 = 10_000.0;
+pub(super) const DRIP: f64 = 10_000.0;
 
 impl Swarm {
     pub(super) fn befall(&mut self, number: usize) {
@@ -70,14 +70,14 @@ impl Swarm {
     }
 
     fn die(&mut self, number: usize) {
-        for (child, id) in std::mem::take(&mut self.peers[number].process.followers) {
-            self.lose(child, id);
+        for (child, id) in self.peers[number].process.children.clone() {
+            self.hang_up(child, id);
+            self.to(child, LATENCY, Task::feed(Event::Link(id, LinkEvent::Lost)));
         }
-        let uplinks = std::mem::take(&mut self.peers[number].process.uplinks);
-        for (id, uplink) in uplinks {
-            self.network.cut(uplink.pipe);
-            self.peers[uplink.parent].process.followers.retain(|follower| *follower != (number, id));
-        }
+        let uplinks: Vec<_> = self.peers[number].process.uplinks.keys().copied().collect();
+        uplinks.into_iter().for_each(|id| self.hang_up(number, id));
+        let askers = self.peers[number].process.opening.take().unwrap_or_default().askers;
+        askers.into_iter().for_each(|asker| self.answer(asker, LATENCY, Refusal::Broken));
         self.peers[number].held_back.clear();
         self.end_session(number);
     }
@@ -87,28 +87,25 @@ impl Swarm {
         if self.peers[number].is_there() {
             return self.recover(number);
         }
-        let process = Process::new(self.peers[number].info.id.as_str(), self.policy());
-        let (now, piece_bytes) = (self.now, self.settings.piece_bytes);
+        let process = Process::new(&self.peers[number].info, self.policy());
         let peer = &mut self.peers[number];
-        (peer.condition, peer.condition_since) = (Condition::Well, now);
+        (peer.condition, peer.condition_since) = (Condition::Well, self.now);
         peer.life += 1;
         peer.process = process;
-        if peer.pieces.count() > 0 {
-            peer.open(TASK, piece_bytes, now);
-        }
+        self.feed(number, Event::Seeds(Seeds { are_asked: true, ..Seeds::default() }));
         self.announce(number);
-        if self.peers[number].info.role == Role::Node {
-            self.to(number, WATCH_EVERY, Task::Watch);
+        match (self.peers[number].has_table, self.peers[number].info.role) {
+            (true, Role::Node) => self.engage(number),
+            (false, Role::Node) => self.open(number),
+            (_, Role::Seed) => {}
         }
+        self.tick(number);
         self.count_unfinished();
     }
 
     /// Back to what it was before something befell it, with the same process.
     fn recover(&mut self, number: usize) {
-        let rate = match self.peers[number].info.role {
-            Role::Seed => self.settings.seed_rate,
-            Role::Node => self.settings.node_rate,
-        };
+        let rate = self.settings.rate_of(self.peers[number].info.role);
         self.network.set_up_rate(number, rate, self.now);
         self.expect_parts();
         let peer = &mut self.peers[number];
@@ -118,7 +115,8 @@ impl Swarm {
         held_back.into_iter().for_each(|task| self.hand(number, task));
         if !was_heard {
             self.announce(number);
-            self.spread_news(number);
+            self.spread_haves(number);
+            self.tick(number);
         }
     }
 }

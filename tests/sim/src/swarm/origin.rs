@@ -1,100 +1,86 @@
-//! What a peer does about pieces that nobody holds.
+//! The origin, and the questions whether another peer reads it again.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use d7y_peer_core::policy::SCHEDULERS_WORD;
-use d7y_peer_core::{Act, End, Parent, Reason, act, is_alone};
-use d7y_types::Lane;
+use d7y_peer_core::{Action, Arrival, Consent, Event, TaskEvent};
+use d7y_types::Role;
 
-use super::{CONNECT_TIMEOUT, LATENCY, Swarm, TASK};
+use super::actions::parent_of;
+use super::{CONNECT_TIMEOUT, Happening, LATENCY, Swarm, TASK};
 use crate::task::Task;
 
-/// As often as a peer looks for such pieces.
-pub(super) const WATCH_EVERY: Duration = Duration::from_millis(250);
-
 impl Swarm {
-    /// What a peer does now and then: dial, plan, and see to pieces that nobody holds.
-    pub(super) fn watch(&mut self, number: usize) {
-        if self.peers[number].complete_at.is_some() {
-            return;
+    pub(super) fn ask_to_read(&mut self, asker: usize, other: usize, first: Option<u32>) {
+        if self.are_in_touch(asker, other) {
+            return self.to(
+                other,
+                Duration::ZERO,
+                Task::AskedToRead { asker, life: self.peers[asker].life, first },
+            );
         }
-        self.to(number, WATCH_EVERY, Task::Watch);
-        self.dial(number);
-        self.plan(number);
-        let (now, peer) = (self.now, &mut self.peers[number]);
-        let process = &mut peer.process;
-        if process.is_open && process.planner.has_orphans(TASK, Lane::Preheat) {
-            process.back_to_source.somebody_waits(TASK, peer.pieces.count(), now, now);
-        }
-        for (_, reason) in process.back_to_source.due(now) {
-            self.go_back(number, reason);
-        }
+        let after = if self.peers[other].is_there() { CONNECT_TIMEOUT } else { LATENCY * 2 };
+        self.to(asker, after, self.answer_of(other, Consent::Silent));
     }
 
-    fn go_back(&mut self, number: usize, reason: Reason) {
-        let peer = &self.peers[number];
-        let end = match act(&peer.process.plan, Vec::new(), peer.info.role, reason) {
-            Act::Fill | Act::Read | Act::AskOrRead(_) => {
-                self.begin_to_read(number);
-                return;
+    pub(super) fn asked_to_read(&mut self, peer: usize, asker: usize, life: u32, first: Option<u32>) {
+        if !self.peers[peer].has_table && self.peers[peer].info.role == Role::Seed {
+            self.open(peer);
+        }
+        let sees_to_it = match &mut self.peers[peer].process.opening {
+            Some(opening) => {
+                opening.is_promised = true;
+                true
             }
-            Act::Wait => End::Unanswered,
-            Act::Ask(peers) => self.ask_to_read(number, &peers),
-            Act::ReadIfSilent(peers) => match self.ask_to_read(number, &peers) {
-                End::Unanswered => return self.to(number, CONNECT_TIMEOUT, Task::Silence(peers)),
-                answered => answered,
-            },
+            None => self.peers[peer].has_table && self.sees_to_it(peer, asker, first),
         };
-        self.peers[number].process.back_to_source.end(TASK, Ok(end), self.now);
+        let answer = if sees_to_it { Consent::SeesToIt } else { Consent::Refuses };
+        self.after(LATENCY * 6, Happening::To(asker, life, self.answer_of(peer, answer)));
     }
 
-    /// These have not answered whether they read the origin.
-    pub(super) fn complain_of(&mut self, number: usize, silent: Vec<Parent>) {
-        for parent in &silent {
-            self.complain(number, parent.address.parse().expect("addresses are numbers"));
+    pub(super) fn sees_to_it(&mut self, peer: usize, asker: usize, first: Option<u32>) -> bool {
+        let (asker, stock) = (self.peers[asker].info.id.as_str().into(), self.peers[peer].stock());
+        if !stock.is_whole {
+            self.know(peer);
         }
-        self.to(number, SCHEDULERS_WORD, Task::StillSilent(silent));
-    }
-
-    /// The scheduler has had its time to name others.
-    pub(super) fn end_silence(&mut self, number: usize, silent: &[Parent]) {
-        let is_in_touch = self.peers[number].is_in_touch();
-        let process = &mut self.peers[number].process;
-        let may_read = process.back_to_source.refusal(TASK, self.now).is_none();
-        match is_in_touch && may_read && is_alone(&process.plan, silent) {
-            true => self.begin_to_read(number),
-            false => process.back_to_source.end(TASK, Ok(End::Unanswered), self.now),
-        }
-    }
-
-    fn ask_to_read(&mut self, asker: usize, peers: &[Parent]) -> End {
-        for parent in peers.iter().filter(|_| self.peers[asker].is_heard()) {
-            let number: usize = parent.address.parse().expect("addresses are numbers");
-            if self.peers[number].is_heard() && self.peers[number].is_near(&self.peers[asker]) {
-                self.peers[number].process.back_to_source.asked(TASK, None, self.now);
-                return End::Elsewhere;
+        let process = &mut self.peers[peer].process;
+        process.is_to_tick = true;
+        let mut sees_to_it = false;
+        for action in
+            process.core.apply(Event::Task(TASK, TaskEvent::AskedToRead { asker, first, stock }), self.now)
+        {
+            match action {
+                Action::Reply(reply) => sees_to_it = reply.is_ok(),
+                other => self.carry_out(peer, other),
             }
         }
-        End::Unanswered
+        sees_to_it
     }
 
-    pub(super) fn begin_to_read(&mut self, number: usize) {
-        if !std::mem::replace(&mut self.peers[number].process.reads_origin, true) {
-            self.to(number, LATENCY, Task::Read(0));
+    /// The first of these pieces has come. A first read keeps nothing before its end.
+    pub(super) fn read(&mut self, number: usize, pieces: Range<u32>) {
+        let (bytes, process) = (u64::from(self.settings.piece_bytes), &mut self.peers[number].process);
+        (self.tally.origin_bytes, process.origin_bytes) =
+            (self.tally.origin_bytes + bytes, process.origin_bytes + bytes);
+        self.tally.most_origin_bytes = self.tally.most_origin_bytes.max(process.origin_bytes);
+        self.note_progress();
+        match &mut self.peers[number].process.opening {
+            Some(opening) => opening.signs += 1,
+            None => self.arrive(number, pieces.start, None, Arrival::Kept),
         }
+        if pieces.len() > 1 && self.peers[number].complete_at.is_none() {
+            let time =
+                Duration::from_secs_f64(f64::from(self.settings.piece_bytes) / self.settings.origin_rate);
+            return self.to(number, time, Task::Read { piece: pieces.start + 1, end: pieces.end });
+        }
+        if self.peers[number].has_table {
+            return self.tell(number, TaskEvent::OriginRead(Ok(()), self.peers[number].stock()));
+        }
+        (0..self.settings.pieces).for_each(|piece| self.keep(number, piece));
+        self.has_table(number);
     }
 
-    /// An origin gives a layer from its beginning to its end.
-    pub(super) fn read(&mut self, number: usize, piece: u32) {
-        self.tally.origin_bytes[number] += u64::from(self.settings.piece_bytes);
-        self.keep(number, piece);
-        self.plan(number);
-        let peer = &mut self.peers[number];
-        if piece + 1 < self.settings.pieces && peer.complete_at.is_none() {
-            let time = f64::from(self.settings.piece_bytes) / self.settings.origin_rate;
-            return self.to(number, Duration::from_secs_f64(time), Task::Read(piece + 1));
-        }
-        peer.process.reads_origin = false;
-        peer.process.back_to_source.end(TASK, Ok(End::Whole), self.now);
+    fn answer_of(&self, peer: usize, answer: Consent) -> Task {
+        Task::feed(Event::Task(TASK, TaskEvent::Answered(parent_of(&self.peers[peer].info), answer)))
     }
 }

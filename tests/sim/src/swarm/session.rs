@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use d7y_scheduler_core::{self as core, Action, Event, HoldState, IndexState, Lease, Scheduler};
-use d7y_types::Role;
+use d7y_peer_core::{self as peer, Plan, SessionState, TaskEvent};
+use d7y_scheduler_core::{self as core, Action, Assignment, Event, IndexState, Lease, Scheduler};
 
+use super::actions::parent_of;
 use super::{Happening, LATENCY, Swarm, TASK};
 use crate::incident::Condition;
 use crate::task::Task;
@@ -19,14 +20,17 @@ impl Swarm {
         let now = self.now.since(self.scheduler_since);
         for action in self.scheduler.apply(event, now) {
             if let Action::Assign { to, assignment } = action {
-                self.to(self.numbers[&to], LATENCY, Task::Assigned(Box::new(assignment)));
+                let (to, assigned) = (self.numbers[&to], TaskEvent::Assigned(plan_of(&assignment)));
+                if self.peers[to].condition != Condition::Apart {
+                    self.to(to, LATENCY, Task::feed(peer::Event::Task(TASK, assigned)));
+                }
             }
         }
     }
 
     pub(super) fn complain(&mut self, by: usize, about: usize) {
         let [peer, about] = [by, about].map(|number| &self.peers[number]);
-        if peer.in_session && peer.is_in_touch() && peer.complete_at.is_none() {
+        if peer.in_session && peer.is_in_touch() {
             let (peer, address) = (peer.info.id.clone(), about.info.address.clone());
             self.tell_scheduler(Event::Complained { peer, task: TASK, address });
         }
@@ -37,6 +41,7 @@ impl Swarm {
         self.scheduler_since = self.now;
         for number in 0..self.peers.len() {
             self.peers[number].in_session = false;
+            self.to(number, LATENCY, Task::feed(peer::Event::Session(SessionState::Ended)));
             self.to(number, RECONNECT, Task::Announce);
         }
     }
@@ -48,29 +53,37 @@ impl Swarm {
             return;
         }
         peer.in_session = true;
-        let (id, whole) = (peer.info.id.clone(), peer.complete_at.is_some());
-        let state = match whole {
-            true => HoldState::Complete,
-            false if peer.process.is_open => HoldState::Partial,
-            false => HoldState::None,
-        };
-        let info = peer.info.clone();
+        let (info, wants) = (peer.info.clone(), peer.process.wants);
         self.tell_scheduler(Event::PeerAnnounced(info));
-        self.tell_scheduler(Event::Inventory { peer: id.clone(), task: TASK, state });
-        if !whole {
-            self.tell_scheduler(Event::TaskOpened { peer: id, task: TASK });
+        self.feed(number, peer::Event::Session(SessionState::Begun));
+        self.feed(number, peer::Event::Session(SessionState::Heard));
+        self.say_state(number);
+        if wants {
+            self.want(number, true);
         }
     }
 
-    pub(super) fn say_state(&mut self, number: usize, state: HoldState) {
+    pub(super) fn say_state(&mut self, number: usize) {
         let peer = &self.peers[number];
-        if !peer.in_session || !peer.is_in_touch() {
-            return;
+        if peer.in_session && peer.is_in_touch() {
+            self.tell_scheduler(Event::Inventory {
+                peer: peer.info.id.clone(),
+                task: TASK,
+                state: peer.hold_state(),
+            });
         }
-        let id = peer.info.id.clone();
-        self.tell_scheduler(Event::Inventory { peer: id.clone(), task: TASK, state });
-        if state == HoldState::Complete && self.peers[number].info.role == Role::Node {
-            self.tell_scheduler(Event::TaskClosed { peer: id, task: TASK });
+    }
+
+    pub(super) fn want(&mut self, number: usize, wants: bool) {
+        let known = &mut self.peers[number];
+        known.process.wants = wants;
+        if known.in_session && known.is_in_touch() {
+            let (peer, task) = (known.info.id.clone(), TASK);
+            self.tell_scheduler(if wants {
+                Event::TaskOpened { peer, task }
+            } else {
+                Event::TaskClosed { peer, task }
+            });
         }
     }
 
@@ -81,35 +94,15 @@ impl Swarm {
         }
     }
 
-    pub(super) fn assigned(&mut self, number: usize, assignment: &core::Assignment) {
-        let peer = &mut self.peers[number];
-        if peer.complete_at.is_some() || peer.condition == Condition::Apart {
-            return;
-        }
-        if peer.assigned(assignment) {
-            peer.open(TASK, self.settings.piece_bytes, self.now);
-            self.say_state(number, HoldState::Partial);
-        } else if assignment.index == IndexState::Absent && matches!(assignment.lease, Lease::Yourself(_)) {
-            return self.ingest(number);
-        }
-        self.peers[number].name_parents(TASK);
-        self.dial(number);
-    }
-
-    /// Nobody has the table: this peer makes it while it reads the origin, and the others wait.
-    fn ingest(&mut self, number: usize) {
-        if !self.peers[number].process.is_open {
-            self.peers[number].open(TASK, self.settings.piece_bytes, self.now);
-            self.say_state(number, HoldState::Ingesting);
-            self.begin_to_read(number);
-        }
-    }
-
     /// The scheduler looks for a peer that has been silent since then.
     pub(super) fn miss(&mut self, number: usize, since: d7y_types::Moment) {
         let peer = &self.peers[number];
         if peer.condition_since == since && !peer.is_in_touch() {
             self.end_session(number);
+            // The peer's own keep-alive ends about then.
+            if self.peers[number].condition != Condition::Stopped {
+                self.hand(number, Task::feed(peer::Event::Session(SessionState::Ended)));
+            }
         }
     }
 
@@ -118,4 +111,27 @@ impl Swarm {
         const SILENCE: Duration = Duration::from_secs(15);
         self.after(SILENCE, Happening::Silence(number, self.now));
     }
+}
+
+/// As a peer's session reads an assignment.
+fn plan_of(assignment: &Assignment) -> Plan {
+    let mut plan = Plan {
+        leased: true,
+        ask: assignment.parents.iter().map(|peer| parent_of(peer)).collect(),
+        ..Plan::default()
+    };
+    match (&assignment.lease, assignment.index) {
+        (Lease::Yourself(_), IndexState::Absent) => plan.ingest = true,
+        (Lease::Yourself(_), IndexState::Known) => plan.lease = peer::Lease::Myself,
+        (Lease::Peer(holder), index) => {
+            if !plan.ask.contains(&parent_of(holder)) {
+                plan.ask.push(parent_of(holder));
+            }
+            if index == IndexState::Known {
+                plan.lease = peer::Lease::Other(parent_of(holder));
+            }
+        }
+        (Lease::Unneeded | Lease::Nobody, _) => {}
+    }
+    plan
 }

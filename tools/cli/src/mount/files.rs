@@ -15,7 +15,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_fuse::{Errno, ReadReply};
 use d7y_origin::{Origin, OriginError};
 use d7y_peer::Config;
-use d7y_peer_client::{ClientError, Link, LocalClient};
+use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
 use d7y_peer_core::{Detour, Detours, Miss};
 use d7y_proto::local::{self, GetFile, ReadFile, Reason};
@@ -65,7 +65,7 @@ pub struct Files {
     peer: LocalClient,
     patience: Duration,
     /// The connection on which the peer has not answered, and when.
-    mute: Mutex<Option<(Link, Instant)>>,
+    mute: Mutex<Option<(LinkState, Instant)>>,
     spoiled: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
     own_copies: Semaphore,
     own_room: Semaphore,
@@ -139,7 +139,7 @@ impl Files {
             peer: LocalClient::new(&config.local.socket),
             patience: d7y_peer_core::Policy { patience: config.fetch.origin_fallback_after.get() }
                 .patience_of_programs(),
-            mute: Mutex::new((!config.local.socket.exists()).then(|| (Link::Down, Instant::now()))),
+            mute: Mutex::new((!config.local.socket.exists()).then(|| (LinkState::Down, Instant::now()))),
             own_copies: Semaphore::new(OWN_COPIES_AT_ONCE),
             own_room: Semaphore::new(OWN_COPIES_BYTES),
             spoiled: (tell, told.into()),
@@ -283,15 +283,16 @@ impl Files {
 
     fn is_mute(&self) -> bool {
         self.mute.lock().is_some_and(|(on, since)| {
-            on == *self.peer.link().borrow() && (on == Link::Down || since.elapsed() < DELIVERY_FAULT_STANDS)
+            on == *self.peer.link().borrow()
+                && (on == LinkState::Down || since.elapsed() < DELIVERY_FAULT_STANDS)
         })
     }
 
-    fn note_silence(&self, error: &ClientError, before: Link) {
+    fn note_silence(&self, error: &ClientError, before: LinkState) {
         if !matches!(error, ClientError::Refused { .. }) {
             // A peer that was restarted meanwhile has not had its time.
             *self.mute.lock() = Some((*self.peer.link().borrow(), Instant::now()))
-                .filter(|(now, _)| [before, Link::Down].contains(now));
+                .filter(|(now, _)| [before, LinkState::Down].contains(now));
         }
     }
 

@@ -1,16 +1,16 @@
 //! `cargo xtask tidy`: what holds the house together, checked in a second: which crate may use which, how large files are,
-//! circles of files, waits outside the core, promises without a test, and documents that name what is not there.
+//! circles of files, the rules of the peer's house, promises without a test, and documents that name what is not there.
 //!
 //! Numbers are ratchets: what has become smaller is written down smaller, so that it cannot grow back unseen.
 
 mod circles;
 mod crates;
 mod docs;
+mod peer;
 mod promises;
 mod rooms;
 mod sizes;
 mod sources;
-mod waits;
 
 use std::process::ExitCode;
 
@@ -32,7 +32,7 @@ pub fn run() -> Result<ExitCode> {
         promises::check,
         docs::check,
         rooms::check,
-        waits::check,
+        peer::check,
     ]
     .into_iter()
     .flat_map(|check| check(&tree))

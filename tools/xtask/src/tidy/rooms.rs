@@ -38,8 +38,8 @@ mod tests {
 
     #[test]
     fn arrows_go_down() {
-        let use_engine = "use crate::engine::layers::Layers;\nuse crate::config::Config;\n";
+        let use_engine = "use crate::engine::entry::Layers;\nuse crate::config::Config;\n";
         assert!(upward("front/local.rs", use_engine).is_empty() && upward("start.rs", use_engine).is_empty());
-        assert_eq!(upward("engine/layers.rs", "use crate::front::local;\ncrate::engine::x").len(), 1);
+        assert_eq!(upward("engine/entry.rs", "use crate::front::local;\ncrate::engine::x").len(), 1);
     }
 }

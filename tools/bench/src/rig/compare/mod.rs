@@ -180,7 +180,7 @@ mod tests {
     fn sample(dir: &Path) -> Result<Tree> {
         fs::create_dir(dir.join("d"))?;
         fs::write(dir.join("d/file"), "content")?;
-        fs::hard_link(dir.join("d/file"), dir.join("twin"))?;
+        fs::hard_link(dir.join("d/file"), dir.join("duplicate"))?;
         symlink("file", dir.join("d/link"))?;
         Tree::scan(dir)
     }
@@ -216,15 +216,15 @@ mod tests {
             (
                 "unlinked",
                 |dir| {
-                    fs::remove_file(dir.join("twin"))
-                        .and_then(|()| fs::copy(dir.join("d/file"), dir.join("twin")).map(|_| ()))
+                    fs::remove_file(dir.join("duplicate"))
+                        .and_then(|()| fs::copy(dir.join("d/file"), dir.join("duplicate")).map(|_| ()))
                 },
-                "twin: first name of the inode is twin",
+                "duplicate: first name of the inode is duplicate",
             ),
             (
                 "mtime",
-                |dir| fs::File::open(dir.join("twin"))?.set_modified(std::time::UNIX_EPOCH),
-                "twin: mtime is",
+                |dir| fs::File::open(dir.join("duplicate"))?.set_modified(std::time::UNIX_EPOCH),
+                "duplicate: mtime is",
             ),
         ];
         for (name, change, expected) in changes {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use d7y_peer_client::{ClientError, Link};
+use d7y_peer_client::{ClientError, LinkState};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
 use d7y_proto::local::{GetFile, Priority, Reason};
 use d7y_types::ByteRange;
@@ -81,7 +81,7 @@ impl Files {
         let room = is_own.then(|| self.own_room.try_acquire_many(bytes).ok()).flatten();
         sleep(if room.is_some() { HOLD_OWN } else { stands }).await;
         if is_of_store {
-            let _ = self.peer.link().wait_for(|link| *link != Link::Down).await;
+            let _ = self.peer.link().wait_for(|link| *link != LinkState::Down).await;
         }
         file.state.send_modify(|state| state.copy = Copy::Unknown);
     }

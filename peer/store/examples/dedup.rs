@@ -1,5 +1,5 @@
 //! What it costs to find out which chunks of a new layer lie in other layers:
-//! `cargo run --release -p d7y-store --example twins`.
+//! `cargo run --release -p d7y-store --example dedup`.
 #![allow(clippy::unwrap_used, reason = "an example may stop where it stands")]
 
 mod filled;
@@ -30,7 +30,7 @@ fn main() {
         let mut times: Vec<Duration> = (0..ROUNDS)
             .map(|_| {
                 let began = Instant::now();
-                let found = store.find_twins(&layer).expect("the index is here");
+                let found = store.find_duplicates(&layer).expect("the index is here");
                 assert!(found as u32 >= new / 2, "{found}");
                 began.elapsed()
             })

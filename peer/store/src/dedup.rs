@@ -1,8 +1,8 @@
 //! Chunks that lie on this disk already, in another layer: version 2 of an application differs from version 1 in part.
 //!
-//! [`Store::find_twins`] looks once per layer, when its index has become known: it walks the chunk tables of all layers
+//! [`Store::find_duplicates`] looks once per layer, when its index has become known: it walks the chunk tables of all layers
 //! and notes for what is missing which other layer holds the same bytes (12 bytes a chunk, until it is settled). From
-//! then on such a chunk counts as one that need not be fetched ([`Layer::counts_on`]). [`Store::take_twin`] brings it:
+//! then on such a chunk counts as one that need not be fetched ([`Layer::counts_on`]). [`Store::take_duplicate`] brings it:
 //! when a reader wants it, or at its turn.
 //!
 //! The device's part is cloned where the file system can (XFS, btrfs): the bytes are then on disk once. Elsewhere they
@@ -26,109 +26,116 @@ use crate::store::Store;
 use crate::table::prefix;
 use crate::verify::hash;
 
-/// Where the same bytes are.
+/// Another place of the same bytes.
 #[derive(Debug, Clone, Copy)]
-struct Twin {
+struct Duplicate {
     number: u32,
-    /// Which of the sources; none once the twin is settled.
+    /// The number of its source; none once the duplicate is settled.
     source: Option<u16>,
     of: u32,
 }
 
-/// What a layer may take from others. Weak: an evicted layer must not keep its space.
+/// The chunks that a layer may take from others. Weak: an evicted layer must not keep its space.
 #[derive(Debug, Default)]
-pub(crate) struct Twins(RwLock<Found>);
+pub(crate) struct Duplicates(RwLock<Lookup>);
 
 #[derive(Debug, Default)]
-struct Found {
+struct Lookup {
     looked: bool,
     sources: Vec<Weak<Layer>>,
     /// Sorted by number.
-    twins: Vec<Twin>,
+    duplicates: Vec<Duplicate>,
     unsettled: usize,
 }
 
-impl Twins {
+impl Duplicates {
     pub fn has(&self, number: u32) -> bool {
-        self.0.read().twin(number).is_some()
+        self.0.read().duplicate(number).is_some()
     }
 
     fn get(&self, number: u32) -> Option<(Weak<Layer>, u32)> {
         let found = self.0.read();
-        let twin = found.twin(number)?;
-        Some((found.sources.get(usize::from(twin.source?))?.clone(), twin.of))
+        let duplicate = found.duplicate(number)?;
+        Some((found.sources.get(usize::from(duplicate.source?))?.clone(), duplicate.of))
     }
 
     fn settle(&self, number: u32) {
         let mut found = self.0.write();
-        let Ok(at) = found.twins.binary_search_by_key(&number, |twin| twin.number) else { return };
-        if found.twins[at].source.take().is_some() {
+        let Ok(at) = found.duplicates.binary_search_by_key(&number, |duplicate| duplicate.number) else {
+            return;
+        };
+        if found.duplicates[at].source.take().is_some() {
             found.unsettled -= 1;
         }
         if found.unsettled == 0 {
-            *found = Found { looked: true, ..Found::default() };
+            *found = Lookup { looked: true, ..Lookup::default() };
         }
     }
 }
 
-impl Found {
-    fn twin(&self, number: u32) -> Option<&Twin> {
-        let at = self.twins.binary_search_by_key(&number, |twin| twin.number).ok()?;
-        Some(&self.twins[at]).filter(|twin| twin.source.is_some())
+impl Lookup {
+    fn duplicate(&self, number: u32) -> Option<&Duplicate> {
+        let at = self.duplicates.binary_search_by_key(&number, |duplicate| duplicate.number).ok()?;
+        Some(&self.duplicates[at]).filter(|duplicate| duplicate.source.is_some())
     }
 }
 
 impl Layer {
-    /// Whether [`Store::find_twins`] has been here.
-    pub fn has_looked_for_twins(&self) -> bool {
-        self.twins.0.read().looked
+    /// True when [`Store::find_duplicates`] has been here.
+    pub fn has_looked_for_duplicates(&self) -> bool {
+        self.duplicates.0.read().looked
     }
 
     /// Missing chunks that another layer of this store may hold.
-    pub fn with_twins(&self) -> Vec<u32> {
-        let found = self.twins.0.read();
-        found.twins.iter().filter(|twin| twin.source.is_some()).map(|twin| twin.number).collect()
+    pub fn with_duplicates(&self) -> Vec<u32> {
+        let found = self.duplicates.0.read();
+        found
+            .duplicates
+            .iter()
+            .filter(|duplicate| duplicate.source.is_some())
+            .map(|duplicate| duplicate.number)
+            .collect()
     }
 }
 
 impl Store {
     /// Notes which missing chunks of the layer lie in other layers here; returns how many.
-    pub fn find_twins(&self, layer: &Layer) -> Result<usize, StoreError> {
+    pub fn find_duplicates(&self, layer: &Layer) -> Result<usize, StoreError> {
         let wanted = Wanted::of(layer, self.keeps_devices())?;
-        let mut found = Found { looked: true, ..Found::default() };
+        let mut found = Lookup { looked: true, ..Lookup::default() };
         if !wanted.hashes.is_empty() && !layer.is_small() {
             let others =
                 self.layers().into_iter().filter(|other| !other.is_small() && may_take(layer, other));
             let mut seen = vec![false; layer.chunk_count() as usize];
             for source in others.take(usize::from(u16::MAX)) {
-                let before = found.twins.len();
+                let before = found.duplicates.len();
                 let number = found.sources.len() as u16;
                 wanted.look_in(&source, self.keeps_devices(), &mut seen, |wanted, of| {
-                    found.twins.push(Twin { number: wanted, source: Some(number), of });
+                    found.duplicates.push(Duplicate { number: wanted, source: Some(number), of });
                 });
-                if found.twins.len() > before {
+                if found.duplicates.len() > before {
                     found.sources.push(Arc::downgrade(&source));
                 }
             }
         }
-        found.twins.sort_unstable_by_key(|twin| twin.number);
-        found.twins.shrink_to_fit();
-        found.unsettled = found.twins.len();
+        found.duplicates.sort_unstable_by_key(|duplicate| duplicate.number);
+        found.duplicates.shrink_to_fit();
+        found.unsettled = found.duplicates.len();
         let count = found.unsettled;
-        *layer.twins.0.write() = found;
+        *layer.duplicates.0.write() = found;
         Ok(count)
     }
 
     /// Takes a chunk from the other layer that was found to hold it. False when that layer has gone, or its bytes are
     /// not what they should be: then the chunk is to be fetched.
-    pub fn take_twin(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        let Some((source, of)) = layer.twins.get(number) else { return Ok(false) };
+    pub fn take_duplicate(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
+        let Some((source, of)) = layer.duplicates.get(number) else { return Ok(false) };
         let here = if self.keeps_devices() { layer.readable() } else { layer.shareable() };
         let taken = match source.upgrade().filter(|source| !here.get(number) && self.holds(source)) {
             Some(source) => Transfer { store: self, source: &source, of, layer, number }.run(),
             None => Ok(false),
         };
-        layer.twins.settle(number);
+        layer.duplicates.settle(number);
         if let Ok(true) = taken {
             let bytes = u64::from(layer.chunk(number)?.frame_bytes);
             layer.reused_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -141,7 +148,7 @@ impl Store {
 /// The missing chunks of a layer, to be found by hash.
 struct Wanted {
     chunks: Arc<[Chunk]>,
-    /// How each hash begins and the chunk's number, sorted.
+    /// The beginning of each hash and the chunk's number, sorted.
     hashes: Vec<(u32, u32)>,
     /// A bit for what the hash begins with: most chunks of other layers are passed over without a search.
     filter: Vec<u64>,
@@ -200,7 +207,7 @@ fn place(prefix: u32, words: usize) -> (usize, u64) {
     ((prefix >> 6) as usize & (words - 1), 1 << (prefix & 63))
 }
 
-/// Whether what travels is encoded alike: frames of one chunk may differ between builders.
+/// True when two frames are encoded alike: frames of one chunk may differ between builders.
 fn same_frame(a: &Chunk, b: &Chunk) -> bool {
     (a.frame_bytes, a.codec) == (b.frame_bytes, b.codec)
 }
@@ -223,7 +230,7 @@ struct Frame {
 impl Transfer<'_> {
     fn run(&self) -> Result<bool, StoreError> {
         let Self { store, source, of, layer, number } = *self;
-        source.confirm(of)?;
+        source.recheck(of)?;
         let chunk = &layer.chunk(number)?;
         let frame = self.frame(chunk)?;
         let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());

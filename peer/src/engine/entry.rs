@@ -1,6 +1,5 @@
 //! Every way in which this peer comes to a layer, behind one `open`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,41 +7,40 @@ use d7y_chassis::DrainGuard;
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_identity::Identity;
 use d7y_origin::{FileAccess, Origin};
-use d7y_peer_core::{BackToSource, Opening, Parent, Policy, Refusal, Step};
+use d7y_peer_core::{Headway, Order, Parent, Policy, Refusal, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
 use d7y_types::FailureCode;
 use d7y_types::{Content, Role, Sha256Digest};
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::engine::clock;
 use crate::engine::cluster::Cluster;
 use crate::engine::content::OriginReads;
+use crate::engine::content::ranges::Ranges;
 use crate::engine::decoding::Decoding;
 use crate::engine::dedup::Dedup;
 use crate::engine::failure::OpenFailure;
-use crate::engine::fetch::{self, Engaged, FetchContext, Fetcher};
-use crate::engine::follow::Upstream;
+use crate::engine::fetch::{self, Engaged, FetchContext, FetchLoop, Fetcher, inventory_state};
+use crate::engine::follow::{Upstream, gives_up};
 use crate::engine::haves::Haves;
 use crate::engine::metrics::{Metrics, opened};
 use crate::engine::names::Names;
 use crate::engine::openings::{Asker, Join, Open, Openings, Outcome, Progress, Reporter};
-use crate::engine::ranges::Ranges;
 use crate::engine::rates::Rates;
 use crate::engine::recheck::Rechecker;
+use crate::engine::seeds::SeedBook;
 use crate::engine::shown::{self, Shown};
 use crate::engine::slots::ReadSlots;
 use crate::engine::trust::Trust;
 
-pub struct LayersConfig {
+pub struct EngineConfig {
     pub seed: bool,
     pub background: bool,
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
 }
 
-impl LayersConfig {
+impl EngineConfig {
     pub fn policy(&self) -> Policy {
         Policy { patience: self.origin_fallback_after }
     }
@@ -52,8 +50,8 @@ impl LayersConfig {
     }
 }
 
-pub struct Layers {
-    pub config: LayersConfig,
+pub struct Engine {
+    pub config: EngineConfig,
     pub store: Arc<Store>,
     pub openings: Openings,
     pub cluster: Arc<Cluster>,
@@ -70,32 +68,32 @@ pub struct Layers {
     pub shown: Shown,
     pub engaged: Arc<Engaged>,
     pub rates: Arc<Rates>,
-    pub cases: Mutex<BackToSource>,
-    /// Layers that were hashed because somebody doubted them, and when.
-    pub rechecked: Mutex<HashMap<Sha256Digest, Instant>>,
 }
 
-/// The parts that [`Layers::new`] puts together.
-pub struct LayersParts {
-    pub config: LayersConfig,
+/// The parts that [`Engine::new`] puts together.
+pub struct EngineParts {
+    pub config: EngineConfig,
     pub identity: Identity,
     pub store: Arc<Store>,
     pub trust: Arc<Trust>,
     pub origin: Arc<Origin>,
     pub cluster: Arc<Cluster>,
+    pub seeds: Arc<SeedBook>,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
     pub tasks: Tasks,
 }
 
-impl Layers {
+impl Engine {
     /// With the loop that fetches single chunks, for a task of its own.
-    pub fn new(parts: LayersParts) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let LayersParts { config, identity, store, trust, origin, cluster, metrics, rates, tasks } = parts;
+    pub fn new(parts: EngineParts) -> (Arc<Self>, impl Future<Output = ()> + Send) {
+        let EngineParts { config, identity, store, trust, origin, cluster, seeds, metrics, rates, tasks } =
+            parts;
         let (haves, engaged): (Arc<Haves>, Arc<Engaged>) = Default::default();
         let names = Arc::new(Names::new());
         let ranges = Ranges { origin, names: names.clone(), metrics: metrics.clone(), rates: rates.clone() };
-        let (fetcher, fetch_loop) = fetch::start(FetchContext {
+        let ((fetcher, inbox), known_seeds) = (fetch::channel(), seeds.subscribe());
+        let context = FetchContext {
             download: rates.download.clone(),
             ranges: ranges.clone(),
             policy: config.policy(),
@@ -105,18 +103,19 @@ impl Layers {
             haves: haves.clone(),
             cluster: cluster.clone(),
             engaged: engaged.clone(),
-            devices: !config.seed,
-        });
+            role: config.role(),
+        };
         let origin_reads = origin_reads(&config, ranges, &store, &trust);
         let upstream = Upstream {
             identity,
             store: store.clone(),
             trust,
-            seeds: cluster.seeds().clone(),
+            seeds,
             metrics: metrics.clone(),
             rates: rates.clone(),
             background: config.background,
             decoding: Decoding::default(),
+            fetcher: fetcher.clone(),
         };
         let rechecker = Rechecker {
             store: store.clone(),
@@ -127,9 +126,8 @@ impl Layers {
             background: config.background,
             turn: Arc::new(Semaphore::new(1)),
         };
-        let dedup = dedup_beside(&rechecker);
+        let dedup = Dedup::new(store.clone(), config.background);
         let this = Self {
-            cases: Mutex::new(BackToSource::new(config.policy()).of(upstream.identity.name())),
             config,
             store,
             openings: Openings::default(),
@@ -147,15 +145,15 @@ impl Layers {
             shown: Shown::new(),
             engaged,
             rates,
-            rechecked: Mutex::default(),
         };
-        (Arc::new(this.announced()), fetch_loop)
+        let this = Arc::new(this);
+        (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
     }
 
-    fn announced(self) -> Self {
+    fn fetch_loop(self: Arc<Self>, context: FetchContext) -> FetchLoop {
         let announce = |layer: &Arc<Layer>| self.cluster.announce(layer.digest(), inventory_state(layer));
         self.store.layers().iter().for_each(announce);
-        self
+        FetchLoop::new(context, &self.fetcher.clone(), move |job| self.begin(job))
     }
 
     /// The layer, unless somebody has deleted its files: the disk may take its time to say so.
@@ -181,9 +179,8 @@ impl Layers {
     pub async fn open(self: &Arc<Self>, content: &Content, asker: Asker) -> Result<Open, OpenFailure> {
         let task = content.task();
         // An image can name any blob, and a client of the mirror any registry.
-        let has_to_show =
-            asker == Asker::Peer || matches!(content, Content::File(file) if file.digest.is_some());
-        self.names.note(content, None);
+        let has_to_show = asker == Asker::Peer || content.claims_digest();
+        let is_new_name = self.names.note(content, None);
         if let Some(known) = self.known(task).await {
             if !content.accepts(known.content_digest()) || !content.is_of_kind(known.reference()) {
                 let problem = "the image's config gives this layer another diff id than its bytes have";
@@ -191,6 +188,9 @@ impl Layers {
             }
             self.rechecker.start(&known);
             if asker != Asker::Peer {
+                if is_new_name {
+                    self.fetcher.tell(task, TaskEvent::Renewed).await;
+                }
                 self.engage(&known).await;
             }
             return Ok(match !has_to_show || self.shown.is_by(&known, content) {
@@ -226,10 +226,9 @@ impl Layers {
 
     async fn lead(self: Arc<Self>, content: Content, reporter: Reporter) {
         let (began, task) = (Instant::now(), content.task());
-        // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here,
-        // nor this peer by an answer from before: peers that wait for each other read nothing.
+        // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
+        // peers that wait for each other read nothing.
         self.cluster.announce(task, State::None);
-        self.cluster.forget(task);
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
             () = reporter.given_up() => {
@@ -255,12 +254,12 @@ impl Layers {
                 let stays = waits_for_token || failure.code.is_of_content();
                 let state = if stays { State::None } else { State::Failed };
                 self.cluster.announce(task, state);
-                self.cluster.forget(task);
                 self.metrics.opened(opened::FAILED);
                 reporter.let_go().await;
                 Outcome::Failed(failure)
             }
         };
+        self.upstream.tell(task, Headway::Ended).await;
         self.openings.end(task, &reporter, outcome);
     }
 
@@ -311,65 +310,50 @@ impl Layers {
         Ok(known)
     }
 
-    /// Makes the fetch loop know the layer and its parents. Once per process: the scheduler pushes what changes. Waits for
-    /// nobody but the loop, and may be dropped half-way.
+    /// Tells the core that a task is about to be read. Waits for nobody but the loop, and may be dropped half-way.
     pub async fn engage(&self, layer: &Arc<Layer>) {
         self.rechecker.start(layer);
-        if self.is_whole(layer) {
-            return;
-        }
-        if self.engaged.has(layer) {
+        if self.is_whole(layer) || self.engaged.has(layer) {
             return;
         }
         self.dedup.look(layer).await;
-        // What may only come slowly comes when it is asked for.
+        // A task that may only come slowly comes when it is asked for.
         let background = self.config.background && self.rates.portion(layer.digest()).is_none();
-        self.fetcher.add_layer(layer.clone(), background).await;
-        self.find_parents(layer).await;
-        self.engaged.add(layer);
-        // Others have brought the rest meanwhile, and the loop may have let go of it already.
-        self.is_whole(layer).then(|| self.engaged.remove(layer));
+        self.fetcher.engage(layer.clone(), background).await;
     }
 
-    /// Tells the fetch loop whom to ask for chunks, as far as is known; false when there is nobody.
-    pub async fn find_parents(&self, layer: &Arc<Layer>) -> bool {
-        let parents = self.cluster.parents(layer.digest());
-        let any = !parents.is_empty();
-        self.fetcher.set_parents(layer.digest(), parents).await;
-        any
-    }
-
-    /// Does what the core says until the layer's table is here.
+    /// Carries out the core's orders until the task's table is here.
     async fn obtain(
         self: &Arc<Self>,
         content: &Content,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        let mut opening = Opening::new(self.config.policy(), self.config.role(), clock::now());
+        let mut orders = self.fetcher.open(content.task()).await;
+        let mut order = next_order(&mut orders, reporter).await;
         loop {
-            let plan = self.cluster.plan(content.task()).await;
-            let mut step = opening.next(&plan, clock::now());
-            if let Step::Read { replies, is_shared } = step {
-                match self.read_origin(content, reporter, replies, is_shared).await {
+            let headway = match order {
+                Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
                     Ok(ready) => return Ok(ready),
-                    Err(failure) => step = opening.read_failed(failure, clock::now()),
-                }
-                if let Step::Pause(pause) = step {
-                    // Whoever follows is not to read the same sick origin.
-                    reporter.while_working(tokio::time::sleep(pause)).await;
-                    continue;
-                }
-            }
-            match step {
-                Step::Ask(parent) => {
-                    if let Some(ready) = self.ask(&parent, content, reporter, &mut opening).await {
-                        return Ok(ready);
+                    Err(refusal) => Some(Headway::Refused(refusal)),
+                },
+                Order::Read { replies, is_shared } => {
+                    match self.read_origin(content, reporter, replies, is_shared).await {
+                        Ok(ready) => return Ok(ready),
+                        Err(failure) => Some(Headway::ReadFailed(failure)),
                     }
                 }
-                Step::Pause(pause) => tokio::time::sleep(pause).await,
-                Step::GiveUp(failure) => return Err(failure),
-                Step::Read { .. } => {}
+                Order::RideOut => {
+                    order = reporter.while_working(next_order(&mut orders, reporter)).await;
+                    continue;
+                }
+                Order::GiveUp(failure) => return Err(failure),
+                // Of a parent that is asked no more.
+                Order::Leave | Order::Supplied | Order::Declined(_) => None,
+            };
+            if let Some(headway) = headway {
+                self.upstream.tell(content.task(), headway).await;
             }
+            order = next_order(&mut orders, reporter).await;
         }
     }
 
@@ -378,30 +362,30 @@ impl Layers {
         parent: &Parent,
         content: &Content,
         reporter: &Reporter,
-        opening: &mut Opening,
-    ) -> Option<Arc<Layer>> {
-        let mut received = self.upstream.receive(parent, (content, None), reporter, opening).await;
-        if let Err(Refusal::Failed(failure)) = &received
-            && failure.code == FailureCode::Unauthorized
-            && let Some(grant) = self.grant_for(parent, content).await
-        {
-            received = self.upstream.receive(parent, (content, Some(grant)), reporter, opening).await;
-        }
-        reporter.follows([]);
-        match received {
-            Ok(ready) => {
-                self.metrics.opened(opened::RECEIVED);
-                Some(ready)
+        orders: &mut mpsc::Receiver<Order>,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let asking = async {
+            let received = self.upstream.receive(parent, content, None, reporter).await;
+            if let Err(Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. })) = &received
+                && let Some(grant) = self.grant_for(parent, content).await
+            {
+                return self.upstream.receive(parent, content, Some(grant), reporter).await;
             }
+            received
+        };
+        let received = tokio::select! {
+            received = asking => received,
+            // While a parent is asked there is no other order than to leave it.
+            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the layer gets nowhere")),
+        };
+        reporter.follows([]);
+        match &received {
+            Ok(_) => self.metrics.opened(opened::RECEIVED),
             Err(refusal) => {
                 tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "it does not give the layer");
-                if !matches!(refusal, Refusal::Failed(_) | Refusal::Elsewhere(_)) {
-                    self.cluster.complain(content.task(), parent);
-                }
-                opening.refused(parent, refusal, clock::now());
-                None
             }
         }
+        received
     }
 
     async fn read_origin(
@@ -434,7 +418,7 @@ impl Layers {
                     // Whoever was to read its metadata may not be able to read its data either.
                     if ready.has_spans() && !is_shared {
                         self.dedup.look(&ready).await;
-                        drop(self.fetcher.read_alone(&ready).await);
+                        self.fetcher.read_alone(ready.clone()).await;
                     }
                     return Ok(ready);
                 }
@@ -453,7 +437,7 @@ impl Layers {
         (!shutdown.has_begun()).then(|| shutdown.drain_guard())
     }
 
-    /// Whether all that this peer keeps of layers is here.
+    /// True when the layer is complete in the form that this peer keeps: frames on a seed, readable data on a node.
     pub fn is_whole(&self, layer: &Layer) -> bool {
         let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
         bits.is_full()
@@ -461,7 +445,7 @@ impl Layers {
 }
 
 fn origin_reads(
-    config: &LayersConfig,
+    config: &EngineConfig,
     ranges: Ranges,
     store: &Arc<Store>,
     trust: &Arc<Trust>,
@@ -471,16 +455,15 @@ fn origin_reads(
     OriginReads { origin, store, trust, metrics, rates, ranges, zstd_level, devices: !config.seed }
 }
 
-/// Both look at the same disk for the same loop.
-fn dedup_beside(rechecker: &Rechecker) -> Dedup {
-    let Rechecker { store, fetcher, haves, tasks, background, .. } = rechecker.clone();
-    Dedup { store, fetcher, haves, tasks, background, looking: Arc::default(), turn: Arc::default() }
-}
-
-/// What the cluster is told about a layer here.
-pub fn inventory_state(layer: &Layer) -> State {
-    match layer.shareable().is_full() {
-        true => State::Complete,
-        false => State::Partial,
+/// The next order that is more than a word for those who wait.
+async fn next_order(orders: &mut mpsc::Receiver<Order>, reporter: &Reporter) -> Order {
+    loop {
+        match orders.recv().await {
+            Some(Order::Supplied) => reporter.supplied(),
+            Some(Order::Declined(words)) => reporter.refused(&words),
+            Some(order) => return order,
+            // The loop has ended with the peer, and so will this opening: nobody is to take that for a failure of the task.
+            None => std::future::pending().await,
+        }
     }
 }

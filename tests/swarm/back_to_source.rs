@@ -290,11 +290,11 @@ async fn when_the_seed_stays_dead_one_node_reads_again_and_the_others_take_from_
         two.assert_reads(&reference, &layer),
         three.assert_reads(&reference, &layer)
     );
-    let mut refills = 0.0;
+    let mut reads = 0.0;
     for node in &nodes {
-        refills += node.metric("d7y_peer_origin_refills_total").await;
+        reads += node.metric("d7y_peer_origin_refills_total").await;
     }
-    assert_eq!(refills, 1.0);
+    assert_eq!(reads, 1.0);
     assert_eq!(blob_requests(&registry), 3, "the seed's read, and one more in two parts");
 }
 
@@ -461,7 +461,7 @@ async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
     for number in 0..QUESTIONS {
         let asker = format!("node-{}", number % 4);
         let asker = Identity::open(&in_cluster(), &asker, &[Component::Peer], any().ip()).unwrap();
-        let open = Open { purpose: Purpose::Refill, ..Open::new(&reference) };
+        let open = Open { purpose: Purpose::BackToSource, ..Open::new(&reference) };
         let question = OpenStream::connect(seed.running.transfer, &asker, &open, SOON);
         let answer = question.await.unwrap().next(SOON).await.unwrap();
         assert!(matches!(answer, Opened::Working), "{answer:?}");
@@ -471,11 +471,11 @@ async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
         assert!(Instant::now() < deadline, "{} wait", seed.running_tasks("serve an opening"));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(seed.running_tasks("refill what is being opened"), 1);
+    assert_eq!(seed.running_tasks("back to source once open"), 1);
     assert_eq!(seed.running_tasks("open layer"), 1, "it is still being read");
     seed.client.open_layer(&reference, SOON).await.unwrap();
     let deadline = Instant::now() + SOON;
-    while seed.running_tasks("refill what is being opened") > 0 {
+    while seed.running_tasks("back to source once open") > 0 {
         assert!(Instant::now() < deadline, "the promise is kept");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -75,19 +75,19 @@ fn chunks_of_another_layer_are_taken_wherever_they_lie_in_it() {
     let (store, _source, layer, fixture) = overlapping(directory.path());
     let before = layer.kept_bytes();
     assert!(!layer.counts_on(1));
-    assert_eq!(store.find_twins(&layer).unwrap(), 3);
-    assert_eq!(layer.with_twins(), [1, 2, 4]);
+    assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
+    assert_eq!(layer.with_duplicates(), [1, 2, 4]);
     let counted: Vec<bool> = (0..5).map(|n| layer.counts_on(n)).collect();
     assert_eq!(counted, [false, true, true, false, true]);
     assert_taken(&layer, &fixture, &[]);
 
-    assert!(store.take_twin(&layer, 1).unwrap() && !store.take_twin(&layer, 1).unwrap());
+    assert!(store.take_duplicate(&layer, 1).unwrap() && !store.take_duplicate(&layer, 1).unwrap());
     assert_eq!(store.recover(&layer, 2).unwrap(), Recovered::OtherLayer);
     assert_eq!(store.recover(&layer, 2).unwrap(), Recovered::Here);
     assert_eq!(store.recover(&layer, 3).unwrap(), Recovered::No);
-    assert!(store.take_twin(&layer, 4).unwrap());
+    assert!(store.take_duplicate(&layer, 4).unwrap());
     assert_taken(&layer, &fixture, &[1, 2, 4]);
-    assert!(layer.with_twins().is_empty());
+    assert!(layer.with_duplicates().is_empty());
     let frames: usize = [1, 2, 4].iter().map(|n| fixture.frames[*n as usize].len()).sum();
     assert_eq!(layer.kept_bytes(), before + (3 * CHUNK_BYTES + frames) as u64, "the limit counts it in full");
     assert_eq!((store.usage().reused_bytes, store.usage().damaged_chunks), (frames as u64, 0));
@@ -102,15 +102,15 @@ fn damage_is_not_handed_down() {
     let directory = tempfile::tempdir().unwrap();
     let (store, source, layer, fixture) = overlapping(directory.path());
     let frame_of = |n: usize| source.chunks().unwrap()[n].pack_offset + 20;
-    store.find_twins(&layer).unwrap();
+    store.find_duplicates(&layer).unwrap();
     // Chunk 0 of the source in both forms, chunk 2 on the device, chunk 3 in the pack.
     flip(&source, "device", 7);
     flip(&source, "pack", frame_of(0));
     flip(&source, "device", 2 * CHUNK_BYTES as u64 + 7);
     flip(&source, "pack", frame_of(3));
-    assert!(store.take_twin(&layer, 1).unwrap(), "its frame is whole");
+    assert!(store.take_duplicate(&layer, 1).unwrap(), "its frame is whole");
     assert_eq!(store.recover(&layer, 2).unwrap(), Recovered::No);
-    assert!(store.take_twin(&layer, 4).unwrap(), "its data is whole");
+    assert!(store.take_duplicate(&layer, 4).unwrap(), "its data is whole");
     assert_eq!([1, 2, 4].map(|n| layer.readable().get(n)), [true, false, true]);
     assert_eq!([1, 2, 4].map(|n| layer.shareable().get(n)), [true, false, false]);
     assert_eq!((read(&layer, 1), read(&layer, 4)), (fixture.data[1].clone(), fixture.data[4].clone()));
@@ -128,8 +128,8 @@ fn an_evicted_layer_gives_nothing_and_a_foreign_frame_is_not_passed_on() {
     let store = open(directory.path(), 1 << 30);
     let source = commit(&store, &first, 4);
     let layer = commit(&store, &second, 0);
-    assert_eq!(store.find_twins(&layer).unwrap(), 2);
-    assert!(store.take_twin(&layer, 0).unwrap());
+    assert_eq!(store.find_duplicates(&layer).unwrap(), 2);
+    assert!(store.take_duplicate(&layer, 0).unwrap());
     assert_eq!(read(&layer, 0), second.data[0]);
     assert!(layer.frame(0).is_none(), "peers would refuse the other builder's frame");
 
@@ -138,7 +138,7 @@ fn an_evicted_layer_gives_nothing_and_a_foreign_frame_is_not_passed_on() {
     store.count_beside(1).unwrap();
     assert!(!store.holds(&source));
     assert_eq!(store.recover(&layer, 1).unwrap(), Recovered::No);
-    assert!(!layer.counts_on(1) && layer.with_twins().is_empty());
+    assert!(!layer.counts_on(1) && layer.with_duplicates().is_empty());
 }
 
 /// A seed has no devices, only what it passes on.
@@ -151,9 +151,9 @@ fn a_store_without_devices_takes_frames_alone() {
     let (first, second) = versions();
     commit(&store, &first, 4);
     let layer = commit(&store, &second, 0);
-    assert_eq!(store.find_twins(&layer).unwrap(), 3);
-    for n in layer.with_twins() {
-        assert!(store.take_twin(&layer, n).unwrap());
+    assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
+    for n in layer.with_duplicates() {
+        assert!(store.take_duplicate(&layer, n).unwrap());
         assert_eq!(layer.read_frame(n).unwrap(), second.frames[n as usize]);
     }
     assert!(!layer.readable().get(1), "nobody mounts it here");
@@ -172,8 +172,8 @@ fn what_an_earlier_boot_left_is_hashed_before_it_is_taken() {
     drop((store, source, layer));
     let store = open(directory.path(), 1 << 30);
     let layer = store.layer(fixture.reference.digest).unwrap();
-    assert_eq!(store.find_twins(&layer).unwrap(), 3);
-    assert_eq!([1, 2, 4].map(|n| store.take_twin(&layer, n).unwrap()), [true, false, true]);
+    assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
+    assert_eq!([1, 2, 4].map(|n| store.take_duplicate(&layer, n).unwrap()), [true, false, true]);
     assert_taken(&layer, &fixture, &[1, 4]);
 }
 
@@ -201,9 +201,9 @@ mod privileged {
         let one = used();
         let second = layer_of(2, chunks(10..210), 3);
         let layer = commit(&store, &second, 0);
-        assert_eq!(store.find_twins(&layer).unwrap(), 190);
-        for n in layer.with_twins() {
-            assert!(store.take_twin(&layer, n).unwrap());
+        assert_eq!(store.find_duplicates(&layer).unwrap(), 190);
+        for n in layer.with_duplicates() {
+            assert!(store.take_duplicate(&layer, n).unwrap());
         }
         let (first_takes, second_takes) = (one - empty, used() - one);
         let frames: usize = second.frames[..190].iter().map(Vec::len).sum();

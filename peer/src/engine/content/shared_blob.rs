@@ -7,11 +7,11 @@ use d7y_store::Layer;
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, TaskId};
 
 use crate::engine::content::{IsAlive, Parts};
-use crate::engine::layers::Layers;
+use crate::engine::entry::Engine;
 use crate::engine::openings::Reporter;
 use crate::engine::reader;
 
-impl Layers {
+impl Engine {
     /// Has a layer's blob as a file of the cluster, which one peer reads from the registry for all, and makes the layer's table of it: for those
     /// who do not believe each other's. The layer's digest proves what comes. Nothing where that is not worth it or fails.
     pub async fn read_shared(self: &Arc<Self>, content: &Content, reporter: &Reporter) -> Option<Arc<Layer>> {
@@ -50,12 +50,12 @@ impl Layers {
         reporter.while_working(reading).await
     }
 
-    /// Whoever reads the origin may do so for others first, and says that he is at work. Once the table is here other pieces may come first.
+    /// Signs of life of a task: the reader of its origin may serve others first but reports work; once the table is here, any piece counts.
     pub fn signs_of(self: &Arc<Self>, task: TaskId) -> IsAlive {
-        let (layers, mut seen) = (self.clone(), (0, 0));
+        let (engine, mut seen) = (self.clone(), (0, 0));
         Box::new(move || {
-            let running = layers.openings.running(task);
-            let fetched = layers.store.layer(task).map_or(0, |task| task.readable().count());
+            let running = engine.openings.running(task);
+            let fetched = engine.store.layer(task).map_or(0, |task| task.readable().count());
             let now = running.map_or((0, fetched), |progress| {
                 let progress = progress.borrow();
                 (progress.signs, progress.staged_chunks)

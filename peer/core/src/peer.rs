@@ -1,0 +1,286 @@
+//! One peer's decisions, behind one door.
+//!
+//! A task passes through the files of this module in their order: `tables` comes by its table, `reads` notes what is wanted of it,
+//! `parents` keeps the links and asks for pieces, `origin` sees to those that nobody holds.
+
+mod origin;
+mod parents;
+mod reads;
+mod tables;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_types::rendezvous::NameHash;
+use d7y_types::{Lane, Moment, OpenFailure, Role, TaskId};
+
+use crate::action::Action;
+use crate::back_to_source::BackToSource;
+use crate::directory::{Directory, Inquiry};
+use crate::event::{Event, Layout, Stock, TaskEvent};
+use crate::links::Links;
+use crate::plan::{Parent, Plan};
+use crate::planner::{ParentId, Planner};
+use crate::policy::{Limits, Policy, STOCK_EVERY};
+use crate::readers::{ReaderId, Readers, Since};
+
+/// The state of all decisions of one peer. The same events at the same moments give the same actions.
+#[derive(Debug)]
+pub struct Core {
+    role: Role,
+    policy: Policy,
+    /// The moment of the event that is being applied.
+    now: Moment,
+    actions: Vec<Action>,
+    directory: Directory,
+    /// Tasks whose tables are not here yet.
+    searches: BTreeMap<TaskId, tables::Search>,
+    /// Tasks whose holders somebody asks for.
+    inquiries: BTreeMap<TaskId, Inquiry>,
+    /// Tasks whose tables are here, until they are whole.
+    tasks: BTreeMap<TaskId, Task>,
+    readers: Readers,
+    planner: Planner,
+    links: Links,
+    dialling: HashMap<ParentId, Parent>,
+    connected: BTreeMap<ParentId, Parent>,
+    last_link: u32,
+    /// Parents or links have changed since the last tick.
+    is_to_rewire: bool,
+    cases: BackToSource,
+    runs: BTreeMap<TaskId, origin::Run>,
+    /// Tasks that were hashed because somebody doubted them, and when.
+    rechecked: HashMap<TaskId, Moment>,
+    /// Moments at which a wait of a task may be over.
+    timers: BTreeSet<(Moment, TaskId)>,
+    stock_at: Moment,
+}
+
+#[derive(Debug)]
+struct Task {
+    len: u32,
+    layout: Layout,
+    stock: Stock,
+    last_piece: Moment,
+    /// The scheduler's last choice, which outlasts its session. Nothing until something of the task is wanted.
+    named: Option<Vec<Parent>>,
+    /// Those, and the seeds.
+    parents: Vec<Parent>,
+    /// Links whose parents tell what they hold.
+    bound: BTreeSet<ParentId>,
+    spans: SpanTable,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SpanTable {
+    Absent,
+    /// And once it is here this peer reads alone.
+    Awaited,
+    Here,
+}
+
+impl Core {
+    /// The core of the peer of this id, which knows nothing yet.
+    pub fn new(id: Arc<str>, role: Role, policy: Policy) -> Self {
+        Self {
+            role,
+            policy,
+            now: Moment::START,
+            actions: Vec::new(),
+            searches: BTreeMap::new(),
+            inquiries: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            readers: Readers::default(),
+            planner: Planner::new(Limits::default(), NameHash::of(&id)),
+            links: Links::default(),
+            dialling: HashMap::new(),
+            connected: BTreeMap::new(),
+            last_link: 0,
+            is_to_rewire: false,
+            cases: BackToSource::new(policy).of(&id),
+            runs: BTreeMap::new(),
+            rechecked: HashMap::new(),
+            timers: BTreeSet::new(),
+            stock_at: Moment::START,
+            directory: Directory::new(id, role),
+        }
+    }
+
+    /// Takes in one event. Moments do not go back.
+    pub fn apply(&mut self, event: Event, now: Moment) -> Vec<Action> {
+        self.now = now;
+        match event {
+            Event::Tick => self.tick(),
+            Event::Session(state) => self.directory.set_session(state),
+            Event::Seeds(seeds) => {
+                self.directory.seeds = seeds;
+                self.tasks
+                    .keys()
+                    .copied()
+                    .collect::<Vec<_>>()
+                    .into_iter()
+                    .for_each(|id| self.name_parents(id));
+                let waiting = self.searches.keys().chain(self.runs.keys()).chain(self.inquiries.keys());
+                waiting.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.go_on(id));
+            }
+            Event::Stock(stocks) => self.take_stock(stocks),
+            Event::Left(readers) => self.readers_left(readers),
+            Event::Link(link, event) => self.link_event(link, event),
+            Event::Task(id, event) => self.task_event(id, event),
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    /// The time after which a tick is due although nothing has happened.
+    pub fn wake(&self, now: Moment) -> Duration {
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let stock = (!self.tasks.is_empty()).then_some(self.stock_at);
+        timer
+            .into_iter()
+            .chain(stock)
+            .map(|at| at.since(now))
+            .fold(self.planner.next_wake(now), Duration::min)
+    }
+
+    /// The readers that wait for a piece, the oldest first.
+    pub fn readers_of(&self, task: TaskId, piece: u32) -> &[ReaderId] {
+        self.readers.of(task, piece)
+    }
+
+    pub fn is_present(&self, task: TaskId, piece: u32) -> bool {
+        self.planner.is_present(task, piece)
+    }
+
+    /// The reason why the origin did not help, at that moment or later, or for as long as it is left alone for it.
+    pub fn origin_failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
+        self.cases.failure(task, since)
+    }
+
+    /// The number of pieces that were asked for twice since the last call.
+    pub fn take_hedged(&mut self) -> u64 {
+        self.planner.take_hedged()
+    }
+
+    fn task_event(&mut self, id: TaskId, event: TaskEvent) {
+        let now = self.now;
+        match event {
+            TaskEvent::Assigned(plan) => self.assigned(id, plan),
+            TaskEvent::Open => self.open(id),
+            TaskEvent::Opening(headway) => self.headway(id, headway),
+            TaskEvent::Inquire => self.inquire(id),
+            TaskEvent::Stored { frame_bytes, present, layout } => {
+                self.stored(id, frame_bytes, &present, layout)
+            }
+            TaskEvent::AskedToRead { asker, first, stock } => {
+                let reply = self.asked_to_read(id, &asker, first, stock);
+                self.actions.push(Action::Reply(reply));
+            }
+            _ if !self.tasks.contains_key(&id) => {}
+            TaskEvent::Spans { places, prefetch } => self.spans_known(id, places, prefetch),
+            TaskEvent::Evicted => self.let_go(id),
+            TaskEvent::Absent(pieces) => self.absent(id, &pieces),
+            TaskEvent::Engaged => self.seek(id),
+            TaskEvent::Wanted(lane, pieces) => self.want(id, lane, pieces),
+            TaskEvent::RestWanted => {
+                self.seek(id);
+                self.planner.want_rest(id, now);
+            }
+            TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
+            TaskEvent::Renewed => self.cases.begin_anew(id, now),
+            TaskEvent::Awaited(began) => {
+                let since = Since { began, lane: Lane::Preheat }.counts_from(self.tasks[&id].last_piece);
+                self.note_wait(id, Lane::Preheat, since);
+            }
+            TaskEvent::Arrived { piece, from, arrival } => self.arrived(id, piece, from, arrival),
+            TaskEvent::WantedByAnother(lane, pieces) => {
+                self.seek(id);
+                self.planner.want_for_another(id, &pieces, lane, now);
+            }
+            TaskEvent::ReadAlone => self.read_alone(id),
+            TaskEvent::SpanRead { read, failed, outcome } => self.span_read(&read, &failed, outcome),
+            TaskEvent::Answered(peer, answer) => self.answered(id, &peer, answer),
+            TaskEvent::Gathered(stock) => self.gathered(id, stock),
+            TaskEvent::Slot { has_waited, stock } => self.slot_taken(id, has_waited, stock),
+            TaskEvent::OriginRead(outcome, stock) => self.origin_read(id, outcome, stock),
+        }
+    }
+
+    fn tick(&mut self) {
+        while let Some((at, id)) = self.timers.first().copied().filter(|(at, _)| *at <= self.now) {
+            self.timers.remove(&(at, id));
+            self.go_on(id);
+        }
+        if !self.tasks.is_empty() && self.now >= self.stock_at {
+            self.stock_at = self.now + STOCK_EVERY;
+            self.actions.push(Action::TakeStock);
+            self.is_to_rewire = true;
+        }
+        self.fetch();
+    }
+
+    fn assigned(&mut self, id: TaskId, plan: Plan) {
+        let named = plan.ask.clone();
+        let is_new = self.directory.assigned(id) != Some(&plan);
+        if self.directory.assigned(id).is_some_and(|before| before.lease != plan.lease) {
+            self.cases.ask_anew(id, self.now);
+        }
+        if !self.directory.assign(id, plan) {
+            return;
+        }
+        if let Some(known) = self.tasks.get_mut(&id).and_then(|task| task.named.as_mut()) {
+            *known = named;
+            self.name_parents(id);
+        }
+        if is_new {
+            self.end_pause(id);
+        }
+        self.reconsider(id);
+        self.go_on(id);
+    }
+
+    /// Goes on with all that waits for a task's plan, or for a moment.
+    fn go_on(&mut self, id: TaskId) {
+        self.go_on_searching(id);
+        self.go_on_running(id);
+        if let Some(inquiry) = self.inquiries.get(&id).copied()
+            && let Some(plan) = self.plan(id, inquiry)
+        {
+            self.inquiries.remove(&id);
+            self.actions.push(Action::Holders(id, self.directory.with_seeds(id, &plan.ask, self.now)));
+            self.forget_unless_needed(id);
+        }
+    }
+
+    fn inquire(&mut self, id: TaskId) {
+        let inquiry = self.ask_scheduler(id);
+        self.inquiries.entry(id).or_insert(inquiry);
+        self.go_on(id);
+    }
+
+    fn ask_scheduler(&mut self, id: TaskId) -> Inquiry {
+        self.actions.push(Action::Want(id));
+        self.directory.want(id, self.now)
+    }
+
+    /// Nothing while it is waited for: then [`Self::go_on`] follows.
+    fn plan(&mut self, id: TaskId, inquiry: Inquiry) -> Option<Plan> {
+        self.directory.answer(id, inquiry, self.now).map_err(|until| self.timers.insert((until, id))).ok()
+    }
+
+    /// The end of a wait, at which [`Self::go_on`] follows.
+    fn after(&mut self, id: TaskId, wait: Duration) -> Moment {
+        self.timers.insert((self.now + wait, id));
+        self.now + wait
+    }
+
+    fn forget_unless_needed(&mut self, id: TaskId) {
+        let is_sought = self.tasks.get(&id).is_some_and(|task| task.named.is_some());
+        let is_asked_for = self.searches.contains_key(&id)
+            || self.runs.contains_key(&id)
+            || self.inquiries.contains_key(&id);
+        if !is_sought && !is_asked_for && self.directory.forget(id) {
+            self.actions.push(Action::Forget(id));
+        }
+    }
+}

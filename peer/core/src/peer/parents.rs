@@ -1,0 +1,184 @@
+//! The parents of tasks: the links to them, the pieces that they are asked for, and their faults.
+
+use std::collections::{BTreeSet, HashMap};
+
+use d7y_types::rendezvous::NameHash;
+use d7y_types::{Role, TaskId};
+
+use super::{Core, SpanTable};
+use crate::action::{Action, Fault};
+use crate::bits::Bits;
+use crate::event::LinkEvent;
+use crate::plan::Parent;
+use crate::planner::ParentId;
+use crate::planner::supplied::SpanAction;
+use crate::spans::Supplier;
+
+impl Core {
+    /// Begins with the parents that are known; the scheduler's come when they come.
+    pub(super) fn seek(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get_mut(&id).filter(|task| task.named.is_none()) else { return };
+        task.named = Some(self.directory.assigned(id).map(|plan| plan.ask.clone()).unwrap_or_default());
+        self.ask_scheduler(id);
+        self.name_parents(id);
+    }
+
+    pub(super) fn name_parents(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        let Some(named) = &task.named else { return };
+        let before = std::mem::replace(&mut task.parents, self.directory.with_seeds(id, named, self.now));
+        // The scheduler counts on a parent that this peer has left, for what it did with another task.
+        let is_left = |parent: &&Parent| {
+            self.links.is_left_alone(&parent.address, self.now) && !before.contains(parent)
+        };
+        self.actions
+            .extend(task.parents.iter().filter(is_left).map(|parent| Action::Complain(id, parent.clone())));
+        self.is_to_rewire = true;
+    }
+
+    pub(super) fn link_event(&mut self, link: ParentId, event: LinkEvent) {
+        match event {
+            LinkEvent::Connected(peer) => self.connected(link, &peer),
+            LinkEvent::Unreachable => {
+                let Some(parent) = self.dialling.remove(&link) else { return };
+                self.links.unreachable(&parent, self.now);
+                self.complain(&parent);
+            }
+            LinkEvent::Lost => self.drop_link(link),
+            _ if !self.connected.contains_key(&link) => {}
+            LinkEvent::Heard => self.planner.heard(link),
+            LinkEvent::Holds(id, bits) => {
+                self.planner.heard(link);
+                let Some(task) = self.tasks.get_mut(&id) else { return };
+                // It may know the task when it is asked again.
+                if bits.is_none() {
+                    task.bound.remove(&link);
+                }
+                self.planner.set_holding(id, link, bits.unwrap_or_else(|| Bits::new(task.len)));
+            }
+            LinkEvent::Have(id, pieces) => {
+                self.planner.heard(link);
+                self.planner.add_holding(id, link, pieces);
+            }
+            LinkEvent::Missing(id, piece) => {
+                self.planner.heard(link);
+                if self.planner.refused(id, piece, link) {
+                    self.actions.push(Action::Complain(id, self.connected[&link].clone()));
+                }
+            }
+        }
+    }
+
+    /// Asks parents and origins for what is wanted now.
+    pub(super) fn fetch(&mut self) {
+        if std::mem::take(&mut self.is_to_rewire) {
+            self.rewire();
+        }
+        // Before anything is asked for: a piece that the disk refused may be wanted from the same parent again.
+        let unwanted = self.planner.take_unwanted().into_iter();
+        self.actions.extend(unwanted.map(|((link, id), pieces)| Action::Cancel(link, id, pieces)));
+        self.actions.extend(self.planner.next_requests(self.now).into_iter().map(Action::Get));
+        for action in self.planner.next_span_actions(self.now) {
+            match action {
+                SpanAction::Read(read) => self.actions.push(Action::ReadSpan(read)),
+                SpanAction::Tell(wanted) => self.actions.push(Action::Tell(wanted)),
+                SpanAction::Complain(id, link) => {
+                    let Some(parent) = self.connected.get(&link).cloned() else { continue };
+                    self.actions.extend([
+                        Action::Blame(link, Fault::SuppliesNothing(id)),
+                        Action::Complain(id, parent),
+                    ]);
+                }
+            }
+        }
+        for link in self.planner.take_hanging() {
+            self.actions.push(Action::Blame(link, Fault::Hangs));
+            self.links.hangs(link, self.now);
+            self.give_up(link);
+        }
+    }
+
+    pub(super) fn kept_its_word(&mut self, link: ParentId) {
+        self.links.kept_its_word(link);
+        self.planner.doubt(link, self.links.is_doubted(link));
+    }
+
+    /// The piece is asked of another; a parent that goes on so is left.
+    pub(super) fn lied(&mut self, link: ParentId, task: TaskId, piece: u32) {
+        self.planner.refused(task, piece, link);
+        let is_left = self.links.lied(link, self.now);
+        self.planner.doubt(link, self.links.is_doubted(link));
+        self.actions.push(Action::Blame(link, Fault::Rotten { task, piece, is_left }));
+        if is_left {
+            self.give_up(link);
+        }
+    }
+
+    fn connected(&mut self, link: ParentId, peer: &str) {
+        let dialled = self.dialling.remove(&link);
+        let Some(parent) = dialled.filter(|parent| self.links.connected(link, parent, peer, self.now)) else {
+            return self.actions.push(Action::Drop(link));
+        };
+        self.planner.add_parent(link, if parent.seed { Role::Seed } else { Role::Node }, NameHash::of(peer));
+        self.connected.insert(link, parent);
+        self.is_to_rewire = true;
+    }
+
+    fn give_up(&mut self, link: ParentId) {
+        if let Some(parent) = self.connected.get(&link).cloned() {
+            self.complain(&parent);
+        }
+        self.drop_link(link);
+        // Its pieces are asked of others with the next tick, which is not waited for.
+        self.stock_at = self.now;
+    }
+
+    fn drop_link(&mut self, link: ParentId) {
+        if self.connected.remove(&link).is_none() {
+            return;
+        }
+        self.planner.remove_parent(link);
+        self.links.ended(link, self.now);
+        self.tasks.values_mut().for_each(|task| _ = task.bound.remove(&link));
+        self.actions.push(Action::Drop(link));
+        self.is_to_rewire = true;
+    }
+
+    fn complain(&mut self, parent: &Parent) {
+        let named = self
+            .tasks
+            .iter()
+            .filter(|(id, task)| !self.planner.is_complete(**id) && task.parents.contains(parent));
+        self.actions.extend(named.map(|(id, _)| Action::Complain(*id, parent.clone())));
+    }
+
+    /// Binds unfinished tasks at their parents, dials those that are not connected, and tells the planner whom it has.
+    fn rewire(&mut self) {
+        let mut named = HashMap::<Parent, u32>::new();
+        for (_, task) in self.tasks.iter().filter(|(id, _)| !self.planner.is_complete(**id)) {
+            task.parents.iter().for_each(|parent| *named.entry(parent.clone()).or_default() += 1);
+        }
+        self.links.to_drop(&named).into_iter().for_each(|link| self.drop_link(link));
+        for parent in self.links.begin_dialling(&named, self.now) {
+            self.last_link += 1;
+            self.dialling.insert(ParentId(self.last_link), parent.clone());
+            self.actions.push(Action::Dial(ParentId(self.last_link), parent));
+        }
+        let by_address: HashMap<&str, ParentId> =
+            self.connected.iter().map(|(link, parent)| (&*parent.address, *link)).collect();
+        let link_to = |parent: &Parent| by_address.get(&*parent.address).copied();
+        for (id, task) in &mut self.tasks {
+            let links: BTreeSet<ParentId> = task.parents.iter().filter_map(link_to).collect();
+            if !self.planner.is_complete(*id) {
+                let new = links.iter().filter(|link| task.bound.insert(**link));
+                self.actions.extend(new.map(|link| Action::Bind(*link, *id)));
+            }
+            self.planner.set_parents(*id, &task.parents, links);
+            if task.spans == SpanTable::Here
+                && let Some(plan) = self.directory.known(*id, self.now)
+            {
+                self.planner.set_supplier(*id, Supplier::of(&plan, link_to));
+            }
+        }
+    }
+}

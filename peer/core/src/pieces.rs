@@ -1,0 +1,418 @@
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+
+use d7y_types::{Lane, Moment, Role};
+
+use crate::bulk::Bulk;
+use crate::policy::{
+    BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS,
+    ORDINARY_FRAME_BYTES, READ_AHEAD_FIRST, READ_AHEAD_MOST, SEQUENTIAL_GAP,
+};
+use crate::spans::{SpanState, Unheld};
+use crate::turn::Turn;
+use crate::{Bits, ParentId};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PieceState {
+    Absent,
+    /// Waits in the queue of this lane.
+    Wanted(Lane),
+    /// Wanted, but no parent holds it: goes back to its lane when a holder appears.
+    Unheld(Lane),
+    InFlight,
+    Present,
+}
+
+/// One task as the planner sees it.
+#[derive(Debug)]
+pub(crate) struct Pieces {
+    pub frame_bytes: Vec<u32>,
+    pub pieces: Vec<PieceState>,
+    missing: u32,
+    pub holders: HashMap<ParentId, Bits>,
+    /// The number of parents that hold each piece, counting nodes only: seeds hold all.
+    copies: Vec<u16>,
+    /// Those of the holders that are nodes.
+    nodes: BTreeSet<ParentId>,
+    pub turn: Turn,
+    /// Since when a seed may have been asked for what nobody waits for.
+    pub planned_since: Option<Moment>,
+    /// Parents that the scheduler names now; others are for readers. Nothing when nobody has named any.
+    pub named: Option<BTreeSet<ParentId>>,
+    /// The number of times that a parent claimed a piece and did not deliver it.
+    broken: HashMap<(ParentId, u32), u8>,
+    /// Of how many pieces that was so, by parent.
+    denied: HashMap<ParentId, u32>,
+    /// The pieces in state `Unheld`.
+    pub unheld: Unheld,
+    /// Of a seekable layer.
+    pub spans: Option<Box<SpanState>>,
+    /// Those that wait in a lane in which nobody waits for one of them.
+    bulk: Bulk,
+    /// The position at which the search for each parent's next such piece resumes.
+    cursors: HashMap<ParentId, u32>,
+    /// In which order pieces are fetched that nobody waits for.
+    order: Walk,
+    reader: Sequence,
+}
+
+/// The last reader of a task.
+#[derive(Debug, Default)]
+struct Sequence {
+    /// The range in which the next read counts as sequential: from the end of the last one to a little past the read-ahead.
+    expected: Range<u32>,
+    ahead: u32,
+}
+
+/// A walk over all pieces in equal steps, which comes to each once. Peers that walk differently have something to trade; if all
+/// went from the front to the back, whoever has the task would send each piece to each of them.
+#[derive(Debug, Clone, Copy)]
+struct Walk {
+    len: u64,
+    first: u64,
+    step: u64,
+    /// The step back: `step * back = 1`, modulo `len`.
+    back: u64,
+}
+
+impl Walk {
+    fn new(rotation: u64, len: u32) -> Self {
+        let len = u64::from(len).max(1);
+        let (first, wanted) = (rotation % len, (rotation >> 32) % len);
+        let steps = (0..len).map(|more| (wanted + more) % len);
+        let found = steps.filter_map(|step| Some((step, inverse(step, len)?))).next();
+        let (step, back) = found.unwrap_or((1, 1));
+        Self { len, first, step, back }
+    }
+
+    fn piece(self, place: u32) -> u32 {
+        ((self.first + u64::from(place) * self.step) % self.len) as u32
+    }
+
+    fn place(self, piece: u32) -> u32 {
+        ((u64::from(piece) + self.len - self.first) % self.len * self.back % self.len) as u32
+    }
+}
+
+/// The number that a step is multiplied with to give one, modulo `len`: there is one when the two have no common divisor.
+fn inverse(step: u64, len: u64) -> Option<u64> {
+    let (mut remainders, mut factors) = ((len as i64, step as i64), (0_i64, 1_i64));
+    while remainders.1 != 0 {
+        let quotient = remainders.0 / remainders.1;
+        remainders = (remainders.1, remainders.0 - quotient * remainders.1);
+        factors = (factors.1, factors.0 - quotient * factors.1);
+    }
+    (remainders.0 == 1).then(|| factors.0.rem_euclid(len as i64) as u64)
+}
+
+impl Pieces {
+    /// `rotation` differs from peer to peer, and with it the order of what nobody waits for.
+    pub fn new(frame_bytes: Vec<u32>, present: &Bits, rotation: u64) -> Self {
+        let state = |(n, bytes): (usize, &u32)| match *bytes == 0 || present.get(n as u32) {
+            true => PieceState::Present,
+            false => PieceState::Absent,
+        };
+        let pieces: Vec<_> = frame_bytes.iter().enumerate().map(state).collect();
+        let missing = pieces.iter().filter(|state| **state != PieceState::Present).count() as u32;
+        let order = Walk::new(rotation, pieces.len() as u32);
+        Self {
+            missing,
+            frame_bytes,
+            holders: HashMap::new(),
+            copies: vec![0; pieces.len()],
+            nodes: BTreeSet::new(),
+            turn: Turn::default(),
+            planned_since: None,
+            named: None,
+            broken: HashMap::new(),
+            denied: HashMap::new(),
+            unheld: Unheld::default(),
+            spans: None,
+            bulk: Bulk::new(pieces.len() as u32),
+            cursors: HashMap::new(),
+            order,
+            pieces,
+            // The first read of a task says nothing about the next.
+            reader: Sequence::default(),
+        }
+    }
+
+    pub fn len(&self) -> u32 {
+        self.pieces.len() as u32
+    }
+
+    /// Sets the pieces that the parent holds, except those for which it is no longer believed.
+    pub fn set_holder(&mut self, parent: ParentId, role: Role, mut bits: Bits) {
+        let doubted =
+            self.broken.iter().filter(|((by, _), times)| *by == parent && **times >= BROKEN_PROMISES);
+        doubted.for_each(|((_, piece), _)| bits.clear(*piece));
+        self.forget_copies(parent);
+        if role == Role::Node {
+            self.nodes.insert(parent);
+            bits.iter().for_each(|piece| self.copies[piece as usize] += 1);
+        }
+        self.holders.insert(parent, bits);
+    }
+
+    fn forget_copies(&mut self, parent: ParentId) {
+        if self.nodes.remove(&parent)
+            && let Some(bits) = self.holders.get(&parent)
+        {
+            bits.iter().for_each(|piece| self.copies[piece as usize] -= 1);
+        }
+    }
+
+    /// Adds pieces that the parent holds; returns those for which it is believed.
+    pub fn add_held(&mut self, parent: ParentId, pieces: impl IntoIterator<Item = u32>) -> Vec<u32> {
+        let len = self.len();
+        let Some(bits) = self.holders.get_mut(&parent) else { return Vec::new() };
+        let is_believed = |piece: &u32| {
+            let is_doubted = |times: &u8| *times >= BROKEN_PROMISES;
+            *piece < len
+                && (self.broken.is_empty() || !self.broken.get(&(parent, *piece)).is_some_and(is_doubted))
+        };
+        let pieces: Vec<u32> = pieces.into_iter().filter(is_believed).collect();
+        self.spans.iter_mut().for_each(|spans| spans.has_come(parent));
+        let is_node = self.nodes.contains(&parent);
+        for piece in pieces.iter().copied() {
+            self.copies[piece as usize] += u16::from(is_node && !bits.get(piece));
+            bits.set(piece);
+        }
+        pieces
+    }
+
+    pub fn remove_holder(&mut self, parent: ParentId) {
+        self.forget_copies(parent);
+        self.holders.remove(&parent);
+        self.cursors.remove(&parent);
+        self.broken.retain(|(by, _), _| *by != parent);
+        self.denied.remove(&parent);
+    }
+
+    /// The parent does not have a piece after all, or sent something else. True once that is so of a quarter of the task: it is no
+    /// holder of it, whatever it says elsewhere.
+    pub fn broke_promise(&mut self, parent: ParentId, piece: u32) -> bool {
+        let quarter = self.len().div_ceil(DENIED_PART);
+        let mut is_none = false;
+        if let Some(bits) = self.holders.get_mut(&parent).filter(|bits| bits.get(piece)) {
+            bits.clear(piece);
+            let denied = self.denied.entry(parent).or_default();
+            *denied += 1;
+            is_none = *denied == quarter;
+            self.copies[piece as usize] -= u16::from(self.nodes.contains(&parent));
+            let times = self.broken.entry((parent, piece)).or_default();
+            *times = times.saturating_add(1);
+        }
+        is_none
+    }
+
+    /// The bytes that a piece takes of a parent's window.
+    pub fn weight(&self, piece: u32) -> u64 {
+        u64::from(self.frame_bytes[piece as usize]).max(MIN_WEIGHT_BYTES)
+    }
+
+    /// All pieces, in background order.
+    pub fn all(&self) -> impl Iterator<Item = u32> + use<> {
+        let order = self.order;
+        (0..self.len()).map(move |place| order.piece(place))
+    }
+
+    /// These pieces in background order.
+    pub fn in_order(&self, pieces: impl IntoIterator<Item = u32>) -> Vec<u32> {
+        let mut asked = Bits::new(self.len());
+        pieces.into_iter().for_each(|piece| asked.set(piece));
+        self.all().filter(|piece| asked.get(*piece)).collect()
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// Notes that a piece came; false when there is no such piece.
+    pub fn arrived(&mut self, piece: u32) -> bool {
+        if piece >= self.len() {
+            return false;
+        }
+        self.spans.iter_mut().for_each(|spans| spans.arrived(piece));
+        if self.replace(piece, PieceState::Present) != PieceState::Present {
+            self.missing -= 1;
+        }
+        true
+    }
+
+    /// Notes that a piece went; zeros stay.
+    pub fn gone(&mut self, piece: u32) {
+        let fetched = self.frame_bytes.get(piece as usize).is_some_and(|bytes| *bytes > 0);
+        if fetched && self.replace(piece, PieceState::Absent) == PieceState::Present {
+            self.missing += 1;
+        }
+    }
+
+    /// Marks a piece as wanted; true when it is to be queued in that lane.
+    pub fn want(&mut self, piece: u32, lane: Lane) -> bool {
+        match self.pieces.get(piece as usize) {
+            Some(PieceState::Absent) => {}
+            Some(PieceState::Wanted(current) | PieceState::Unheld(current)) if lane < *current => {}
+            _ => return false,
+        }
+        self.replace(piece, PieceState::Wanted(lane));
+        true
+    }
+
+    /// Notes a read and returns the pieces that a sequential reader will want next.
+    pub fn read_ahead(&mut self, read: Range<u32>) -> Range<u32> {
+        let sequential = self.reader.expected.contains(&read.start);
+        self.reader.ahead = match sequential {
+            true => (self.reader.ahead * 2).clamp(READ_AHEAD_FIRST, READ_AHEAD_MOST),
+            false => 0,
+        };
+        let mut ahead = read.end..read.end.saturating_add(self.reader.ahead).min(self.len());
+        if self.spans.is_some() {
+            let mut left = Some(u64::from(self.reader.ahead) * ORDINARY_FRAME_BYTES);
+            let is_too_far = |piece: &u32| {
+                left = left.and_then(|left| left.checked_sub(self.weight(*piece)));
+                left.is_none()
+            };
+            ahead.end = ahead.clone().find(is_too_far).unwrap_or(ahead.end);
+        }
+        self.reader.expected = read.end..ahead.end.saturating_add(SEQUENTIAL_GAP);
+        ahead
+    }
+
+    pub fn waits_in(&self, piece: u32, lane: Lane) -> bool {
+        self.pieces.get(piece as usize) == Some(&PieceState::Wanted(lane))
+    }
+
+    /// Nobody waits for a piece any more; true when it is to be queued in the background instead.
+    pub fn demote(&mut self, piece: u32) -> bool {
+        match self.pieces.get(piece as usize) {
+            Some(PieceState::Wanted(lane)) if *lane < Lane::Background => {
+                self.replace(piece, PieceState::Wanted(Lane::Background));
+                true
+            }
+            Some(PieceState::Unheld(_)) => {
+                self.set_aside(piece, Lane::Background);
+                false
+            }
+            _ => false,
+        }
+    }
+
+    /// Takes a piece out of the queues until a holder appears.
+    pub fn set_aside(&mut self, piece: u32, lane: Lane) {
+        self.replace(piece, PieceState::Unheld(lane));
+        self.unheld[lane as usize].insert(piece);
+        self.spans.iter_mut().for_each(|spans| spans.is_unheld([piece]));
+    }
+
+    /// Puts a piece back when it was set aside; returns the lane to queue it in.
+    pub fn take_back(&mut self, piece: u32) -> Option<Lane> {
+        let PieceState::Unheld(lane) = *self.pieces.get(piece as usize)? else { return None };
+        self.replace(piece, PieceState::Wanted(lane));
+        Some(lane)
+    }
+
+    /// Pieces that were set aside and that `holder` has, in background order.
+    pub fn unheld_of(&self, holder: ParentId) -> Vec<u32> {
+        let Some(bits) = self.holders.get(&holder) else { return Vec::new() };
+        let mut held: Vec<u32> =
+            self.unheld.iter().flatten().copied().filter(|piece| bits.get(*piece)).collect();
+        held.sort_by_cached_key(|piece| self.order.place(*piece));
+        held
+    }
+
+    pub fn is_unheld(&self, piece: u32) -> bool {
+        matches!(self.pieces.get(piece as usize), Some(PieceState::Unheld(_)))
+    }
+
+    /// True when a piece is neither here nor with any parent.
+    pub fn is_nowhere(&self, piece: u32) -> bool {
+        self.pieces.get(piece as usize) != Some(&PieceState::Present) && !self.is_held(piece)
+    }
+
+    pub fn has_bulk(&self) -> bool {
+        !self.bulk.is_empty()
+    }
+
+    /// True when no node among the parents holds the piece.
+    pub fn is_new(&self, piece: u32) -> bool {
+        // Other peers name pieces, too, and may have another table.
+        self.copies.get(piece as usize).is_none_or(|copies| *copies == 0)
+    }
+
+    pub fn holders_of(&self, piece: u32) -> Vec<ParentId> {
+        self.holders.iter().filter(|(_, bits)| bits.get(piece)).map(|(id, _)| *id).collect()
+    }
+
+    /// True when any parent holds the piece.
+    pub fn is_held(&self, piece: u32) -> bool {
+        !self.is_new(piece) || self.holders.values().any(|bits| bits.get(piece))
+    }
+
+    /// The rarest of the next pieces that a parent holds and that wait in this lane: what many hold can be had later.
+    pub fn next_of(
+        &mut self,
+        parent: ParentId,
+        lane: Lane,
+        fits: impl Fn(&Self, u32) -> bool,
+    ) -> Option<u32> {
+        let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.order.piece(parent.0));
+        let bits = self.holders.get(&parent)?;
+        let (mut found, mut looks, mut next) = (Vec::new(), 0, start);
+        for range in self.bulk.around(start).take(MOST_BLOCKS) {
+            next = range.start;
+            while found.len() < CANDIDATES
+                && looks < MOST_LOOKS
+                && let Some(piece) = self.bulk.next_held(bits, next..range.end)
+            {
+                looks += 1;
+                next = piece + 1;
+                found.extend((self.waits_in(piece, lane) && fits(self, piece)).then_some(piece));
+            }
+            if found.len() >= CANDIDATES || looks >= MOST_LOOKS {
+                break;
+            }
+            next = range.end;
+        }
+        self.cursors.insert(parent, next);
+        found.into_iter().min_by_key(|piece| self.copies[*piece as usize])
+    }
+
+    /// True when a piece that no parent holds is wanted in this lane or a more urgent one.
+    pub fn has_unheld(&self, least: Lane) -> bool {
+        self.unheld[..=least as usize].iter().any(|unheld| !unheld.is_empty())
+    }
+
+    /// The only way in which a piece changes its state.
+    pub fn replace(&mut self, piece: u32, state: PieceState) -> PieceState {
+        let before = std::mem::replace(&mut self.pieces[piece as usize], state);
+        if let PieceState::Unheld(lane) = before {
+            self.unheld[lane as usize].remove(&piece);
+        }
+        let is_bulk = |state| matches!(state, PieceState::Wanted(Lane::Preheat | Lane::Background));
+        match (is_bulk(before), is_bulk(state)) {
+            (false, true) => self.bulk.set(piece),
+            (true, false) => self.bulk.clear(piece),
+            _ => {}
+        }
+        before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_order_comes_to_each_piece_once_and_knows_its_place() {
+        for len in [1, 2, 3, 12, 97, 800] {
+            for rotation in [0, 1, 7 << 32, u64::MAX, 0x1234_5678_9abc_def0] {
+                let order = Walk::new(rotation, len);
+                let pieces: Vec<u32> = (0..len).map(|place| order.piece(place)).collect();
+                let all: BTreeSet<u32> = pieces.iter().copied().collect();
+                assert_eq!(all.len() as u32, len, "{order:?}");
+                assert!((0..).zip(&pieces).all(|(place, piece)| order.place(*piece) == place), "{order:?}");
+            }
+        }
+    }
+}

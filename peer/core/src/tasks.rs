@@ -1,0 +1,65 @@
+use std::collections::{BTreeMap, HashMap};
+
+use d7y_types::TaskId;
+
+use crate::pieces::Pieces;
+
+/// A task's number within a planner: a queue of a million pieces holds this instead of a digest. Not used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct TaskNumber(u32);
+
+/// The tasks that a planner knows.
+#[derive(Debug, Default)]
+pub(crate) struct Tasks {
+    ids: HashMap<TaskId, TaskNumber>,
+    states: BTreeMap<TaskNumber, (TaskId, Pieces)>,
+    next: u32,
+}
+
+impl Tasks {
+    /// Adds a task unless it is known.
+    pub fn add(&mut self, key: TaskId, make: impl FnOnce() -> Pieces) {
+        self.ids.entry(key).or_insert_with(|| {
+            let id = TaskNumber(self.next);
+            self.next += 1;
+            self.states.insert(id, (key, make()));
+            id
+        });
+    }
+
+    pub fn remove(&mut self, key: TaskId) {
+        if let Some(id) = self.ids.remove(&key) {
+            self.states.remove(&id);
+        }
+    }
+
+    pub fn id(&self, key: TaskId) -> Option<TaskNumber> {
+        self.ids.get(&key).copied()
+    }
+
+    pub fn get(&self, key: TaskId) -> Option<&Pieces> {
+        self.states.get(&self.id(key)?).map(|(_, state)| state)
+    }
+
+    pub fn get_mut(&mut self, key: TaskId) -> Option<(TaskNumber, &mut Pieces)> {
+        let id = self.id(key)?;
+        self.by_id(id).map(|(_, state)| (id, state))
+    }
+
+    pub fn by_id(&mut self, id: TaskNumber) -> Option<(TaskId, &mut Pieces)> {
+        self.states.get_mut(&id).map(|(key, state)| (*key, state))
+    }
+
+    /// Tasks of which something is wanted that nobody waits for.
+    pub fn ids_with_bulk(&self) -> Vec<TaskNumber> {
+        self.states.iter().filter(|(_, (_, state))| state.has_bulk()).map(|(id, _)| *id).collect()
+    }
+
+    pub fn ids_with_spans(&self) -> Vec<TaskNumber> {
+        self.states.iter().filter(|(_, (_, state))| state.spans.is_some()).map(|(id, _)| *id).collect()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Pieces> {
+        self.states.values_mut().map(|(_, state)| state)
+    }
+}

@@ -1,0 +1,278 @@
+//! Back to source: the peer that reads an origin again, and its moment.
+
+use crate::play;
+
+#[test]
+fn the_leases_holder_is_asked_after_a_second_and_less_and_less_often() {
+    play(
+        "node
+        0 ms scheduler names lease node-1
+        0 ms node-1 has 0 to 0
+        0 ms me has the table
+        0 ms me reads 3
+        until 990 ms never asks node-1 to read
+        by 1300 ms asks node-1 to read 3
+        until 39000 ms never reads the origin
+        at most 8 times asks node-1 to read",
+    );
+}
+
+#[test]
+fn a_node_reads_for_itself_when_the_leases_holder_never_does() {
+    play(
+        "node
+        0 ms scheduler names lease node-1
+        0 ms node-1 has 0 to 0
+        0 ms me has the table
+        0 ms me reads 3
+        by 61000 ms reads the origin from 3
+        by 61000 ms serves 3",
+    );
+}
+
+#[test]
+fn a_node_that_alone_does_not_reach_the_holder_reads_once_the_scheduler_has_had_its_say() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 is cut off
+        0 ms me has the table
+        0 ms me reads 3
+        by 1300 ms asks seed-0 to read
+        until 5000 ms never reads the origin
+        by 5500 ms serves 3",
+    );
+}
+
+#[test]
+fn it_does_not_when_others_have_the_same_trouble() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 is cut off
+        0 ms me has the table
+        0 ms me reads 3
+        4500 ms node-1 has 0 to 0
+        4500 ms scheduler names lease node-1
+        by 7000 ms asks node-1 to read 3
+        until 30000 ms never reads the origin",
+    );
+}
+
+#[test]
+fn nor_when_the_scheduler_is_out_of_reach_as_well() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 is cut off
+        0 ms me has the table
+        0 ms me reads 3
+        500 ms scheduler stops
+        until 39000 ms never reads the origin
+        by 60000 ms serves 3",
+    );
+}
+
+#[test]
+fn without_a_scheduler_seeds_are_asked_in_turn_and_then_the_node_reads() {
+    play(
+        "node
+        0 ms seeds are seed-0 seed-1
+        0 ms seed-0 dies
+        0 ms seed-1 dies
+        0 ms me has the table
+        0 ms me reads 3
+        by 2000 ms asks seed-0 to read
+        by 3000 ms asks seed-1 to read
+        until 9900 ms never reads the origin
+        by 15000 ms serves 3",
+    );
+}
+
+#[test]
+fn a_seed_that_is_asked_and_knows_nobody_reads_at_once() {
+    play(
+        "seed
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 100 ms agrees
+        by 110 ms reads the origin from 3 to 16",
+    );
+}
+
+#[test]
+fn a_seed_that_is_asked_takes_from_parents_what_they_have_and_reads_the_rest() {
+    play(
+        "seed
+        0 ms scheduler names node-2 lease me
+        0 ms node-2 has 8 to 16
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 200 ms gets
+        by 1000 ms reads the origin from 3 to 8",
+    );
+}
+
+#[test]
+fn a_seed_whose_parents_have_all_reads_nothing() {
+    play(
+        "seed
+        0 ms scheduler names node-2
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 200 ms lets go
+        until 60000 ms never reads the origin",
+    );
+}
+
+#[test]
+fn a_holder_that_is_doubted_looks_at_its_disk_now_and_then() {
+    play(
+        "seed
+        0 ms me has all
+        100 ms node-1 asks for 3
+        by 100 ms rechecks
+        5000 ms node-2 asks for 3
+        9000 ms node-3 asks for 3
+        until 10000 ms never rechecks
+        11000 ms node-1 asks for 3
+        by 11000 ms rechecks",
+    );
+}
+
+#[test]
+fn a_node_does_not_read_for_another_while_somebody_has_all() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms me has the table
+        0 ms me reads 0
+        100 ms node-1 asks for 3
+        by 100 ms declines",
+    );
+}
+
+#[test]
+fn a_seed_whose_origin_did_not_help_says_so_to_the_next_asker() {
+    play(
+        "seed
+        0 ms origin answers 404
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 110 ms reads the origin
+        2000 ms node-2 asks for 3
+        by 2000 ms declines
+        at most 1 times reads the origin",
+    );
+}
+
+#[test]
+fn the_origin_is_not_read_for_readers_that_have_left() {
+    play(
+        "node
+        0 ms scheduler names lease me
+        0 ms me has the table
+        0 ms me reads 3
+        400 ms me gives up reading
+        until 100000 ms never reads the origin",
+    );
+}
+
+#[test]
+fn a_preheat_is_no_reason_to_wait_for_earlier_failures() {
+    play(
+        "node
+        0 ms scheduler names lease me
+        0 ms origin answers 503
+        0 ms me has the table
+        0 ms me reads 3
+        100000 ms me gives up reading
+        at most 4 times reads the origin
+        101000 ms origin answers well
+        101000 ms me preheats
+        by 104000 ms lets go",
+    );
+}
+
+/// Counted from its beginning, all nodes of a long preheat would take themselves for alone as soon as a holder is missing.
+#[test]
+fn a_long_preheat_counts_its_wait_from_the_last_thing_that_came() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms node-1 has 0 to 0
+        0 ms me has the table
+        0 ms me preheats
+        0 ms me evicts
+        100000 ms scheduler names lease node-1
+        100000 ms me has the table
+        100000 ms me wants all
+        until 139000 ms never reads the origin",
+    );
+}
+
+#[test]
+fn the_next_holder_of_the_lease_is_asked_at_once_however_long_the_last_one_was_silent() {
+    play(
+        "node
+        0 ms scheduler names lease node-1
+        0 ms node-1 dies
+        0 ms node-2 has 0 to 0
+        0 ms me has the table
+        0 ms me reads 3
+        5000 ms scheduler names lease node-2
+        by 5300 ms asks node-2 to read 3",
+    );
+}
+
+/// It read the origin again and again, kept the lease, and the containers of all nodes waited in vain.
+#[test]
+fn a_seed_without_room_gives_the_lease_up() {
+    play(
+        "seed
+        0 ms scheduler names lease me
+        0 ms me has no room
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 110 ms reads the origin
+        by 110 ms resigns
+        1000 ms node-1 asks for 3
+        by 1000 ms declines
+        at most 1 times resigns",
+    );
+}
+
+/// Its early looks had backed off beyond its turn.
+#[test]
+fn the_leases_holder_reads_at_its_turn_however_often_it_has_looked_before() {
+    play(
+        "node
+        0 ms scheduler names node-1 lease me
+        0 ms node-1 has 0 to 0
+        0 ms me has the table
+        0 ms me reads 3
+        600 ms node-1 has 9 to 10
+        600 ms me reads 9
+        until 3000 ms never reads the origin
+        by 3500 ms reads the origin",
+    );
+}
+
+/// Each node of the half without scheduler and seed read the layer.
+#[test]
+fn nodes_that_have_lost_scheduler_and_seed_ask_the_first_among_themselves() {
+    play(
+        "node
+        0 ms scheduler names node-1 node-2 node-3 node-4
+        0 ms node-1 has 0 to 1
+        0 ms node-2 has 0 to 1
+        0 ms node-3 has 0 to 1
+        0 ms node-4 has 0 to 1
+        0 ms me has the table
+        0 ms me reads 0
+        100 ms scheduler dies
+        100 ms me reads 3
+        by 1500 ms asks
+        until 39000 ms never reads the origin",
+    );
+}

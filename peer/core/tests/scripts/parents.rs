@@ -1,0 +1,146 @@
+//! Links, readers and the end of a task.
+
+use crate::play;
+
+#[test]
+fn a_parent_that_was_killed_is_dialled_again_and_serves() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms me has the table
+        0 ms me reads 0
+        5000 ms seed-0 dies
+        5000 ms me reads 9
+        by 5000 ms dials seed-0
+        5300 ms seed-0 recovers
+        by 6300 ms serves 9
+        at most 0 times reads the origin",
+    );
+}
+
+#[test]
+fn a_parent_that_does_not_know_the_task_yet_is_asked_again() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms node-1 has no table
+        0 ms me has the table
+        0 ms me preheats
+        until 400 ms never gets
+        400 ms node-1 has 0 to 0
+        700 ms node-1 has 5 to 6
+        by 700 ms gets 5 from node-1",
+    );
+}
+
+#[test]
+fn seeds_that_become_known_later_are_parents_too() {
+    play(
+        "node
+        0 ms me has the table
+        0 ms me reads 3
+        500 ms seeds are seed-0
+        by 505 ms serves 3",
+    );
+}
+
+#[test]
+fn the_schedulers_word_takes_no_seed_away() {
+    play(
+        "node
+        0 ms seeds are seed-0
+        0 ms scheduler names node-1
+        0 ms node-1 has 0 to 2
+        0 ms me has the table
+        0 ms me reads 0
+        100 ms scheduler names node-2
+        100 ms node-2 has 0 to 2
+        200 ms me reads 12
+        by 205 ms gets 12 from seed-0",
+    );
+}
+
+#[test]
+fn parents_outlast_the_scheduler() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms me has the table
+        0 ms me reads 0
+        100 ms scheduler dies
+        2000 ms node-1 dies
+        2100 ms node-1 recovers
+        5000 ms me reads 12
+        by 5005 ms serves 12",
+    );
+}
+
+#[test]
+fn a_parent_that_only_lies_is_left_and_complained_of() {
+    play(
+        "node
+        0 ms scheduler names node-1 seed-0
+        0 ms node-1 lies
+        0 ms seed-0 has 0 to 0
+        0 ms me has the table
+        0 ms me preheats
+        by 100 ms complains of node-1
+        by 100 ms drops node-1
+        until 500000 ms never dials node-1",
+    );
+}
+
+#[test]
+fn a_parent_that_drips_keeps_no_reader_waiting() {
+    play(
+        "node
+        0 ms scheduler names node-1 seed-0
+        0 ms node-1 drips
+        0 ms me has the table
+        0 ms me reads 3
+        by 600 ms serves 3
+        700 ms me reads 12
+        by 705 ms serves 12",
+    );
+}
+
+#[test]
+fn a_whole_task_is_let_go_at_once_and_its_parents_are_forgotten() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms me has the table
+        0 ms me preheats
+        by 50 ms lets go
+        by 50 ms forgets the task
+        until 60000 ms never asks",
+    );
+}
+
+#[test]
+fn a_piece_that_the_disk_loses_right_afterwards_is_fetched_at_once() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms me has the table
+        0 ms me preheats
+        by 50 ms lets go
+        60 ms me has the table
+        60 ms me reads 3
+        by 65 ms serves 3",
+    );
+}
+
+#[test]
+fn readers_of_an_evicted_task_ask_again() {
+    play(
+        "node
+        0 ms scheduler names nobody
+        0 ms me has the table
+        0 ms me reads 3
+        100 ms me evicts
+        by 100 ms dismisses 3
+        by 100 ms forgets the task
+        until 100000 ms never reads the origin",
+    );
+}

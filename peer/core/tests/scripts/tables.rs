@@ -1,0 +1,187 @@
+//! Openings: the waits for scheduler and seeds, and the choice of the peer that reads.
+
+use crate::play;
+
+#[test]
+fn a_node_without_a_cluster_reads_at_once() {
+    play(
+        "node
+        0 ms me opens
+        by 0 ms reads the origin with 3 tries",
+    );
+}
+
+#[test]
+fn a_silent_scheduler_is_waited_for_a_second_and_then_the_seeds_are_asked() {
+    play(
+        "node
+        0 ms seeds are seed-0
+        0 ms scheduler names node-1
+        0 ms scheduler stops
+        0 ms me opens
+        until 999 ms never asks seed-0
+        by 1000 ms asks seed-0 for the table",
+    );
+}
+
+#[test]
+fn a_slow_scheduler_sends_nobody_to_the_origin_before_time() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms scheduler stops
+        0 ms me opens
+        until 9900 ms never reads the origin
+        by 12500 ms reads the origin",
+    );
+}
+
+#[test]
+fn seeds_say_their_ids_before_one_of_them_is_chosen() {
+    play(
+        "node
+        0 ms seeds may be seed-0
+        0 ms me opens
+        until 300 ms never asks seed-0
+        300 ms seeds are seed-0
+        by 300 ms asks seed-0 for the table",
+    );
+}
+
+#[test]
+fn a_new_word_of_the_scheduler_ends_the_pause_between_two_rounds() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms node-1 has no table
+        0 ms me opens
+        5000 ms scheduler names node-2
+        by 5005 ms has the table
+        at most 10 times asks node-1",
+    );
+}
+
+#[test]
+fn a_restarted_schedulers_earlier_word_does_not_count() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms node-1 has no table
+        0 ms me opens
+        2000 ms scheduler stops
+        2000 ms scheduler restarts
+        at most 5 times asks node-1
+        until 8000 ms never reads the origin
+        at most 5 times asks node-1",
+    );
+}
+
+#[test]
+fn a_refusal_of_the_peer_that_reads_for_all_is_told_and_anothers_is_not() {
+    play(
+        "node
+        0 ms scheduler names node-1 seed-0
+        0 ms node-1 says away
+        0 ms seed-0 says 404
+        0 ms me opens
+        by 20 ms gives up with NotFound
+        at most 1 times tells that it is declined",
+    );
+}
+
+#[test]
+fn a_seeds_lack_of_credentials_sends_the_node_to_the_origin() {
+    play(
+        "node
+        0 ms scheduler names reader seed-0
+        0 ms seed-0 says 401
+        0 ms me opens
+        by 10 ms tells that it is declined
+        by 10 ms reads the origin with 3 tries",
+    );
+}
+
+#[test]
+fn a_node_does_not_ride_out_a_sick_registry_and_a_seed_not_for_ever() {
+    for (role, gives_up) in [("node", "by 5 ms"), ("seed", "by 33000 ms")] {
+        play(&format!(
+            "{role}\n0 ms origin answers 503\n0 ms me opens\n{gives_up} gives up with Unavailable"
+        ));
+    }
+}
+
+#[test]
+fn the_plan_of_an_evicted_task_is_not_that_of_its_next_opening() {
+    play(
+        "node
+        0 ms scheduler names node-1
+        0 ms me has the table
+        0 ms me reads 0
+        100 ms scheduler stops
+        200 ms me opens
+        by 200 ms lets go
+        until 1100 ms never asks node-1",
+    );
+}
+
+#[test]
+fn holders_are_told_to_an_inquirer_and_forgotten() {
+    play(
+        "node
+        0 ms seeds are seed-0
+        0 ms scheduler names node-1
+        0 ms me inquires
+        by 1 ms knows node-1 seed-0
+        by 1 ms forgets the task",
+    );
+}
+
+/// Each node read the layer for itself, beside a seed that was well.
+#[test]
+fn a_seed_whose_way_to_the_origin_is_sick_is_followed_by_the_next_seed_and_not_by_all_nodes() {
+    for word in ["401", "badly", "misnamed"] {
+        play(&format!(
+            "node
+            0 ms seeds are seed-0 seed-1
+            0 ms scheduler names reader seed-0
+            0 ms seed-0 says {word}
+            0 ms me opens
+            by 20 ms asks seed-1 for the table
+            by 20 ms has the table
+            at most 0 times reads the origin"
+        ));
+    }
+}
+
+#[test]
+fn a_second_opinion_is_asked_once_and_counts_as_no_second_refusal() {
+    for second in ["says 401", "dies"] {
+        play(&format!(
+            "node
+            0 ms seeds are seed-0 seed-1 seed-2
+            0 ms scheduler names reader seed-0
+            0 ms seed-0 says 401
+            0 ms seed-1 {second}
+            0 ms seed-2 {second}
+            0 ms me opens
+            by 20 ms reads the origin
+            at most 1 times tells that it is declined"
+        ));
+    }
+}
+
+/// The scheduler had not named it yet at the first complaint; there was no second one, and all nodes read the origin.
+#[test]
+fn a_liar_is_complained_of_for_as_long_as_it_is_named() {
+    play(
+        "node
+        0 ms scheduler names reader seed-0
+        0 ms seed-0 lies
+        0 ms me opens
+        by 5 ms complains of seed-0
+        by 200 ms complains of seed-0
+        300 ms scheduler names reader seed-1
+        by 310 ms has the table
+        at most 1 times asks seed-0",
+    );
+}

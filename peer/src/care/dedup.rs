@@ -1,0 +1,61 @@
+//! Takes the chunks that other layers of this node hold, where nobody waits for them. Layers take turns, and the disk rests for as
+//! long as it has worked.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use d7y_store::{Layer, StoreError};
+
+use crate::engine::entry::Engine;
+use crate::engine::failure::chain;
+
+/// Chunks taken in one turn, some 4 MiB.
+const TURN_CHUNKS: usize = 64;
+
+/// Runs for as long as the peer does.
+pub async fn run(engine: Arc<Engine>) {
+    let mut line: VecDeque<(Weak<Layer>, Vec<u32>)> = VecDeque::new();
+    loop {
+        for layer in engine.dedup.take_due().iter().filter_map(Weak::upgrade) {
+            line.retain(|(known, _)| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(&layer)));
+            // Backwards: the next ones are taken from the end.
+            line.push_back((Arc::downgrade(&layer), layer.with_duplicates().into_iter().rev().collect()));
+        }
+        let Some((waiting, mut left)) = line.pop_front() else {
+            engine.dedup.more_due().await;
+            continue;
+        };
+        let Some(layer) = waiting.upgrade().filter(|layer| engine.store.holds(layer)) else { continue };
+        let began = Instant::now();
+        // After a failure readers still find the chunks where they are.
+        if take(&engine, &layer, left.split_off(left.len().saturating_sub(TURN_CHUNKS))).await {
+            match left.is_empty() {
+                true => finish(&engine, layer).await,
+                false => line.push_back((waiting, left)),
+            }
+        }
+        tokio::time::sleep(began.elapsed()).await;
+    }
+}
+
+async fn take(engine: &Engine, layer: &Arc<Layer>, numbers: Vec<u32>) -> bool {
+    let (store, to) = (engine.store.clone(), layer.clone());
+    let take =
+        move || numbers.into_iter().rev().try_for_each(|number| store.take_duplicate(&to, number).map(drop));
+    match tokio::task::spawn_blocking(take).await {
+        Ok(Ok(())) | Err(_) => true,
+        Ok(Err(StoreError::Full(_))) => false,
+        Ok(Err(error)) => {
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "chunks cannot be taken from other layers");
+            false
+        }
+    }
+}
+
+async fn finish(engine: &Engine, layer: Arc<Layer>) {
+    tracing::debug!(layer = %layer.digest(), bytes = layer.reused_bytes(), "took from other layers what they had");
+    engine.haves.announce_all(&layer);
+    // Some were not there after all, perhaps.
+    engine.fetcher.recount(layer, true).await;
+}

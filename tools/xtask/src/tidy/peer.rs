@@ -1,0 +1,182 @@
+//! The peer's house: decisions in the core, policy in one file, kinds of content in their rooms, and words that a stranger can read.
+
+use std::collections::BTreeMap;
+
+use super::sources::Tree;
+
+const CORE: &str = "peer/core/src/";
+const POLICY: &str = "peer/core/src/policy.rs";
+const ENGINE: &str = "peer/src/engine/";
+/// The one file of the engine that sleeps, between two tries to reach a parent.
+const DIALLING: &str = "peer/src/engine/fetch/links.rs";
+/// The rooms that tell one kind of content from another; the client is the other end of a front.
+const KNOW_KINDS: [&str; 4] = ["peer/src/engine/content/", "peer/src/front/", "peer/client/", "peer/origin/"];
+/// Beginnings of a doc comment that a stranger reads twice.
+const NO_NOUNS: [&str; 11] =
+    ["What", "Whatever", "Who", "Whoever", "Whom", "Whose", "Where", "How", "Whether", "Which", "Why"];
+/// The docs of configuration keys are those of the reference page, and answer an operator's questions.
+const KEYS: [&str; 2] = ["peer/src/config", "peer/origin/src/config.rs"];
+/// Lines of tests for a hundred of code, without comments: of the core by itself, and of all of the peer with `tests/swarm`
+/// and `tests/sim`. They may only grow.
+const TESTS: [(&[&str], usize); 2] = [(&["peer/core/"], 100), (&["peer/", "tests/swarm/", "tests/sim/"], 65)];
+
+/// A check of one line of a file that is no test: the fault, if there is one.
+type Rule = fn(path: &str, line: &str) -> Option<&'static str>;
+
+const RULES: [Rule; 5] = [impure, policy, sleep, kind, tuple];
+
+pub fn check(tree: &Tree) -> Vec<String> {
+    let files = tree
+        .with_extension("rs")
+        .filter(|(path, _)| path.starts_with("peer/") && !path.contains("/examples/"));
+    let code: Vec<_> = files.map(|(path, text)| (path, split(path, text).0)).collect();
+    let mut faults: Vec<_> = code.iter().flat_map(|(path, text)| of_file(path, text)).collect();
+    faults.extend(namesakes(&code));
+    faults.extend(TESTS.iter().filter_map(|(places, least)| {
+        let share = test_share(tree, places);
+        (share < *least)
+            .then(|| format!("{places:?} have {share} lines of tests for 100 of code, and not {least}"))
+    }));
+    faults
+}
+
+/// The code of a file, and its tests.
+fn split<'a>(path: &str, text: &'a str) -> (&'a str, &'a str) {
+    let is_test = path.starts_with("tests/") || path.contains("/tests") || path.contains("/testing");
+    if is_test { ("", text) } else { text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((text, "")) }
+}
+
+fn of_file(path: &str, code: &str) -> Vec<String> {
+    let (mut faults, mut is_in_doc) = (Vec::new(), false);
+    for (number, line) in (1..).zip(code.lines().map(str::trim)) {
+        let doc = line.strip_prefix("///").or(line.strip_prefix("//!"));
+        let first = doc.filter(|_| !is_in_doc && !KEYS.iter().any(|keys| path.starts_with(keys)));
+        let is_no_noun =
+            first.and_then(|doc| doc.split_whitespace().next()).is_some_and(|word| NO_NOUNS.contains(&word));
+        is_in_doc = doc.is_some();
+        let broken = RULES.iter().filter(|_| !line.starts_with("//")).filter_map(|rule| rule(path, line));
+        let broken = broken.chain(is_no_noun.then_some("a doc comment begins with its noun"));
+        faults.extend(broken.map(|rule| format!("{path}:{number}: {rule}")));
+    }
+    faults
+}
+
+fn impure(path: &str, line: &str) -> Option<&'static str> {
+    let words =
+        ["Instant", "SystemTime", "SocketAddr", "std::net", "std::fs", "std::io", "std::thread", "println!"];
+    (path.starts_with(CORE) && words.iter().any(|word| line.contains(word)))
+        .then_some("the core has no clock, socket, file or log")
+}
+
+fn policy(path: &str, line: &str) -> Option<&'static str> {
+    let (name, rest) = line.split_once("const ")?.1.split_once(": ")?;
+    if name.len() < 2 || !name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_') {
+        return None;
+    }
+    let is_wait = rest.split('=').next().is_some_and(|kind| kind.contains("Duration"));
+    let is_carried_out = path.starts_with(ENGINE) || path.starts_with("peer/src/jobs/");
+    let is_misplaced = match path.starts_with(CORE) {
+        true => path != POLICY,
+        false => is_carried_out && is_wait && !name.ends_with("_TIMEOUT") && !name.ends_with("_EVERY"),
+    };
+    is_misplaced.then_some("policy belongs into peer/core/src/policy.rs; the engine has only …_TIMEOUT, and …_EVERY for its looks")
+}
+
+fn sleep(path: &str, line: &str) -> Option<&'static str> {
+    let sleeps = line.contains("sleep(") || line.contains("sleep_until(");
+    (sleeps && path.starts_with(ENGINE) && path != DIALLING)
+        .then_some("the engine sleeps only to dial; a wait is a timer of the core")
+}
+
+fn kind(path: &str, line: &str) -> Option<&'static str> {
+    let names = ["LayerRef", "Content::Layer", "Content::File"].iter().any(|name| line.contains(name));
+    (names && !KNOW_KINDS.iter().any(|room| path.starts_with(room)))
+        .then_some("only content, origins and fronts know the kinds of content; ask `Content` for a property")
+}
+
+fn tuple(_: &str, line: &str) -> Option<&'static str> {
+    let is_pattern = |before: &str| {
+        let names = before.rsplit_once('(').map_or("", |(_, names)| names);
+        names.contains(',') && names.chars().all(|c| c.is_ascii_lowercase() || "_, ".contains(c))
+    };
+    let is_parameter = line.contains("fn ") || line.starts_with('(');
+    (is_parameter && line.match_indices("): ").any(|(at, _)| is_pattern(&line[..at])))
+        .then_some("a tuple hides arguments")
+}
+
+/// Names of types that three files have.
+fn namesakes(code: &[(&str, &str)]) -> Vec<String> {
+    let mut by_name = BTreeMap::<&str, Vec<&str>>::new();
+    for (path, text) in code {
+        let items = text.lines().map(|line| {
+            line.strip_prefix("pub").map_or(line, |rest| rest.split_once(' ').map_or(rest, |(_, item)| item))
+        });
+        let types = items.filter_map(|item| {
+            ["struct ", "enum ", "type ", "trait "].iter().find_map(|word| item.strip_prefix(word))
+        });
+        for name in types.filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric()).next()) {
+            by_name.entry(name).or_default().push(path);
+        }
+    }
+    let shared = by_name.into_iter().filter(|(_, paths)| paths.len() > 2);
+    shared
+        .map(|(name, paths)| {
+            format!("{name} is a type in each of {}: a word stands for one thing", paths.join(", "))
+        })
+        .collect()
+}
+
+fn test_share(tree: &Tree, places: &[&str]) -> usize {
+    let count = |text: &str| {
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+    };
+    let files = tree.with_extension("rs").filter(|(path, _)| {
+        places.iter().any(|place| path.starts_with(place)) && !path.contains("/examples/")
+    });
+    let parts = files.map(|(path, text)| split(path, text));
+    let (code, tests) =
+        parts.fold((0, 0), |(code, tests), part| (code + count(part.0), tests + count(part.1)));
+    tests * 100 / code.max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_rule_finds_its_fault_and_no_other() {
+        let (engine, core) = ("peer/src/engine/a.rs", "peer/core/src/a.rs");
+        for (path, text, faults) in [
+            (engine, "const CONNECT_TIMEOUT: Duration = X;\n    pub const LOOK_EVERY: Duration = X;", 0),
+            (engine, "const MOST: usize = 3; // Duration\nconst fn wait(pause: Duration) {}", 0),
+            (engine, "fn all<const N: usize>(pauses: [Duration; N]) {}", 0),
+            (engine, "const PATIENCE: Duration = X;\npub const AFTER: [Duration; 4] = [", 2),
+            (core, "const MOST: usize = 3;\nlet now = Instant::now();", 2),
+            (POLICY, "pub const MOST: usize = 3;", 0),
+            (engine, "tokio::time::sleep(pause).await;\n// sleep(pause)", 1),
+            (DIALLING, "tokio::time::sleep(pause).await;", 0),
+            (engine, "matches!(content, Content::File(_))\nfn f(layer: &LayerRef)", 2),
+            ("peer/src/front/get.rs", "Content::File(file)", 0),
+            (engine, "fn f(&self, (one, other): (u8, u8))\n    (mut body, to): Pair,", 2),
+            (engine, "let (one, other): (u8, u8) = pair;\nfn f(pairs: &[(u8, u8)])", 0),
+            (engine, "/// Whom to ask.\nfn f() {}\n/// The parents.\n/// Who is dead is none.", 1),
+        ] {
+            assert_eq!(of_file(path, text).len(), faults, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_type_may_have_one_namesake() {
+        let code = [("a", "pub struct Pace {"), ("b", "enum Pace<T> {"), ("c", "pub(crate) type Pace = u8;")];
+        assert_eq!((namesakes(&code[..2]).len(), namesakes(&code).len()), (0, 1));
+    }
+
+    #[test]
+    fn tests_are_counted_wherever_they_stand() {
+        let tree = Tree::of(&[
+            ("a/src/x.rs", "one\n// no\ntwo\n#[cfg(test)]\nmod tests {\n}"),
+            ("a/tests/y.rs", "one\n\ntwo"),
+        ]);
+        assert_eq!(test_share(&tree, &["a/"]), 150);
+    }
+}
