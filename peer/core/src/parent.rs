@@ -196,7 +196,14 @@ impl Parent {
         now.since(*self.silent_since.get_or_insert(now)) >= limit
     }
 
-    /// The parent said something, if only that it has nothing.
+    /// It is not silent. But readers gain nothing by that, and what it owes them stays late.
+    pub fn announced(&mut self) {
+        let late_since = self.late_since.filter(|_| self.is_urgent());
+        self.answered();
+        self.late_since = late_since;
+    }
+
+    /// The parent answered, if only that it has nothing.
     pub fn answered(&mut self) {
         (self.late_since, self.silent_since, self.owes_a_word) = (None, None, false);
     }

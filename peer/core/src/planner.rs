@@ -193,7 +193,13 @@ impl Planner {
         }
     }
 
-    /// The parent has said something, whatever becomes of it.
+    /// The parent has said what it holds, which answers no request.
+    pub fn announced(&mut self, parent: ParentId) {
+        self.unanswered = None;
+        self.parents.entry(parent).and_modify(Parent::announced);
+    }
+
+    /// The parent has answered a request, whatever becomes of it.
     pub fn heard(&mut self, parent: ParentId) {
         self.unanswered = None;
         self.parents.entry(parent).and_modify(Parent::answered);

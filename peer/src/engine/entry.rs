@@ -226,6 +226,15 @@ impl Engine {
 
     async fn lead(self: Arc<Self>, content: Content, reporter: Reporter) {
         let (began, task) = (Instant::now(), content.task());
+        // Another opening may have ended since the store was asked.
+        let fits = |known: &Arc<Layer>| {
+            content.accepts(known.content_digest())
+                && content.is_of_kind(known.reference())
+                && self.shown.is_by(known, &content)
+        };
+        if let Some(known) = self.store.layer(task).filter(fits) {
+            return self.openings.end(task, &reporter, Outcome::Ready(known));
+        }
         // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
         // peers that wait for each other read nothing.
         self.cluster.announce(task, State::None);

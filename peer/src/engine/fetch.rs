@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_image::Chunk;
 use d7y_peer_core::{Action, Bits, Core, Event, Headway, Layout, Order, Parent, ReaderId, Seeds, TaskEvent};
@@ -25,6 +26,7 @@ use crate::engine::slots::Slot;
 
 /// Commands that are applied before anything is asked for: parents that never stop must not keep everybody else waiting.
 const MAX_BATCH: usize = 4096;
+const TICKS_IN_A_ROW: usize = 3;
 
 pub struct FetchLoop {
     context: FetchContext,
@@ -91,7 +93,7 @@ impl FetchLoop {
         seeds.mark_changed();
         let mut batch = Vec::new();
         loop {
-            let wake = self.core.wake(clock::now());
+            let wake = if self.is_to_tick { Duration::ZERO } else { self.core.wake(clock::now()) };
             let have_seeds_changed = tokio::select! {
                 biased;
                 Ok(()) = seeds.changed() => true,
@@ -106,8 +108,9 @@ impl FetchLoop {
         }
     }
 
+    /// A tick may cause events, which want another one. Commands do not wait for more than a few.
     fn tick(&mut self) {
-        loop {
+        for _ in 0..TICKS_IN_A_ROW {
             self.is_to_tick = false;
             self.core.apply(Event::Tick, clock::now()).into_iter().for_each(|action| self.carry_out(action));
             if !self.is_to_tick {

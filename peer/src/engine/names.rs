@@ -78,7 +78,7 @@ mod tests {
         };
         assert_eq!(registries(at("gone")), ["in use", "gone"]);
         assert_eq!(registries(at("new")), ["in use", "gone", "new"]);
-        (0..9).for_each(|number| note(at(&number.to_string())));
+        (0..9).for_each(|number| _ = note(at(&number.to_string())));
         assert_eq!(registries(at("8")).len(), MAX_NAMES);
     }
 

@@ -149,7 +149,8 @@ async fn open_within_share(
 ) -> Result<openings::Open, OpenFailure> {
     let task = content.task();
     let share = engine.openings.share_of(address);
-    if share.is_none() && !engine.openings.is_running(task) && engine.store.layer(task).is_none() {
+    let is_here = || engine.store.layer(task).is_some() || engine.store.is_in_segment(task);
+    if share.is_none() && !engine.openings.is_running(task) && !is_here() {
         let problem = "this peer opens too many layers for the asker's address already; try again";
         return Err(OpenFailure::new(FailureCode::Unavailable, problem));
     }

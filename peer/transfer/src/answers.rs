@@ -3,7 +3,9 @@ use std::collections::HashMap;
 use bytes::{Bytes, BytesMut};
 use d7y_types::{PackId, is_address};
 
-use crate::codec::{Header, Kind, MAX_BINDS, PIECES_ONLY, SUPPLIED, WireError};
+use crate::codec::{
+    Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, WireError,
+};
 use crate::haves::decode_runs;
 use crate::provider::{Opened, SEAL_BYTES};
 
@@ -11,6 +13,8 @@ use crate::provider::{Opened, SEAL_BYTES};
 const MAX_INDEX_BYTES: usize = 128 << 20;
 /// The bits of 8 million chunks; an index of [`MAX_INDEX_BYTES`] describes at most 3.3 million.
 const MAX_HOLDING_BYTES: usize = 1 << 20;
+/// Of all Holdings that are under way on one connection.
+const MAX_UNFINISHED_BYTES: usize = 16 << 20;
 
 /// A parent's word on a fetching connection.
 #[derive(Debug)]
@@ -43,6 +47,7 @@ pub enum Event {
 pub(crate) struct Questions {
     by_pack: HashMap<PackId, u32>,
     streams: Vec<Stream>,
+    unfinished_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -135,6 +140,7 @@ impl Questions {
             Kind::Have => Ok(Some(Event::Have { pack, numbers: decode_runs(&payload)? })),
             Kind::Holding if payload.is_empty() => {
                 let bits = std::mem::take(&mut stream.holding);
+                self.unfinished_bytes -= bits.len();
                 // A layer that is unknown there now may be asked about again.
                 stream.asked_to_bind = !bits.is_empty();
                 Ok(Some(Event::Holding { pack, bits }))
@@ -142,7 +148,11 @@ impl Questions {
             Kind::Holding if stream.holding.len() + payload.len() > MAX_HOLDING_BYTES => {
                 Err(WireError::Protocol("more bits than any layer has"))
             }
+            Kind::Holding if self.unfinished_bytes + payload.len() > MAX_UNFINISHED_BYTES => {
+                Err(WireError::Protocol("too many holdings without an end"))
+            }
             Kind::Holding => {
+                self.unfinished_bytes += payload.len();
                 stream.holding.extend_from_slice(&payload);
                 Ok(None)
             }
@@ -187,6 +197,9 @@ impl OpenAnswers {
                 Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),
                 None => Err(WireError::Protocol("not a seal")),
             },
+            Kind::Following if payload.len() > MAX_REQUEST_BYTES as usize => {
+                Err(WireError::Protocol("a list of peers over the limit"))
+            }
             Kind::Following => match serde_json::from_slice(&payload) {
                 Ok(peers) => Ok(Some(Opened::Following(peers))),
                 Err(_) => Err(WireError::Protocol("not a list of peers")),
@@ -207,6 +220,9 @@ impl OpenAnswers {
                 Ok(None)
             }
             Kind::IndexEnd => Ok(Some(Opened::Index(std::mem::take(&mut self.index).freeze()))),
+            Kind::Failed if payload.len() > MAX_MESSAGE_BYTES => {
+                Err(WireError::Protocol("a failure's message over the limit"))
+            }
             Kind::Failed => {
                 let message = String::from_utf8_lossy(&payload).into_owned();
                 Ok(Some(Opened::Failed { code: header.failure(), message }))

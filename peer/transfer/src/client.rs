@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
-    GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, WireError, encode_numbers, encode_numbers_for, frame,
-    read_frame,
+    GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, PART_BYTES, WireError, encode_numbers, encode_numbers_for,
+    frame, read_frame,
 };
 use crate::connection::{read_hello, send, send_hello};
 use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
@@ -212,14 +212,19 @@ impl OpenStream {
         &self.peer_id
     }
 
-    /// The next chunk or sign of life, or the outcome. `idle` bounds the silence in between; after an error, or when cancelled, the
+    /// The next chunk or sign of life, or the outcome. `idle` bounds the time until then, or until the next full part of an index; after an error, or when cancelled, the
     /// stream is of no more use.
     pub async fn next(&mut self, idle: Duration) -> Result<Opened, ClientError> {
+        let mut deadline = Instant::now() + idle;
         loop {
-            let read = tokio::time::timeout(idle, self.take_frame()).await;
+            let read = tokio::time::timeout_at(deadline, self.take_frame()).await;
             let wire = |error| ClientError::Wire(self.address.clone(), error);
             let (header, payload) =
                 read.map_err(|_| ClientError::Timeout(self.address.clone()))?.map_err(wire)?;
+            // Other frames that complete nothing could come for ever.
+            if header.kind == Kind::Index && payload.len() >= PART_BYTES {
+                deadline = Instant::now() + idle;
+            }
             if let Some(opened) = self.answers.answer(header, payload).map_err(wire)? {
                 return Ok(opened);
             }

@@ -12,6 +12,8 @@ pub const MAX_REQUEST_BYTES: u32 = 16 << 10;
 pub(crate) const GET_BATCH: usize = 1024;
 /// Layers that one connection may bind.
 pub(crate) const MAX_BINDS: usize = 4096;
+/// More of a failure's message than this helps nobody.
+pub(crate) const MAX_MESSAGE_BYTES: usize = 4096;
 pub(crate) const HEADER_BYTES: usize = 16;
 pub(crate) const PROTOCOL_VERSION: u32 = 3;
 /// An index and the bits of a Holding travel in parts of this size.

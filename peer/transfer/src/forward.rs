@@ -6,15 +6,13 @@ use bytes::Bytes;
 use d7y_types::Lane;
 use tokio::sync::mpsc;
 
-use crate::codec::{Header, Kind, PART_BYTES, PIECES_ONLY, SUPPLIED, WireError};
+use crate::codec::{Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUPPLIED, WireError};
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
 use crate::provider::{Feed, Opening, next_status};
 
 /// The stream of a connection that opens a task.
 const OPENED: u32 = 0;
-/// More of a failure's message than this helps nobody.
-const MAX_MESSAGE_BYTES: usize = 4096;
 
 /// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
 pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> Result<(), WireError> {

@@ -28,18 +28,18 @@
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
-//! | 19 Failed | server | UTF-8 sentence; `number` is a [`FailureCode`] |
+//! | 19 Failed | server | UTF-8 sentence of at most 4 KiB; `number` is a [`FailureCode`] |
 //! | 20 Frame | server | the frame of chunk `number` |
 //! | 21 Missing | server | empty: chunk `number` is not here |
 //! | 22 Holding | server | a part of the bits of all chunks that are here; `number` is its first byte; an empty part is the last |
 //! | 23 Have | server | chunks that came since, as runs: first number and count, u32 each; no count is 0, and together they are at most 1024 |
 //! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it |
-//! | 25 Following | server | JSON array of peer ids: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
+//! | 25 Following | server | JSON array of peer ids, at most 16 KiB: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
 //! | 26 Seal | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
 //! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame, unless `number` is 1: then that peer has the pieces, and the index comes from here. Only to a client that named its `relay` |
 //!
 //! A Holding without bits says that the layer is unknown, or known with another chunk table; the client may bind the same stream again. A later Holding
-//! replaces the first: the server sends one when it has more haves than the connection takes.
+//! replaces the first: the server sends one when it has more haves than the connection takes. Of a pack that is bound to several streams, haves come on the newest.
 //!
 //! Within a connection a server sends demand before prefetch before preheat before background. A demand waits for what is in the
 //! socket's send buffer and for one batch of about 256 KiB that is being written. Staged chunks go in the background

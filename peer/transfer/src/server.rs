@@ -7,7 +7,7 @@ use bytes::Bytes;
 use d7y_identity::{Component, Identity};
 use d7y_types::{Caller, Lane, PackId, advertised};
 use tokio::io::BufReader;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::{Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
@@ -157,6 +157,7 @@ impl<P: Provider> Server<P> {
             undecided,
             lanes,
             binds: HashMap::new(),
+            announcers: HashMap::new(),
             requests: 0,
             tasks: JoinSet::new(),
             closing,
@@ -207,6 +208,8 @@ struct Connection<P> {
     undecided: Option<Undecided>,
     lanes: Lanes,
     binds: HashMap<u32, Bound>,
+    /// The task that sends the haves of a pack: on its newest stream alone.
+    announcers: HashMap<PackId, AbortHandle>,
     /// Requests for chunks so far.
     requests: u64,
     tasks: JoinSet<()>,
@@ -323,7 +326,9 @@ impl<P: Provider> Connection<P> {
         if let Some(holding) = holding {
             let sender =
                 HaveSender { provider: self.provider.clone(), lanes: self.lanes.clone(), stream, pack };
-            self.tasks.spawn(sender.forward(holding.haves));
+            let announcer = self.tasks.spawn(sender.forward(holding.haves));
+            self.announcers.insert(pack, announcer).inspect(AbortHandle::abort);
+            while self.tasks.try_join_next().is_some() {}
         }
         Ok(sent)
     }

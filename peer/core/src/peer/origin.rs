@@ -52,9 +52,11 @@ enum Stage {
     /// The next read of a span says whether reading alone helps, if one ends by then.
     ReadingSpans(Moment),
     AwaitingSlot,
-    /// `is_part`: only the pieces that no parent holds.
     Reading {
+        /// Only the pieces that no parent holds.
         is_part: bool,
+        /// Nothing of it is kept, and the lease is given up.
+        has_resigned: bool,
     },
 }
 
@@ -111,6 +113,9 @@ impl Core {
         };
         if let Some(failure) = self.cases.refusal(id, self.now) {
             return Err(failure);
+        }
+        if let Some(Run { stage: Stage::Reading { has_resigned: true, .. }, .. }) = self.runs.get(&id) {
+            return refuse("this peer has no room for it");
         }
         if self.role == Role::Node && self.directory.is_held_by_somebody(id) {
             return refuse("this node does not have all of it either");
@@ -231,21 +236,25 @@ impl Core {
         let last = (0..len).rev().take_while(|_| is_asked).find(|piece| self.planner.is_nowhere(id, *piece));
         let wanted = self.first_wanted(id).unwrap_or(0)..last.map_or(len, |last| last + 1);
         self.actions.push(Action::ReadOrigin(id, wanted));
-        self.enter(id, Stage::Reading { is_part: last.is_some() });
+        self.enter(id, Stage::Reading { is_part: last.is_some(), has_resigned: false });
     }
 
     pub(super) fn origin_read(&mut self, id: TaskId, outcome: Result<(), OpenFailure>, stock: Stock) {
-        let Some(Run { stage: Stage::Reading { is_part }, .. }) = self.runs.get(&id) else { return };
-        let unfinished = if *is_part { End::Helped } else { End::Partly };
+        let Some(Run { stage: Stage::Reading { is_part, has_resigned }, .. }) = self.runs.get(&id) else {
+            return;
+        };
+        let unfinished = if *is_part && !has_resigned { End::Helped } else { End::Partly };
         self.actions.extend(outcome.is_err().then_some(Action::Resign(id)));
         self.end_run(id, outcome.map(|()| if stock.is_whole { End::Whole } else { unfinished }));
     }
 
     /// The disk has refused a piece. Other peers gain nothing by a read of which nothing is kept.
     pub(super) fn lacks_room(&mut self, id: TaskId) {
-        if let Some(Run { reason: Reason::Asked, stage: Stage::Reading { .. }, .. }) = self.runs.get(&id) {
+        if let Some(Run { reason: Reason::Asked, stage: Stage::Reading { has_resigned, .. }, .. }) =
+            self.runs.get_mut(&id)
+            && !std::mem::replace(has_resigned, true)
+        {
             self.actions.push(Action::Resign(id));
-            self.end_run(id, Ok(End::Partly));
         }
     }
 

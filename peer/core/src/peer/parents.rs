@@ -48,7 +48,7 @@ impl Core {
             _ if !self.connected.contains_key(&link) => {}
             LinkEvent::Heard => self.planner.heard(link),
             LinkEvent::Holds(id, bits) => {
-                self.planner.heard(link);
+                self.planner.announced(link);
                 let Some(task) = self.tasks.get_mut(&id) else { return };
                 // It may know the task when it is asked again.
                 if bits.is_none() {
@@ -57,7 +57,7 @@ impl Core {
                 self.planner.set_holding(id, link, bits.unwrap_or_else(|| Bits::new(task.len)));
             }
             LinkEvent::Have(id, pieces) => {
-                self.planner.heard(link);
+                self.planner.announced(link);
                 self.planner.add_holding(id, link, pieces);
             }
             LinkEvent::Missing(id, piece) => {

@@ -8,6 +8,7 @@ use crate::directory::Inquiry;
 use crate::event::Headway;
 use crate::opening::{Opening, Refusal, Sign, Step};
 use crate::plan::Parent;
+use crate::policy::RELAY_COUNTS;
 
 #[derive(Debug)]
 pub(super) struct Search {
@@ -32,6 +33,8 @@ struct Asking {
     parent: Parent,
     is_supplied: bool,
     is_left: bool,
+    /// The next look at a parent that was reached: it may talk without ever giving a sign of life.
+    look_at: Option<Moment>,
 }
 
 impl Core {
@@ -53,7 +56,10 @@ impl Core {
                 self.searches.remove(&id);
                 self.forget_unless_needed(id);
             }
-            (Headway::Reached, Stage::Asking(asking)) => opening.reached(&asking.parent, now),
+            (Headway::Reached, Stage::Asking(asking)) => {
+                opening.reached(&asking.parent, now);
+                self.look_at_parent(id);
+            }
             (Headway::Sign(sign), Stage::Asking(asking)) => {
                 let orders = asking.sign(opening, sign, now);
                 self.actions.extend(orders.map(|order| Action::Opening(id, order)));
@@ -86,6 +92,9 @@ impl Core {
             Some(Stage::Paused(until) | Stage::RidingOut(until)) if self.now >= *until => {
                 self.inquire_anew(id)
             }
+            Some(Stage::Asking(Asking { look_at: Some(at), .. })) if self.now >= *at => {
+                self.look_at_parent(id)
+            }
             Some(Stage::Inquiring(inquiry)) => {
                 if let Some(plan) = self.plan(id, *inquiry)
                     && let Some(search) = self.searches.get_mut(&id)
@@ -111,6 +120,15 @@ impl Core {
         }
     }
 
+    fn look_at_parent(&mut self, id: TaskId) {
+        let (now, next) = (self.now, self.after(id, RELAY_COUNTS));
+        let Some(Search { opening, stage: Stage::Asking(asking) }) = self.searches.get_mut(&id) else {
+            return;
+        };
+        asking.look_at = Some(next);
+        self.actions.extend(asking.leave(opening, now).map(|order| Action::Opening(id, order)));
+    }
+
     fn inquire_anew(&mut self, id: TaskId) {
         let inquiry = self.ask_scheduler(id);
         self.searches.entry(id).and_modify(|search| search.stage = Stage::Inquiring(inquiry));
@@ -120,7 +138,8 @@ impl Core {
     fn take_step(&mut self, id: TaskId, step: Step) {
         match step {
             Step::Ask(parent) => {
-                let asking = Asking { parent: parent.clone(), is_supplied: false, is_left: false };
+                let asking =
+                    Asking { parent: parent.clone(), is_supplied: false, is_left: false, look_at: None };
                 self.order(id, Order::Ask(parent), Stage::Asking(asking));
             }
             Step::Read { replies, is_shared } => {
@@ -148,9 +167,13 @@ impl Asking {
         sign: Sign,
         now: Moment,
     ) -> impl Iterator<Item = Order> + use<> {
-        let first = |is_so: bool, was_so: &mut bool| is_so && !std::mem::replace(was_so, true);
-        let supplied = first(opening.sign(&self.parent, sign, now), &mut self.is_supplied);
-        let left = first(opening.gets_nowhere(&self.parent, now), &mut self.is_left);
-        supplied.then_some(Order::Supplied).into_iter().chain(left.then_some(Order::Leave))
+        let is_first =
+            opening.sign(&self.parent, sign, now) && !std::mem::replace(&mut self.is_supplied, true);
+        is_first.then_some(Order::Supplied).into_iter().chain(self.leave(opening, now))
+    }
+
+    fn leave(&mut self, opening: &Opening, now: Moment) -> Option<Order> {
+        let is_first = opening.gets_nowhere(&self.parent, now) && !std::mem::replace(&mut self.is_left, true);
+        is_first.then_some(Order::Leave)
     }
 }

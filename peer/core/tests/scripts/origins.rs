@@ -276,3 +276,20 @@ fn nodes_that_have_lost_scheduler_and_seed_ask_the_first_among_themselves() {
         until 39000 ms never reads the origin",
     );
 }
+
+#[test]
+fn a_read_of_which_nothing_is_kept_is_not_begun_again_beside_itself() {
+    play(
+        "seed
+        0 ms scheduler names lease me
+        0 ms origin takes 60000 ms
+        0 ms me has no room
+        0 ms me has the table
+        100 ms node-1 asks for 3
+        by 110 ms resigns
+        30000 ms node-1 asks for 3
+        by 30000 ms declines
+        until 59000 ms never reads the origin
+        at most 1 times reads the origin",
+    );
+}

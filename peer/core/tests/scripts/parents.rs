@@ -144,3 +144,17 @@ fn readers_of_an_evicted_task_ask_again() {
         until 100000 ms never reads the origin",
     );
 }
+
+#[test]
+fn a_holder_that_talks_and_never_delivers_is_left() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 withholds
+        0 ms seed-0 says nonsense
+        0 ms me has the table
+        0 ms me reads 3
+        by 10300 ms complains of seed-0
+        by 10300 ms drops seed-0",
+    );
+}

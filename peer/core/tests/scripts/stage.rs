@@ -34,6 +34,8 @@ pub struct Stage {
     is_wanted: bool,
     /// The origin's answer, if it is no good one.
     origin: Option<OpenFailure>,
+    /// From its first piece to its end.
+    read_takes: Duration,
     here: BTreeSet<u32>,
     is_full: bool,
     /// A preheat waits since then.
@@ -77,6 +79,7 @@ impl Stage {
             is_wanted: false,
             is_full: false,
             origin,
+            read_takes: Duration::ZERO,
             here,
             awaited,
             readers,
@@ -94,6 +97,7 @@ impl Stage {
             ["seeds", "may", "be", ref names @ ..] => self.name_seeds(names, false),
             ["origin", "answers", "well"] => self.origin = None,
             ["origin", "answers", word] => self.origin = Some(failure(word)),
+            ["origin", "takes", ms, "ms"] => self.read_takes = Duration::from_millis(ms.parse().unwrap()),
             [name, "has", "no", "table"] => self.actor(name).holds = None,
             [name, "has", from, "to", end] => self.holds(name, from.parse().unwrap()..end.parse().unwrap()),
             [name, "rots", "at", piece] => self.actor(name).rotten = piece.parse().ok(),

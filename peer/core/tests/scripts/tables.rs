@@ -185,3 +185,15 @@ fn a_liar_is_complained_of_for_as_long_as_it_is_named() {
         at most 1 times asks seed-0",
     );
 }
+
+#[test]
+fn a_parent_that_talks_without_a_sign_of_life_is_left() {
+    play(
+        "node
+        0 ms seeds are seed-0
+        0 ms seed-0 says nonsense
+        0 ms me opens
+        by 611000 ms leaves its parent
+        by 612000 ms reads the origin",
+    );
+}

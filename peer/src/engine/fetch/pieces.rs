@@ -30,11 +30,13 @@ impl FetchLoop {
             Said::Have { pack, numbers } if self.entry_of(pack).is_some() => {
                 LinkEvent::Have(pack.layer, numbers)
             }
-            Said::Holding { pack, bits } => self.entry_of(pack).map_or(LinkEvent::Heard, |entry| {
+            Said::Holding { pack, bits } => {
+                let Some(entry) = self.entry_of(pack) else { return };
                 LinkEvent::Holds(pack.layer, Bits::from_bytes(bits, entry.layer.chunk_count()))
-            }),
+            }
+            Said::Have { .. } => return,
             // Asked before the task went, or came with another table.
-            _ => LinkEvent::Heard,
+            Said::Missing { .. } | Said::TakenBack => LinkEvent::Heard,
         };
         self.feed(Event::Link(link, event));
     }

@@ -3,7 +3,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 use crate::fake::{Fake, Fetching, LIMIT, PACK, PATIENCE, me, reference, start, within};
-use crate::raw::{self, BIND, CREDIT, FRAME, GET, HAVE, HELLO, HOLDING, MISSING, OPEN, VERSION};
+use crate::raw::{self, BIND, CREDIT, FOLLOWING, FRAME, GET, HAVE, HELLO, HOLDING, MISSING, OPEN, VERSION};
 use crate::wires::{Endpoint, Over, accept, on_both_wires};
 
 on_both_wires!(
@@ -14,6 +14,7 @@ on_both_wires!(
     parents_that_break_the_rules_are_left,
     openings_that_break_the_rules_are_left,
     greetings_that_fail_say_why,
+    a_pack_that_is_bound_again_is_announced_once,
 );
 
 async fn clients_that_break_the_rules_are_cut_off(over: Over) {
@@ -204,6 +205,11 @@ async fn openings_that_break_the_rules_are_left(over: Over) {
         ("noise", b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()),
         ("a staged chunk shorter than its record", raw::message(16, 0, [0, 0], &[0; 39])),
         ("an index over the limit", part.repeat(129)),
+        (
+            "a long list of peers",
+            raw::message(FOLLOWING, 0, [0, 0], format!("[\"{}\"]", "a".repeat(16 << 10)).as_bytes()),
+        ),
+        ("a long failure", raw::message(raw::FAILED, 0, [0, 0], &[b'a'; 4097])),
         ("a frame", raw::message(FRAME, 0, [0, 0], b"data")),
     ];
     for (what, bytes) in cases {
@@ -240,4 +246,37 @@ async fn a_parent_that_is_or_falls_silent_is_left() {
     let opened = stream.next(LIMIT).await;
     assert!(matches!(opened, Err(ClientError::Timeout(_))), "{opened:?}");
     assert_eq!(began.elapsed(), 2 * LIMIT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_that_complete_nothing_are_no_sign_of_life() {
+    for chatter in [raw::message(MISSING, 0, [0, 0], b""), raw::message(raw::INDEX, 0, [0, 0], b"x")] {
+        let (mut listener, address) = Over::Memory.listen().await;
+        tokio::spawn(async move {
+            let mut socket = accept(&mut listener).await;
+            socket.write_all(&raw::hello()).await.unwrap();
+            while socket.write_all(&chatter).await.is_ok() {
+                tokio::time::sleep(LIMIT / 3).await;
+            }
+        });
+        let mut stream = OpenStream::connect(address, &me(), &reference(), PATIENCE).await.unwrap();
+        let opened = within(stream.next(LIMIT)).await;
+        assert!(matches!(opened, Err(ClientError::Timeout(_))), "{opened:?}");
+    }
+}
+
+async fn a_pack_that_is_bound_again_is_announced_once(over: Over) {
+    let fake = Fake::new(3);
+    let server = start(over, &fake, ServerLimits::default()).await;
+    let mut socket = raw::greeted(&server.address).await;
+    for stream in 0..50 {
+        socket.write_all(&raw::message(BIND, 0, [stream, 0], &raw::pack(PACK))).await.unwrap();
+    }
+    within(fake.asked_holdings.subscribe().wait_for(|asked| *asked == 50)).await.unwrap();
+    within(async {
+        while fake.haves.receiver_count() > 1 {
+            tokio::time::sleep(LIMIT / 1000).await;
+        }
+    })
+    .await;
 }

@@ -56,7 +56,7 @@ impl Stage {
                 pieces
                     .filter(|_| outcome.is_ok())
                     .for_each(|piece| self.cue(SOON, Cue::Piece(piece, None, Arrival::Kept)));
-                self.cue(SOON, Cue::OriginRead(outcome));
+                self.cue(SOON + self.read_takes, Cue::OriginRead(outcome));
             }
             Action::Tell(wanted) => {
                 self.say(format!("tells {} of {}", self.links[&wanted.parent], wanted.pieces[0]))
@@ -96,7 +96,7 @@ impl Stage {
     fn get(&mut self, link: ParentId, piece: u32) {
         let name = self.links[&link].clone();
         self.say(format!("gets {piece} from {name}"));
-        let Actor { condition, rotten, .. } = self.actor(&name).clone();
+        let Actor { condition, rotten, says, .. } = self.actor(&name).clone();
         let arrival = if condition == Condition::Lying || rotten == Some(piece) {
             Arrival::Rejected
         } else {
@@ -109,6 +109,12 @@ impl Stage {
             Condition::Denying => {
                 for event in [LinkEvent::Missing(TASK, piece), LinkEvent::Have(TASK, vec![piece])] {
                     self.cue(SOON, Cue::Event(Event::Link(link, event)));
+                }
+            }
+            Condition::Withholding if says.as_deref() == Some("nonsense") => {
+                for second in 0..60 {
+                    let nothing = Event::Link(link, LinkEvent::Have(TASK, Vec::new()));
+                    self.cue(Duration::from_millis(second * 1000 + 500), Cue::Event(nothing));
                 }
             }
             _ => {}
@@ -151,6 +157,8 @@ impl Stage {
         match says.as_deref() {
             _ if self.silence_of(name).is_some() => self.refuse(SOON, Refusal::Broken(failure("away"))),
             _ if condition == Condition::Lying => self.refuse(SOON, Refusal::Lied(failure("away"))),
+            // Of which the engine tells the core nothing.
+            Some("nonsense") => {}
             Some(word @ ("working" | "supplied")) => {
                 self.cue(Duration::from_secs(1), Cue::Opening(name.to_owned()));
                 self.tell(TaskEvent::Opening(Headway::Sign(if word == "working" {
