@@ -421,3 +421,6 @@ fn is_wildcard(address: &str) -> bool {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.parse::<IpAddr>().is_ok_and(|host| host.is_unspecified()) || host == "*"
 }
+
+#[cfg(test)]
+mod tests;

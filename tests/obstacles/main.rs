@@ -10,6 +10,7 @@ mod frozen;
 mod names;
 mod obstacles;
 mod running;
+mod sick;
 mod signals;
 mod unreachable;
 

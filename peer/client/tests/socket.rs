@@ -1,5 +1,7 @@
 #![cfg(test)]
 
+mod hostile;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Read, Seek, Write};

@@ -150,7 +150,7 @@ impl Proxy {
 }
 
 /// Percent-encoded as in a URL, where a form would have more meanings.
-fn decoded(text: &str) -> Option<String> {
+pub(crate) fn decoded(text: &str) -> Option<String> {
     let form = format!("x={}", text.replace('+', "%2B").replace('&', "%26"));
     url::form_urlencoded::parse(form.as_bytes()).next().map(|(_, value)| value.into_owned())
 }

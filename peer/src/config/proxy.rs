@@ -116,7 +116,10 @@ impl Validate for ProxyConfig {
             }
         }
         for redirect in self.rules.iter().map(|rule| &rule.redirect).filter(|host| !host.is_empty()) {
-            if redirect.contains('@') || redirect.parse::<Authority>().is_err() {
+            // An authority may have any text for a port.
+            let is_host = redirect.parse::<Authority>().is_ok()
+                && url::Url::parse(&format!("http://{redirect}")).is_ok();
+            if redirect.contains('@') || !is_host {
                 faults.push(Fault::new(
                     "rules",
                     "a redirect is host or host:port, without scheme, login and path",

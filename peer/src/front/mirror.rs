@@ -11,7 +11,8 @@ use d7y_origin::{PassedOn, PassthroughRequest};
 use d7y_types::{Content, FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER,
+    WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
@@ -31,7 +32,7 @@ const PASSED: [HeaderName; 7] = [
     CONTENT_DIGEST,
     http::header::ETAG,
     http::header::LINK,
-    http::header::RETRY_AFTER,
+    RETRY_AFTER,
     WWW_AUTHENTICATE,
     HeaderName::from_static("oci-filters-applied"),
 ];
@@ -75,7 +76,7 @@ impl Mirror {
     fn parse(&self, request: &Request<Incoming>) -> Option<(Client, MirrorPath)> {
         let query = request.uri().query().unwrap_or_default();
         let named =
-            query.split('&').find_map(|pair| pair.strip_prefix("ns=")).map(|name| name.replace("%3A", ":"));
+            url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "ns").map(|(_, name)| name);
         let (registry, repository, asked) =
             parse(request.uri().path(), named.as_deref(), &self.config.default_registry)?;
         let authorization = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -141,9 +142,12 @@ impl Mirror {
             }
             _ => {
                 let problem = format!("{} answers {status} for this blob", client.registry);
-                let mut refusal = refuse(status, "DENIED", &problem);
-                let challenge = headers.get_all(WWW_AUTHENTICATE).iter();
-                refusal.headers_mut().extend(challenge.map(|value| (WWW_AUTHENTICATE, value.clone())));
+                let mut refusal = refuse(status, code_of(status), &problem);
+                for name in [WWW_AUTHENTICATE, RETRY_AFTER] {
+                    refusal
+                        .headers_mut()
+                        .extend(headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+                }
                 Err(refusal)
             }
         }
@@ -197,12 +201,22 @@ fn without_registry(query: &str) -> Option<String> {
 }
 
 fn refuse_for(failure: &OpenFailure) -> WebAnswer {
-    let (status, code) = match failure.code {
-        FailureCode::Unauthorized => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
-        FailureCode::NotFound => (StatusCode::NOT_FOUND, "BLOB_UNKNOWN"),
-        _ => (StatusCode::BAD_GATEWAY, "UNKNOWN"),
+    let status = match failure.code {
+        FailureCode::Unauthorized => StatusCode::UNAUTHORIZED,
+        FailureCode::NotFound => StatusCode::NOT_FOUND,
+        _ => StatusCode::BAD_GATEWAY,
     };
-    refuse(status, code, &failure.message)
+    refuse(status, code_of(status), &failure.message)
+}
+
+fn code_of(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::UNAUTHORIZED => "UNAUTHORIZED",
+        StatusCode::FORBIDDEN => "DENIED",
+        StatusCode::NOT_FOUND => "BLOB_UNKNOWN",
+        StatusCode::TOO_MANY_REQUESTS => "TOOMANYREQUESTS",
+        _ => "UNKNOWN",
+    }
 }
 
 mod admission;

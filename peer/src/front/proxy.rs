@@ -104,7 +104,7 @@ impl Proxy {
             Err(why) => why,
         };
         let headers = request.headers_mut();
-        if target.host() != asked.host() {
+        if !target.is_server_of(asked) {
             headers.remove(AUTHORIZATION);
             headers.remove(COOKIE);
         }

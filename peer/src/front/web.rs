@@ -99,11 +99,15 @@ pub fn ranged(asked: &HeaderMap, mut headers: HeaderMap, size: u64) -> (WebAnswe
 /// One range of bytes (RFC 9110, section 14.2); nothing where there is none of it, or more than one is asked for.
 pub fn part_of(wanted: &str, size: u64) -> Option<ByteRange> {
     let (first, last) = wanted.strip_prefix("bytes=")?.split_once('-')?;
-    let range = match (first.trim().parse::<u64>(), last.trim().parse::<u64>()) {
-        (Ok(first), Ok(last)) => first..last.min(size.checked_sub(1)?) + 1,
-        (Ok(first), Err(_)) if last.trim().is_empty() => first..size,
-        (Err(_), Ok(length)) if first.trim().is_empty() => size.saturating_sub(length)..size,
-        _ => return None,
+    // Any number of digits (section 14.1.1).
+    let position = |digits: &str| {
+        digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().unwrap_or(u64::MAX))
+    };
+    let range = match (first.trim(), last.trim()) {
+        ("", "") => return None,
+        (first, "") => position(first)?..size,
+        ("", length) => size.saturating_sub(position(length)?)..size,
+        (first, last) => position(first)?..position(last)?.min(size.checked_sub(1)?) + 1,
     };
     (range.start < range.end).then(|| ByteRange::new(range.start, range.end - range.start))
 }
@@ -147,5 +151,61 @@ mod tests {
             assert_eq!(found, expected, "{wanted}");
         }
         assert_eq!(part_of("bytes=0-", 0), None);
+    }
+
+    /// RFC 9110, section 14.1.1: positions are digits, and any number of them.
+    #[test]
+    fn a_position_is_digits_however_many() {
+        let huge = "9".repeat(30);
+        for (wanted, expected) in [
+            (format!("bytes=90-{}", u64::MAX), Some((90, 10))),
+            (format!("bytes=90-{huge}"), Some((90, 10))),
+            (format!("bytes=-{huge}"), Some((0, 100))),
+            (format!("bytes={huge}-"), None),
+            (format!("bytes={}5-6", "0".repeat(30)), Some((5, 2))),
+            (format!("bytes=0-{huge},5-6"), None),
+            ("bytes=+5-6".into(), None),
+            ("bytes=--5".into(), None),
+            ("bytes=0x5-".into(), None),
+            ("bytes=-".into(), None),
+        ] {
+            assert_eq!(part_of(&wanted, 100).map(|range| (range.offset, range.length)), expected, "{wanted}");
+        }
+    }
+
+    /// RFC 9110, sections 13.1.5, 14.2 and 14.4.
+    #[test]
+    fn a_part_is_given_only_of_the_version_that_the_client_has() {
+        let (modified, later) = ("Thu, 01 Jan 2015 00:00:00 GMT", "Thu, 01 Jan 2015 00:00:01 GMT");
+        let (all, part) = ((200, None, 100), (206, Some("bytes 90-99/100"), 10));
+        for (tag, range, if_range, expected) in [
+            ("\"1\"", "bytes=90-", None, part),
+            ("\"1\"", "bytes=90-", Some("\"1\""), part),
+            ("\"1\"", "bytes=90-", Some(modified), part),
+            ("\"1\"", "bytes=90-", Some(later), all),
+            ("\"1\"", "bytes=90-", Some("1"), all),
+            ("W/\"1\"", "bytes=90-", Some("\"1\""), all),
+            ("W/\"1\"", "bytes=90-", Some("W/\"1\""), all),
+            ("\"1\"", "bytes=0-", None, (206, Some("bytes 0-99/100"), 100)),
+            ("\"1\"", "bytes=100-", None, (416, Some("bytes */100"), 0)),
+            ("\"1\"", "bytes=100-", Some("\"0\""), all),
+            ("\"1\"", "bytes=0-1,5-6", None, all),
+            ("\"1\"", "items=0-1", None, all),
+        ] {
+            let mut asked = HeaderMap::from_iter([(RANGE, value(range))]);
+            asked.extend(if_range.map(|version| (IF_RANGE, value(version))));
+            // The origin was asked for one byte.
+            let said = [
+                (ETAG, tag),
+                (LAST_MODIFIED, modified),
+                (CONTENT_RANGE, "bytes 0-0/100"),
+                (CONTENT_LENGTH, "1"),
+            ];
+            let (answer, bytes) =
+                ranged(&asked, HeaderMap::from_iter(said.map(|(name, text)| (name, value(text)))), 100);
+            let found = (answer.status().as_u16(), text(answer.headers(), CONTENT_RANGE), bytes.length);
+            assert_eq!(found, expected, "{range} if {if_range:?} of {tag}");
+            assert_eq!(answer.headers()[CONTENT_LENGTH], bytes.length.to_string());
+        }
     }
 }

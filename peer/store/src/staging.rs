@@ -159,6 +159,10 @@ impl Staging {
         let device = open(DEVICE)?;
         let there = device.metadata()?.len();
         chunks.truncate(chunks.partition_point(|chunk| chunk.device_range().end() <= there));
+        // Nothing is written for a piece of zeros: bytes left behind these could lie where one belongs, and records could vouch for them.
+        let proven = open(PROVEN)?;
+        proven.set_len((chunks.len() * CHUNK_RECORD_BYTES) as u64)?;
+        device.set_len(chunks.last().map_or(0, |last| last.device_range().end()))?;
         let bytes = chunks.iter().map(|chunk| u64::from(chunk.frame_bytes)).sum();
         let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks, ..Pieces::default() });
         let staging = Self {
@@ -168,7 +172,7 @@ impl Staging {
             device: Some(Arc::new(device)),
             pack: None,
             pieces,
-            proven: Some(open(PROVEN)?),
+            proven: Some(proven),
             is_sound: Mutex::new(false),
             bytes: AtomicU64::new(0),
             total_bytes,

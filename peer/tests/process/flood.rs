@@ -26,7 +26,7 @@ const MOST_GROWTH_KIB: u64 = 64 << 10;
 const FILE: [u8; 4096] = [7; 4096];
 
 #[tokio::test]
-async fn a_flood_of_openings_costs_bounded_memory_and_an_honest_node_is_served_beside_it() {
+async fn c10_a_flood_of_openings_costs_bounded_memory_and_an_honest_node_is_served_beside_it() {
     let openings = std::env::var("D7Y_HOSTILE_OPENINGS").map_or(OPENINGS, |count| count.parse().unwrap());
     let registry = FakeRegistry::start().await;
     let layer = registry.add_blob("app", tar());
@@ -66,6 +66,7 @@ async fn a_flood_of_openings_costs_bounded_memory_and_an_honest_node_is_served_b
     );
     let at_the_seed = seeds_place.path("store/layers").join(layer.task().to_hex());
     assert!(at_the_seed.exists(), "the node had to read the registry itself");
+    assert_eq!(registry.seen().iter().filter(|seen| seen.target.contains("/blobs/")).count(), 1);
     assert!(peak_kib - idle_kib < MOST_GROWTH_KIB, "from {idle_kib} KiB to {peak_kib} KiB");
 }
 

@@ -25,7 +25,7 @@ use crate::addresses::Reach;
 use crate::error::OriginError;
 use crate::file::client::{FileClient, Part};
 use crate::origin::Origin;
-use crate::proxy::Proxies;
+use crate::proxy::{Proxies, decoded};
 use crate::registry::Registries;
 
 /// Headers that are about the connection, or about the part and the version that are asked for: those are not the caller's.
@@ -98,7 +98,9 @@ impl std::fmt::Debug for FileAccess {
 /// # Errors
 /// The text is not an http or https URL with a host.
 pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
-    let bad = || OriginError::Url(text.split('?').next().unwrap_or_default().chars().take(256).collect());
+    // Neither a query nor a login is shown.
+    let shown = text.split('?').next().unwrap_or_default().rsplit('@').next().unwrap_or_default();
+    let bad = || OriginError::Url(shown.chars().take(256).collect());
     let mut url = Url::parse(text).map_err(|_| bad())?;
     if !matches!(url.scheme(), "http" | "https") || !url.has_host() {
         return Err(bad());
@@ -107,6 +109,7 @@ pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
     let login = (!url.username().is_empty() || url.password().is_some()).then(|| {
         use base64::Engine;
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let login = decoded(&login).unwrap_or(login);
         format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
     });
     let cleared = url.set_username("").and_then(|()| url.set_password(None));

@@ -187,10 +187,10 @@ fn one(client: &FileClient) -> FileStreamState {
     FileStreamState::One { patience: client.patience(), connected: None }
 }
 
-/// Asks for the rest of the file.
+/// Asks for the rest of the file, and learns its length where that was not known.
 async fn connect(
     client: &FileClient,
-    version: &FileVersion,
+    version: &mut FileVersion,
     position: u64,
     patience: &mut Patience,
 ) -> Result<Connected, OriginError> {
@@ -199,6 +199,8 @@ async fn connect(
     let fault = ProtocolFault::ContentRange;
     let skip = position.checked_sub(start);
     let skip = skip.ok_or_else(|| OriginError::Protocol { host: reply.host.clone(), fault })?;
+    // A part may be shorter than was asked for (RFC 9110, section 15.3.7): its end is not the file's.
+    version.bytes = version.bytes.or(reply.version().bytes);
     if skip > 0 {
         patience.bear_drips();
     }

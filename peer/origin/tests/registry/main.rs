@@ -6,11 +6,16 @@ mod access;
 mod answers;
 mod blobs;
 mod certs;
+mod files;
+mod forward;
 mod grant;
+mod hub;
 mod image;
 mod proxies;
+mod published;
 mod real;
 mod redirects;
+mod scripted;
 mod tls;
 
 use std::error::Error;

@@ -236,3 +236,6 @@ fn document(body: &Value) -> WebAnswer {
         body.to_string(),
     )
 }
+
+#[cfg(test)]
+mod tests;

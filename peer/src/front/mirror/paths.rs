@@ -16,7 +16,7 @@ pub enum MirrorPath {
 /// `mirror.example/registry.example/app` has it; without one the default is meant.
 pub fn parse(path: &str, named: Option<&str>, default: &str) -> Option<(String, String, MirrorPath)> {
     let rest = path.strip_prefix("/v2")?;
-    let rest = rest.strip_prefix('/').unwrap_or(rest);
+    let rest = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
     if rest.is_empty() {
         return Some((default.to_owned(), String::new(), MirrorPath::Base));
     }
@@ -99,6 +99,25 @@ mod tests {
         ];
         for path in elsewhere.into_iter().chain(none) {
             assert_eq!(other(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_first_part_is_a_registry_only_where_it_can_be_a_host() {
+        for (path, named, expected) in [
+            ("/v2/localhost/app/tags/list", None, Some("localhost app")),
+            ("/v2/registry:5000/app/tags/list", None, Some("registry:5000 app")),
+            ("/v2/docker.io/nginx/tags/list", None, Some("docker.io library/nginx")),
+            ("/v2/nginx/tags/list", Some("docker.io"), Some("docker.io library/nginx")),
+            ("/v2/team/app.js/tags/list", None, Some("default team/app.js")),
+            ("/v2/app.js/tags/list", None, Some("default app.js")),
+            ("/v2/ghcr.io/app/tags/list", Some("proxy.example"), Some("proxy.example ghcr.io/app")),
+            ("/v2/a/manifests/b/tags/list", None, Some("default a/manifests/b")),
+            ("/v2app/tags/list", None, None),
+        ] {
+            let found = parse(path, named, "default")
+                .map(|(registry, repository, _)| format!("{registry} {repository}"));
+            assert_eq!(found.as_deref(), expected, "{path}");
         }
     }
 }

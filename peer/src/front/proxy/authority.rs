@@ -120,3 +120,6 @@ fn valid_for(days: u32, mut params: CertificateParams) -> CertificateParams {
     (params.not_before, params.not_after) = ((now - DAY).into(), (now + DAY * days).into());
     params
 }
+
+#[cfg(test)]
+mod tests;

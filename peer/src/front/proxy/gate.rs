@@ -62,4 +62,26 @@ mod tests {
         let let_in = |ms| (0..99).filter(|_| gate.has_room(began + Duration::from_millis(ms))).count();
         assert_eq!([0, 50, 500, 60_000].map(let_in), [10, 0, 5, 10]);
     }
+
+    /// The example of RFC 7617, section 2.
+    #[test]
+    fn only_the_whole_login_opens_and_only_as_basic() {
+        let login = d7y_chassis::Secret::new("Aladdin:open sesame");
+        let gate = Gate::new(&ProxyConfig { login, ..ProxyConfig::default() }, Instant::now());
+        let basic = |login: &str| format!("Basic {}", BASE64_STANDARD.encode(login));
+        for (header, expected) in [
+            ("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==", true),
+            ("bASIC   QWxhZGRpbjpvcGVuIHNlc2FtZQ==", true),
+            ("Bearer QWxhZGRpbjpvcGVuIHNlc2FtZQ==", false),
+            ("QWxhZGRpbjpvcGVuIHNlc2FtZQ==", false),
+            ("Basic Aladdin:open sesame", false),
+            ("Basic ", false),
+            (&basic("Aladdin:open"), false),
+            (&basic("Aladdin:open sesame!"), false),
+            (&basic("aladdin:open sesame"), false),
+        ] {
+            let headers = HeaderMap::from_iter([(PROXY_AUTHORIZATION, web::value(header))]);
+            assert_eq!(gate.knows(&headers), expected, "{header}");
+        }
+    }
 }

@@ -71,6 +71,13 @@ impl Target {
             .is_some_and(|named| named.url.origin() == self.url.origin())
     }
 
+    /// True when both have one host and port. Where no port is named, that of `useTLS` is the same as that of http.
+    pub fn is_server_of(&self, other: &Self) -> bool {
+        let (one, two) = (&self.url, &other.url);
+        self.host() == other.host()
+            && (one.port() == two.port() || one.port_or_known_default() == two.port_or_known_default())
+    }
+
     /// As rules see it: without the query, and without what spells the same URL in another way.
     fn plain(&self) -> String {
         let (scheme, port) = (self.url.scheme(), &self.url[Position::AfterHost..Position::BeforePath]);
@@ -198,5 +205,78 @@ mod tests {
         let decrypts = |host| rules.decrypts(&target(&format!("https://{host}/")));
         assert_eq!(["a.example", "x.y.b.example"].map(decrypts), [true; 2]);
         assert_eq!(["x.a.example", "b.example", "xb.example", "a.example.evil"].map(decrypts), [false; 4]);
+    }
+
+    #[test]
+    fn a_host_header_is_of_the_target_only_with_its_host_and_port() {
+        for (url, host, expected) in [
+            ("http://files.example/", "FILES.example:80", true),
+            ("https://files.example/", "files.example:443", true),
+            ("http://[::1]:81/", "[0::1]:81", true),
+            ("https://files.example/", "files.example:80", false),
+            ("http://files.example:81/", "files.example", false),
+            ("http://files.example/", "files.example.evil", false),
+            ("http://files.example/", "evil@files.example", false),
+            ("http://files.example/", "files.example/@evil", false),
+            ("http://files.example/", "files.example\\.evil", false),
+            ("http://files.example/", "files.example#.evil", false),
+            ("http://files.example/", "", false),
+        ] {
+            assert_eq!(target(url).is_at(host), expected, "{host} of {url}");
+        }
+    }
+
+    #[test]
+    fn use_tls_alone_leads_to_no_other_server() {
+        let rules = rules(r#"{"rules": [{"regex": "", "useTLS": true}]}"#);
+        for asked in ["http://h/", "http://h:80/", "http://h:443/", "http://h:8443/"].map(target) {
+            let (moved, _) = rules.apply(&Method::GET, &asked, &mut HeaderMap::new());
+            assert!(moved.url.scheme() == "https" && moved.is_server_of(&asked), "{}", asked.url);
+        }
+    }
+
+    #[test]
+    fn no_path_leads_a_request_out_of_its_tunnel() {
+        let tunnel = Target::of(&Method::CONNECT, &"files.example:8443".parse().unwrap()).unwrap();
+        for (path, expected) in [
+            ("//evil.example/a", Some("https://files.example:8443//evil.example/a")),
+            ("/@evil.example?a", Some("https://files.example:8443/@evil.example?a")),
+            ("http://evil.example/a", Some("https://files.example:8443/a")),
+            ("*", None),
+        ] {
+            let asked = tunnel.with_path_of(&path.parse().unwrap()).map(|target| target.uri.to_string());
+            assert_eq!(asked.as_deref(), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn by_default_downloads_are_shared_and_pages_are_not() {
+        let (rules, digest) = (rules("{}"), "0123456789abcdef".repeat(4));
+        for (path, expected) in [
+            ("/pool/a_1%2Bb_all.deb", None),
+            ("/a.tar.gz?Expires=1&Signature=a", None),
+            (&format!("/blobs/sha256:{digest}/data"), None),
+            (&format!("/a.zip?{}", "a".repeat(6000)), None),
+            (&format!("/a.zip?{}", "a".repeat(6144)), Some("odd-url")),
+            (&format!("/login?state={digest}"), Some("no-rule")),
+            (&format!("/commit/{}", &digest[..40]), Some("no-rule")),
+            ("/a.zip/index.html", Some("no-rule")),
+            ("/cabin", Some("no-rule")),
+        ] {
+            let (_, shared) =
+                rules.apply(&Method::GET, &target(&format!("http://h{path}")), &mut HeaderMap::new());
+            assert_eq!(shared.err(), expected.map(Bypass), "{path:.40}");
+        }
+    }
+
+    #[test]
+    fn a_redirect_moves_reads_and_no_writes() {
+        let rules = rules(r#"{"rules": [{"regex": "//old/", "redirect": "new"}]}"#);
+        let host =
+            |method| rules.apply(&method, &target("http://old/a"), &mut HeaderMap::new()).0.host().to_owned();
+        assert_eq!(
+            [Method::GET, Method::HEAD, Method::PUT, Method::POST].map(host),
+            ["new", "new", "old", "old"]
+        );
     }
 }

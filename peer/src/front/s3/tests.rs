@@ -1,5 +1,9 @@
 //! The signatures are the examples of the S3 API reference, "Authenticating Requests".
 
+mod bodies;
+mod requests;
+mod signatures;
+
 use std::time::Duration;
 
 use d7y_chassis::config::Secret;

@@ -1,0 +1,369 @@
+//! Files by their URL. Sections are those of RFC 9110.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use d7y_origin::{FileAccess, FileStream, Origin, OriginConfig, RegistryConfig, file_url};
+use d7y_types::{ByteRange, FileRef, FileVersion};
+
+use crate::scripted::{Asked, MODIFIED, Reply, Script, Server, TAG};
+use crate::{config, content, everything, kind, origin};
+
+pub const BYTES: usize = 100_003;
+pub static FILE: LazyLock<Bytes> = LazyLock::new(|| content(BYTES));
+const SPAN: usize = 4 << 20;
+/// Two spans over one connection, four at once, and a short one.
+static LARGE: LazyLock<Bytes> = LazyLock::new(|| FILE.repeat(6 * SPAN / BYTES + 1).into());
+
+pub fn version(bytes: Option<usize>) -> FileVersion {
+    let bytes = bytes.map(|bytes| bytes as u64);
+    FileVersion { entity_tag: TAG.into(), modified: MODIFIED.into(), bytes, step: None }
+}
+
+pub fn file(asked: &Asked) -> Reply {
+    Reply::file(asked, &FILE)
+}
+
+/// An origin whose configuration names the server.
+pub fn naming(server: &Server) -> Origin {
+    Origin::new(OriginConfig { registries: vec![RegistryConfig::new(&server.host)], ..config() }).unwrap()
+}
+
+/// The number of bytes that came, and the kind of their end. Fails where one is not that of `expected` at its place.
+async fn drain(mut stream: FileStream, expected: &[u8]) -> (usize, String) {
+    let (from, mut outcome) = (stream.position() as usize, Ok(()));
+    let mut at = from;
+    while let Some(next) = stream.next().await {
+        assert!(outcome.is_ok(), "a stream went on after {outcome:?}");
+        outcome = next.map(|bytes| {
+            assert!(!bytes.is_empty() && expected[at..].starts_with(&bytes), "other bytes at {at}");
+            at += bytes.len();
+        });
+        assert_eq!(stream.position(), at as u64);
+    }
+    (at - from, kind(&outcome))
+}
+
+fn open(server: &Server, bytes: Option<usize>, from: usize) -> FileStream {
+    let file = FileRef::new(server.url("/file"), version(bytes));
+    origin().open_file(&file, &FileAccess::default(), from as u64).unwrap()
+}
+
+/// The first answer breaks off after 30,000 bytes.
+fn broken_then(asked: &Asked, then: Reply) -> Reply {
+    if asked.number == 0 { file(asked).chunked().cut(30_000) } else { then }
+}
+
+#[tokio::test]
+async fn the_version_is_what_a_head_says() {
+    let known = version(Some(BYTES));
+    let table: [(&str, Script, FileVersion); 6] = [
+        ("all", file, known.clone()),
+        ("a weak tag (8.8.3)", |it| file(it).with("etag", "W/\"one\""), known.clone()),
+        ("no name", |it| file(it).unnamed(), FileVersion { bytes: known.bytes, ..FileVersion::default() }),
+        ("no length", |it| file(it).chunked(), version(None)),
+        ("the length of the head's own body", |it| file(it).with("content-length", "0"), version(None)),
+        ("busy at first", |it| if it.number < 2 { Reply::status(503) } else { file(it) }, known),
+    ];
+    for (what, script, expected) in table {
+        let server = Server::start(script).await;
+        let found = origin().find_file(&server.url("/file"), &FileAccess::default()).await;
+        assert_eq!(found.unwrap(), expected, "{what}");
+        assert!(server.asked().iter().all(|asked| asked.method == "HEAD"), "{what}");
+    }
+}
+
+#[tokio::test]
+async fn where_a_head_is_refused_one_byte_tells_the_version() {
+    let table: [(u16, Script, Option<usize>); 4] = [
+        (403, file, Some(BYTES)),
+        (405, |_| Reply::whole(&FILE), Some(BYTES)),
+        (501, |it| file(it).with("content-range", "bytes 0-0/*"), None),
+        (400, |it| Reply::file(it, &Bytes::new()), None),
+    ];
+    for (status, get, bytes) in table {
+        let server =
+            Server::start(move |it| if it.method == "HEAD" { Reply::status(status) } else { get(it) }).await;
+        let found = origin().find_file(&server.url("/file"), &FileAccess::default()).await;
+        assert_eq!(found.unwrap(), version(bytes), "{status}");
+        assert_eq!(server.seen("range"), ["-", "bytes=0-0"], "{status}");
+    }
+}
+
+#[tokio::test]
+async fn refusals_are_told_apart_repeated_only_where_that_may_help_and_show_no_query() {
+    for (status, expected, requests) in [
+        (401, "no-access", 1),
+        (403, "no-access", 2),
+        (404, "no-file", 1),
+        (410, "no-file", 1),
+        (451, "refused 451", 1),
+        (429, "rate-limited", 3),
+        (500, "refused 500", 3),
+    ] {
+        let server = Server::start(move |_| Reply::status(status)).await;
+        let found =
+            origin().find_file(&server.url("/file?key=secret"), &FileAccess::default()).await.map(drop);
+        assert_eq!((kind(&found).as_str(), server.asked().len()), (expected, requests), "{status}");
+        assert!(!everything(&found.unwrap_err()).contains("secret"), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn a_read_begins_at_any_byte_whatever_the_origin_makes_of_ranges() {
+    let table: [(&str, Script); 7] = [
+        ("as asked", file),
+        ("ignored (14.2)", |_| Reply::whole(&FILE)),
+        ("chunked", |it| file(it).chunked()),
+        ("ended by the close", |it| file(it).without("content-length")),
+        ("a part with 200", |it| file(it).with_status(200)),
+        ("from a block's beginning", |it| {
+            Reply::part(&FILE, it.range(BYTES).map_or(0, |range| range.start / 4096 * 4096)..BYTES)
+        }),
+        // Weights and archives are stored so: the coding is part of the file (8.4), as for curl.
+        ("said to be compressed", |it| file(it).with("content-encoding", "gzip")),
+    ];
+    for (what, script) in table {
+        for (bytes, from) in [(Some(BYTES), 0), (Some(BYTES), BYTES - 1), (None, 0), (None, 50_001)] {
+            let server = Server::start(script).await;
+            let read = drain(open(&server, bytes, from), &FILE).await;
+            assert_eq!(read, (BYTES - from, "ok".into()), "{what}, {from} of {bytes:?}");
+            let range = if from == 0 { "-".to_owned() } else { format!("bytes={from}-") };
+            assert_eq!(
+                (server.seen("range"), server.seen("accept-encoding")),
+                (vec![range], vec!["identity".into()])
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn nobody_is_asked_for_what_lies_behind_the_last_byte() {
+    let server = Server::start(file).await;
+    assert_eq!(drain(open(&server, Some(BYTES), BYTES), &FILE).await, (0, "ok".into()));
+    assert!(server.asked().is_empty());
+}
+
+#[tokio::test]
+async fn a_read_that_breaks_off_goes_on_where_it_stood() {
+    let table: [(&str, Script); 4] = [
+        ("cut", |it| file(it).cut(30_000)),
+        ("cut between chunks", |it| file(it).chunked().cut(30_000)),
+        ("cut, and then no ranges", |it| Reply::whole(&FILE).cut((it.number + 1) * 30_000)),
+        ("less than was asked for (15.3.7)", |it| {
+            let from = it.range(BYTES).map_or(0, |range| range.start);
+            broken_then(it, Reply::part(&FILE, from..BYTES.min(from + 30_000)))
+        }),
+    ];
+    for (what, script) in table {
+        for bytes in [Some(BYTES), None] {
+            let server = Server::start(script).await;
+            assert_eq!(
+                drain(open(&server, bytes, 0), &FILE).await,
+                (BYTES, "ok".into()),
+                "{what}, {bytes:?}"
+            );
+            // More connections than attempts: each has brought something.
+            assert_eq!(server.seen("range"), ["-", "bytes=30000-", "bytes=60000-", "bytes=90000-"], "{what}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_joined_to_what_came_but_the_rest_of_the_same_version() {
+    let table: [(&str, Script, &str, usize); 9] = [
+        ("another tag", |it| file(it).with("etag", "\"two\""), "changed", 1),
+        ("another date", |it| file(it).with("last-modified", "Mon, 07 Nov 1994 08:49:37 GMT"), "changed", 1),
+        ("longer", |it| Reply::file(it, &FILE.repeat(2).into()).unnamed(), "changed", 1),
+        ("too short for the range", |it| Reply::file(it, &FILE.slice(..30_000)).unnamed(), "changed", 1),
+        ("a page in its place", |_| Reply::new(200, "please log in"), "changed", 1),
+        ("deleted", |_| Reply::status(404), "no-file", 1),
+        ("a gap", |_| Reply::part(&FILE, 30_001..BYTES), "protocol ContentRange", 3),
+        ("a part of no place", |it| file(it).without("content-range"), "protocol ContentRange", 3),
+        ("never more", |it| file(it).cut(0), "truncated", 3),
+    ];
+    for (what, then, expected, attempts) in table {
+        let server = Server::start(move |it| broken_then(it, then(it))).await;
+        assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (30_000, expected.into()), "{what}");
+        assert_eq!(server.asked().len(), 1 + attempts, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_body_without_a_length_of_its_own_is_held_to_that_of_the_version() {
+    let server = Server::start(|_| Reply::whole(&FILE).chunked()).await;
+    let (received, end) = drain(open(&server, Some(BYTES - 1), 0), &FILE).await;
+    assert!(received < BYTES && end == "too-long", "{received} bytes, {end}");
+    assert_eq!(drain(open(&server, Some(BYTES + 1), 0), &FILE).await, (BYTES, "truncated".into()));
+}
+
+#[tokio::test]
+async fn a_large_file_comes_in_order_over_several_connections() {
+    // The third span comes last of four, and only to who asks for them at once; the fourth breaks off.
+    let server = Server::start(|it| match it.range(LARGE.len()).unwrap().start {
+        start if start == 7 + 2 * SPAN => Reply::file(it, &LARGE).after(7),
+        start if start == 7 + 3 * SPAN => Reply::file(it, &LARGE).cut(100),
+        _ => Reply::file(it, &LARGE),
+    })
+    .await;
+    assert_eq!(drain(open(&server, Some(LARGE.len()), 7), &LARGE).await, (LARGE.len() - 7, "ok".into()));
+    let mut ranges: Vec<_> = server.asked().iter().map(|it| it.range(usize::MAX).unwrap()).collect();
+    ranges.sort_by_key(|range| range.start);
+    let mut expected: Vec<_> = (0..7).map(|n| 7 + n * SPAN..LARGE.len().min(7 + (n + 1) * SPAN)).collect();
+    expected.insert(4, 107 + 3 * SPAN..7 + 4 * SPAN);
+    assert_eq!(ranges, expected);
+}
+
+#[tokio::test]
+async fn a_span_that_is_not_given_as_asked() {
+    let table: [(&str, Script, (usize, &str)); 4] = [
+        ("ranges are ignored", |_| Reply::whole(&LARGE), (LARGE.len(), "ok")),
+        ("more than the span", |_| Reply::part(&LARGE, 3 * SPAN..LARGE.len()), (LARGE.len(), "ok")),
+        ("another version", |it| Reply::file(it, &LARGE).with("etag", "\"two\""), (3 * SPAN, "changed")),
+        ("another span", |_| Reply::part(&LARGE, 0..SPAN), (3 * SPAN, "protocol ContentRange")),
+    ];
+    for (what, fourth, (bytes, end)) in table {
+        let server = Server::start(move |it| match it.range(LARGE.len()) {
+            Some(range) if range.start == 3 * SPAN => fourth(it),
+            _ => Reply::file(it, &LARGE),
+        })
+        .await;
+        assert_eq!(drain(open(&server, Some(LARGE.len()), 0), &LARGE).await, (bytes, end.into()), "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_part_is_these_bytes_or_an_error() {
+    let table: [(&str, Script, _, &str); 5] = [
+        ("as asked", file, 10..30_000, "ok"),
+        ("bit by bit", |it| file(it).cut(5000), 10..30_000, "ok"),
+        ("all of it, without ranges", |_| Reply::whole(&FILE), 0..BYTES, "ok"),
+        ("its beginning, without ranges", |_| Reply::whole(&FILE), 0..10, "protocol IgnoresRange"),
+        ("beyond its end", file, BYTES - 1..BYTES + 1, "changed"),
+    ];
+    for (what, script, range, expected) in table {
+        let (server, part) =
+            (Server::start(script).await, ByteRange::new(range.start as u64, range.len() as u64));
+        let (url, access) = (server.url("/file"), FileAccess::default());
+        let read = origin().read_file_part(&url, version(Some(BYTES)), &access, part).await;
+        assert_eq!(kind(&read.map(|bytes| assert!(bytes == FILE[range], "{what}"))), expected, "{what}");
+    }
+}
+
+/// Section 15.4. Another port is another origin (4.3.1).
+#[tokio::test]
+async fn the_callers_headers_follow_redirects_until_one_leaves_the_origin() {
+    for status in [301, 302, 303, 307, 308] {
+        let storage =
+            Server::start(move |it| Reply::redirect(status, it.target.split_once("?to=").unwrap().1)).await;
+        let away = storage.url("/signed?to=");
+        let server = Server::start(move |it| match it.target.as_str() {
+            "/old/file" => Reply::redirect(status, "../new"),
+            "/new" => Reply::redirect(status, &format!("{away}http://{}/back", it.header("host").unwrap())),
+            _ => file(it),
+        })
+        .await;
+        let access = FileAccess::with_headers([("Authorization", "Bearer a"), ("X-Key", "b")]).unwrap();
+        let file = FileRef::new(server.url("/old/file"), version(Some(BYTES)));
+        assert_eq!(
+            drain(origin().open_file(&file, &access, 5).unwrap(), &FILE).await,
+            (BYTES - 5, "ok".into())
+        );
+        assert_eq!(server.seen("authorization"), ["Bearer a", "Bearer a", "-"], "{status}");
+        assert_eq!(server.seen("x-key"), ["b", "b", "-"], "{status}");
+        assert_eq!(
+            ["authorization", "x-key", "range"].map(|name| storage.seen(name).concat()),
+            ["-", "-", "bytes=5-"]
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_signed_url_that_has_expired_is_asked_for_anew() {
+    let storage = Server::start(|it| if it.target == "/0" { Reply::status(403) } else { file(it) }).await;
+    let signed = storage.url("/");
+    let server = Server::start(move |it| Reply::redirect(302, &format!("{signed}{}", it.number))).await;
+    assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (BYTES, "ok".into()));
+}
+
+#[tokio::test]
+async fn redirects_that_are_not_followed() {
+    let table: [(Script, &str, usize); 4] = [
+        (|_| Reply::redirect(302, "/file"), "redirect TooMany", 3 * 11),
+        (|_| Reply::status(302), "redirect Location", 1),
+        (|_| Reply::redirect(302, "file:///etc/passwd"), "redirect Location", 1),
+        (|_| Reply::redirect(302, "http://me:secret@127.0.0.1/"), "redirect Location", 1),
+    ];
+    for (script, expected, requests) in table {
+        let server = Server::start(script).await;
+        assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (0, expected.into()));
+        assert_eq!(server.asked().len(), requests, "{expected}");
+    }
+}
+
+#[tokio::test]
+async fn a_strangers_url_reaches_nothing_of_this_machine_but_what_is_named() {
+    let inner = Server::start(file).await;
+    let to = inner.url("/file");
+    let named =
+        Server::start(move |it| if it.target == "/on" { Reply::redirect(302, &to) } else { file(it) }).await;
+    let origin = naming(&named);
+    for (url, expected) in [
+        (named.url("/file"), "ok"),
+        (named.url("/on"), "address"),
+        (inner.url("/file"), "address"),
+        (inner.url("/file").replace("127.0.0.1", "localhost"), "address"),
+        (inner.url("/file").replace("127.0.0.1", "2130706433"), "address"),
+    ] {
+        assert_eq!(
+            kind(&origin.find_file(&url, &FileAccess::of_stranger()).await.map(drop)),
+            expected,
+            "{url}"
+        );
+    }
+    assert!(inner.asked().is_empty());
+}
+
+#[tokio::test]
+async fn a_file_of_the_proxy_is_taken_only_from_its_url_and_under_its_name() {
+    let table: [(&str, Script, &str); 4] = [
+        ("as it was", file, "ok"),
+        ("its date alone", |it| file(it).without("etag"), "ok"),
+        ("no name", |it| file(it).unnamed(), "changed"),
+        ("moved", |it| if it.number == 0 { Reply::redirect(302, "/moved") } else { file(it) }, "changed"),
+    ];
+    let access = FileAccess::with_headers([("Cookie", "a")]).unwrap();
+    for (what, script, expected) in table {
+        let server = Server::start(script).await;
+        let file = FileRef { is_proxied: true, ..FileRef::new(server.url("/file"), version(Some(BYTES))) };
+        assert_eq!(drain(origin().open_file(&file, &access, 0).unwrap(), &FILE).await.1, "address");
+        assert_eq!(
+            drain(naming(&server).open_file(&file, &access, 0).unwrap(), &FILE).await.1,
+            expected,
+            "{what}"
+        );
+        assert_eq!(server.seen("cookie"), ["-"], "{what}");
+    }
+}
+
+/// RFC 3986, section 3.2.1, and RFC 7617: the escapes are the URL's, not the password's.
+#[test]
+fn a_login_in_a_url_is_sent_as_it_was_meant() {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    for (login, meant) in
+        [("me%40example:a%2Fb", "me@example:a/b"), ("me:a+b&c==", "me:a+b&c=="), ("token", "token:")]
+    {
+        let expected = ("http://h/".to_owned(), Some(format!("Basic {}", BASE64_STANDARD.encode(meant))));
+        assert_eq!(file_url(&format!("http://{login}@h/")).unwrap(), expected, "{login}");
+    }
+}
+
+#[test]
+fn a_url_that_is_refused_is_shown_without_its_secrets() {
+    for url in
+        ["ftp://me:secret@files.example/a", "http://me:se/cret@files.example/a", "files.example/a?secret"]
+    {
+        let said = everything(&file_url(url).unwrap_err());
+        assert!(said.contains("files.example/a") && !said.contains("cret"), "{said}");
+    }
+}

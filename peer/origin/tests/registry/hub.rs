@@ -1,0 +1,179 @@
+//! Hubs of models: where a file is, and who is shown the token.
+
+use std::sync::Arc;
+
+use d7y_origin::{Hub, HubFile, Resolved};
+use d7y_types::Sha256Digest;
+use http::{HeaderValue, Method};
+
+use crate::files::{BYTES, FILE, file, naming, version};
+use crate::scripted::{Reply, Script, Server};
+use crate::{kind, origin};
+
+const PATH: &str = "/org/model/resolve/main/dir/weights.bin";
+const COMMIT: &str = "607a30d783dfa663caf39e06633721c8d4cfcd7e";
+const DIGEST: Sha256Digest = Sha256Digest([0xab; 32]);
+const SIGNED: &str = "https://storage.test/ab?signature=1";
+static TOKEN: HeaderValue = HeaderValue::from_static("Bearer token");
+
+fn hub(endpoint: &str) -> Hub {
+    Hub::new(endpoint, Arc::new(origin().forwarder().unwrap())).unwrap()
+}
+
+/// As Hugging Face answers for a file in Git LFS.
+fn large(storage: &str) -> Reply {
+    let reply =
+        Reply::redirect(302, storage).with("x-repo-commit", COMMIT).with("etag", "\"of the redirect\"");
+    reply.with("x-linked-etag", format!("\"{}\"", DIGEST.to_hex())).with("x-linked-size", "5000000000")
+}
+
+/// The file, or the status that is left to the client.
+async fn resolve(server: &Server, token: Option<&HeaderValue>) -> Result<HubFile, u16> {
+    let hub = hub(&server.url("/"));
+    match hub.resolve(hub.url(PATH).unwrap(), token).await.unwrap() {
+        Resolved::File(found) => Ok(*found),
+        Resolved::Other(answer) => Err(answer.status().as_u16()),
+    }
+}
+
+#[tokio::test]
+async fn a_large_file_is_its_signed_url_and_its_digest_without_the_token() {
+    let server = Server::start(|it| match it.target.as_str() {
+        PATH => Reply::redirect(307, "/renamed/model/resolve/main/dir/weights.bin"),
+        _ => large(SIGNED).with("x-xet-hash", "cd"),
+    })
+    .await;
+    let found = resolve(&server, Some(&TOKEN)).await.unwrap();
+    let HubFile { file, access, xet_hash, .. } = &found;
+    assert_eq!((&*file.url, file.digest, file.version.bytes), (SIGNED, Some(DIGEST), Some(5_000_000_000)));
+    assert!(!file.version.is_named(), "the storage has other tags than the hub");
+    assert!(!access.has_headers() && !file.is_private);
+    assert_eq!((&*file.title, &file.tag), ("hf://org/model/dir/weights.bin", &server.url("")));
+    assert_eq!(xet_hash.as_ref().unwrap(), "cd");
+    assert_eq!(found.pin(PATH).unwrap(), format!("/org/model/resolve/{COMMIT}/dir/weights.bin"));
+    assert_eq!(server.seen("authorization"), ["Bearer token"; 2]);
+    assert!(server.asked().iter().all(|asked| asked.method == "HEAD"));
+}
+
+#[tokio::test]
+async fn a_small_file_is_read_at_the_hub_and_private_where_a_token_was_shown() {
+    for (token, sent) in [(Some(&TOKEN), "Bearer token"), (None, "-")] {
+        let server = Server::start(|it| file(it).with("x-repo-commit", COMMIT)).await;
+        let HubFile { file, access, .. } = resolve(&server, token).await.unwrap();
+        assert_eq!((&file.url, &file.version), (&server.url(PATH), &version(Some(BYTES))));
+        assert_eq!((file.digest, file.is_private), (None, token.is_some()));
+        let first = naming(&server).open_file(&file, &access, 0).unwrap().next().await.unwrap().unwrap();
+        assert!(FILE.starts_with(&first));
+        assert_eq!(server.seen("authorization"), [sent; 2]);
+    }
+}
+
+#[tokio::test]
+async fn a_hub_cannot_have_this_machine_read() {
+    let inner = Server::start(file).await;
+    let to = inner.url("/secret");
+    let server = Server::start(move |_| large(&to)).await;
+    let HubFile { file, access, .. } = resolve(&server, Some(&TOKEN)).await.unwrap();
+    let read = origin().open_file(&file, &access, 0).unwrap().next().await.unwrap();
+    assert_eq!((kind(&read.map(drop)), inner.asked().len()), ("address".into(), 0));
+}
+
+#[tokio::test]
+async fn what_is_not_surely_a_file_is_left_to_the_client() {
+    let table: [(&str, Script, u16); 8] = [
+        ("gated", |_| large(SIGNED).with_status(403), 403),
+        ("no commit", |_| large(SIGNED).without("x-repo-commit"), 302),
+        ("elsewhere without a sha256", |_| large(SIGNED).with("x-linked-etag", COMMIT), 302),
+        ("no size", |_| large(SIGNED).without("x-linked-size"), 302),
+        ("a size that is none", |_| large(SIGNED).with("x-linked-size", "-1"), 302),
+        ("no URL to follow", |_| large("file:///etc/passwd"), 302),
+        ("no tag", |it| file(it).with("x-repo-commit", COMMIT).without("etag"), 200),
+        ("empty", |_| Reply::whole(&FILE.slice(..0)).with("x-repo-commit", COMMIT), 200),
+    ];
+    for (what, script, status) in table {
+        assert_eq!(resolve(&Server::start(script).await, None).await.err(), Some(status), "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_commit_that_is_a_path_pins_nothing() {
+    let server =
+        Server::start(|_| large(SIGNED).with("x-repo-commit", "../../../other/model/resolve/main")).await;
+    assert_eq!(resolve(&server, None).await.unwrap().pin(PATH), None);
+}
+
+#[tokio::test]
+async fn the_token_follows_redirects_below_the_endpoint_only_and_not_for_ever() {
+    for (to, expected, requests) in [
+        ("/hubris/a", "ok", 1),
+        ("/hub/../a", "ok", 1),
+        ("//storage.test/hub/a", "ok", 1),
+        ("/hub/a", "redirect TooMany", 6),
+    ] {
+        let server = Server::start(move |_| Reply::redirect(302, to)).await;
+        let hub = hub(&server.url("/hub"));
+        let answer = hub.ask(Method::GET, hub.url("/a").unwrap(), Some(&TOKEN)).await;
+        let left = answer.map(|(url, answer)| assert_eq!(hub.storage_of(&url, &answer), url.join(to).ok()));
+        assert_eq!((kind(&left).as_str(), server.asked().len()), (expected, requests), "{to}");
+    }
+}
+
+#[tokio::test]
+async fn no_path_leads_out_of_the_hub() {
+    for (endpoint, path, expected) in [
+        ("https://hub.test/", "/a?b=c", Some("https://hub.test/a?b=c")),
+        ("https://hub.test", "@other.test/a", None),
+        ("https://hub.test", ".other.test/a", None),
+        ("https://hub.test", ":444/a", None),
+        ("https://hub.test/hf", "/a/../b", Some("https://hub.test/hf/b")),
+        ("https://hub.test/hf", "/../admin", None),
+        ("https://hub.test/hf", "/%2e%2E/admin", None),
+        ("https://hub.test/hf", "/..\\admin", None),
+    ] {
+        assert_eq!(hub(endpoint).url(path).as_ref().map(url::Url::as_str), expected, "{endpoint} {path}");
+    }
+    for endpoint in
+        ["hub.test", "ftp://hub.test", "https://me@hub.test", "https://hub.test?a", "https://hub.test#a"]
+    {
+        assert!(Hub::parse(endpoint).is_err(), "{endpoint}");
+    }
+}
+
+#[tokio::test]
+async fn titles_at_modelscope() {
+    let hub = hub("https://hub.test");
+    for (path, expected) in [
+        ("/api/v1/models/org/name/repo?Revision=master&FilePath=a%2Fb.bin", Some("ms://org/name/a/b.bin")),
+        ("/api/v1/datasets/org/name/repo?FilePath=a", Some("ms://datasets/org/name/a")),
+        ("/api/v1/models/org/name/repo?Revision=master", None),
+        ("/api/v1/models/org/name/repo/files?FilePath=a", None),
+    ] {
+        assert_eq!(hub.title_at_modelscope(&hub.url(path).unwrap()).as_deref(), expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_storage_is_believed_where_one_byte_tells_digest_and_length() {
+    let table: [(&str, Script, bool); 4] = [
+        ("both", |it| file(it).with("x-linked-etag", DIGEST.to_hex()), true),
+        ("no digest", file, false),
+        (
+            "no length",
+            |it| file(it).with("x-linked-etag", DIGEST.to_hex()).with("content-range", "bytes 0-0/*"),
+            false,
+        ),
+        ("a refusal", |_| Reply::new(403, "expired").with("x-linked-etag", DIGEST.to_hex()), false),
+    ];
+    let hub = hub("https://hub.test");
+    for (what, script, is_believed) in table {
+        let storage = Server::start(script).await;
+        let found = hub.stored(storage.url("/ab").parse().unwrap()).await;
+        let expected = (Some(DIGEST), Some(BYTES as u64), "https://hub.test".to_owned());
+        assert_eq!(
+            found.map(|it| (it.digest, it.version.bytes, it.tag)),
+            is_believed.then_some(expected),
+            "{what}"
+        );
+        assert_eq!(storage.seen("range"), ["bytes=0-0"], "{what}");
+    }
+}

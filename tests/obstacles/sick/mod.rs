@@ -1,0 +1,14 @@
+//! "When a member is sick" of docs/SPECIFICATION.md, with every peer and scheduler a process. Each test is named after its row, and
+//! holds both the bytes that are read and what they cost the registry.
+//!
+//! Peers are so patient that none helps itself within a test, unless the test says otherwise: a busy machine adds no request.
+//! Row c10 is in `peer/tests/process`.
+
+mod callers;
+mod cluster;
+#[path = "../../swarm/layer.rs"]
+#[expect(dead_code, reason = "the swarm's tests need more kinds of layers")]
+mod layer;
+mod liar;
+mod parents;
+mod registries;
