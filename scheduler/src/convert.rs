@@ -56,6 +56,9 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
             let task = digest("Complaint.task", &complaint.task)?;
             Event::Complained { peer, task, address: complaint.address }
         }
+        Some(Message::LeaseOffer(offer)) => {
+            Event::LeaseOffered { peer, task: digest("LeaseOffer.task", &offer.task)?, drips: offer.drips }
+        }
         Some(Message::PublishTrace(trace)) => {
             let image = digest("PublishTrace.image", &trace.image)?;
             Event::TracePublished { peer, image, body: trace.body.into() }
@@ -105,6 +108,7 @@ pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {
         ingester,
         ingest_yourself,
         fallback,
+        former_ingester: assignment.former.as_deref().map(parent),
     }))
 }
 

@@ -174,7 +174,13 @@ mod tests {
         let mut task = [0; 32];
         task[..8].copy_from_slice(&number.to_le_bytes());
         let lease = Lease::Nobody;
-        Outgoing::Assignment(Assignment { task: Sha256Digest(task), parents: Vec::new(), index, lease })
+        Outgoing::Assignment(Assignment {
+            task: Sha256Digest(task),
+            parents: Vec::new(),
+            index,
+            lease,
+            former: None,
+        })
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Row 27 of the fault matrix: the wall clock jumps under a peer that has layers.
+//! The wall clock jumps under a peer that has layers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const BYTES: usize = 100_000;
 /// Ten years on, then back to an hour before the start: read from a file by libfaketime, which leaves the monotonic clock
 /// and the files' times alone.
 #[test]
-fn row_27_the_peer_keeps_its_layers_when_the_clock_jumps() {
+fn the_peer_keeps_its_layers_when_the_clock_jumps() {
     let Some(library) = library() else { return d7y_skip::test("libfaketime") };
     let place = tempfile::tempdir().unwrap();
     let (clock, address) = (place.path().join("clock"), free_address());

@@ -57,7 +57,7 @@ mod privileged {
     }
 
     #[test]
-    fn row_36_names_are_not_resolved_then_wrongly_then_rightly() {
+    fn names_are_not_resolved_then_wrongly_then_rightly() {
         if is_root() {
             names::silent_then_wrong_then_right();
         }

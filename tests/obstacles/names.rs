@@ -1,4 +1,4 @@
-//! Row 36 of the fault matrix: the registry's name, with a DNS server that is silent, then wrong, then right.
+//! The registry's name, with a DNS server that is silent, then wrong, then right.
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};

@@ -113,7 +113,7 @@ async fn a_deleted_store_is_filled_again_whether_the_peer_runs_or_not() {
 
 /// Whoever has the device open could not read it: the bitmap says that all is there.
 #[tokio::test(flavor = "multi_thread")]
-async fn row_22_what_the_disk_does_not_give_back_comes_with_the_answer() {
+async fn what_the_disk_does_not_give_back_comes_with_the_answer() {
     let registry = FakeRegistry::start().await;
     let layer = TestLayer::random(40, 50_000);
     let reference = layer.push(&registry);

@@ -8,6 +8,7 @@ mod disk;
 mod doors;
 mod drain;
 mod files;
+mod handover;
 mod keys;
 mod layer;
 mod managed;

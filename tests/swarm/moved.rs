@@ -1,4 +1,4 @@
-//! Row 35 of the fault matrix, for preheats: the tag moves when its manifest has been read. `tests/e2e` has it for pulls.
+//! A preheat's tag moves when its manifest has been read. `tests/e2e` has it for pulls.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::managed::{Site, image};
 use crate::{SOON, blob_requests};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn row_35_a_tag_that_moves_during_a_preheat_changes_nothing_of_it() {
+async fn a_tag_that_moves_during_a_preheat_changes_nothing_of_it() {
     let registry = FakeRegistry::start().await;
     let (name, layers) = image(&registry);
     let other = TestLayer::random(30, 40_000).push(&registry);

@@ -323,9 +323,8 @@ async fn a_slow_scheduler_sends_nobody_to_the_origin_before_time() {
     assert!(asked.elapsed() >= patience, "it read the origin after {:?}", asked.elapsed());
 }
 
-/// Row 13 of the fault matrix.
 #[tokio::test(flavor = "multi_thread")]
-async fn row_13_a_node_that_was_cut_off_from_the_scheduler_is_found_again() {
+async fn a_node_that_was_cut_off_from_the_scheduler_is_found_again() {
     let registry = FakeRegistry::start().await;
     let [before, meanwhile] = [5, 6].map(|files| TestLayer::random(files, 30_000));
     let [of_before, of_meanwhile] = [&before, &meanwhile].map(|layer| layer.push(&registry));

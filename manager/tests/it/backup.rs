@@ -11,9 +11,8 @@ use serde_json::json;
 use crate::manager::Manager;
 use crate::members::Member;
 
-/// Row 12 of the fault matrix.
 #[tokio::test(flavor = "multi_thread")]
-async fn row_12_an_older_database_learns_who_lives_and_takes_jobs() {
+async fn an_older_database_learns_who_lives_and_takes_jobs() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     let manager = Manager::start(directory.path()).await;

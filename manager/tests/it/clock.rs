@@ -21,9 +21,8 @@ async fn preheat(manager: &Manager, url: String) -> String {
     format!("/api/v1/jobs/{}", job["id"])
 }
 
-/// Row 27 of the fault matrix.
 #[tokio::test(flavor = "multi_thread")]
-async fn row_27_a_clock_that_jumps_loses_no_job_and_no_member() {
+async fn a_clock_that_jumps_loses_no_job_and_no_member() {
     for jump_ms in [TEN_YEARS_MS, -AN_HOUR_MS] {
         let directory = tempfile::tempdir().unwrap();
         let ahead_ms = Arc::new(AtomicI64::new(0));

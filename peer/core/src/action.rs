@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use d7y_types::{OpenFailure, TaskId};
 
+use crate::handover::Offer;
 use crate::plan::Parent;
 use crate::planner::supplied::SpanRead;
 use crate::planner::{ParentId, Request};
@@ -18,6 +19,8 @@ pub enum Action {
     Forget(TaskId),
     /// Tells the scheduler of a parent that gives nothing of a task: it sees only that the parent is connected to it.
     Complain(TaskId, Parent),
+    /// Tells the scheduler that this peer would rather not read the origin of a task whose lease it holds.
+    Offer(TaskId, Offer),
     /// The answer to [`Inquire`](crate::TaskEvent::Inquire).
     Holders(TaskId, Vec<Parent>),
     /// Connects to a parent, which has this number from now on.
@@ -85,6 +88,8 @@ pub enum Order {
     Declined(String),
     /// Ends asking the parent: it gets nowhere.
     Leave,
+    /// Ends reading the origin, or riding it out, without an answer: another peer has taken the lease.
+    HandOver,
     GiveUp(OpenFailure),
 }
 

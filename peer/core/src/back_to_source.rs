@@ -78,6 +78,8 @@ struct Case {
     /// Since when they have waited for something that no peer holds, whatever else has come meanwhile.
     unheld_since: Moment,
     asked: bool,
+    /// The time at which it was last seen that the holder is there and lies.
+    lied_at: Option<Moment>,
     /// Its supplier has brought nothing for long.
     is_forgotten: bool,
     /// The first piece that peers which ask wait for.
@@ -124,6 +126,11 @@ impl BackToSource {
         if now.since(case.ask_again) >= FORGET {
             case.ask_delay = ASK_AFTER;
         }
+    }
+
+    /// The holder has not been killed, it lies: nobody comes back with the pieces, so another peer is asked without that wait.
+    pub fn expect_nobody(&mut self, task: TaskId, now: Moment) {
+        self.case(task, now).lied_at = Some(now);
     }
 
     pub fn is_waiting(&self, task: TaskId, now: Moment) -> bool {
@@ -269,6 +276,7 @@ impl BackToSource {
             alone_since: None,
             unheld_since: now,
             asked: false,
+            lied_at: None,
             is_forgotten: false,
             asked_for: None,
             running: None,
@@ -407,7 +415,7 @@ impl Case {
     }
 
     fn has_been_unheld(&self, least: Duration, now: Moment) -> bool {
-        now.since(self.unheld_since) >= least
+        now.since(self.unheld_since) >= least || self.lied_at == Some(now)
     }
 
     fn asked_another(&mut self, policy: Policy, now: Moment) {

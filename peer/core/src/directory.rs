@@ -7,7 +7,7 @@ use d7y_types::{Moment, Role, TaskId};
 
 use crate::event::SessionState;
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::SCHEDULERS_WORD;
+use crate::policy::{SCHEDULER_RETURNS, SCHEDULERS_WORD};
 use crate::seeds::{Seeds, outranks};
 
 #[derive(Debug)]
@@ -16,6 +16,8 @@ pub(crate) struct Directory {
     role: Role,
     session: SessionState,
     was_heard: bool,
+    /// Until then a scheduler that was lost is expected back.
+    awaited_until: Moment,
     pub seeds: Seeds,
     wanted: HashSet<TaskId>,
     /// Of tasks that are wanted.
@@ -33,10 +35,13 @@ pub(crate) struct Inquiry {
 impl Directory {
     pub fn new(me: Arc<str>, role: Role) -> Self {
         let (session, seeds, wanted, plans) = Default::default();
-        Self { me, role, session, was_heard: false, seeds, wanted, plans }
+        Self { me, role, session, was_heard: false, awaited_until: Moment::START, seeds, wanted, plans }
     }
 
-    pub fn set_session(&mut self, state: SessionState) {
+    pub fn set_session(&mut self, state: SessionState, now: Moment) {
+        if (self.session, state) == (SessionState::Heard, SessionState::Ended) {
+            self.awaited_until = now + SCHEDULER_RETURNS;
+        }
         // The words of an earlier session hold no more.
         if state == SessionState::Begun {
             self.plans.clear();
@@ -85,7 +90,10 @@ impl Directory {
         }
         let plan = self.by_seeds(task, now);
         // A scheduler that is slow is asked again until the opener's patience is over: its word spares the registry.
-        let is_alone = plan.ask.is_empty() && !inquiry.is_asked && self.session != SessionState::Left;
+        let is_alone = plan.ask.is_empty()
+            && !inquiry.is_asked
+            && self.session != SessionState::Left
+            && now >= self.awaited_until;
         Ok(Plan { ingest: plan.ingest || is_alone, ..plan })
     }
 
@@ -153,7 +161,7 @@ mod tests {
         let seed = |id: &&str| Seed { address: (*id).into(), id: Some((*id).into()) };
         directory.seeds =
             Seeds { others: seeds.iter().map(seed).collect(), are_asked: true, new_until: START };
-        sessions.iter().for_each(|state| directory.set_session(*state));
+        sessions.iter().for_each(|state| directory.set_session(*state, START));
         directory
     }
 
@@ -172,7 +180,7 @@ mod tests {
             (Role::Seed, &[Begun, Heard, Ended], &[], true, Some(true)),
         ] {
             let mut directory = directory(role, sessions, seeds);
-            let (inquiry, later) = (directory.want(TASK, START), START + SCHEDULERS_WORD);
+            let (inquiry, later) = (directory.want(TASK, START), START + SCHEDULER_RETURNS);
             let plans = (directory.answer(TASK, inquiry, later), directory.known(TASK, later));
             let found = (plans.0.map(|plan| plan.ingest), plans.1.map(|plan| plan.ingest));
             assert_eq!(found, (Ok(opens), supplies), "{role:?} after {sessions:?} with {seeds:?}");
@@ -196,7 +204,7 @@ mod tests {
         assert!(!directory.assign(TASK, plan.clone()) && directory.assigned(TASK).is_none());
         directory.want(TASK, START);
         assert!(directory.assign(TASK, plan) && directory.is_held_by_somebody(TASK));
-        directory.set_session(Begun);
+        directory.set_session(Begun, START);
         assert!(directory.assigned(TASK).is_none());
         assert_eq!([directory.forget(TASK), directory.forget(TASK)], [true, false]);
     }
@@ -205,7 +213,7 @@ mod tests {
     fn of_two_that_want_the_same_one_yields_unless_a_scheduler_chooses() {
         let yields = |me: &str, other, session| {
             let mut directory = Directory::new(me.into(), Role::Node);
-            directory.set_session(session);
+            directory.set_session(session, START);
             directory.yields_to(other, TASK)
         };
         assert_ne!(yields("one", "two", Ended), yields("two", "one", Ended));

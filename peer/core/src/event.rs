@@ -5,6 +5,7 @@ use std::sync::Arc;
 use d7y_types::{Lane, Moment, OpenFailure, Span, TaskId};
 
 use crate::bits::Bits;
+use crate::handover::Intake;
 use crate::opening::{Refusal, Sign};
 use crate::plan::{Parent, Plan};
 use crate::planner::ParentId;
@@ -64,8 +65,8 @@ pub enum LinkEvent {
 pub enum TaskEvent {
     /// The scheduler's word on it.
     Assigned(Plan),
-    /// Its table is wanted, and is not here.
-    Open,
+    /// Its table is wanted, and is not here. `has_room` is false when the store could not keep all of the task.
+    Open { has_room: bool },
     /// An event of that opening.
     Opening(Headway),
     /// Its holders are wanted: answered by [`Holders`](crate::Action::Holders).
@@ -120,7 +121,11 @@ pub enum Headway {
     Declined(String),
     /// Asking the parent has ended without a table.
     Refused(Refusal),
-    /// Reading the origin has.
+    /// The origin is being read.
+    Intake(Intake),
+    /// One of its replies was bad, and the next one is asked for.
+    BadReply,
+    /// Reading it has ended without a table.
     ReadFailed(OpenFailure),
     /// The opening is over, with a table or without.
     Ended,

@@ -7,6 +7,7 @@
 //! - `links`: the peers that it keeps connections to, and those that it leaves alone.
 //! - `directory`, [`Seeds`]: the parents of a task and the reader of its origin, with a scheduler and without.
 //! - [`Opening`]: the way to a table that is not here.
+//! - `handover`: the moment at which the reader of an origin offers its lease to another peer.
 //! - `back_to_source`: the peer that reads an origin again for pieces that no peer holds.
 //! - [`Supplier`]: the peer that reads the spans of a seekable layer.
 //! - [`policy`]: every wait, limit and factor, with its reason.
@@ -26,6 +27,7 @@ mod delivery;
 mod detours;
 mod directory;
 mod event;
+mod handover;
 mod hedge;
 mod links;
 mod opening;
@@ -50,6 +52,7 @@ pub use bits::Bits;
 pub use delivery::{Await, Delivery, Stall};
 pub use detours::{Detour, Detours, Miss};
 pub use event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};
+pub use handover::{Intake, Offer};
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;
 pub use peer::Core;

@@ -19,6 +19,8 @@ pub struct Links {
     left_alone: HashMap<Arc<str>, Moment>,
     /// Peers that have sent corrupt pieces, by id.
     doubts: HashMap<Arc<str>, Doubt>,
+    /// Peers whose last piece was corrupt, and its time, by address.
+    lying: HashMap<Arc<str>, Moment>,
     /// The number of times that a peer did not answer, and the last such time, by address.
     hung: HashMap<Arc<str>, (u32, Moment)>,
 }
@@ -112,6 +114,9 @@ impl Links {
 
     /// A parent sent a piece that is what it should be.
     pub fn kept_its_word(&mut self, id: ParentId) {
+        if let Some(link) = self.links.get(&id).filter(|_| !self.lying.is_empty()) {
+            self.lying.remove(&link.address);
+        }
         if !self.doubts.is_empty()
             && let Some(doubt) = self.links.get(&id).and_then(|link| self.doubts.get_mut(&link.peer))
         {
@@ -125,6 +130,8 @@ impl Links {
         let is_last = self.links.len() == 1;
         self.doubts.retain(|_, doubt| now.since(doubt.last) < QUARANTINE);
         let Some(link) = self.links.get(&id) else { return false };
+        self.lying.retain(|_, at| now.since(*at) < QUARANTINE);
+        self.lying.insert(link.address.clone(), now);
         let doubt = self.doubts.entry(link.peer.clone()).or_insert(Doubt { owes: 0, in_a_row: 0, last: now });
         (doubt.owes, doubt.last) = (doubt.owes.saturating_add(GOOD_FOR_A_LIE), now);
         doubt.in_a_row = doubt.in_a_row.saturating_add(1);
@@ -135,6 +142,11 @@ impl Links {
         let names = [link.address.clone(), link.peer.clone()];
         self.left_alone.extend(names.map(|name| (name, now + QUARANTINE)));
         true
+    }
+
+    /// True when the last piece from this address was corrupt, whatever became of the link.
+    pub fn is_lying(&self, address: &str, now: Moment) -> bool {
+        self.lying.get(address).is_some_and(|at| now.since(*at) < QUARANTINE)
     }
 
     /// The id that the peer at the other end has said.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use d7y_types::{FailureCode, Moment, OpenFailure, Role};
 
-use crate::plan::{Parent, Plan};
+use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
     Policy, RELAY_COUNTS, REPLIES, RIDE_OUT, RIDE_OUT_FIRST, RIDE_OUT_MOST, ROUND_FIRST, ROUND_MOST,
     WORKING_COUNTS, doubling,
@@ -54,6 +54,8 @@ pub enum Refusal {
     Failed(OpenFailure),
     /// It sent what is not what it should be.
     Lied(OpenFailure),
+    /// This peer could not keep what it sent: no fault of the parent's.
+    Unkept(OpenFailure),
     /// This one is being sent the same, and passes it on.
     Elsewhere(Parent),
 }
@@ -70,6 +72,12 @@ pub struct Opening {
     sick: Option<Sick>,
     /// The seed that was asked for a second opinion.
     spare: Option<Parent>,
+    /// The last peer that has handed the lease over: it may have a way to the origin that its heir lacks.
+    former: Lease,
+    /// The first time that this peer could not keep what it was sent.
+    unkept_since: Option<Moment>,
+    /// The reason, once that has happened again after all of the patience.
+    unkept: Option<OpenFailure>,
     /// That came from anybody.
     pieces: u64,
 }
@@ -116,12 +124,22 @@ impl Opening {
             pause: ROUND_FIRST,
             sick: None,
             spare: None,
+            former: Lease::Nobody,
+            unkept_since: None,
+            unkept: None,
             pieces: 0,
         }
     }
 
     /// The next step by what is known of the task now; to be asked for again once it is done.
     pub fn next(&mut self, plan: &Plan, now: Moment) -> Step {
+        if plan.former != Lease::Nobody {
+            self.former = plan.former.clone();
+        }
+        // The origin's bytes would go to the same disk.
+        if let Some(failure) = self.unkept.take() {
+            return Step::GiveUp(failure);
+        }
         if self.round.is_none() {
             if self.is_to_read(plan, now) {
                 return Step::Read { replies: REPLIES, is_shared: false };
@@ -179,6 +197,11 @@ impl Opening {
                 failure
             }
             Refusal::Broken(failure) => failure,
+            Refusal::Unkept(failure) => {
+                let since = *self.unkept_since.get_or_insert(now);
+                self.unkept = (now.since(since) >= self.policy.patience).then_some(failure);
+                return;
+            }
             Refusal::Failed(failure) => {
                 record.gave_up |= std::mem::take(&mut record.works);
                 failure
@@ -210,6 +233,12 @@ impl Opening {
         }
     }
 
+    /// The lease has changed hands: its new holder is asked next, and has all of the patience. The former one has not failed.
+    pub fn handed_over(&mut self, now: Moment) {
+        (self.round, self.sick, self.last_sign) = (None, None, now);
+        self.parents.values_mut().for_each(|record| record.works = false);
+    }
+
     /// This peer could not read the origin.
     pub fn read_failed(&mut self, failure: OpenFailure, now: Moment) -> Step {
         let sick = self.sick.get_or_insert(Sick { since: now, pause: RIDE_OUT_FIRST });
@@ -224,13 +253,21 @@ impl Opening {
         // The seed's way to the origin may be what is wrong.
         let is_doubtful =
             matches!(verdict.code, FailureCode::Unauthorized | FailureCode::BadReply | FailureCode::Misnamed);
-        if let Some(spare) = plan.spare.clone().filter(|_| is_doubtful && self.spare.is_none()) {
+        let second = match &self.former {
+            Lease::Other(former) if verdict.code == FailureCode::NotFound => Some(former.clone()),
+            _ => plan.spare.clone().filter(|_| is_doubtful),
+        };
+        if let Some(spare) = second.filter(|_| self.spare.is_none()) {
             (self.round, self.spare) = (Some(Round { left: VecDeque::new(), verdict }), Some(spare.clone()));
             return Step::Ask(spare);
         }
         match verdict.code {
             // What another's credentials do not open, this peer's own may.
             FailureCode::Unauthorized => Step::Read { replies: REPLIES, is_shared: false },
+            // Some origins say so of what they do not show to the heir.
+            FailureCode::NotFound if self.former == Lease::Myself => {
+                Step::Read { replies: REPLIES, is_shared: false }
+            }
             // Those who have the table signed it with keys of their own: nobody else will ever be told to make one.
             FailureCode::Untrusted => Step::Read { replies: REPLIES, is_shared: true },
             // Only what this peer has read itself proves anything. Once: the others have tried again.

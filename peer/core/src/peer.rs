@@ -112,7 +112,7 @@ impl Core {
         self.now = now;
         match event {
             Event::Tick => self.tick(),
-            Event::Session(state) => self.directory.set_session(state),
+            Event::Session(state) => self.directory.set_session(state, now),
             Event::Seeds(seeds) => {
                 self.directory.seeds = seeds;
                 self.tasks
@@ -166,7 +166,7 @@ impl Core {
         let now = self.now;
         match event {
             TaskEvent::Assigned(plan) => self.assigned(id, plan),
-            TaskEvent::Open => self.open(id),
+            TaskEvent::Open { has_room } => self.open(id, has_room),
             TaskEvent::Opening(headway) => self.headway(id, headway),
             TaskEvent::Inquire => self.inquire(id),
             TaskEvent::Stored { frame_bytes, present, layout } => {
@@ -234,6 +234,7 @@ impl Core {
         }
         if is_new {
             self.end_pause(id);
+            self.follow_handover(id);
         }
         self.reconsider(id);
         self.go_on(id);

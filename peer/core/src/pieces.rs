@@ -189,8 +189,8 @@ impl Pieces {
         self.denied.remove(&parent);
     }
 
-    /// The parent does not have a piece after all, or sent something else. True once that is so of a quarter of the task: it is no
-    /// holder of it, whatever it says elsewhere.
+    /// The parent does not have a piece after all, or sent something else. True once that is so of a quarter of the task, or of a
+    /// piece that it has promised anew: it is no holder of the task, whatever it says elsewhere.
     pub fn broke_promise(&mut self, parent: ParentId, piece: u32) -> bool {
         let quarter = self.len().div_ceil(DENIED_PART);
         let mut is_none = false;
@@ -202,6 +202,7 @@ impl Pieces {
             self.copies[piece as usize] -= u16::from(self.nodes.contains(&parent));
             let times = self.broken.entry((parent, piece)).or_default();
             *times = times.saturating_add(1);
+            is_none |= *times == BROKEN_PROMISES;
         }
         is_none
     }

@@ -17,6 +17,8 @@ pub struct Plan {
     pub leased: bool,
     /// The peer that is to go back to source for pieces that no peer holds.
     pub lease: Lease,
+    /// The peer that has handed the lease of a task without a table over, and reads no more.
+    pub former: Lease,
     /// The parents of the task, best first.
     pub ask: Vec<Parent>,
     /// The number of those parents that rank before this seed for reading the origin, when no scheduler chooses the reader.
@@ -25,7 +27,7 @@ pub struct Plan {
     pub spare: Option<Parent>,
 }
 
-/// The holder of the origin lease of a task whose table is known.
+/// A holder of an origin lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Lease {
     /// Nobody: some peer holds the task whole, or there is no scheduler to say so.

@@ -135,6 +135,12 @@ pub const SHARED_FROM_BYTES: u64 = 1 << 20;
 /// And so is one that is larger than this part of the store, where its blob would lie beside it.
 pub const SHARED_PART: u64 = 8;
 
+/// The bytes that a parent may send of a layer before its table, by the blob's size. Frames are about as large as the blob; those of a
+/// layer that repeats itself across chunks are larger.
+pub fn most_staged_bytes(blob_bytes: u64) -> u64 {
+    blob_bytes.saturating_add(1 << 20).saturating_mul(32)
+}
+
 /// Refusals after which whoever reads the origin is believed: one alone may come from a peer that is being restarted.
 pub(crate) const REFUSALS: u32 = 2;
 /// The time that a layer has to show its own progress before other layers of its repository speak for it.
@@ -149,6 +155,9 @@ pub(crate) const RELAY_COUNTS: Duration = Duration::from_secs(10);
 
 /// The time that an opening waits for the scheduler's answer before it uses the known seeds. Reads never wait for it.
 pub(crate) const SCHEDULERS_WORD: Duration = Duration::from_secs(1);
+/// A node that knows no seed waits this long for a scheduler whose session has ended, before it reads alone: all nodes have lost it at once,
+/// and a restart takes less.
+pub(crate) const SCHEDULER_RETURNS: Duration = Duration::from_secs(3);
 /// The time that the start of an image waits for the scheduler to say whether it knows a trace.
 pub const TRACE_LOOK_UP: Duration = Duration::from_millis(300);
 
@@ -183,6 +192,21 @@ pub(crate) const RIDE_OUT: Duration = Duration::from_secs(30);
 /// Between two such reads; then twice as long, up to the second one.
 pub(crate) const RIDE_OUT_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(2);
+
+/// A lease's holder offers it when its read has crawled for this long, and again after as long: the time after which a silent parent hangs.
+pub(crate) const OFFER_AFTER: Duration = Duration::from_secs(3);
+/// All first reads of a peer together crawl below this, 4 Mbit/s. An offer in vain then costs 1.5 MB.
+pub(crate) const CRAWL_BYTES_PER_SECOND: u64 = 512 << 10;
+/// The rest of a read that drips would take so many times as long as it has lasted: beginning anew in vain adds a quarter at most.
+pub(crate) const REST_TIMES: f64 = 3.0;
+/// With this much of a file a holder rides its origin out, and resumes; it leaves only a drip, and only in the first half.
+pub(crate) const WORTH_RESUMING_BYTES: u64 = 8 << 20;
+/// The interval between two reports of a first read.
+pub const INTAKE_EVERY: Duration = Duration::from_millis(500);
+/// A holder without room for a task waits this long for the scheduler to take its offer, before it asks the origin.
+pub(crate) const OFFER_TAKES: Duration = Duration::from_millis(250);
+/// A smaller task is read without a look at the disk first: the look would cost more than the read in vain.
+pub const ROOM_LOOK_BYTES: u64 = 1 << 20;
 
 /// A seed's wait for pieces that no parent holds before it goes back to source for another peer: parents are still being dialled.
 pub(crate) const UNHELD: Duration = Duration::from_millis(500);
@@ -329,8 +353,8 @@ pub(crate) const MIN_WEIGHT_BYTES: u64 = 64;
 /// again: an eviction is one, and a parent that says so in turn would be asked for ever.
 pub(crate) const BROKEN_PROMISES: u8 = 2;
 
-/// Pieces that are compared when one is chosen that nobody waits for.
-pub(crate) const CANDIDATES: usize = 32;
+/// Pieces that are compared when one is chosen that nobody waits for. With more, neighbours choose alike and have less to trade.
+pub(crate) const CANDIDATES: usize = 16;
 /// Pieces that are looked at for them, and the blocks in which they are sought.
 pub(crate) const MOST_LOOKS: u32 = 1024;
 pub(crate) const MOST_BLOCKS: usize = 1024;

@@ -247,12 +247,14 @@ fn plan_of(assignment: Assignment, me: &str) -> Plan {
     if fallback == Some(me) {
         plan.lease = Lease::Myself;
     }
+    plan.former = match &assignment.former_ingester {
+        None => Lease::Nobody,
+        Some(former) if former.peer_id == me => Lease::Myself,
+        Some(former) => Lease::Other(parent_of(former)),
+    };
     let named = assignment.ingester.iter().chain(&assignment.parents).chain(&assignment.fallback);
     for named in named.filter(|parent| parent.peer_id != me) {
-        let parent = Parent {
-            address: named.address.as_str().into(),
-            seed: named.role() == d7y_proto::scheduler::Role::Seed,
-        };
+        let parent = parent_of(named);
         if fallback == Some(named.peer_id.as_str()) {
             plan.lease = Lease::Other(parent.clone());
         }
@@ -261,4 +263,8 @@ fn plan_of(assignment: Assignment, me: &str) -> Plan {
         }
     }
     plan
+}
+
+fn parent_of(named: &d7y_proto::scheduler::Parent) -> Parent {
+    Parent { address: named.address.as_str().into(), seed: named.role() == d7y_proto::scheduler::Role::Seed }
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d7y_peer_core::Parent;
+use d7y_peer_core::{Offer, Parent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_proto::scheduler::{
-    CloseTask, Complaint, GetTrace, Heartbeat, Inventory, LayerProgress, OpenTask, PreheatProgress,
-    PublishTrace, peer_message,
+    CloseTask, Complaint, GetTrace, Heartbeat, Inventory, LayerProgress, LeaseOffer, OpenTask,
+    PreheatProgress, PublishTrace, peer_message,
 };
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
@@ -47,6 +47,10 @@ enum Topic {
     Inventory(Sha256Digest),
     /// That this peer gave up reading the layer: an event, unlike what it holds.
     Failure(Sha256Digest),
+    Offer {
+        task: Sha256Digest,
+        drips: bool,
+    },
     Task(Sha256Digest),
     PublishTrace(Sha256Digest),
     GetTrace(Sha256Digest),
@@ -174,6 +178,11 @@ impl Cluster {
         self.say(Topic::Complaints);
     }
 
+    /// This peer would rather not read a task whose lease it holds.
+    pub fn offer(&self, task: Sha256Digest, offer: Offer) {
+        self.say(Topic::Offer { task, drips: offer == Offer::Drips });
+    }
+
     /// False when there is no session to say it in.
     fn say(&self, topic: Topic) -> bool {
         let mut said = self.said.lock();
@@ -260,6 +269,9 @@ impl Said {
                         session.push(Topic::Inventory(layer));
                     }
                     inventory_message(layer, State::Failed)
+                }
+                Topic::Offer { task, drips } => {
+                    Message::LeaseOffer(LeaseOffer { task: task.0.to_vec(), drips })
                 }
                 Topic::Task(layer) if self.wanted.contains(&layer) => {
                     Message::Open(OpenTask { task: layer.0.to_vec() })

@@ -7,12 +7,12 @@ use d7y_chassis::DrainGuard;
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_identity::Identity;
 use d7y_origin::{FileAccess, Origin};
-use d7y_peer_core::{Headway, Order, Parent, Policy, Refusal, TaskEvent};
+use d7y_peer_core::{Headway, Policy, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
 use d7y_types::FailureCode;
 use d7y_types::{Content, Role, Sha256Digest};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 
 use crate::engine::cluster::Cluster;
 use crate::engine::content::OriginReads;
@@ -21,7 +21,7 @@ use crate::engine::decoding::Decoding;
 use crate::engine::dedup::Dedup;
 use crate::engine::failure::OpenFailure;
 use crate::engine::fetch::{self, Engaged, FetchContext, FetchLoop, Fetcher, inventory_state};
-use crate::engine::follow::{Upstream, gives_up};
+use crate::engine::follow::Upstream;
 use crate::engine::haves::Haves;
 use crate::engine::metrics::{Metrics, opened};
 use crate::engine::names::Names;
@@ -29,7 +29,7 @@ use crate::engine::openings::{Asker, Join, Open, Openings, Outcome, Progress, Re
 use crate::engine::rates::Rates;
 use crate::engine::recheck::Rechecker;
 use crate::engine::seeds::SeedBook;
-use crate::engine::shown::{self, Shown};
+use crate::engine::shown::Shown;
 use crate::engine::slots::ReadSlots;
 use crate::engine::trust::Trust;
 
@@ -182,7 +182,7 @@ impl Engine {
         let has_to_show = asker == Asker::Peer || content.claims_digest();
         let is_new_name = self.names.note(content, None);
         if let Some(known) = self.known(task).await {
-            if !content.accepts(known.content_digest()) || !content.is_of_kind(known.reference()) {
+            if !is_as_named(&known, content) {
                 let problem = "the image's config gives this layer another diff id than its bytes have";
                 return Err(OpenFailure::new(FailureCode::Misnamed, problem));
             }
@@ -227,11 +227,7 @@ impl Engine {
     async fn lead(self: Arc<Self>, content: Content, reporter: Reporter) {
         let (began, task) = (Instant::now(), content.task());
         // Another opening may have ended since the store was asked.
-        let fits = |known: &Arc<Layer>| {
-            content.accepts(known.content_digest())
-                && content.is_of_kind(known.reference())
-                && self.shown.is_by(known, &content)
-        };
+        let fits = |known: &Arc<Layer>| is_as_named(known, &content) && self.shown.is_by(known, &content);
         if let Some(known) = self.store.layer(task).filter(fits) {
             return self.openings.end(task, &reporter, Outcome::Ready(known));
         }
@@ -331,114 +327,6 @@ impl Engine {
         self.fetcher.engage(layer.clone(), background).await;
     }
 
-    /// Carries out the core's orders until the task's table is here.
-    async fn obtain(
-        self: &Arc<Self>,
-        content: &Content,
-        reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
-        let mut orders = self.fetcher.open(content.task()).await;
-        let mut order = next_order(&mut orders, reporter).await;
-        loop {
-            let headway = match order {
-                Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
-                    Ok(ready) => return Ok(ready),
-                    Err(refusal) => Some(Headway::Refused(refusal)),
-                },
-                Order::Read { replies, is_shared } => {
-                    match self.read_origin(content, reporter, replies, is_shared).await {
-                        Ok(ready) => return Ok(ready),
-                        Err(failure) => Some(Headway::ReadFailed(failure)),
-                    }
-                }
-                Order::RideOut => {
-                    order = reporter.while_working(next_order(&mut orders, reporter)).await;
-                    continue;
-                }
-                Order::GiveUp(failure) => return Err(failure),
-                // Of a parent that is asked no more.
-                Order::Leave | Order::Supplied | Order::Declined(_) => None,
-            };
-            if let Some(headway) = headway {
-                self.upstream.tell(content.task(), headway).await;
-            }
-            order = next_order(&mut orders, reporter).await;
-        }
-    }
-
-    async fn ask(
-        &self,
-        parent: &Parent,
-        content: &Content,
-        reporter: &Reporter,
-        orders: &mut mpsc::Receiver<Order>,
-    ) -> Result<Arc<Layer>, Refusal> {
-        let asking = async {
-            let received = self.upstream.receive(parent, content, None, reporter).await;
-            if let Err(Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. })) = &received
-                && let Some(grant) = self.grant_for(parent, content).await
-            {
-                return self.upstream.receive(parent, content, Some(grant), reporter).await;
-            }
-            received
-        };
-        let received = tokio::select! {
-            received = asking => received,
-            // While a parent is asked there is no other order than to leave it.
-            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the layer gets nowhere")),
-        };
-        reporter.follows([]);
-        match &received {
-            Ok(_) => self.metrics.opened(opened::RECEIVED),
-            Err(refusal) => {
-                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "it does not give the layer");
-            }
-        }
-        received
-    }
-
-    async fn read_origin(
-        self: &Arc<Self>,
-        content: &Content,
-        reporter: &Reporter,
-        replies: u32,
-        is_shared: bool,
-    ) -> Result<Arc<Layer>, OpenFailure> {
-        // Before the slot: whoever waits for one has taken the lease all the same.
-        // Who only makes a table for himself leaves it where it is.
-        if !(is_shared && content.is_seekable()) {
-            self.cluster.announce(content.task(), State::Ingesting);
-        }
-        let mut refused = None;
-        // What somebody else's image is called is no way to it, though this peer may be logged in there.
-        for name in self.names.of(content).into_iter().filter(|name| shown::is_same(&name.content, content)) {
-            if is_shared && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
-                self.metrics.opened(opened::RECEIVED);
-                return Ok(ready);
-            }
-            let work = async {
-                let _slot = self.slots.opening(&name.content).await;
-                let _under_way = self.under_way();
-                self.origin_reads.read(&name, reporter, replies).await
-            };
-            match reporter.while_working(work).await {
-                Ok(ready) => {
-                    self.metrics.opened(opened::INGESTED);
-                    // Whoever was to read its metadata may not be able to read its data either.
-                    if ready.has_spans() && !is_shared {
-                        self.dedup.look(&ready).await;
-                        self.fetcher.read_alone(ready.clone()).await;
-                    }
-                    return Ok(ready);
-                }
-                // Under whatever name.
-                Err(failure) if failure.code == FailureCode::NotTaken => return Err(failure),
-                Err(failure) => drop(refused.get_or_insert(failure)),
-            }
-        }
-        Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
-    }
-
     /// Holds the end of this peer up for a read of an origin that has begun before: a part of it is of no use to the next
     /// process.
     pub fn under_way(&self) -> Option<DrainGuard> {
@@ -464,15 +352,7 @@ fn origin_reads(
     OriginReads { origin, store, trust, metrics, rates, ranges, zstd_level, devices: !config.seed }
 }
 
-/// The next order that is more than a word for those who wait.
-async fn next_order(orders: &mut mpsc::Receiver<Order>, reporter: &Reporter) -> Order {
-    loop {
-        match orders.recv().await {
-            Some(Order::Supplied) => reporter.supplied(),
-            Some(Order::Declined(words)) => reporter.refused(&words),
-            Some(order) => return order,
-            // The loop has ended with the peer, and so will this opening: nobody is to take that for a failure of the task.
-            None => std::future::pending().await,
-        }
-    }
+/// True when a task that is here has the kind and the digest that this name for it claims.
+fn is_as_named(known: &Layer, content: &Content) -> bool {
+    content.accepts(known.content_digest()) && content.is_of_kind(known.reference())
 }

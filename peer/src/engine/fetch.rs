@@ -138,9 +138,9 @@ impl FetchLoop {
                 }
                 self.feed(event);
             }
-            Command::Open { task, orders } => {
+            Command::Open { task, has_room, orders } => {
                 self.openings.insert(task, orders);
-                self.tell(task, TaskEvent::Open);
+                self.tell(task, TaskEvent::Open { has_room });
             }
             Command::Inquire { task, reply } => {
                 self.inquirers.entry(task).or_default().push(reply);

@@ -247,7 +247,7 @@ impl Upstream {
         reporter: &Reporter,
     ) -> Result<Staged, Refusal> {
         let source = if parent.seed { Source::seed } else { Source::node };
-        Staged::begin(self, content, reporter, source).await.map_err(Refusal::Broken)
+        Staged::begin(self, content, reporter, source).await.map_err(Refusal::Unkept)
     }
 
     /// Asks a peer to read a layer again of which no peer holds what this one wants, this chunk first. Ok when it sees to it.
@@ -330,7 +330,7 @@ impl Upstream {
                 return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
             }
             let committed = this.store.commit(&staging, &index, &sealed);
-            committed.map_err(|error| Refusal::Broken(OpenFailure::internal(&error)))
+            committed.map_err(|error| Refusal::Unkept(OpenFailure::internal(&error)))
         };
         let done = tokio::task::spawn_blocking(commit).await;
         done.unwrap_or_else(|panic| Err(Refusal::Broken(OpenFailure::internal(&panic))))

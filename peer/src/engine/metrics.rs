@@ -114,6 +114,7 @@ pub struct Metrics {
     pub evicted_layers: Counter,
     pub origin_refills: Counter,
     pub bad_replies: Counter,
+    pub lease_handovers: Counter,
     pub origin_requests: Family<ByHost, Counter>,
     pub origin_bytes: Family<ByHost, Counter>,
     pub waiting_reads: Gauge,
@@ -212,6 +213,11 @@ impl Metrics {
             "bad_replies",
             "Replies of origins that were too long, cut, or of another digest than the layer's; it is read again",
             self.bad_replies.clone(),
+        );
+        registry.register(
+            "lease_handovers",
+            "Reads of origins that this peer has left to another one, because nothing came, too little, a bad reply, or it had no room",
+            self.lease_handovers.clone(),
         );
         registry.register_family(
             "origin_requests",

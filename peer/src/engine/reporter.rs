@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use crate::engine::meter::Meter;
 use crate::engine::progress::{Outcome, Progress, WORKING_EVERY};
 
 /// The writing end of an opening's progress.
@@ -19,6 +20,7 @@ pub struct Reporter {
     progress: Arc<watch::Sender<Progress>>,
     pub given_up: CancellationToken,
     pub wanted_here: Arc<AtomicBool>,
+    pub meter: Arc<Meter>,
 }
 
 impl Reporter {
@@ -26,7 +28,7 @@ impl Reporter {
     pub fn new(wanted_here: bool) -> (watch::Receiver<Progress>, Self) {
         let (send, progress) = watch::channel(Progress::default());
         let (given_up, wanted_here) = (CancellationToken::new(), Arc::new(AtomicBool::new(wanted_here)));
-        (progress, Self { progress: Arc::new(send), given_up, wanted_here })
+        (progress, Self { progress: Arc::new(send), given_up, wanted_here, meter: Arc::default() })
     }
 
     /// Returns when all who wanted the layer have gone, and none of them was this node's own.

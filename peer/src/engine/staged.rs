@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Limits, MAX_CHUNK_BYTES, Seal};
+use d7y_peer_core::policy::most_staged_bytes;
 use d7y_peer_core::{Refusal, Sign};
 use d7y_store::{Staging, Store, StoreError};
-use d7y_types::{Content, FailureCode};
+use d7y_types::{BLOCK_BYTES, Content, FailureCode};
 
 use crate::engine::content::stage;
 use crate::engine::failure::OpenFailure;
@@ -92,6 +93,9 @@ impl Staged {
         if self.staging.reference().is_verbatim() && chunk.bytes() > MAX_CHUNK_BYTES {
             return Err(lie("a parent sent a piece of a file that is longer than any"));
         }
+        if self.is_beyond_end(&chunk) {
+            return Err(lie("a parent sent more of a task than its size allows for"));
+        }
         (self.next, self.previous) = (number + 1, Some(chunk));
         let (store, staging) = (self.taking.then(|| self.store.clone()), self.staging.clone());
         let bytes = frame.len() as u64;
@@ -108,6 +112,9 @@ impl Staged {
                 self.taking = false;
                 self.reporter.lacks_room();
             }
+            Err(Some(error @ StoreError::Io { .. })) => {
+                return Err(Refusal::Unkept(OpenFailure::internal(&error)));
+            }
             Err(Some(error)) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
             Err(None) => {
                 self.metrics.rejected(self.source);
@@ -117,5 +124,14 @@ impl Staged {
         self.metrics.received_chunk(self.source, bytes);
         self.metrics.tally.received(self.staging.reference().task(), self.source, bytes);
         Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
+    }
+
+    /// Pieces that fit their own records prove nothing: a parent could make them up for ever.
+    fn is_beyond_end(&self, chunk: &Chunk) -> bool {
+        let content = self.staging.reference();
+        content.bytes().is_some_and(|bytes| match content.is_verbatim() {
+            true => chunk.device_range().end() > bytes.saturating_add(BLOCK_BYTES),
+            false => chunk.pack_offset > most_staged_bytes(bytes),
+        })
     }
 }

@@ -149,8 +149,7 @@ async fn open_within_share(
 ) -> Result<openings::Open, OpenFailure> {
     let task = content.task();
     let share = engine.openings.share_of(address);
-    let is_here = || engine.store.layer(task).is_some() || engine.store.is_in_segment(task);
-    if share.is_none() && !engine.openings.is_running(task) && !is_here() {
+    if share.is_none() && !engine.openings.is_running(task) && !engine.store.has(task) {
         let problem = "this peer opens too many layers for the asker's address already; try again";
         return Err(OpenFailure::new(FailureCode::Unavailable, problem));
     }

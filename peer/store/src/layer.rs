@@ -19,6 +19,7 @@ use crate::room::{Kept, LastUse};
 use crate::table::Table;
 use crate::written::Written;
 
+mod recheck;
 pub(crate) mod small;
 
 /// Chunks of one layer that may be written at once.
@@ -82,20 +83,36 @@ impl Layer {
         let form = |name| Form::open(directory, name, &index.chunks);
         let (device, pack) = (form(DEVICE)?, if index.is_file() { None } else { Some(form(PACK)?) });
         let layer = Self {
-            sealed_hash: blake3::hash(&sealed),
-            small: None,
             bits_damaged,
+            pack,
+            retained: at(RETAINED).exists().into(),
+            ..Self::new(reference, directory.to_owned(), index, &sealed, device)
+        };
+        let chunks = layer.chunks()?;
+        layer.check_lengths(&chunks)?;
+        layer.set_zero_chunks(&chunks)?;
+        let kept = layer.count_kept(&chunks) + Self::overhead_bytes(sealed.len(), chunks.len());
+        layer.kept.add(kept);
+        Ok(layer)
+    }
+
+    /// A task that has its device and nothing else.
+    fn new(reference: Content, directory: PathBuf, index: LayerIndex, sealed: &[u8], device: Form) -> Self {
+        Self {
+            sealed_hash: blake3::hash(sealed),
+            small: None,
+            bits_damaged: false,
             pack_id: PackId { layer: index.layer, table: hash_table(&index.chunks) },
             reference,
-            directory: directory.to_owned(),
+            directory,
             device_bytes: index.device_bytes(),
             content_bytes: index.content_bytes(),
             content_digest: index.diff_id,
             device,
-            pack,
+            pack: None,
             is_rechecked: AtomicBool::new(false),
-            retained: at(RETAINED).exists().into(),
-            has_spans: LayerIndex::has_spans(&sealed),
+            retained: AtomicBool::new(false),
+            has_spans: LayerIndex::has_spans(sealed),
             table: Table::new(index.chunks),
             kept: Kept::default(),
             last_use: LastUse::default(),
@@ -104,13 +121,7 @@ impl Layer {
             written: Written::default(),
             shared_index: Mutex::default(),
             reused_bytes: AtomicU64::new(0),
-        };
-        let chunks = layer.chunks()?;
-        layer.check_lengths(&chunks)?;
-        layer.set_zero_chunks(&chunks)?;
-        let kept = layer.count_kept(&chunks) + Self::overhead_bytes(sealed.len(), chunks.len());
-        layer.kept.add(kept);
-        Ok(layer)
+        }
     }
 
     /// The bytes that a layer takes before its first chunk: the index, two files of bits, `reference.json`, `boot`, the directory,
@@ -393,34 +404,6 @@ impl Layer {
         (0u32..).zip(chunks).map(|(n, chunk)| kept(n, chunk)).sum()
     }
 
-    /// Hashes what an earlier boot claims of a chunk: what is as the index says counts from now on, the rest is absent.
-    pub fn recheck(&self, number: u32) -> Result<(), StoreError> {
-        self.recheck_data(number)?;
-        self.recheck_frame(number)
-    }
-
-    pub(crate) fn recheck_data(&self, number: u32) -> Result<(), StoreError> {
-        if !self.device.claims.get(number) {
-            return Ok(());
-        }
-        let chunk = self.chunk(number)?;
-        self.decide(&self.device, number, self.device_matches(&chunk), chunk.bytes())
-    }
-
-    pub(crate) fn recheck_frame(&self, number: u32) -> Result<(), StoreError> {
-        let Some(pack) = self.pack.as_ref().filter(|pack| pack.claims.get(number)) else { return Ok(()) };
-        let chunk = self.chunk(number)?;
-        self.decide(pack, number, self.pack_matches(number, &chunk), u64::from(chunk.frame_bytes))
-    }
-
-    fn decide(&self, form: &Form, n: u32, is_valid: bool, bytes: u64) -> Result<(), StoreError> {
-        if form.decide(n, is_valid).map_err(StoreError::io(&self.directory))? {
-            self.kept.subtract(bytes);
-            tracing::warn!(layer = %self.digest(), chunk = n, "a damaged chunk on disk is withdrawn and will be refetched");
-        }
-        Ok(())
-    }
-
     /// Nobody is given a frame that was found damaged; the next one that comes takes its place.
     pub(crate) fn withdraw_frame(&self, number: u32) -> Result<(), StoreError> {
         let Some(pack) = &self.pack else { return self.withdraw_data(number) };
@@ -437,27 +420,6 @@ impl Layer {
             self.kept.subtract(self.chunk(number)?.bytes());
         }
         Ok(())
-    }
-
-    /// True once, when there are chunks in [`Self::claimed`]: the caller is to recheck them all.
-    pub fn begin_recheck(&self) -> bool {
-        let is_claimed = self.forms().any(|form| !form.claims.is_empty());
-        is_claimed && !self.is_rechecked.swap(true, Ordering::Relaxed)
-    }
-
-    /// Chunks of which an earlier boot has claimed something that is not confirmed yet.
-    pub fn claimed(&self) -> Vec<u32> {
-        let is_claimed = |n: &u32| self.forms().any(|form| form.claims.get(*n));
-        let any = self.forms().any(|form| !form.claims.is_empty());
-        (0..if any { self.chunk_count() } else { 0 }).filter(is_claimed).collect()
-    }
-
-    /// All chunks are confirmed or withdrawn.
-    pub fn end_recheck(&self) -> Result<(), StoreError> {
-        let mut forms = self.forms();
-        forms
-            .try_for_each(|form| Claims::end(&self.directory, form.name))
-            .map_err(StoreError::io(&self.directory))
     }
 
     /// True when a reader may find the chunk on this disk: the device may turn out to hold it, there is a frame, or another

@@ -167,7 +167,7 @@ pub fn file_system_bytes(directory: &Path) -> Option<u64> {
     stat.f_blocks.checked_mul(stat.f_frsize)
 }
 
-fn free_bytes(path: &Path) -> Option<u64> {
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     let stat = rustix::fs::statvfs(path).ok()?;
     stat.f_bavail.checked_mul(stat.f_frsize)
 }

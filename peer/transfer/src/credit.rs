@@ -1,7 +1,7 @@
 //! Flow control for staged pieces, the one thing that a server sends unasked.
 //!
 //! Bytes in a socket's buffers cannot be overtaken, and the kernel lets them grow to megabytes. So a client grants what it would take in
-//! about two round trips and a tenth of a second, and that is all that a layer's index can be behind.
+//! about two round trips and three tenths of a second, and that is all that a layer's index can be behind.
 
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ pub(crate) const FIRST_CREDIT_BYTES: u64 = 256 << 10;
 pub(crate) const FILE_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES;
 /// The largest window: 10 Gbit/s at 50 ms.
 const MAX_WINDOW_BYTES: u64 = 64 << 20;
-/// Added to the round trip of the hellos, for queues on the way, the server's disk and busy processors at both ends.
-const ROUND_TRIP_SLACK: Duration = Duration::from_millis(50);
+/// Added to the round trip of the hellos, for queues on the way, the server's disk and busy processors at both ends. The hellos
+/// see an idle link; a Credit waits in the queue that the origin's bytes have filled since, and a window that is less than that wait shrinks.
+const ROUND_TRIP_SLACK: Duration = Duration::from_millis(150);
 /// A client that takes pieces says so at least this often, also when it grants nothing: well within a server's `stall`.
 const GRANT_EVERY: Duration = Duration::from_secs(10);
 
@@ -125,10 +126,10 @@ mod tests {
     fn the_window_follows_what_is_taken_in_a_round_trip() {
         let table: [(_, _, &[_], _); 5] = [
             ("a slow follower", 1, &[(100, 100_000)], 192 << 10..=256 << 10),
-            ("64 MB/s next door", 0, &[(1000, 1000)], 5 << 20..=7 << 20),
-            ("64 MB/s far away", 150, &[(1000, 1000)], 21 << 20..=26 << 20),
+            ("64 MB/s next door", 0, &[(1000, 1000)], 17 << 20..=20 << 20),
+            ("64 MB/s far away", 150, &[(1000, 1000)], 33 << 20..=39 << 20),
             ("faster than any link", 100, &[(10_000, 1)], 56 << 20..=64 << 20),
-            ("fast, then slow", 1, &[(1000, 1000), (200, 100_000)], 192 << 10..=256 << 10),
+            ("fast, then slow", 1, &[(1000, 1000), (400, 100_000)], 192 << 10..=256 << 10),
         ];
         for (what, round_trip_ms, paces, expected) in table {
             let credit = credit_after(round_trip_ms, paces);

@@ -49,7 +49,7 @@
 //!
 //! Credit: an Open grants 256 KiB. Each Staged frame uses up its bytes, header included, and is begun only while some credit is
 //! left: so no more than a part of one piece goes beyond the grant. A Seal stays behind the pieces before it; no other frame
-//! waits for credit. A client keeps twice as much granted as its caller takes in a round trip and 50 ms, from 256 KiB to 64 MiB; of a
+//! waits for credit. A client keeps twice as much granted as its caller takes in a round trip and 150 ms, from 256 KiB to 64 MiB; of a
 //! file always 64 MiB. One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!
 //! Memory: a server holds at most 1 MiB of answers and one batch of frames per connection, and stops reading requests

@@ -14,10 +14,12 @@ impl Moment {
     }
 
     /// The time since an earlier moment; none since a later one.
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 
+    #[inline]
     pub fn since_start(self) -> Duration {
         self.0
     }
@@ -26,12 +28,14 @@ impl Moment {
 impl Add<Duration> for Moment {
     type Output = Self;
 
+    #[inline]
     fn add(self, time: Duration) -> Self {
         Self(self.0.saturating_add(time))
     }
 }
 
 impl AddAssign<Duration> for Moment {
+    #[inline]
     fn add_assign(&mut self, time: Duration) {
         *self = *self + time;
     }
@@ -40,6 +44,7 @@ impl AddAssign<Duration> for Moment {
 impl Sub<Duration> for Moment {
     type Output = Self;
 
+    #[inline]
     fn sub(self, time: Duration) -> Self {
         Self(self.0.saturating_sub(time))
     }

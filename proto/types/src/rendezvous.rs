@@ -20,6 +20,7 @@ impl NameHash {
         Self(mix(name.bytes().fold(OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME))))
     }
 
+    #[inline]
     pub fn raw(self) -> u64 {
         self.0
     }
@@ -44,6 +45,7 @@ pub fn rank<T, N: Ord>(members: &mut [T], task: &Sha256Digest, name: impl Fn(&T)
 }
 
 /// The output function of SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014).
+#[inline]
 pub fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -57,6 +57,13 @@ pub enum Event {
         /// Of whom.
         address: String,
     },
+    /// The holder of the lease of a task without an index gets nothing of use from the origin, or cannot keep it.
+    LeaseOffered {
+        peer: PeerId,
+        task: Sha256Digest,
+        /// Bytes do come, very slowly: that does not end by itself, so a node may try when no seed is left to.
+        drips: bool,
+    },
     TracePublished {
         peer: PeerId,
         image: Sha256Digest,
@@ -87,6 +94,8 @@ pub struct Assignment {
     pub parents: Vec<Arc<PeerInfo>>,
     pub index: IndexState,
     pub lease: Lease,
+    /// The peer that has handed the lease over, and reads no more.
+    pub former: Option<Arc<PeerInfo>>,
 }
 
 /// Whether anyone has the layer's index.

@@ -7,13 +7,14 @@
 //! - *Parents* of a task are connected peers that hold it whole or in part ([`choice`] says which of them).
 //! - The *origin lease* of a task belongs to one peer: the one that reads the layer from its registry while
 //!   nobody holds it whole. Seeds come first, by rendezvous hash, then nodes in the order of asking. The lease
-//!   stays where it is until its holder goes, fails, or does not begin ([`task`]).
-//! - A seed that two peers got nothing from is *sick* for a while: tasks that it has not begun go to other seeds, as long as
+//!   stays where it is until its holder goes, fails, does not begin, or hands it over ([`task`]).
+//! - A seed that two peers got nothing from, or whose heirs have read two tasks, is *sick* for a while: tasks that it has not begun go to other seeds, as long as
 //!   there is one ([`sickness`]).
 //! - The answer to an opened task is immediate. Later changes go to all openers at the next tick.
 
 pub mod choice;
 mod event;
+mod handover;
 mod peers;
 mod preheat;
 mod scheduler;

@@ -5,8 +5,10 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 
 use crate::choice::{self, Choice, MAX_PARENTS};
 use crate::event::{Action, Assignment, Event, HoldState, Lease, PeerInfo, Refusal};
+use crate::handover::Offer;
 use crate::peers::{Peers, Slot};
 use crate::preheat::{self, PreheatScope};
+use crate::sickness::Witness;
 use crate::task::{Class, Moment, Task};
 use crate::traces::Traces;
 use crate::{MAX_OPEN_PER_PEER, MAX_PUSHES_PER_TICK, MAX_TASKS, MAX_TASKS_PER_PEER};
@@ -79,6 +81,7 @@ impl Scheduler {
             Event::TaskClosed { peer, task } => self.close(&peer, task),
             Event::Inventory { peer, task, state } => return self.report(peer, task, state, now),
             Event::Complained { peer, task, address } => self.complain(&peer, task, &address, now),
+            Event::LeaseOffered { peer, task, drips } => return self.take_offer(&peer, task, drips, now),
             Event::TracePublished { peer, image, body } => {
                 let published = self.peers.find(&peer).map_or(Ok(()), |_| self.traces.publish(image, body));
                 if published.is_err() {
@@ -205,7 +208,10 @@ impl Scheduler {
             self.tasks.entry(id).or_default();
         }
         let Some(task) = self.tasks.get_mut(&id) else { return Vec::new() };
+        let outdone =
+            task.outdone_by(slot).filter(|_| matches!(state, HoldState::Partial | HoldState::Complete));
         let told = task.report(slot, role, state, now);
+        outdone.into_iter().for_each(|former| self.testify(Witness::Task(id), former, now));
         let moved = told && self.renew_lease(id, now);
         self.settle_task(id, told || moved);
         if state == HoldState::Partial && told { self.answer_partial(slot, id) } else { Vec::new() }
@@ -221,17 +227,33 @@ impl Scheduler {
         let Some(about) = about.filter(|about| *about != by) else { return };
         let believed = task.complain(by, about, now);
         if !believed.is_empty() {
-            believed.into_iter().for_each(|witness| self.testify(witness, about, now));
+            let witnesses =
+                believed.into_iter().filter_map(|slot| Some(self.peers.get(slot)?.info.id.clone()));
+            witnesses
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| self.testify(Witness::Peer(id), about, now));
             self.renew_lease(id, now);
             self.settle_task(id, true);
         }
     }
 
+    /// The former holder hears of it at once, before the origin sends it anything more in vain.
+    fn take_offer(&mut self, by: &PeerId, id: Sha256Digest, drips: bool, now: Duration) -> Vec<Action> {
+        let Some(from) = self.peers.find(by) else { return Vec::new() };
+        if !self
+            .change_lease(id, now, |task, peers, _| task.hand_over(Offer { from, drips }, &id, peers, now))
+        {
+            return Vec::new();
+        }
+        self.mark_changed(id);
+        self.decide(from, id).into_iter().collect()
+    }
+
     /// A seed that turns out to be sick loses the leases of the tasks that it has not begun, at the next tick.
-    fn testify(&mut self, witness: Slot, about: Slot, now: Duration) {
-        let info = |slot| self.peers.get(slot).map(|peer| peer.info.clone());
-        let (Some(witness), Some(seed)) = (info(witness), info(about)) else { return };
-        if seed.role == Role::Seed && self.peers.sickness.testify(&witness.id, &seed.id, now) {
+    fn testify(&mut self, witness: Witness, about: Slot, now: Duration) {
+        let Some(seed) = self.peers.get(about).map(|peer| peer.info.clone()) else { return };
+        if seed.role == Role::Seed && self.peers.sickness.testify(witness, &seed.id, now) {
             let leases = self.peers.get(about).map(|seed| seed.leases.clone());
             leases.into_iter().flatten().for_each(|id| self.mark_changed(id));
         }
@@ -297,12 +319,21 @@ impl Scheduler {
         }
     }
 
-    /// True when the holder changed.
     fn renew_lease(&mut self, id: Sha256Digest, now: Duration) -> bool {
+        self.change_lease(id, now, |task, peers, moment| task.renew_lease(&id, peers, moment))
+    }
+
+    /// True when the holder changed.
+    fn change_lease(
+        &mut self,
+        id: Sha256Digest,
+        now: Duration,
+        change: impl FnOnce(&mut Task, &Peers, Moment),
+    ) -> bool {
         let moment = Moment { now, settled_at: self.settings.settle };
         let Some(task) = self.tasks.get_mut(&id) else { return false };
         let before = task.lease_holder();
-        task.renew_lease(&id, &self.peers, moment);
+        change(task, &self.peers, moment);
         let after = task.lease_holder();
         if let Some(deadline) = task.next_deadline(moment) {
             self.deadlines.insert((deadline, id));
@@ -350,7 +381,9 @@ impl Scheduler {
             self.count_link(link.slot, |links| links.saturating_add(1));
         }
         let parents = links.iter().filter_map(|link| Some(self.peers.get(link.slot)?.info.clone()));
-        let assignment = Assignment { task: id, parents: parents.collect(), index: told.index, lease };
+        let former = told.former.and_then(|slot| Some(self.peers.get(slot)?.info.clone()));
+        let assignment =
+            Assignment { task: id, parents: parents.collect(), index: told.index, lease, former };
         Some(Action::Assign { to, assignment })
     }
 

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use d7y_types::PeerId;
+use d7y_types::{PeerId, TaskId};
 
 use crate::{FAILURE_MEMORY, MAX_SICK_SEEDS, SICK_FIRST, SICK_MEMORY, SICK_MOST};
 
@@ -18,14 +18,23 @@ pub(crate) struct Sickness {
 
 #[derive(Debug, Default)]
 struct Record {
-    /// The peer that waits for a second one to say the same.
-    witness: Option<Witness>,
+    /// The one that waits for a second.
+    witness: Option<Testimony>,
     last: Option<Spell>,
 }
 
+/// Evidence against a seed; it takes two different ones.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Witness {
+    /// Its complaint was believed.
+    Peer(PeerId),
+    /// Another peer has read it after the seed had handed it over.
+    Task(TaskId),
+}
+
 #[derive(Debug)]
-struct Witness {
-    id: PeerId,
+struct Testimony {
+    by: Witness,
     at: Duration,
 }
 
@@ -41,17 +50,17 @@ impl Sickness {
         self.seeds.get(seed).and_then(|record| record.last).is_some_and(|spell| now < spell.until)
     }
 
-    /// Notes a peer whose complaint a task has believed; true when the seed is sick from now on. Complaints about a seed that is
+    /// Notes a witness; true when the seed is sick from now on. Complaints about a seed that is
     /// sick already add nothing: one fault brings them for every layer that was under way.
-    pub fn testify(&mut self, witness: &PeerId, seed: &PeerId, now: Duration) -> bool {
+    pub fn testify(&mut self, witness: Witness, seed: &PeerId, now: Duration) -> bool {
         self.seeds.retain(|_, record| record.ages(now));
         let is_full = self.seeds.len() >= MAX_SICK_SEEDS && !self.seeds.contains_key(seed);
         if is_full || self.is_sick(seed, now) {
             return false;
         }
         let record = self.seeds.entry(seed.clone()).or_default();
-        if record.witness.take().is_none_or(|first| first.id == *witness) {
-            record.witness = Some(Witness { id: witness.clone(), at: now });
+        if record.witness.take().is_none_or(|first| first.by == witness) {
+            record.witness = Some(Testimony { by: witness, at: now });
             return false;
         }
         let pause = record.last.map_or(SICK_FIRST, |last| (last.pause * 2).min(SICK_MOST));

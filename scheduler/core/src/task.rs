@@ -7,6 +7,7 @@ use d7y_types::{Role, Sha256Digest};
 
 use crate::choice::{Link, RELAYS};
 use crate::event::{HoldState, IndexState};
+use crate::handover::{Handover, Heir, Offer};
 use crate::peers::{Peer, Peers, Slot};
 use crate::{FAILURE_MEMORY, LEASE_CLAIM, MAX_FAILED_PER_TASK, PASSED_OVER_FIRST};
 
@@ -110,6 +111,7 @@ pub(crate) struct Told {
     pub index: IndexState,
     pub complete: bool,
     pub holder: Option<Slot>,
+    pub former: Option<Slot>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +150,7 @@ pub(crate) struct Task {
     /// Openers that fetch from seeds what no opener has, and pass it on: at most [`RELAYS`].
     pub relays: Vec<Slot>,
     grant: Option<Grant>,
+    handover: Option<Handover>,
     /// The last one of each peer, oldest first.
     failed: Vec<Failure>,
     /// Those that nobody has confirmed, oldest first.
@@ -228,7 +231,10 @@ impl Task {
 
     pub fn state(&self) -> Told {
         let complete = self.holders.any_complete();
-        Told { index: self.holders.index(), complete, holder: self.lease_holder() }
+        let holder = self.lease_holder();
+        let is_idle = |from: &Slot| holder != Some(*from) && self.holders.class(*from).is_none();
+        let former = self.handover.map(|handover| handover.from).filter(is_idle);
+        Told { index: self.holders.index(), complete, holder, former }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -279,6 +285,31 @@ impl Task {
         if before != after {
             self.grant = after.map(|holder| Grant { holder, at: moment.now });
         }
+        self.handover.take_if(|_| after.is_none());
+    }
+
+    /// Takes the holder's offer, if somebody else may do better.
+    pub fn hand_over(&mut self, offer: Offer, task: &Sha256Digest, peers: &Peers, now: Duration) {
+        if self.lease_holder() != Some(offer.from) || self.holders.index() == IndexState::Known {
+            return;
+        }
+        let is_able = |slot: &Slot| {
+            *slot != offer.from && peers.get(*slot).is_some() && !self.is_passed_over(*slot, now)
+        };
+        let is_sick =
+            |slot: &Slot| peers.get(*slot).is_some_and(|peer| peers.sickness.is_sick(&peer.info.id, now));
+        let is_node = |slot: &Slot| peers.get(*slot).is_some_and(|peer| peer.info.role == Role::Node);
+        let seed = first_seed(task, peers, |slot| is_able(slot) && !is_sick(slot));
+        let node = || self.first_opener(|slot| is_able(slot) && is_node(slot));
+        let Some(next) = Handover::after(self.handover, offer, seed, node, is_able) else { return };
+        self.holders.set(offer.from, None);
+        (self.grant, self.handover) = (Some(Grant { holder: next.to, at: now }), Some(next));
+    }
+
+    /// The peer from which this seed has the lease, and which is to blame if this one makes the index.
+    pub fn outdone_by(&self, slot: Slot) -> Option<Slot> {
+        let handover = self.handover.filter(|_| self.holders.index() == IndexState::Absent)?;
+        (handover.to == slot && handover.heir == Heir::Seed).then_some(handover.from)
     }
 
     /// Only while the index is absent: otherwise nobody may have needed the holder yet.
@@ -313,17 +344,12 @@ impl Task {
             return Some(already);
         }
         let stands = |slot: &Slot| able(slot) && !self.leaves_it_to_others(*slot, peers, moment.now);
-        let seed = peers.seeds().filter(|(slot, _)| stands(slot)).max_by(|(_, a), (_, b)| {
-            let score = |peer: &Peer| peer.name_hash.score(task);
-            score(a).cmp(&score(b)).then_with(|| b.info.id.cmp(&a.info.id))
-        });
-        if let Some((slot, _)) = seed {
-            return Some(slot);
-        }
-        if moment.now < moment.settled_at {
-            return None;
-        }
-        let asking = self.openers.iter().filter(|(slot, _)| able(slot));
+        first_seed(task, peers, stands)
+            .or_else(|| self.first_opener(able).filter(|_| moment.now >= moment.settled_at))
+    }
+
+    fn first_opener(&self, stands: impl Fn(&Slot) -> bool) -> Option<Slot> {
+        let asking = self.openers.iter().filter(|(slot, _)| stands(slot));
         asking.min_by_key(|(_, opener)| opener.turn).map(|(slot, _)| *slot)
     }
 
@@ -385,4 +411,13 @@ impl Task {
     pub fn lap_is_over(&self) -> bool {
         self.lap.remaining == 0 || self.openers.is_empty()
     }
+}
+
+/// The winner of the rendezvous among the seeds that stand.
+fn first_seed(task: &Sha256Digest, peers: &Peers, stands: impl Fn(&Slot) -> bool) -> Option<Slot> {
+    let seed = peers.seeds().filter(|(slot, _)| stands(slot)).max_by(|(_, a), (_, b)| {
+        let score = |peer: &Peer| peer.name_hash.score(task);
+        score(a).cmp(&score(b)).then_with(|| b.info.id.cmp(&a.info.id))
+    });
+    seed.map(|(slot, _)| slot)
 }

@@ -17,12 +17,20 @@ struct Cluster {
     tasks: u64,
     /// The holder of each lease, as the last peer was told.
     leases: HashMap<Sha256Digest, String>,
+    /// The former holder that each peer was told last.
+    formers: HashMap<PeerId, Option<String>>,
 }
 
 impl Cluster {
     fn new() -> Self {
         let scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
-        let mut cluster = Self { scheduler, now: Duration::ZERO, tasks: 0, leases: HashMap::new() };
+        let mut cluster = Self {
+            scheduler,
+            now: Duration::ZERO,
+            tasks: 0,
+            leases: HashMap::new(),
+            formers: HashMap::new(),
+        };
         ["sick", "well"].into_iter().for_each(|name| cluster.join(name, Role::Seed));
         ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.join(name, Role::Node));
         cluster
@@ -54,6 +62,17 @@ impl Cluster {
         nodes.iter().for_each(|node| self.apply(Event::TaskClosed { peer: id(node), task }));
     }
 
+    /// The holder after this peer has begun to read and offered the lease.
+    fn offer(&mut self, by: &str, task: Sha256Digest, drips: bool) -> String {
+        self.apply(Event::TaskOpened { peer: id(by), task });
+        if self.leases[&task] == by {
+            self.apply(Event::Inventory { peer: id(by), task, state: HoldState::Ingesting });
+        }
+        self.apply(Event::LeaseOffered { peer: id(by), task, drips });
+        self.wait(TICK);
+        self.leases[&task].clone()
+    }
+
     /// The holder of a new task's lease.
     fn next_holder(&mut self) -> String {
         let task = self.new_task(&["n3"]);
@@ -76,7 +95,8 @@ impl Cluster {
 
     fn apply(&mut self, event: Event) {
         for action in self.scheduler.apply(event, self.now) {
-            let Action::Assign { assignment, .. } = action else { panic!("{action:?}") };
+            let Action::Assign { assignment, to } = action else { panic!("{action:?}") };
+            self.formers.insert(to, assignment.former.map(|peer| peer.id.to_string()));
             let holder = match assignment.lease {
                 Lease::Yourself(peer) | Lease::Peer(peer) => peer.id.to_string(),
                 other => format!("{other:?}"),
@@ -189,4 +209,84 @@ fn one_peer_cannot_make_a_seed_sick() {
     cluster.wait(SICK_FIRST);
     cluster.get_nothing(&["n2"]);
     assert_eq!(cluster.next_holder(), "sick", "long after another one");
+}
+
+#[test]
+fn an_offered_lease_goes_to_a_seed_to_a_node_and_back_and_no_further() {
+    // Who offers, whether it drips, and the holder afterwards.
+    let two_seeds: &[&[_]] = &[
+        &[("sick", false, "well"), ("well", false, "well")],
+        &[("sick", true, "well"), ("well", true, "n1"), ("n1", false, "well"), ("well", true, "well")],
+        &[("sick", true, "well"), ("well", false, "n1"), ("n1", false, "sick")],
+        &[("well", true, "sick"), ("n2", true, "sick")],
+    ];
+    let one_seed: &[&[_]] =
+        &[&[("sick", false, "sick"), ("sick", true, "n1"), ("n1", true, "sick"), ("sick", true, "sick")]];
+    let no_seed: &[&[_]] =
+        &[&[("n1", false, "n1"), ("n1", true, "n2"), ("n2", false, "n1"), ("n1", true, "n1")]];
+    for (gone, stories) in [(&[][..], two_seeds), (&["well"], one_seed), (&["well", "sick"], no_seed)] {
+        for story in stories {
+            let mut cluster = Cluster::new();
+            gone.iter().for_each(|seed| cluster.apply(Event::PeerGone { peer: id(seed) }));
+            let task = cluster.new_task(&["n1", "n2"]);
+            for (by, drips, holder) in *story {
+                assert_eq!(cluster.offer(by, task, *drips), *holder, "{by} of {story:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn all_hear_of_the_former_holder_until_it_reads_again() {
+    let mut cluster = Cluster::new();
+    let task = cluster.new_task(&["n1"]);
+    cluster.offer("sick", task, false);
+    assert_eq!(["sick", "n1"].map(|name| cluster.formers[&id(name)].as_deref()), [Some("sick"); 2]);
+    cluster.apply(Event::PeerGone { peer: id("well") });
+    cluster.wait(TICK);
+    assert_eq!((&*cluster.leases[&task], &cluster.formers[&id("n1")]), ("sick", &None));
+}
+
+#[test]
+fn no_lease_is_handed_to_a_seed_that_is_sick() {
+    let mut cluster = Cluster::new();
+    cluster.get_nothing(&["n1", "n2"]);
+    let task = cluster.new_task(&["n1"]);
+    assert_eq!(cluster.offer("well", task, false), "well");
+}
+
+#[test]
+fn a_seed_is_sick_once_others_have_read_two_tasks_that_it_could_not() {
+    for (outcome, holders) in [(HoldState::Complete, ["sick", "well"]), (HoldState::Failed, ["sick", "sick"])]
+    {
+        let mut cluster = Cluster::new();
+        for holder in holders {
+            let task = cluster.new_task(&["n1"]);
+            cluster.offer("sick", task, false);
+            cluster.apply(Event::Inventory { peer: id("well"), task, state: outcome });
+            assert_eq!(cluster.next_holder(), holder, "{outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn a_seed_that_reads_what_its_heir_could_not_is_no_witness_against_itself() {
+    let mut cluster = Cluster::new();
+    for _ in 0..2 {
+        let task = cluster.new_task(&["n1"]);
+        cluster.offer("sick", task, false);
+        cluster.apply(Event::Inventory { peer: id("well"), task, state: HoldState::Failed });
+        cluster.apply(Event::Inventory { peer: id("sick"), task, state: HoldState::Complete });
+    }
+    assert_eq!(cluster.next_holder(), "sick");
+}
+
+#[test]
+fn a_node_gives_a_lease_back_also_to_a_seed_that_is_sick_by_then() {
+    let mut cluster = Cluster::new();
+    cluster.apply(Event::PeerGone { peer: id("well") });
+    let task = cluster.new_task(&["n1"]);
+    assert_eq!(cluster.offer("sick", task, true), "n1");
+    cluster.get_nothing(&["n2", "n3"]);
+    assert_eq!(cluster.offer("n1", task, false), "sick");
 }

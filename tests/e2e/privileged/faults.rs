@@ -1,4 +1,4 @@
-//! Processes that hang or starve, and tags that move: rows of the fault matrix that need a whole node.
+//! Processes that hang or starve, and tags that move: faults that need a whole node.
 
 use std::net::IpAddr;
 use std::sync::mpsc::channel;
@@ -39,7 +39,7 @@ const CPU_PERCENT: u32 = 5;
 /// Reads wait for whoever hangs, or go on without it; and for the next snapshotter, when systemd has killed one that hangs
 /// (`WatchdogSec`).
 #[test]
-fn row_5_a_process_that_hangs_fails_no_read() -> Result<()> {
+fn a_process_that_hangs_fails_no_read() -> Result<()> {
     in_lab(|lab| {
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
@@ -103,7 +103,7 @@ fn data(lab: &Lab) -> Result<Data> {
 /// Packets get lost, twenty times as often on the way in as a link may lose them, and overtake each other: the neighbour
 /// counts as slow and not as gone, so the registry is not asked for what it has.
 #[test]
-fn row_16_a_link_that_loses_and_reorders_packets_costs_the_registry_nothing() -> Result<()> {
+fn a_link_that_loses_and_reorders_packets_costs_the_registry_nothing() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 32, 128 << 10)?;
         let (cluster, wanted, _warm) = warm(lab, &data.image)?;
@@ -121,7 +121,7 @@ fn row_16_a_link_that_loses_and_reorders_packets_costs_the_registry_nothing() ->
 
 /// Whoever has resolved the tag gets the image that it named, and whoever comes later the other one.
 #[test]
-fn row_35_a_tag_that_moves_during_a_pull_changes_nothing_of_it() -> Result<()> {
+fn a_tag_that_moves_during_a_pull_changes_nothing_of_it() -> Result<()> {
     in_lab(|lab| {
         let image = |tag: &str, series| {
             let files = Files { count: 4, bytes: 64 << 10, series };
@@ -161,7 +161,7 @@ fn row_35_a_tag_that_moves_during_a_pull_changes_nothing_of_it() -> Result<()> {
 
 /// Nobody is killed, and everything is read.
 #[test]
-fn row_38_each_daemon_does_its_work_in_64_mebibytes() -> Result<()> {
+fn each_daemon_does_its_work_in_64_mebibytes() -> Result<()> {
     in_groups(|lab| {
         let data = data(lab)?;
         let mut cluster = Cluster::managed(lab, UNLIMITED)?;
@@ -188,7 +188,7 @@ fn row_38_each_daemon_does_its_work_in_64_mebibytes() -> Result<()> {
 
 /// systemd starts each of them again.
 #[test]
-fn row_38_a_kill_for_want_of_memory_fails_no_read() -> Result<()> {
+fn a_kill_for_want_of_memory_fails_no_read() -> Result<()> {
     in_groups(|lab| {
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
@@ -208,7 +208,7 @@ fn row_38_a_kill_for_want_of_memory_fails_no_read() -> Result<()> {
 
 /// The start takes its time, and whoever asks for the daemons' health is answered within five seconds.
 #[test]
-fn row_39_a_twentieth_of_a_core_is_enough_to_start_and_to_say_so() -> Result<()> {
+fn a_twentieth_of_a_core_is_enough_to_start_and_to_say_so() -> Result<()> {
     in_groups(|lab| {
         let data = Data::summing(lab, "data", 8, 512 << 10)?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
@@ -235,7 +235,7 @@ fn row_39_a_twentieth_of_a_core_is_enough_to_start_and_to_say_so() -> Result<()>
 
 /// As where the unit's `TasksMax` is reached: what runs goes on, and what begins does too.
 #[test]
-fn row_39_without_one_more_thread_all_is_read() -> Result<()> {
+fn without_one_more_thread_all_is_read() -> Result<()> {
     in_groups(|lab| {
         let (data, next) = (data(lab)?, Data::summing(lab, "next", 8, 512 << 10)?);
         let cluster = Cluster::start(lab, UNLIMITED)?;

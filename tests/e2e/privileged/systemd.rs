@@ -61,7 +61,7 @@ fn the_units_start_survive_kills_and_let_the_mounts_be_seen() -> Result<()> {
         for fact in facts {
             ensure!(seen.contains(fact), "{fact:?} was not seen:\n{seen}{errors}");
         }
-        ensure!(seen.matches("after it hung active").count() == 4, "row 5, the watchdog:\n{seen}{errors}");
+        ensure!(seen.matches("after it hung active").count() == 4, "the watchdog:\n{seen}{errors}");
         Ok(())
     })?;
     ensure!(scope_at_root() == had_scope, "control groups are left at the root");

@@ -21,6 +21,8 @@ pub enum Lie {
     Rotten,
     /// They are, and it is always the first one.
     Repeated,
+    /// They are, in their order, and without end.
+    Endless,
     /// It gives this sealed index, says that it has all, and answers each request with Missing and then Have.
     Fickle(Vec<u8>),
 }
@@ -76,6 +78,7 @@ impl Provider for Liar {
                 let next = match &lie {
                     Lie::Rotten => staged(sent, ChunkHash([7; 32]), &zeros),
                     Lie::Repeated => staged(0, right, &zeros),
+                    Lie::Endless => staged(sent, right, &zeros),
                     Lie::Fickle(index) => {
                         return drop(feeder.send(Opening::Index(index.clone().into())).await);
                     }

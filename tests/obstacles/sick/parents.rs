@@ -28,7 +28,7 @@ async fn c4_a_seed_that_calls_a_layer_corrupt_costs_a_node_one_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn c5_a_parent_that_sends_what_is_no_layer_is_asked_once_and_so_is_the_registry() {
-    for lie in [Lie::Rotten, Lie::Repeated] {
+    for lie in [Lie::Rotten, Lie::Repeated, Lie::Endless] {
         let (registry, liar) = (FakeRegistry::start().await, Liar::start(lie.clone()).await);
         let node = Peer::node("node", Knows::Seeds(&[liar.address]), &[IMPATIENT]).await;
         node.pull(&Layer::push(&registry, 1)).await;

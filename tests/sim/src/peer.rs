@@ -60,7 +60,10 @@ pub struct Process {
     pub reads_since: Option<Moment>,
     /// A preheat has waited for all since then.
     pub awaited_since: Option<Moment>,
+    /// Since the last hand-over.
     pub origin_bytes: u64,
+    /// Reads that it has left to others.
+    pub handovers: u32,
     pub wake_at: Option<Moment>,
     /// The core has had an event since its last tick.
     pub is_to_tick: bool,
@@ -101,6 +104,7 @@ impl Process {
             reads_since: None,
             awaited_since: None,
             origin_bytes: 0,
+            handovers: 0,
             wake_at: None,
             is_to_tick: false,
         }

@@ -211,7 +211,10 @@ impl Swarm {
             Task::Opened(number, headway) => self.opened(peer, number, headway.map(|headway| *headway)),
             Task::Follow(number) => self.follow(peer, number),
             Task::AskedToRead { asker, life, first } => self.asked_to_read(peer, asker, life, first),
-            Task::Read { piece, end } => self.read(peer, piece..end),
+            Task::Read { handovers, .. } | Task::Intake { handovers, .. }
+                if handovers != self.peers[peer].process.handovers => {}
+            Task::Read { piece, end, .. } => self.read(peer, piece..end),
+            Task::Intake { bytes, .. } => self.report_intake(peer, bytes),
             Task::Touch => self.touch(peer),
         }
         self.tick(peer);

@@ -40,10 +40,16 @@ pub enum Task {
         life: u32,
         first: Option<u32>,
     },
-    /// The origin has sent this piece, and sends those before `end`.
+    /// The origin has sent this piece, and sends those before `end`, unless there has been another hand-over since.
     Read {
         piece: u32,
         end: u32,
+        handovers: u32,
+    },
+    /// The core hears how a first read goes, of which so many bytes have come; as above.
+    Intake {
+        bytes: u64,
+        handovers: u32,
     },
     /// The container reads its next piece.
     Touch,

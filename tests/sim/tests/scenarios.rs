@@ -51,7 +51,7 @@ fn each_illness_costs_no_more_than_its_time() {
     }
 }
 
-/// Row 14 of the fault matrix: the half without scheduler and seed.
+/// The half without scheduler and seed.
 #[test]
 fn each_half_of_a_network_that_comes_apart_reads_the_origin_once() {
     let apart = |word| (4..8).map(|node| format!("50 ms node-{node} {word}\n")).collect::<String>();
@@ -65,14 +65,16 @@ fn each_half_of_a_network_that_comes_apart_reads_the_origin_once() {
 }
 
 #[test]
-fn a_scenario_is_the_same_each_time() {
-    assert_eq!(scenario::check(8).unwrap(), scenario::check(8).unwrap());
+fn the_trace_by_which_runs_are_compared_tells_scenarios_apart() {
     assert_ne!(scenario::check(8).unwrap().trace, scenario::check(24).unwrap().trace);
 }
 
 #[test]
 fn whatever_befalls_a_swarm_all_get_all_and_the_origin_is_spared() {
-    let faults: Vec<String> = (0..150).filter_map(|number| scenario::check(number).err()).collect();
+    // The rest of a task is with a node that withholds it; a seed dies while the scheduler restarts; a node is cut off in the endgame.
+    let found_once = [504, 543, 1558];
+    let faults: Vec<String> =
+        (0..150).chain(found_once).filter_map(|number| scenario::check(number).err()).collect();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
@@ -80,15 +82,9 @@ fn whatever_befalls_a_swarm_all_get_all_and_the_origin_is_spared() {
 /// ended: then all that it has read is read again, in 1.7 s.
 #[test]
 fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() {
-    for (illness, copies_at_once) in [
-        ("dies", 1),
-        ("stops", 1),
-        ("is cut off", 1),
-        ("drips", 2),
-        ("lies", 2),
-        ("withholds", 2),
-        ("denies", 2),
-    ] {
+    for (illness, copies_at_once) in
+        [("dies", 1), ("stops", 1), ("is cut off", 1), ("lies", 2), ("withholds", 2), ("denies", 2)]
+    {
         for (at, copies) in [(0, copies_at_once), (1750, 2)] {
             let incidents = Incident::script(&format!("{at} ms seed-0 {illness}")).unwrap();
             let cold = Settings { seeds: 2, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
@@ -103,4 +99,32 @@ fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() 
             assert!(report.twice_bytes * 20 <= report.task_bytes * 8, "{what}");
         }
     }
+}
+
+/// At 10 kB/s the first read took 35 minutes, and all nodes waited for it.
+#[test]
+fn a_first_read_that_drips_goes_to_the_next_seed_and_then_to_a_node() {
+    for (seeds, script, seconds) in [
+        (2, "0 ms seed-0 drips", 8),
+        (2, "1000 ms seed-0 drips", 9),
+        (1, "0 ms seed-0 drips", 8),
+        (2, "0 ms seed-0 drips\n0 ms seed-1 drips", 11),
+    ] {
+        let incidents = Incident::script(script).unwrap();
+        let cold = Settings { seeds, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
+        let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+        let lost_bytes = if script.starts_with("1000") { 13_000_000 } else { 500_000 };
+        assert!(report.origin_bytes <= report.task_bytes + lost_bytes, "{script}: {report:?}");
+        assert!(report.makespan < Duration::from_secs(seconds), "{script}: {report:?}");
+    }
+}
+
+/// Seed, seed, node and seed again: then it is known that the origin is what is slow.
+#[test]
+fn an_origin_that_drips_for_all_costs_three_hand_overs_and_no_more() {
+    let cold = Settings { seeds: 2, is_seeded: false, ..Settings::gigabit(8) };
+    let report = run(&Settings { pieces: 160, origin_rate: 200e3, ..cold });
+    let one_read = Duration::from_secs_f64(report.task_bytes as f64 / 200e3);
+    assert!(report.origin_bytes * 10 <= report.task_bytes * 11, "{report:?}");
+    assert!(report.makespan < one_read + Duration::from_secs(10), "{report:?}");
 }

@@ -35,11 +35,10 @@ fn nodes_trade_what_the_seed_sends_once() {
     }
 }
 
-/// The bar is 1.15, and missed: 1.154.
 #[test]
 fn a_thousand_nodes_take_little_longer_than_eight() {
     let settings = settings(1000);
-    check(&settings, &run(&settings), 1.16);
+    check(&settings, &run(&settings), 1.15);
 }
 
 /// Then nothing counts but that it sends everything once.

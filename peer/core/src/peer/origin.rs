@@ -13,7 +13,7 @@ use crate::back_to_source::{Act, End, Holders, Reason, act, is_alone};
 use crate::directory::Inquiry;
 use crate::event::{Consent, Layout, Stock};
 use crate::plan::{Lease, Parent};
-use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD};
+use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD, STALLED};
 use crate::preheat::Standstill;
 
 #[derive(Debug)]
@@ -90,8 +90,13 @@ impl Core {
 
     /// Somebody has waited since then; it counts where a piece of this lane or a more urgent one is with nobody.
     pub(super) fn note_wait(&mut self, id: TaskId, lane: Lane, since: Moment) {
-        if self.lacks_holders(id, lane) {
-            self.cases.somebody_waits(id, self.stock(id).count, since, self.now);
+        if !self.lacks_holders(id, lane) {
+            return;
+        }
+        self.cases.somebody_waits(id, self.stock(id).count, since, self.now);
+        let lies = |parent: &Parent| self.links.is_lying(&parent.address, self.now);
+        if self.tasks.get(&id).is_some_and(|task| task.parents.iter().any(lies)) {
+            self.cases.expect_nobody(id, self.now);
         }
     }
 
@@ -225,6 +230,7 @@ impl Core {
             return;
         };
         let (is_asked, len) = (*reason == Reason::Asked, task.len);
+        let do_parents_send = self.now.since(task.last_piece) < STALLED;
         // Meanwhile somebody may have come back who has it all.
         if stock.is_whole {
             return self.end_run(id, Ok(End::Whole));
@@ -232,11 +238,16 @@ impl Core {
         if has_waited && !is_asked && !self.lacks_holders(id, Lane::Preheat) {
             return self.end_run(id, Ok(End::Elsewhere));
         }
-        // Beside parents that still send the rest, only the pieces that none of them has are read.
-        let last = (0..len).rev().take_while(|_| is_asked).find(|piece| self.planner.is_nowhere(id, *piece));
+        // Beside parents that still send the rest, only the pieces that none of them has are read. Those that send nothing are not
+        // counted on: a second read would begin at the first byte again.
+        let is_needed = |piece: &u32| match do_parents_send {
+            true => self.planner.is_nowhere(id, *piece),
+            false => !self.planner.is_present(id, *piece),
+        };
+        let last = (0..len).rev().take_while(|_| is_asked).find(is_needed);
         let wanted = self.first_wanted(id).unwrap_or(0)..last.map_or(len, |last| last + 1);
         self.actions.push(Action::ReadOrigin(id, wanted));
-        self.enter(id, Stage::Reading { is_part: last.is_some(), has_resigned: false });
+        self.enter(id, Stage::Reading { is_part: last.is_some() && do_parents_send, has_resigned: false });
     }
 
     pub(super) fn origin_read(&mut self, id: TaskId, outcome: Result<(), OpenFailure>, stock: Stock) {

@@ -105,7 +105,10 @@ impl Core {
 
     /// The piece is asked of another; a parent that goes on so is left.
     pub(super) fn lied(&mut self, link: ParentId, task: TaskId, piece: u32) {
-        self.planner.refused(task, piece, link);
+        if self.planner.refused(task, piece, link) {
+            self.actions
+                .extend(self.connected.get(&link).map(|parent| Action::Complain(task, parent.clone())));
+        }
         let is_left = self.links.lied(link, self.now);
         self.planner.doubt(link, self.links.is_doubted(link));
         self.actions.push(Action::Blame(link, Fault::Rotten { task, piece, is_left }));

@@ -1,31 +1,50 @@
 //! Tasks on their way to a table: the steps of an [`Opening`], and the waits between them.
 
-use d7y_types::{Moment, TaskId};
+use d7y_types::{Moment, OpenFailure, Role, TaskId};
 
 use super::Core;
 use crate::action::{Action, Order};
 use crate::directory::Inquiry;
 use crate::event::Headway;
+use crate::handover::{Intake, LeasedRead, Offer};
 use crate::opening::{Opening, Refusal, Sign, Step};
-use crate::plan::Parent;
-use crate::policy::RELAY_COUNTS;
+use crate::plan::{Lease, Parent, Plan};
+use crate::policy::{OFFER_TAKES, RELAY_COUNTS, RIDE_OUT_FIRST};
 
 #[derive(Debug)]
 pub(super) struct Search {
     opening: Opening,
     stage: Stage,
+    /// The store could not keep the task, and the scheduler has not heard of that.
+    is_cramped: bool,
+    /// This node has failed to read it in another's place.
+    has_failed_trial: bool,
+    /// The last report of a read here that can be resumed.
+    resumable: Option<Intake>,
 }
 
 #[derive(Debug)]
 enum Stage {
     Inquiring(Inquiry),
     Asking(Asking),
-    Reading,
+    Reading(Reading),
     /// Between two rounds of parents.
     Paused(Moment),
     /// Between two reads of a sick origin.
     RidingOut(Moment),
     GivenUp,
+}
+
+#[derive(Debug)]
+enum Reading {
+    /// For this peer's own reasons.
+    Unleased,
+    Leased {
+        /// Nothing while it waits for a slot.
+        pace: Option<LeasedRead>,
+        /// A node reads in the place of a peer that drips, and may have no way to the origin at all.
+        is_trial: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -38,19 +57,25 @@ struct Asking {
 }
 
 impl Core {
-    pub(super) fn open(&mut self, id: TaskId) {
+    pub(super) fn open(&mut self, id: TaskId, has_room: bool) {
         // Evicted, perhaps: a plan from before may send this peer to one that waits for it.
         self.let_go(id);
         if self.directory.forget(id) {
             self.actions.push(Action::Forget(id));
         }
         let (opening, inquiry) = (Opening::new(self.policy, self.role, self.now), self.ask_scheduler(id));
-        self.searches.insert(id, Search { opening, stage: Stage::Inquiring(inquiry) });
+        let stage = Stage::Inquiring(inquiry);
+        self.searches.insert(
+            id,
+            Search { opening, stage, is_cramped: !has_room, has_failed_trial: false, resumable: None },
+        );
         self.go_on_searching(id);
     }
 
     pub(super) fn headway(&mut self, id: TaskId, headway: Headway) {
-        let (now, Some(Search { opening, stage })) = (self.now, self.searches.get_mut(&id)) else { return };
+        let (now, Some(Search { opening, stage, .. })) = (self.now, self.searches.get_mut(&id)) else {
+            return;
+        };
         match (headway, stage) {
             (Headway::Ended, _) => {
                 self.searches.remove(&id);
@@ -70,19 +95,15 @@ impl Core {
                 self.actions.push(Action::Opening(id, Order::Declined(words)));
             }
             (Headway::Refused(refusal), Stage::Asking(Asking { parent, .. })) => {
-                if !matches!(refusal, Refusal::Failed(_) | Refusal::Elsewhere(_)) {
+                if !matches!(refusal, Refusal::Failed(_) | Refusal::Unkept(_) | Refusal::Elsewhere(_)) {
                     self.actions.push(Action::Complain(id, parent.clone()));
                 }
                 opening.refused(parent, refusal, now);
                 self.inquire_anew(id);
             }
-            (Headway::ReadFailed(failure), Stage::Reading) => match opening.read_failed(failure, now) {
-                Step::Pause(pause) => {
-                    let until = self.after(id, pause);
-                    self.order(id, Order::RideOut, Stage::RidingOut(until));
-                }
-                step => self.take_step(id, step),
-            },
+            (Headway::Intake(intake), Stage::Reading(_)) => self.note_intake(id, intake),
+            (Headway::BadReply, Stage::Reading(Reading::Leased { .. })) => self.offer(id, Offer::Fruitless),
+            (Headway::ReadFailed(failure), Stage::Reading(_)) => self.read_failed(id, failure),
             _ => {}
         }
     }
@@ -106,7 +127,7 @@ impl Core {
                         .iter()
                         .filter(|parent| matches!(step, Step::Pause(_)) && search.opening.has_lied(parent));
                     self.actions.extend(liars.map(|liar| Action::Complain(id, liar.clone())));
-                    self.take_step(id, step);
+                    self.take_step(id, step, &plan);
                 }
             }
             _ => {}
@@ -120,9 +141,83 @@ impl Core {
         }
     }
 
+    /// Leaves the former holder of a lease that was handed over, or stops reading where that is this peer.
+    pub(super) fn follow_handover(&mut self, id: TaskId) {
+        let (Some(plan), Some(search)) = (self.directory.assigned(id), self.searches.get_mut(&id)) else {
+            return;
+        };
+        match (&plan.former, &mut search.stage) {
+            (Lease::Other(former), Stage::Asking(asking)) if asking.parent == *former && !asking.is_left => {
+                asking.is_left = true;
+                search.opening.handed_over(self.now);
+                self.actions.push(Action::Opening(id, Order::Leave));
+            }
+            (Lease::Myself, Stage::Reading(Reading::Leased { .. }) | Stage::RidingOut(_)) => {
+                search.opening.handed_over(self.now);
+                self.actions.push(Action::Opening(id, Order::HandOver));
+                self.inquire_anew(id);
+            }
+            _ => {}
+        }
+    }
+
+    fn note_intake(&mut self, id: TaskId, intake: Intake) {
+        // A new read knows only after a while what it resumes.
+        if let Some(search) = self.searches.get_mut(&id).filter(|_| intake.is_resumable && intake.bytes > 0) {
+            search.resumable = Some(intake);
+        }
+        let others = self.searches.iter().filter(|(other, _)| **other != id);
+        let rates = others.filter_map(|(_, search)| match &search.stage {
+            Stage::Reading(Reading::Leased { pace: Some(pace), .. }) => Some(pace.bytes_per_second()),
+            _ => None,
+        });
+        let (beside, now) = (rates.fold(0, u64::saturating_add), self.now);
+        if let Some(Search { stage: Stage::Reading(Reading::Leased { pace, .. }), .. }) =
+            self.searches.get_mut(&id)
+        {
+            let offer = pace.get_or_insert_with(|| LeasedRead::new(now)).note(intake, beside, now);
+            offer.into_iter().for_each(|offer| self.offer(id, offer));
+        }
+    }
+
+    fn offer(&mut self, id: TaskId, offer: Offer) {
+        let kept = self.searches.get(&id).and_then(|search| search.resumable);
+        if !kept.is_some_and(|kept| kept.outweighs(offer)) {
+            self.actions.push(Action::Offer(id, offer));
+        }
+    }
+
+    fn read_failed(&mut self, id: TaskId, failure: OpenFailure) {
+        let Some(search) = self.searches.get_mut(&id) else { return };
+        let is_leased = matches!(search.stage, Stage::Reading(Reading::Leased { .. }));
+        let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
+        let step = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
+            true => Step::Pause(RIDE_OUT_FIRST),
+            false => search.opening.read_failed(failure, self.now),
+        };
+        let Step::Pause(pause) = step else { return self.take_step(id, step, &Plan::default()) };
+        if is_leased {
+            self.offer(id, Offer::Fruitless);
+        }
+        let until = self.after(id, pause);
+        self.order(id, Order::RideOut, Stage::RidingOut(until));
+    }
+
+    fn begin_reading(&mut self, id: TaskId, order: Order, plan: &Plan) {
+        if !(plan.leased && plan.ingest) {
+            return self.order(id, order, Stage::Reading(Reading::Unleased));
+        }
+        if self.searches.get_mut(&id).is_some_and(|search| std::mem::take(&mut search.is_cramped)) {
+            self.actions.push(Action::Offer(id, Offer::Fruitless));
+            return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
+        }
+        let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
+        self.order(id, order, Stage::Reading(Reading::Leased { pace: None, is_trial }));
+    }
+
     fn look_at_parent(&mut self, id: TaskId) {
         let (now, next) = (self.now, self.after(id, RELAY_COUNTS));
-        let Some(Search { opening, stage: Stage::Asking(asking) }) = self.searches.get_mut(&id) else {
+        let Some(Search { opening, stage: Stage::Asking(asking), .. }) = self.searches.get_mut(&id) else {
             return;
         };
         asking.look_at = Some(next);
@@ -135,7 +230,7 @@ impl Core {
         self.go_on_searching(id);
     }
 
-    fn take_step(&mut self, id: TaskId, step: Step) {
+    fn take_step(&mut self, id: TaskId, step: Step, plan: &Plan) {
         match step {
             Step::Ask(parent) => {
                 let asking =
@@ -143,7 +238,7 @@ impl Core {
                 self.order(id, Order::Ask(parent), Stage::Asking(asking));
             }
             Step::Read { replies, is_shared } => {
-                self.order(id, Order::Read { replies, is_shared }, Stage::Reading)
+                self.begin_reading(id, Order::Read { replies, is_shared }, plan)
             }
             Step::GiveUp(failure) => self.order(id, Order::GiveUp(failure), Stage::GivenUp),
             Step::Pause(pause) => {

@@ -63,6 +63,15 @@ impl Planner {
             && self.hedge.spend(if is_given_up { 0 } else { state.weight(piece) })
     }
 
+    /// A piece has not come in time. A parent that has been silent since it was first late hangs, by whatever limit it is late.
+    pub(super) fn note_late(&mut self, id: ParentId, now: Moment) {
+        let Some(parent) = self.parents.get_mut(&id) else { return };
+        parent.is_late(now);
+        if parent.hangs(now, self.limits.hanging) {
+            self.hanging.insert(id);
+        }
+    }
+
     /// Parents that let pieces become overdue are thought slower from now on, so that others are asked.
     pub(super) fn requeue_overdue(&mut self, now: Moment) {
         let mut overdue = Vec::new();
@@ -76,11 +85,7 @@ impl Planner {
         }
         let late: BTreeSet<ParentId> = overdue.iter().map(|(_, parent)| *parent).collect();
         for parent in late {
-            let Some(late) = self.parents.get_mut(&parent) else { continue };
-            late.is_late(now);
-            if late.hangs(now, self.limits.hanging) {
-                self.hanging.insert(parent);
-            }
+            self.note_late(parent, now);
             self.unanswered.get_or_insert_with(|| (BTreeSet::new(), now)).0.insert(parent);
         }
         // It is this peer that nobody hears. To try all who have the same one after the other would take minutes.

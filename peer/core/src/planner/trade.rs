@@ -67,7 +67,7 @@ impl Planner {
         if let Some(((task, piece), flight)) =
             slow.into_iter().find(|((task, piece), flight)| self.has_another(*task, *piece, *flight))
         {
-            self.parents.entry(flight.parent).and_modify(|parent| parent.is_late(now));
+            self.note_late(flight.parent, now);
             self.ask_another(task, piece);
         }
     }

@@ -111,17 +111,19 @@ impl Run {
         match self.below(40) {
             0..=3 => {
                 let other = Lease::Other(self.parent());
+                let former = self.one_of(&[Lease::Nobody, Lease::Nobody, Lease::Myself, other.clone()]);
                 let (lease, ask) =
                     (self.one_of(&[Lease::Nobody, Lease::Myself, other]), vec![self.parent(), self.parent()]);
                 TaskEvent::Assigned(Plan {
                     ingest: self.below(8) == 0,
                     leased: true,
                     lease,
+                    former,
                     ask,
                     ..Plan::default()
                 })
             }
-            4 if self.below(8) == 0 => TaskEvent::Open,
+            4 if self.below(8) == 0 => TaskEvent::Open { has_room: self.below(3) > 0 },
             5 if self.below(8) == 0 => TaskEvent::Evicted,
             4..=8 => TaskEvent::Opening(self.headway()),
             9..=12 => {
@@ -191,7 +193,7 @@ impl Run {
     }
 
     fn headway(&mut self) -> Headway {
-        match self.below(8) {
+        match self.below(12) {
             0 => Headway::Reached,
             1 => Headway::Sign(self.one_of(&[Sign::Piece, Sign::Working, Sign::Supplied])),
             2 => Headway::Refused(Refusal::Unreachable(self.failure())),
@@ -199,6 +201,17 @@ impl Run {
             4 => Headway::Refused(Refusal::Lied(self.failure())),
             5 => Headway::Refused(Refusal::Elsewhere(self.parent())),
             6 => Headway::ReadFailed(self.failure()),
+            7 => Headway::BadReply,
+            8..=10 => {
+                let (bytes, total_bytes) =
+                    (self.one_of(&[0, 9, u64::MAX]), self.one_of(&[None, Some(0), Some(1 << 40)]));
+                Headway::Intake(d7y_peer_core::Intake {
+                    bytes,
+                    total_bytes,
+                    waits_for_origin: true,
+                    is_resumable: self.below(2) == 0,
+                })
+            }
             _ => Headway::Ended,
         }
     }

@@ -15,6 +15,7 @@
 
 mod any_events;
 mod findings;
+mod handovers;
 #[path = "../../../../tests/sim/src/incident.rs"]
 #[allow(dead_code, reason = "the simulator uses the rest")]
 mod incident;

@@ -293,3 +293,17 @@ fn a_read_of_which_nothing_is_kept_is_not_begun_again_beside_itself() {
         at most 1 times reads the origin",
     );
 }
+
+/// It read up to what the parent had promised, and half a second later all again.
+#[test]
+fn a_read_does_not_end_before_pieces_that_a_parent_has_and_does_not_send() {
+    play(
+        "node
+        0 ms scheduler names node-1 lease me
+        0 ms node-1 has 8 to 16
+        0 ms node-1 withholds
+        0 ms me has the table
+        0 ms node-2 asks for 3
+        by 3000 ms reads the origin from 3 to 16",
+    );
+}

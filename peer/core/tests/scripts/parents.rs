@@ -158,3 +158,29 @@ fn a_holder_that_talks_and_never_delivers_is_left() {
         by 10300 ms drops seed-0",
     );
 }
+
+/// Each layer of an image waited a second for a holder to come back that had never gone.
+#[test]
+fn a_holder_that_lies_is_not_waited_for_as_one_that_restarts_is() {
+    let read = |illness| {
+        format!(
+            "node\n0 ms scheduler names seed-0 lease seed-1\n0 ms seed-1 has 0 to 0\n0 ms seed-0 {illness}\n0 ms me has the table\n0 ms me reads 3"
+        )
+    };
+    play(&format!("{}\nby 300 ms asks seed-1 to read 3", read("lies")));
+    play(&format!("{}\nuntil 990 ms never asks seed-1 to read", read("dies")));
+}
+
+#[test]
+fn a_piece_that_is_rotten_again_after_its_holder_has_mended_it_is_complained_of() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 rots at 3
+        0 ms me has the table
+        0 ms me reads 3
+        until 900 ms never complains
+        900 ms seed-0 has 3 to 4
+        by 905 ms complains of seed-0",
+    );
+}

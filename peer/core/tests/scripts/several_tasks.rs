@@ -127,7 +127,7 @@ fn only_the_task_that_is_whole_on_the_disk_is_let_go() {
 fn thousands_of_openings_wait_for_their_own_timers_and_leave_nothing() {
     let mut rig = Rig::new();
     let tasks = || (0..4096).map(task);
-    rig.feed(tasks().map(|task| Event::Task(task, TaskEvent::Open)));
+    rig.feed(tasks().map(|task| Event::Task(task, TaskEvent::Open { has_room: true })));
     let assigned =
         Event::Task(task(7), TaskEvent::Assigned(Plan { ingest: true, leased: true, ..Plan::default() }));
     let actions = rig.feed([assigned]);

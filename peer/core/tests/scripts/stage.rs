@@ -34,10 +34,15 @@ pub struct Stage {
     is_wanted: bool,
     /// The origin's answer, if it is no good one.
     origin: Option<OpenFailure>,
+    /// The bytes a second of a first read that never ends.
+    origin_rate: Option<u64>,
     /// From its first piece to its end.
     read_takes: Duration,
     here: BTreeSet<u32>,
     is_full: bool,
+    is_file: bool,
+    /// The disk takes not even a table.
+    is_broken: bool,
     /// A preheat waits since then.
     awaited: Option<Moment>,
     readers: Vec<ReaderId>,
@@ -49,6 +54,8 @@ enum Cue {
     /// The opening at this peer goes on.
     Opening(String),
     Table,
+    /// A first read goes on, and so many bytes have come.
+    Intake(u64),
     OriginRead(Result<(), OpenFailure>),
 }
 
@@ -78,7 +85,10 @@ impl Stage {
             plan,
             is_wanted: false,
             is_full: false,
+            is_file: false,
+            is_broken: false,
             origin,
+            origin_rate: None,
             read_takes: Duration::ZERO,
             here,
             awaited,
@@ -97,6 +107,8 @@ impl Stage {
             ["seeds", "may", "be", ref names @ ..] => self.name_seeds(names, false),
             ["origin", "answers", "well"] => self.origin = None,
             ["origin", "answers", word] => self.origin = Some(failure(word)),
+            ["origin", "gives", kb, "kB/s"] => self.origin_rate = Some(kb.parse::<u64>().unwrap() * 1000),
+            ["origin", "sends", "a", "bad", "reply"] => self.tell(TaskEvent::Opening(Headway::BadReply)),
             ["origin", "takes", ms, "ms"] => self.read_takes = Duration::from_millis(ms.parse().unwrap()),
             [name, "has", "no", "table"] => self.actor(name).holds = None,
             [name, "has", from, "to", end] => self.holds(name, from.parse().unwrap()..end.parse().unwrap()),
@@ -150,7 +162,11 @@ impl Stage {
 
     fn act(&mut self, does: &[&str]) {
         match *does {
-            ["opens"] => self.tell(TaskEvent::Open),
+            ["opens"] => self.tell(TaskEvent::Open { has_room: !self.is_full }),
+            ["opens", "a", "file"] => {
+                self.is_file = true;
+                self.act(&["opens"]);
+            }
             ["stops", "opening"] => self.tell(TaskEvent::Opening(Headway::Ended)),
             ["inquires"] => self.tell(TaskEvent::Inquire),
             ["has", "the", "table"] => self.store(Layout::Stream),
@@ -175,18 +191,25 @@ impl Stage {
             ["wants", "all"] => self.tell(TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect())),
             ["has", "another", "image"] => self.tell(TaskEvent::Renewed),
             ["has", "no", "room"] => self.is_full = true,
+            ["keeps", what] => self.is_broken = what == "nothing",
             ["evicts"] => self.tell(TaskEvent::Evicted),
             _ => panic!("nobody {does:?}"),
         }
     }
 
-    /// Parents, and behind `lease` the holder of a known task's lease, behind `reader` that of a task without a table.
+    /// Parents, and behind `lease` the holder of a known task's lease, behind `reader` that of a task without a table, and behind
+    /// `after` the one that has handed that over.
     fn assign(&mut self, names: &[&str]) {
+        let (names, former) = match names {
+            [names @ .., "after", "me"] => (names, Lease::Myself),
+            [names @ .., "after", other] => (names, Lease::Other(parent(other))),
+            names => (names, Lease::Nobody),
+        };
         let ask = names
             .iter()
             .filter(|name| !["lease", "reader", "me", "nobody"].contains(name))
             .map(|name| parent(name));
-        let mut plan = Plan { leased: true, ask: ask.collect(), ..Plan::default() };
+        let mut plan = Plan { leased: true, ask: ask.collect(), former, ..Plan::default() };
         match *names {
             [.., "lease", "me"] => plan.lease = Lease::Myself,
             [.., "lease", other] => plan.lease = Lease::Other(parent(other)),
@@ -255,6 +278,7 @@ impl Stage {
                 self.tell(TaskEvent::Arrived { piece, from, arrival });
             }
             Cue::Opening(name) => self.open_at(&name),
+            Cue::Intake(bytes) => self.take_in(bytes),
             Cue::Table => {
                 self.say("has the table");
                 self.store(Layout::Stream);

@@ -197,3 +197,24 @@ fn a_parent_that_talks_without_a_sign_of_life_is_left() {
         by 612000 ms reads the origin",
     );
 }
+
+/// The only seed died while the scheduler restarted, and 24 nodes read the layer each.
+#[test]
+fn a_scheduler_that_was_just_lost_is_waited_for_by_a_node_that_knows_no_seed() {
+    let lost = "node\n0 ms scheduler names nobody\n100 ms scheduler dies\n100 ms me opens";
+    play(&format!("{lost}\nuntil 3000 ms never reads the origin\nby 4100 ms reads the origin"));
+    play(&format!(
+        "{lost}\n300 ms scheduler recovers\n300 ms scheduler restarts\n300 ms scheduler names reader node-1
+        by 1000 ms has the table\nat most 0 times reads the origin"
+    ));
+}
+
+/// A seed with a full disk complained of the one that was well, was believed, got the lease, and read the origin in vain.
+#[test]
+fn a_peers_own_disk_is_not_held_against_its_parent() {
+    let full = "seed\n0 ms scheduler names seed-1\n0 ms me keeps nothing\n0 ms me opens\nuntil 5000 ms never complains";
+    play(&format!(
+        "{full}\nuntil 9900 ms never gives up\nby 11100 ms gives up\nat most 0 times reads the origin"
+    ));
+    play(&format!("{full}\n5000 ms me keeps all\nby 6100 ms has the table"));
+}

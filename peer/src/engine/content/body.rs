@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::engine::content::OriginReads;
 use crate::engine::failure::OpenFailure;
+use crate::engine::meter::Meter;
 use crate::engine::metrics::Source;
 
 /// Body parts between the network and the builder: about 16 x 16 KiB.
@@ -141,20 +142,22 @@ impl OriginReads {
         &self,
         task: TaskId,
         mut stream: Stream,
+        meter: &Meter,
         work: impl FnOnce(Body) -> Result<T, OpenFailure> + Send + 'static,
     ) -> Result<T, OpenFailure> {
         let (parts, received) = mpsc::channel(READ_AHEAD);
         let body = Body { parts: received, rest: Bytes::new(), has_ended: false, failure: None };
-        let work = tokio::task::spawn_blocking(move || work(body));
+        let work = meter.spawn_blocking(move || work(body));
         // What comes through peers is counted and paid for where it is received.
         let from_peers = matches!(stream, Stream::Peers(_));
         loop {
-            let part = stream.next().await;
+            let part = meter.waiting(stream.next()).await;
             if let Some(Ok(bytes)) = &part
                 && from_peers
             {
                 self.metrics.tally.received(task, Source::node, bytes.len() as u64);
             } else if let Some(Ok(bytes)) = &part {
+                meter.received(bytes.len() as u64);
                 self.metrics.received(Source::origin, bytes.len() as u64);
                 self.metrics.tally.received(task, Source::origin, bytes.len() as u64);
                 self.rates.back_to_source.pay(bytes.len()).await;

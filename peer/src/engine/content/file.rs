@@ -18,6 +18,7 @@ use crate::engine::content::body::{Body, Stream};
 use crate::engine::content::{Missing, OriginReads, stage};
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
+use crate::engine::meter::Meter;
 use crate::engine::openings::Reporter;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
@@ -52,15 +53,16 @@ impl OriginReads {
         for reply in 1.. {
             let staging = stage(&self.store, &content).await?;
             let begun = staging.clone();
-            let resumed = tokio::task::spawn_blocking(move || FileRead::resume(begun)).await;
+            let resumed = reporter.meter.spawn_blocking(move || FileRead::resume(begun)).await;
             let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
             reporter.staging(&staging);
             if pieces.bytes > 0 {
                 tracing::info!(url = file.without_query(), from = pieces.bytes, "a file is gone on with");
             }
-            let stream = self.open_file(file, access, pieces.bytes).await?;
+            reporter.meter.received(pieces.bytes);
+            let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes)).await?;
             let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
-            let read = self.pump(content.task(), stream, move |body| {
+            let read = self.pump(content.task(), stream, &reporter.meter, move |body| {
                 this.read_pieces(&mut pieces, &reference, body, &reports)?;
                 this.finish(pieces, &reference)
             });
@@ -78,6 +80,7 @@ impl OriginReads {
                 return Err(OpenFailure::new(code, failure));
             }
             tracing::warn!(url = file.without_query(), reply, "{failure}; reading the file again");
+            reporter.meter.bad_reply();
         }
         unreachable!("the last reply ends it")
     }
@@ -163,7 +166,7 @@ impl OriginReads {
                 let stream = self.open_file(file, access, from).await?;
                 let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
                 let fill = move |body| this.fill_pieces(&to, first..end, body, &fetcher);
-                next = self.pump(task.digest(), stream, fill).await?;
+                next = self.pump(task.digest(), stream, &Meter::default(), fill).await?;
             }
         }
         Ok(())

@@ -19,6 +19,7 @@ use crate::engine::content::body::{Body, Parts, Stream};
 use crate::engine::content::{OriginReads, stage};
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
+use crate::engine::meter::Meter;
 use crate::engine::openings::Reporter;
 
 /// A build that came to its end: its error is the layer's or the reply's, not the origin's.
@@ -53,6 +54,7 @@ impl OriginReads {
             }
             let error = failure.message;
             tracing::warn!(layer = %layer.digest, error, reply, "a bad reply; reading the layer again");
+            reporter.meter.bad_reply();
             reply += 1;
         }
     }
@@ -79,9 +81,9 @@ impl OriginReads {
         let mut sink =
             StagingSink { store: self.store.clone(), staging: staging.clone(), reporter: reporter.clone() };
         let (this, reference) = (self.clone(), layer.clone());
-        let stream = opening.await?;
+        let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
-        self.pump(layer.task(), stream, move |body| {
+        self.pump(layer.task(), stream, &reporter.meter, move |body| {
             let index = match this.build(&reference, body, &mut sink)? {
                 Ok(index) => index,
                 Err(error) => return Ok(Err(error)),
@@ -156,7 +158,7 @@ impl OriginReads {
                 (_, built) => built.map_err(|error| failure::of_build(&error)),
             }
         };
-        self.pump(name.task(), blob.into(), work).await
+        self.pump(name.task(), blob.into(), &Meter::default(), work).await
     }
 
     /// For what is missing before this chunk; nothing where nothing is.
@@ -193,7 +195,7 @@ impl OriginReads {
             let built = this.build(&reference, body, &mut sink)?;
             Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
         };
-        self.pump(name.task(), blob.into(), work).await
+        self.pump(name.task(), blob.into(), &Meter::default(), work).await
     }
 
     /// The bitmap of the form in which this peer keeps layers: seeds pass frames on, nodes mount the unpacked data.

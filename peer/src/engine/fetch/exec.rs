@@ -16,6 +16,7 @@ impl FetchLoop {
             Action::Want(task) => self.context.cluster.want(task),
             Action::Forget(task) => self.context.cluster.forget(task),
             Action::Complain(task, parent) => self.context.cluster.complain(task, &parent),
+            Action::Offer(task, offer) => self.context.cluster.offer(task, offer),
             Action::Holders(task, parents) => {
                 let inquirers = self.inquirers.remove(&task).into_iter().flatten();
                 inquirers.for_each(|reply| drop(reply.send(parents.clone())));

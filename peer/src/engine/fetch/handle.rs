@@ -78,6 +78,7 @@ pub(super) enum Command {
     Event(Event),
     Open {
         task: TaskId,
+        has_room: bool,
         orders: mpsc::Sender<Order>,
     },
     Inquire {
@@ -179,9 +180,9 @@ impl Fetcher {
     }
 
     /// Begins the opening of a task, which gets its orders until it says that it has ended.
-    pub async fn open(&self, task: TaskId) -> mpsc::Receiver<Order> {
+    pub async fn open(&self, task: TaskId, has_room: bool) -> mpsc::Receiver<Order> {
         let (orders, ordered) = mpsc::channel(MAX_ORDERS);
-        self.send(Command::Open { task, orders }).await;
+        self.send(Command::Open { task, has_room, orders }).await;
         ordered
     }
 

@@ -80,8 +80,27 @@ impl Target {
 
     /// As rules see it: without the query, and without what spells the same URL in another way.
     fn plain(&self) -> String {
+        self.plain_with(&percent_decode_str(self.url.path()).decode_utf8_lossy())
+    }
+
+    /// The same as a server reads it that resolves dots after decoding and merges slashes, as nginx does.
+    fn resolved(&self) -> String {
+        let (path, mut kept) = (percent_decode_str(self.url.path()).decode_utf8_lossy(), Vec::new());
+        for segment in path.split('/') {
+            match segment {
+                "" | "." => {}
+                ".." => drop(kept.pop()),
+                name => kept.push(name),
+            }
+        }
+        let is_directory = matches!(path.rsplit('/').next(), Some("" | "." | ".."));
+        kept.extend(is_directory.then_some(""));
+        self.plain_with(&format!("/{}", kept.join("/")))
+    }
+
+    fn plain_with(&self, path: &str) -> String {
         let (scheme, port) = (self.url.scheme(), &self.url[Position::AfterHost..Position::BeforePath]);
-        format!("{scheme}://{}{port}{}", self.host(), percent_decode_str(self.url.path()).decode_utf8_lossy())
+        format!("{scheme}://{}{port}{path}", self.host())
     }
 }
 
@@ -92,7 +111,7 @@ impl Rules {
     }
 
     pub fn blocks(&self, target: &Target) -> bool {
-        self.block.is_match(&target.plain())
+        self.block.is_match(&target.plain()) || self.block.is_match(&target.resolved())
     }
 
     pub fn connects_to(&self, target: &Target) -> bool {
@@ -278,5 +297,24 @@ mod tests {
             [Method::GET, Method::HEAD, Method::PUT, Method::POST].map(host),
             ["new", "new", "old", "old"]
         );
+    }
+
+    #[test]
+    fn no_spelling_of_a_path_gets_past_the_blocklist() {
+        let config =
+            ProxyConfig { block: vec!["^http://a.example/secret/".into()], ..ProxyConfig::default() };
+        let rules = Rules::new(&config).unwrap();
+        for (path, is_blocked) in [
+            ("//secret/x", true),
+            ("/y/..%2fsecret/x", true),
+            ("/secret%2f.", true),
+            ("/secret/..%2fx", true),
+            ("/y//secret/x", false),
+            ("/..%2f..", false),
+        ] {
+            let target =
+                Target::of(&Method::GET, &format!("http://a.example{path}").parse().unwrap()).unwrap();
+            assert_eq!(rules.blocks(&target), is_blocked, "{path}");
+        }
     }
 }

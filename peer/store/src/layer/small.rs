@@ -4,21 +4,15 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use d7y_image::LayerIndex;
-use d7y_types::{Content, PackId};
-use parking_lot::Mutex;
+use d7y_types::Content;
 use rustix::fs::{SealFlags, fcntl_add_seals};
 
-use super::{Layer, hash_table};
-use crate::dedup::Duplicates;
+use super::Layer;
 use crate::error::StoreError;
 use crate::form::{Form, memory_file};
-use crate::room::{Kept, LastUse};
 use crate::segments::Segments;
-use crate::table::Table;
-use crate::written::Written;
 
 /// The part of a small file that other tasks have in their directories.
 #[derive(Debug)]
@@ -37,30 +31,8 @@ impl Layer {
         let directory = small.segments.directory.clone();
         let device = Form::in_memory(index).map_err(StoreError::io(&directory))?;
         let sealed_bytes = small.sealed.len() as u64;
-        let layer = Self {
-            sealed_hash: blake3::hash(&small.sealed),
-            small: Some(small),
-            bits_damaged: false,
-            pack_id: PackId { layer: index.layer, table: hash_table(&index.chunks) },
-            reference,
-            directory,
-            device_bytes: index.device_bytes(),
-            content_bytes: index.content_bytes(),
-            content_digest: index.diff_id,
-            device,
-            pack: None,
-            is_rechecked: AtomicBool::new(false),
-            retained: AtomicBool::new(false),
-            has_spans: false,
-            table: Table::new(index.chunks.clone()),
-            kept: Kept::default(),
-            last_use: LastUse::default(),
-            writing: Default::default(),
-            duplicates: Duplicates::default(),
-            written: Written::default(),
-            shared_index: Mutex::default(),
-            reused_bytes: AtomicU64::new(0),
-        };
+        let bare = Self::new(reference, directory, index.clone(), &small.sealed, device);
+        let layer = Self { small: Some(small), ..bare };
         layer.set_zero_chunks(&index.chunks)?;
         layer.kept.add(sealed_bytes);
         Ok(layer)

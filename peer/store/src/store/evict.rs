@@ -11,7 +11,7 @@ use super::Store;
 use crate::disk;
 use crate::error::StoreError;
 use crate::layer::Layer;
-use crate::room::{Idle, Shortage};
+use crate::room::{Idle, RESERVE_BYTES, Shortage, free_bytes};
 
 /// Of too many tasks those up to this size go first: a directory of small files is not to push a model or a preheated image out.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -40,6 +40,13 @@ impl Store {
     /// A lower limit is reached with the next chunks: each evicts until there is room again.
     pub fn set_limit(&self, limit_bytes: u64) {
         self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+    }
+
+    /// False when a task of this size would not fit even if all that is kept went for it. Asks the file system.
+    pub fn could_keep(&self, bytes: u64) -> bool {
+        let free = free_bytes(&self.options.directory).unwrap_or(u64::MAX);
+        let room = free.saturating_add(self.usage().kept_bytes).saturating_sub(RESERVE_BYTES);
+        bytes <= room.min(self.limit_bytes.load(Ordering::Relaxed))
     }
 
     /// The bytes that count towards the limit.

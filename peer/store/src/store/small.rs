@@ -54,6 +54,11 @@ impl Store {
         self.segments.has(task)
     }
 
+    /// True when the task's table is here, in use or at rest. Waits for no disk.
+    pub fn has(&self, task: TaskId) -> bool {
+        self.layer(task).is_some() || self.is_in_segment(task)
+    }
+
     /// True when all of a file is here, in use or at rest. Waits for no disk.
     pub fn has_whole(&self, task: TaskId) -> bool {
         self.layer(task).map_or_else(|| self.is_in_segment(task), |layer| layer.readable().is_full())

@@ -20,7 +20,7 @@ fn copy_over(names: &[&str], from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn row_12_yesterdays_database_takes_nothing_from_running_containers() {
+async fn yesterdays_database_takes_nothing_from_running_containers() {
     for (restored, driver) in RESTORED {
         let mut setting = Setting::new(driver, &["idleMounts=0s"]).await;
         let (own, yesterday) = (setting.node.path().join("root"), setting.node.path().join("yesterday"));

@@ -9,7 +9,7 @@ use crate::rotten::RottenDisk;
 const BAD: ByteRange = ByteRange { offset: 1 << 20, length: 4096 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn row_22_what_the_disk_does_not_give_back_comes_from_the_peer() {
+async fn what_the_disk_does_not_give_back_comes_from_the_peer() {
     for driver in DRIVERS {
         let setting = Setting::new(driver, &[]).await;
         let layer = image()[0].layer.digest;

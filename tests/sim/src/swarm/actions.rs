@@ -58,6 +58,7 @@ impl Swarm {
             Action::Want(_) => self.want(peer, true),
             Action::Forget(_) => self.want(peer, false),
             Action::Complain(_, parent) => self.complain(peer, number_of(&parent)),
+            Action::Offer(_, offer) => self.offer(peer, offer),
             // A handshake, and a Hello each way.
             Action::Dial(id, parent) => {
                 self.to(peer, LATENCY * 4, Task::Dialled { id, parent: number_of(&parent), tries: 0 })
@@ -89,7 +90,7 @@ impl Swarm {
                 self.later(peer, TaskEvent::Slot { has_waited: false, stock: self.peers[peer].stock() });
             }
             // A stream has no other beginning.
-            Action::ReadOrigin(_, pieces) => self.to(peer, LATENCY, Task::Read { piece: 0, end: pieces.end }),
+            Action::ReadOrigin(_, pieces) => self.expect_piece(peer, LATENCY, 0..pieces.end),
             Action::Blame(..) | Action::Errand(_, Errand::Recheck) => {}
             other => unreachable!("with a stream whose origin never refuses: {other:?}"),
         }

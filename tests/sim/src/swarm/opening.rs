@@ -22,7 +22,7 @@ impl Swarm {
     pub(super) fn open(&mut self, peer: usize) {
         if self.peers[peer].process.opening.is_none() {
             self.peers[peer].process.opening = Some(Opening::default());
-            self.tell(peer, TaskEvent::Open);
+            self.tell(peer, TaskEvent::Open { has_room: true });
         }
     }
 
@@ -32,7 +32,15 @@ impl Swarm {
             Order::Read { .. } => {
                 self.peers[peer].process.opening.iter_mut().for_each(|opening| opening.reads_origin = true);
                 self.say_state(peer);
-                self.to(peer, LATENCY, Task::Read { piece: 0, end: self.settings.pieces });
+                self.expect_piece(peer, LATENCY, 0..self.settings.pieces);
+                let handovers = self.peers[peer].process.handovers;
+                self.to(peer, LATENCY, Task::Intake { bytes: 0, handovers });
+            }
+            Order::HandOver => {
+                let process = &mut self.peers[peer].process;
+                (process.handovers, process.origin_bytes) = (process.handovers + 1, 0);
+                process.opening.iter_mut().for_each(|opening| opening.reads_origin = false);
+                self.say_state(peer);
             }
             Order::Leave => {
                 self.answer(Asker { peer, number: self.peers[peer].asked }, Duration::ZERO, Refusal::Failed)

@@ -3,11 +3,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use d7y_peer_core::{Action, Arrival, Consent, Event, TaskEvent};
+use d7y_peer_core::policy::INTAKE_EVERY;
+use d7y_peer_core::{Action, Arrival, Consent, Event, Headway, Intake, TaskEvent};
 use d7y_types::Role;
 
 use super::actions::parent_of;
+use super::incidents::DRIP;
 use super::{CONNECT_TIMEOUT, Happening, LATENCY, Swarm, TASK};
+use crate::incident::Condition;
 use crate::task::Task;
 
 impl Swarm {
@@ -70,14 +73,41 @@ impl Swarm {
         }
         if pieces.len() > 1 && self.peers[number].complete_at.is_none() {
             let time =
-                Duration::from_secs_f64(f64::from(self.settings.piece_bytes) / self.settings.origin_rate);
-            return self.to(number, time, Task::Read { piece: pieces.start + 1, end: pieces.end });
+                Duration::from_secs_f64(f64::from(self.settings.piece_bytes) / self.origin_rate(number));
+            return self.expect_piece(number, time, pieces.start + 1..pieces.end);
         }
         if self.peers[number].has_table {
             return self.tell(number, TaskEvent::OriginRead(Ok(()), self.peers[number].stock()));
         }
         (0..self.settings.pieces).for_each(|piece| self.keep(number, piece));
         self.has_table(number);
+    }
+
+    pub(super) fn expect_piece(&mut self, peer: usize, after: Duration, pieces: Range<u32>) {
+        let handovers = self.peers[peer].process.handovers;
+        self.to(peer, after, Task::Read { piece: pieces.start, end: pieces.end, handovers });
+    }
+
+    pub(super) fn report_intake(&mut self, peer: usize, bytes: u64) {
+        let (process, more) = (&mut self.peers[peer].process, INTAKE_EVERY.as_secs_f64());
+        let Some(opening) = &mut process.opening else { return };
+        opening.signs += 1;
+        let handovers = process.handovers;
+        let next = Task::Intake { bytes: bytes + (more * self.origin_rate(peer)) as u64, handovers };
+        self.to(peer, INTAKE_EVERY, next);
+        let intake = Intake {
+            bytes,
+            total_bytes: Some(self.settings.task_bytes()),
+            waits_for_origin: true,
+            is_resumable: false,
+        };
+        self.tell(peer, TaskEvent::Opening(Headway::Intake(intake)));
+    }
+
+    /// A link that drips slows a first read down, for which all wait.
+    fn origin_rate(&self, peer: usize) -> f64 {
+        let drips = self.peers[peer].condition == Condition::Dripping && !self.peers[peer].has_table;
+        if drips { DRIP } else { self.settings.origin_rate }
     }
 
     fn answer_of(&self, peer: usize, answer: Consent) -> Task {

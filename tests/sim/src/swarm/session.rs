@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use d7y_peer_core::{self as peer, Plan, SessionState, TaskEvent};
+use d7y_peer_core::{self as peer, Offer, Plan, SessionState, TaskEvent};
 use d7y_scheduler_core::{self as core, Action, Assignment, Event, IndexState, Lease, Scheduler};
+use d7y_types::PeerId;
 
 use super::actions::parent_of;
 use super::{Happening, LATENCY, Swarm, TASK};
@@ -20,7 +21,7 @@ impl Swarm {
         let now = self.now.since(self.scheduler_since);
         for action in self.scheduler.apply(event, now) {
             if let Action::Assign { to, assignment } = action {
-                let (to, assigned) = (self.numbers[&to], TaskEvent::Assigned(plan_of(&assignment)));
+                let (to, assigned) = (self.numbers[&to], TaskEvent::Assigned(plan_of(&assignment, &to)));
                 if self.peers[to].condition != Condition::Apart {
                     self.to(to, LATENCY, Task::feed(peer::Event::Task(TASK, assigned)));
                 }
@@ -33,6 +34,14 @@ impl Swarm {
         if peer.in_session && peer.is_in_touch() {
             let (peer, address) = (peer.info.id.clone(), about.info.address.clone());
             self.tell_scheduler(Event::Complained { peer, task: TASK, address });
+        }
+    }
+
+    pub(super) fn offer(&mut self, by: usize, offer: Offer) {
+        let peer = &self.peers[by];
+        if peer.in_session && peer.is_in_touch() {
+            let (peer, drips) = (peer.info.id.clone(), offer == Offer::Drips);
+            self.tell_scheduler(Event::LeaseOffered { peer, task: TASK, drips });
         }
     }
 
@@ -114,10 +123,15 @@ impl Swarm {
 }
 
 /// As a peer's session reads an assignment.
-fn plan_of(assignment: &Assignment) -> Plan {
+fn plan_of(assignment: &Assignment, me: &PeerId) -> Plan {
     let mut plan = Plan {
         leased: true,
         ask: assignment.parents.iter().map(|peer| parent_of(peer)).collect(),
+        former: match &assignment.former {
+            None => peer::Lease::Nobody,
+            Some(former) if former.id == *me => peer::Lease::Myself,
+            Some(former) => peer::Lease::Other(parent_of(former)),
+        },
         ..Plan::default()
     };
     match (&assignment.lease, assignment.index) {

@@ -18,7 +18,7 @@ const NO_NOUNS: [&str; 11] =
 const KEYS: [&str; 2] = ["peer/src/config", "peer/origin/src/config.rs"];
 /// Lines of tests for a hundred of code, without comments: of the core by itself, and of all of the peer with `tests/swarm`
 /// and `tests/sim`. They may only grow.
-const TESTS: [(&[&str], usize); 2] = [(&["peer/core/"], 100), (&["peer/", "tests/swarm/", "tests/sim/"], 65)];
+const TESTS: [(&[&str], usize); 2] = [(&["peer/core/"], 100), (&["peer/", "tests/swarm/", "tests/sim/"], 80)];
 
 /// A check of one line of a file that is no test: the fault, if there is one.
 type Rule = fn(path: &str, line: &str) -> Option<&'static str>;

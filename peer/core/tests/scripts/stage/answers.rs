@@ -16,6 +16,7 @@ impl Stage {
                 self.say("forgets the task");
             }
             Action::Complain(_, parent) => self.say(format!("complains of {}", parent.address)),
+            Action::Offer(_, offer) => self.say(format!("offers the lease as {offer:?}")),
             Action::Holders(_, parents) => {
                 self.say(
                     parents
@@ -137,8 +138,13 @@ impl Stage {
                 self.say(format!("reads the origin with {replies} tries"));
                 match self.origin.clone() {
                     Some(failure) => self.later(SOON, TaskEvent::Opening(Headway::ReadFailed(failure))),
+                    None if self.origin_rate.is_some() => self.take_in(0),
                     None => self.cue(SOON, Cue::Table),
                 }
+            }
+            Order::HandOver => {
+                self.say("stops reading");
+                self.queue.retain(|_, cue| !matches!(cue, Cue::Intake(_)));
             }
             Order::RideOut => self.say("rides it out"),
             Order::Supplied => self.say("tells that it comes"),
@@ -150,6 +156,17 @@ impl Stage {
             }
             Order::GiveUp(failure) => self.say(format!("gives up with {:?}", failure.code)),
         }
+    }
+
+    pub(super) fn take_in(&mut self, bytes: u64) {
+        let intake = d7y_peer_core::Intake {
+            bytes,
+            total_bytes: Some(100 << 20),
+            waits_for_origin: true,
+            is_resumable: self.is_file,
+        };
+        self.later(Duration::ZERO, TaskEvent::Opening(Headway::Intake(intake)));
+        self.cue(d7y_peer_core::policy::INTAKE_EVERY, Cue::Intake(bytes + self.origin_rate.unwrap_or(0) / 2));
     }
 
     pub(super) fn open_at(&mut self, name: &str) {
@@ -172,6 +189,7 @@ impl Stage {
                 self.refuse(SOON, Refusal::Failed(failure(word)));
             }
             None if holds.is_none() => self.refuse(SOON, Refusal::Failed(failure("away"))),
+            None if self.is_broken => self.refuse(SOON, Refusal::Unkept(failure("away"))),
             None => self.cue(SOON, Cue::Table),
         }
     }

@@ -1,0 +1,168 @@
+//! Hand-overs of the origin lease, as its holder, its heir and their followers see them.
+
+use crate::play;
+
+#[test]
+fn a_holder_that_gets_nothing_or_drips_offers_its_lease_and_follows_its_heir() {
+    for (rate, offer) in [(0, "Fruitless"), (125, "Drips")] {
+        play(&format!(
+            "seed
+            0 ms scheduler names reader me
+            0 ms origin gives {rate} kB/s
+            0 ms me opens
+            until 2900 ms never offers
+            by 3010 ms offers the lease as {offer}
+            3020 ms scheduler names reader seed-1 after me
+            by 3025 ms stops reading
+            by 3030 ms asks seed-1 for the table
+            by 3030 ms has the table
+            at most 1 times reads the origin"
+        ));
+    }
+}
+
+#[test]
+fn an_offer_that_is_not_taken_is_repeated_and_costs_the_read_nothing() {
+    play(
+        "seed
+        0 ms scheduler names reader me
+        0 ms origin gives 0 kB/s
+        0 ms me opens
+        until 10000 ms never stops reading
+        by 10000 ms offers
+        by 10000 ms offers
+        at most 3 times offers
+        at most 1 times reads the origin",
+    );
+}
+
+#[test]
+fn nothing_is_offered_of_a_read_that_flows_or_has_no_lease() {
+    for (cluster, rate) in [("scheduler names reader me", 600), ("seeds are", 0)] {
+        play(&format!(
+            "seed\n0 ms {cluster}\n0 ms origin gives {rate} kB/s\n0 ms me opens\nby 5 ms reads\nuntil 60000 ms never offers"
+        ));
+    }
+}
+
+/// The scheduler may have lost the holder's session, or restarted, and the holder may be a moment from the end.
+#[test]
+fn a_lease_that_moves_without_an_offer_ends_no_read_and_moves_no_follower() {
+    play(
+        "seed
+        0 ms scheduler names reader me
+        0 ms origin gives 900 kB/s
+        0 ms me opens
+        1000 ms scheduler names reader seed-1
+        until 9000 ms never stops reading",
+    );
+    play(
+        "node
+        0 ms scheduler names reader seed-0
+        0 ms seed-0 says supplied
+        0 ms me opens
+        1000 ms scheduler names reader seed-1
+        until 9000 ms never leaves",
+    );
+}
+
+#[test]
+fn a_sick_origin_and_a_bad_reply_are_reasons_at_once() {
+    for fault in ["0 ms origin answers 503\n0 ms me opens", "0 ms me opens\n5 ms origin sends a bad reply"] {
+        play(&format!(
+            "seed
+            0 ms scheduler names reader me
+            0 ms origin gives 900 kB/s
+            {fault}
+            by 10 ms offers the lease as Fruitless
+            10 ms scheduler names reader seed-1 after me
+            by 15 ms stops reading
+            by 20 ms has the table"
+        ));
+    }
+}
+
+#[test]
+fn a_seed_without_room_asks_the_origin_only_when_nobody_takes_its_lease() {
+    let offers = "seed\n0 ms scheduler names reader me\n0 ms me has no room\n0 ms me opens\nby 5 ms offers";
+    play(&format!(
+        "{offers}\n10 ms scheduler names reader seed-1 after me\nby 20 ms has the table\nat most 0 times reads the origin"
+    ));
+    play(&format!("{offers}\nby 260 ms reads the origin\nat most 1 times offers"));
+}
+
+#[test]
+fn followers_leave_the_former_holder_without_a_complaint() {
+    for (heir, then) in [("seed-1", "asks seed-1 for the table"), ("me", "reads the origin")] {
+        play(&format!(
+            "node
+            0 ms scheduler names reader seed-0
+            0 ms seed-0 says supplied
+            0 ms me opens
+            3500 ms scheduler names reader {heir} after seed-0
+            by 3505 ms leaves its parent
+            by 3505 ms {then}
+            at most 0 times complains"
+        ));
+    }
+}
+
+/// Its patience with a lease is 40 s, and its own read was no sign of life of another's.
+#[test]
+fn a_holder_that_hands_over_late_gives_its_heir_all_of_the_patience() {
+    play(
+        "seed
+        0 ms scheduler names reader me
+        0 ms origin gives 0 kB/s
+        0 ms me opens
+        50000 ms seed-1 has no table
+        50000 ms scheduler names reader seed-1 after me
+        by 50005 ms stops reading
+        until 89000 ms never reads the origin",
+    );
+}
+
+/// Only seeds may reach the registry, and theirs is slow: the node's pull would fail for trying.
+#[test]
+fn a_node_that_cannot_read_in_a_seeds_place_gives_the_lease_back() {
+    for (answer, former) in [("away", "seed-0"), ("401", "node-1"), ("404", "seed-0")] {
+        let fails = format!(
+            "node\n0 ms scheduler names reader me after {former}\n0 ms origin answers {answer}\n0 ms me opens\nby 5 ms offers"
+        );
+        play(&format!(
+            "{fails}\n10 ms scheduler names reader {former} after me\nby 20 ms has the table\nat most 0 times gives up"
+        ));
+        play(&format!("{fails}\nby 1010 ms gives up"));
+    }
+}
+
+/// Some origins answer 404 to who is not logged in.
+#[test]
+fn an_heir_that_does_not_find_the_task_is_not_the_last_word() {
+    let heir = "0 ms seed-1 says 404\n0 ms me opens";
+    play(&format!("seed\n0 ms scheduler names reader seed-1 after me\n{heir}\nby 10 ms reads the origin"));
+    let follower = "node\n0 ms scheduler names reader seed-1 after seed-0";
+    play(&format!("{follower}\n{heir}\nby 10 ms asks seed-0\nby 10 ms has the table"));
+    play(&format!("{follower}\n0 ms seed-0 says 404\n{heir}\nby 10 ms gives up with NotFound"));
+}
+
+/// Of 100 MiB. An heir would begin at the first byte.
+#[test]
+fn a_file_that_can_be_resumed_is_given_up_only_for_a_drip_in_its_first_half() {
+    for (what, first, then, expected) in [
+        ("opens", 30_000, 0, "by 6000 ms offers"),
+        ("opens a file", 1000, 0, "by 6000 ms offers"),
+        ("opens a file", 30_000, 0, "until 20000 ms never offers"),
+        ("opens a file", 10_000, 100, "by 6000 ms offers the lease as Drips"),
+        ("opens a file", 30_000, 100, "until 20000 ms never offers"),
+    ] {
+        play(&format!(
+            "seed
+            0 ms scheduler names reader me
+            0 ms origin gives {first} kB/s
+            0 ms me {what}
+            2000 ms origin gives {then} kB/s
+            {expected}"
+        ));
+    }
+}

@@ -1,0 +1,66 @@
+//! The measure of an opening's reads of its origin.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use d7y_peer_core::Intake;
+use d7y_types::Content;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio_util::task::TaskTracker;
+
+/// Written by whoever reads the origin, and read for the core.
+#[derive(Debug, Default)]
+pub struct Meter {
+    bytes: AtomicU64,
+    is_waiting: AtomicBool,
+    bad_replies: Notify,
+    workers: TaskTracker,
+}
+
+impl Meter {
+    /// Counts the time of this work as the origin's.
+    pub async fn waiting<T>(&self, work: impl Future<Output = T>) -> T {
+        self.is_waiting.store(true, Ordering::Relaxed);
+        let done = work.await;
+        self.is_waiting.store(false, Ordering::Relaxed);
+        done
+    }
+
+    /// Runs a read's work on the blocking pool, where it goes on when the read is dropped.
+    pub fn spawn_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.workers.spawn_blocking(work)
+    }
+
+    /// Waits until the work of dropped reads has ended: a file's next source appends to the same pieces.
+    pub async fn settle(&self) {
+        self.workers.close();
+        self.workers.wait().await;
+    }
+
+    pub fn received(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn bad_reply(&self) {
+        self.bad_replies.notify_one();
+    }
+
+    pub async fn next_bad_reply(&self) {
+        self.bad_replies.notified().await;
+    }
+
+    /// A read begins: nothing of an earlier one counts, which may have been dropped at any point.
+    pub fn reset(&self) {
+        self.bytes.store(0, Ordering::Relaxed);
+        self.is_waiting.store(false, Ordering::Relaxed);
+    }
+
+    pub fn intake(&self, content: &Content) -> Intake {
+        let (bytes, waits_for_origin) =
+            (self.bytes.load(Ordering::Relaxed), self.is_waiting.load(Ordering::Relaxed));
+        Intake { bytes, total_bytes: content.bytes(), waits_for_origin, is_resumable: content.is_verbatim() }
+    }
+}

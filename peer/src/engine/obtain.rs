@@ -1,0 +1,186 @@
+//! The core's orders to one opening, carried out: parents are asked and the origin is read until the task's table is here.
+
+use std::sync::Arc;
+
+use d7y_peer_core::policy::{INTAKE_EVERY, ROOM_LOOK_BYTES};
+use d7y_peer_core::{Headway, Order, Parent, Refusal};
+use d7y_proto::scheduler::inventory::State;
+use d7y_store::Layer;
+use d7y_types::{Content, FailureCode};
+use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
+
+use crate::engine::entry::Engine;
+use crate::engine::failure::OpenFailure;
+use crate::engine::follow::gives_up;
+use crate::engine::metrics::opened;
+use crate::engine::openings::Reporter;
+use crate::engine::shown;
+
+impl Engine {
+    /// Carries out the core's orders until the task's table is here.
+    pub(super) async fn obtain(
+        self: &Arc<Self>,
+        content: &Content,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
+        let mut order = next_order(&mut orders, reporter).await;
+        loop {
+            let headway = match order {
+                Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
+                    Ok(ready) => return Ok(ready),
+                    Err(refusal) => Some(Headway::Refused(refusal)),
+                },
+                Order::Read { replies, is_shared } => tokio::select! {
+                    biased;
+                    read = self.read_origin(content, reporter, replies, is_shared) => match read {
+                        Ok(ready) => return Ok(ready),
+                        Err(failure) => Some(Headway::ReadFailed(failure)),
+                    },
+                    next = next_order(&mut orders, reporter) => {
+                        order = next;
+                        continue;
+                    }
+                },
+                Order::HandOver => {
+                    self.hand_over(content, reporter).await;
+                    None
+                }
+                Order::RideOut => {
+                    order = reporter.while_working(next_order(&mut orders, reporter)).await;
+                    continue;
+                }
+                Order::GiveUp(failure) => return Err(failure),
+                // Of a parent that is asked no more.
+                Order::Leave | Order::Supplied | Order::Declined(_) => None,
+            };
+            if let Some(headway) = headway {
+                self.upstream.tell(content.task(), headway).await;
+            }
+            order = next_order(&mut orders, reporter).await;
+        }
+    }
+
+    async fn ask(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        reporter: &Reporter,
+        orders: &mut mpsc::Receiver<Order>,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let asking = async {
+            let received = self.upstream.receive(parent, content, None, reporter).await;
+            if let Err(Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. })) = &received
+                && let Some(grant) = self.grant_for(parent, content).await
+            {
+                return self.upstream.receive(parent, content, Some(grant), reporter).await;
+            }
+            received
+        };
+        let received = tokio::select! {
+            received = asking => received,
+            // While a parent is asked there is no other order than to leave it.
+            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the layer gets nowhere")),
+        };
+        reporter.follows([]);
+        match &received {
+            Ok(_) => self.metrics.opened(opened::RECEIVED),
+            Err(refusal) => {
+                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "it does not give the layer");
+            }
+        }
+        received
+    }
+
+    async fn read_origin(
+        self: &Arc<Self>,
+        content: &Content,
+        reporter: &Reporter,
+        replies: u32,
+        is_shared: bool,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        // Before the slot: whoever waits for one has taken the lease all the same.
+        // Who only makes a table for himself leaves it where it is.
+        if !(is_shared && content.is_seekable()) {
+            self.cluster.announce(content.task(), State::Ingesting);
+        }
+        let mut refused = None;
+        // What somebody else's image is called is no way to it, though this peer may be logged in there.
+        for name in self.names.of(content).into_iter().filter(|name| shown::is_same(&name.content, content)) {
+            if is_shared && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
+                self.metrics.opened(opened::RECEIVED);
+                return Ok(ready);
+            }
+            let work = async {
+                let _slot = self.slots.opening(&name.content).await;
+                let _under_way = self.under_way();
+                reporter.meter.reset();
+                tokio::select! {
+                    read = self.origin_reads.read(&name, reporter, replies) => read,
+                    never = self.report_intake(content, reporter) => match never {},
+                }
+            };
+            match reporter.while_working(work).await {
+                Ok(ready) => {
+                    self.metrics.opened(opened::INGESTED);
+                    // Whoever was to read its metadata may not be able to read its data either.
+                    if ready.has_spans() && !is_shared {
+                        self.dedup.look(&ready).await;
+                        self.fetcher.read_alone(ready.clone()).await;
+                    }
+                    return Ok(ready);
+                }
+                // Under whatever name.
+                Err(failure) if failure.code == FailureCode::NotTaken => return Err(failure),
+                Err(failure) => drop(refused.get_or_insert(failure)),
+            }
+        }
+        Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
+    }
+
+    /// Tells the core how a read of the origin goes, for as long as it is polled.
+    async fn report_intake(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
+        let mut every = tokio::time::interval(INTAKE_EVERY);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let headway = tokio::select! {
+                _ = every.tick() => Headway::Intake(reporter.meter.intake(content)),
+                () = reporter.meter.next_bad_reply() => Headway::BadReply,
+            };
+            self.upstream.tell(content.task(), headway).await;
+        }
+    }
+
+    /// False when this seed could not keep all of a task. The disk may take its time to say so.
+    async fn has_room_for(&self, content: &Content) -> bool {
+        let Some(bytes) = content.bytes().filter(|bytes| self.config.seed && *bytes >= ROOM_LOOK_BYTES)
+        else {
+            return true;
+        };
+        let store = self.store.clone();
+        tokio::task::spawn_blocking(move || store.could_keep(bytes)).await.unwrap_or(true)
+    }
+
+    async fn hand_over(&self, content: &Content, reporter: &Reporter) {
+        let (task, origin) = (content.task(), content.host());
+        tracing::warn!(layer = %task, origin, "too little of use comes from the origin; another peer reads it instead");
+        self.metrics.lease_handovers.inc();
+        self.cluster.announce(task, State::None);
+        reporter.meter.settle().await;
+        reporter.let_go().await;
+    }
+}
+
+/// The next order that is more than a word for those who wait.
+async fn next_order(orders: &mut mpsc::Receiver<Order>, reporter: &Reporter) -> Order {
+    loop {
+        match orders.recv().await {
+            Some(Order::Supplied) => reporter.supplied(),
+            Some(Order::Declined(words)) => reporter.refused(&words),
+            Some(order) => return order,
+            // The loop has ended with the peer, and so will this opening: nobody is to take that for a failure of the task.
+            None => std::future::pending().await,
+        }
+    }
+}

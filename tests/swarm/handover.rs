@@ -1,0 +1,95 @@
+//! The origin lease changes hands when its holder's way to the origin is what is sick.
+
+use d7y_chassis::HumanDuration;
+use d7y_chassis::config::ByteSize;
+use d7y_origin::testing::{FakeRegistry, Turn};
+use d7y_peer::{Config, Role};
+use d7y_types::LayerRef;
+use d7y_types::rendezvous::NameHash;
+use futures_util::future::join_all;
+
+use crate::blob_requests;
+use crate::layer::TestLayer;
+use crate::rig::{Cluster, Peer};
+use crate::scheduled::{Scheduler, any, join_with};
+
+/// A tenth of a second's bytes: above the pace at which the origin's client tries another connection, and 27 s for the layer.
+const DRIP_BYTES: usize = 15_000;
+
+struct Site {
+    registry: FakeRegistry,
+    layer: TestLayer,
+    reference: LayerRef,
+    /// The layer's owner first.
+    seeds: Vec<Peer>,
+    nodes: Vec<Peer>,
+    _rest: (Cluster, Scheduler),
+}
+
+impl Site {
+    async fn new(seeds: usize, of_owner: fn(&mut Config)) -> Self {
+        let (registry, layer) = (FakeRegistry::start().await, TestLayer::noise(4, 1 << 20));
+        let reference = layer.push(&registry);
+        let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+        let mut names = ["seed-a", "seed-b"];
+        names.sort_by_key(|name| std::cmp::Reverse(NameHash::of(name).score(&reference.task())));
+        let mut peers = Vec::new();
+        for name in names[..seeds].iter().chain(&["node-0", "node-1", "node-2"]) {
+            let configure = |config: &mut Config| {
+                // Who waited for it would come too late.
+                config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+                config.role = if name.starts_with("seed") { Role::Seed } else { Role::Node };
+                if *name == names[0] {
+                    of_owner(config);
+                }
+            };
+            peers.push(join_with(&cluster, scheduler.address, name, configure).await);
+        }
+        let nodes = peers.split_off(seeds);
+        Self { registry, layer, reference, seeds: peers, nodes, _rest: (cluster, scheduler) }
+    }
+
+    /// All nodes read the layer; gives the number of times that each seed has handed a lease over.
+    async fn read(&self) -> Vec<f64> {
+        join_all(self.nodes.iter().map(|node| node.assert_reads(&self.reference, &self.layer))).await;
+        join_all(self.seeds.iter().map(|seed| seed.metric("d7y_peer_lease_handovers_total"))).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_whose_reply_stalls_or_drips_leaves_the_layer_to_the_next_seed() {
+    let read = async |turn: Turn| {
+        let site = Site::new(2, |_| ()).await;
+        site.registry.then([turn.clone()]);
+        assert_eq!((site.read().await, blob_requests(&site.registry)), (vec![1.0, 0.0], 2), "{turn:?}");
+    };
+    join_all([Turn::StallHead, Turn::Drip(DRIP_BYTES)].map(read)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_bad_reply_the_next_seed_reads() {
+    let site = Site::new(2, |_| ()).await;
+    // The second one is slow, so that it cannot end before the scheduler has answered.
+    site.registry.then([Turn::Flip(10_000), Turn::Drip(DRIP_BYTES * 8)]);
+    assert_eq!(site.read().await, [1.0, 0.0]);
+    assert!(blob_requests(&site.registry) <= 3, "a bad reply, one that is dropped, and a good one");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_without_room_for_a_layer_does_not_read_it() {
+    let site = Site::new(2, |config| config.store.limit = ByteSize::mib(1)).await;
+    site.read().await;
+    assert_eq!(blob_requests(&site.registry), 1);
+    site.seeds[1]
+        .wait_for_metric("d7y_peer_received_bytes_total{source=\"origin\"}", site.reference.size as f64)
+        .await;
+}
+
+/// The others do not believe that node's index, and share the blob: `docs/adr/0012`.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_seed_drips_and_a_node_reads() {
+    let site = Site::new(1, |_| ()).await;
+    site.registry.then([Turn::Drip(DRIP_BYTES)]);
+    assert_eq!(site.read().await, [1.0]);
+    assert!(blob_requests(&site.registry) <= 3, "the seed's, a node's, and the blob for all others");
+}
