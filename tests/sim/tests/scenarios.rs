@@ -82,16 +82,24 @@ fn whatever_befalls_a_swarm_all_get_all_and_the_origin_is_spared() {
 /// ended: then all that it has read is read again, in 1.7 s.
 #[test]
 fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() {
-    for (illness, copies_at_once) in
-        [("dies", 1), ("stops", 1), ("is cut off", 1), ("lies", 2), ("withholds", 2), ("denies", 2)]
-    {
+    for (illness, copies_at_once) in [
+        ("dies", 1),
+        ("stops", 1),
+        ("is cut off", 1),
+        ("drips", 1),
+        ("lies", 2),
+        ("withholds", 2),
+        ("denies", 2),
+    ] {
         for (at, copies) in [(0, copies_at_once), (1750, 2)] {
             let incidents = Incident::script(&format!("{at} ms seed-0 {illness}")).unwrap();
             let cold = Settings { seeds: 2, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
             let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
             let what = format!("{at} ms {illness}: {report:?}");
             eprintln!("{what}");
-            assert_eq!(report.origin_bytes, copies * report.task_bytes, "{what}");
+            // One piece has dripped in before the lease is handed over.
+            let dripped = if (illness, at) == ("drips", 0) { report.task_bytes / 160 } else { 0 };
+            assert_eq!(report.origin_bytes, copies * report.task_bytes + dripped, "{what}");
             assert!(
                 report.longest_read < Duration::from_secs(6) && report.makespan < Duration::from_secs(9),
                 "{what}"

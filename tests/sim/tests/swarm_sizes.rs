@@ -61,6 +61,6 @@ fn when_the_seed_dies_midway_the_origin_is_read_once() {
     let mut settings = settings(16);
     settings.incidents = Incident::script("500 ms seed-0 dies").unwrap();
     let report = run_twice(&settings);
-    // The read ends with the last piece that is missing.
-    assert!((1..=report.task_bytes).contains(&report.origin_bytes), "{report:?}");
+    // The read ends with the last piece that is missing: the reader has the three behind it.
+    assert_eq!(report.origin_bytes, report.task_bytes - 3 * u64::from(settings.piece_bytes));
 }
