@@ -8,7 +8,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=protos");
     let descriptors = protox::compile(FILES, ["protos"])?;
     // Hold secrets: `src/masked.rs` says what may be shown of them.
-    let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin"];
+    let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin", ".d7y.manager.v1.Token"];
     tonic_prost_build::configure()
         .skip_debug(masked)
         .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize)]")

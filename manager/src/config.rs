@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// Shorter, and staying alive is the load; longer, and the dead are recommended for minutes.
 const INTERVAL_LIMITS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(60));
+/// A certificate's end is said in whole seconds; and one that lives for longer is not short-lived.
+const LIFE_LIMITS: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(90 * 24 * 3600));
 pub(crate) const MIN_PASSWORD_CHARS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
@@ -33,6 +35,7 @@ pub struct Config {
     pub keep_alive: KeepAliveConfig,
     pub discovery: DiscoveryConfig,
     pub jobs: JobsConfig,
+    pub hosts: HostsConfig,
     /// With whom schedulers and peers have to share a secret.
     pub cluster: ClusterConfig,
     /// How registries are reached to find out what an image's name means.
@@ -95,6 +98,19 @@ pub struct JobsConfig {
     pub keep_most: NonZeroU32,
 }
 
+#[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct HostsConfig {
+    /// The life of the certificates of hosts that have joined with a token, up to 90 days; they renew them after two thirds of it.
+    pub certificate_life: HumanDuration,
+}
+
+impl Default for HostsConfig {
+    fn default() -> Self {
+        Self { certificate_life: HumanDuration::from_secs(24 * 3600) }
+    }
+}
+
 impl Default for JobsConfig {
     fn default() -> Self {
         let keep_for = HumanDuration::from_secs(30 * 24 * 3600);
@@ -115,6 +131,7 @@ impl Default for Config {
             keep_alive: KeepAliveConfig::default(),
             discovery: DiscoveryConfig::default(),
             jobs: JobsConfig::default(),
+            hosts: HostsConfig::default(),
             cluster: ClusterConfig::default(),
             origin: OriginConfig::default(),
             log: LogConfig::default(),
@@ -160,6 +177,9 @@ impl Validate for Config {
             if !(least..=most).contains(&interval.get()) {
                 faults.push(Fault::new(key, format!("must be from {least:?} to {most:?}")));
             }
+        }
+        if !(LIFE_LIMITS.0..=LIFE_LIMITS.1).contains(&self.hosts.certificate_life.get()) {
+            faults.push(Fault::new("hosts.certificateLife", "must be from 3s to 90d"));
         }
         let listens = [("grpc.listen", &self.grpc), ("metrics.listen", &self.metrics)];
         for (key, other) in listens {

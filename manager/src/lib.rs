@@ -11,6 +11,7 @@ mod clock;
 mod config;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod hosts;
 mod identity;
 mod manager;
 mod members;
@@ -33,9 +34,11 @@ use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::{Action, Daemon, DaemonName, Health, OnEnd, Secret, Tasks};
 use d7y_identity::{Component, Identity};
+pub use d7y_manager_db::Timestamp;
 use d7y_manager_db::{Database, DbError};
 use d7y_origin::Origin;
 use d7y_proto::gate::{GateLimits, Gated};
+use d7y_proto::manager::hosts_server::HostsServer;
 use d7y_proto::manager::manager_server::ManagerServer;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -43,8 +46,10 @@ use tonic::transport::Server;
 
 pub use clock::Clock;
 pub use config::{
-    Config, DiscoveryConfig, JobsConfig, KeepAliveConfig, ListenConfig, RestConfig, SecretsConfig,
+    Config, DiscoveryConfig, HostsConfig, JobsConfig, KeepAliveConfig, ListenConfig, RestConfig,
+    SecretsConfig,
 };
+use hosts::{Hosts, Issuing};
 use manager::{Manager, Settings};
 use members::Members;
 pub use metrics::described as described_metrics;
@@ -68,6 +73,8 @@ pub const RESET_ROOT_PASSWORD: Action = Action {
 const DIRECTORY: &str = "directory";
 /// A scheduler's list of 131,072 peers with names of some 60 bytes.
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
+/// What `d7y cluster` asks: some names.
+const MAX_COMMAND_BYTES: usize = 4 << 10;
 
 /// Streams on one connection: a member needs one, and asks its questions on others.
 const MAX_STREAMS_PER_CONNECTION: u32 = 64;
@@ -115,6 +122,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         clock,
         survey: survey::Survey::new(identity.clone()),
         identity,
+        issuing: Issuing::new(config.hosts.certificate_life.get()),
         spans: Spans::start(&config.tracing, &DAEMON, &grpc_address.to_string(), counts, tasks)?,
         vault: secrets::vault(&config)?,
         origin: Origin::guarded(config.origin.clone())
@@ -133,6 +141,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         _lock: lock,
     });
     manager.db.default_cluster(manager.clock.wall()).await?;
+    manager.list_revoked().await?;
     // The lock says that nobody else is at it.
     manager.db.free_leases().await?;
     manager.db.take_over_jobs(manager.settings.keep_for, manager.clock.steady()).await?;
@@ -175,16 +184,21 @@ async fn open(address: SocketAddr, key: &'static str) -> Result<(TcpListener, So
 fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let interval = manager.settings.interval;
     let identity = manager.identity.clone();
+    let hosts = Hosts(manager.clone());
     let members = Members::new(manager, tasks.clone());
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let service = Gated::new(service, QUESTIONS);
-    let incoming = d7y_identity::incoming(listener, identity);
+    let incoming = d7y_identity::incoming_with_door(listener, identity, Some(Arc::new(hosts.clone())));
     let closing = tasks.shutdown().closing();
     let serving = Server::builder()
         .http2_keepalive_interval(Some(interval))
         .http2_keepalive_timeout(Some(interval))
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         .add_service(service)
+        .add_service(Gated::new(
+            HostsServer::new(hosts).max_decoding_message_size(MAX_COMMAND_BYTES),
+            QUESTIONS,
+        ))
         .serve_with_incoming_shutdown(incoming, closing.cancelled_owned());
     tasks.spawn("grpc server", OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }

@@ -11,12 +11,15 @@ use d7y_origin::Origin;
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
+use crate::hosts::Issuing;
 use crate::metrics::Metrics;
 use crate::rest::Logins;
 use crate::survey::{self, Survey};
 
 /// Intervals without a word after which a member is in no view.
 const MISSED_INTERVALS: u32 = 3;
+/// Audit records go by age alone, so that nobody can push one out.
+pub(crate) const KEEP_AUDITS: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// As handlers of requests have it.
 pub(crate) type App = Arc<Manager>;
@@ -26,6 +29,7 @@ pub(crate) type App = Arc<Manager>;
 pub(crate) struct Manager {
     pub clock: Clock,
     pub identity: Identity,
+    pub issuing: Issuing,
     pub db: Database,
     pub vault: Vault,
     pub origin: Origin,
@@ -76,6 +80,8 @@ impl Manager {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            // A start with a clock that was ahead has listed too few.
+            let _ = self.list_revoked().await;
             // Whoever asks for a view learns of the database's fault himself.
             if let Ok(schedulers) = self.alive(Kind::Scheduler).await {
                 self.survey.look(schedulers, self.clock.wall()).await;

@@ -90,7 +90,15 @@ impl manager_server::Manager for Members {
             wire::Kind::Seed | wire::Kind::Unspecified => cluster.peer_settings(),
         };
         let config = config.into_iter().collect();
-        Ok(Response::new(wire::Discovery { cluster: cluster.name, schedulers, seeds, refresh_ms, config }))
+        let bulletin = self.manager.bulletin(&asked.revoked_digest);
+        Ok(Response::new(wire::Discovery {
+            cluster: cluster.name,
+            schedulers,
+            seeds,
+            refresh_ms,
+            config,
+            bulletin,
+        }))
     }
 }
 
@@ -142,6 +150,9 @@ impl Members {
         };
         if !caller.may_act_as(component) {
             return Err(component.denied());
+        }
+        if !caller.may_be_named(&register.name) {
+            return Err(Status::permission_denied("the caller's certificate has another name"));
         }
         let cluster = self.cluster(&register.cluster).await?;
         let seen = caller.address.map(|address| address.ip());
@@ -246,7 +257,7 @@ pub(crate) fn peers(seen: wire::Peers) -> Vec<SeenPeer> {
     unique.into_values().collect()
 }
 
-fn internal(error: &dyn std::error::Error) -> Status {
+pub(crate) fn internal(error: &dyn std::error::Error) -> Status {
     tracing::error!("the database failed: {error}");
     Status::internal("the manager's database failed; its log says how")
 }

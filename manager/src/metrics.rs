@@ -27,6 +27,17 @@ pub(crate) struct ByStatus {
     pub status: u16,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct ByOutcome {
+    pub outcome: &'static str,
+}
+
+impl Labels for ByOutcome {
+    fn sets() -> Vec<Self> {
+        ["joined", "renewed", "refused"].map(|outcome| Self { outcome }).into()
+    }
+}
+
 impl Labels for ByKind {
     fn sets() -> Vec<Self> {
         ["scheduler", "seed"].map(|kind| Self { kind }).into()
@@ -60,6 +71,7 @@ pub(crate) struct Metrics {
     pub discoveries: Counter,
     pub answers: Family<ByStatus, Counter>,
     pub logins: Family<ByResult, Counter>,
+    pub certificates: Family<ByOutcome, Counter>,
     pub placed_bytes: Counter,
 }
 
@@ -71,6 +83,11 @@ impl Metrics {
         registry.register("discoveries", "Peers' questions for their cluster", metrics.discoveries.clone());
         registry.register_family("rest_answers", "Answers over REST by status", &metrics.answers);
         registry.register_family("logins", "Logins with user and password by outcome", &metrics.logins);
+        registry.register_family(
+            "certificates",
+            "Hosts' applications for certificates by outcome",
+            &metrics.certificates,
+        );
         registry.register(
             "preheated_bytes",
             "Bytes that preheats put on peers",

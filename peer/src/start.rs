@@ -12,7 +12,7 @@ use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_fuse::inherited;
-use d7y_identity::{Component, Identity};
+use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
 use d7y_origin::Origin;
 use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions};
@@ -108,12 +108,13 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     raise_descriptor_limit();
     let Sockets { transfer, local, observability, doors } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
-    let peer_id: Arc<str> = peer_id(&config)?.into();
+    let identity = identity(&config)?;
+    let peer_id = identity.name().clone();
     let (registry, peer_metrics, spans) = observed(&config, &peer_id, &tasks)?;
     let (health, store) = (Health::new(), open_store(&config).await?);
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
-    let identity = identity(&config, &peer_id)?;
+    peer_metrics.plaintext.set(identity.is_open().into());
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
     supervise(&tasks, "cluster secret", identity.clone().watch());
     let (cluster, control) = Control::set_up(&config, &identity, address, &peer_metrics);
@@ -287,13 +288,15 @@ fn peer_id(config: &Config) -> anyhow::Result<String> {
 }
 
 /// The identity that this peer presents to others.
-fn identity(config: &Config, peer_id: &str) -> anyhow::Result<Identity> {
-    let components: &[_] = match config.role {
-        Role::Node => &[Component::Peer],
-        Role::Seed => &[Component::Peer, Component::Seed],
-    };
-    let identity = Identity::open(&config.cluster, peer_id, components, config.transfer.listen.ip());
-    Ok(identity.map_err(Obstacle::configured)?)
+fn identity(config: &Config) -> anyhow::Result<Identity> {
+    let identity = config.identity(&peer_id(config)?).map_err(Obstacle::configured)?;
+    if !config.peer_id.is_empty() && **identity.name() != config.peer_id {
+        tracing::warn!(
+            name = &**identity.name(),
+            "peerId does not count: this host's certificate has another name"
+        );
+    }
+    Ok(identity)
 }
 
 fn trust(config: &Config, identity: &Identity) -> Result<Trust, TrustSetupError> {

@@ -1,6 +1,7 @@
 use std::fmt;
 
 use crate::local::PutLogin;
+use crate::manager::Token;
 use crate::scheduler::PullGrant;
 
 impl fmt::Debug for PullGrant {
@@ -20,6 +21,12 @@ impl fmt::Debug for PutLogin {
     }
 }
 
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Token").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -30,7 +37,8 @@ mod tests {
         let grant = PullGrant { authorization: "Bearer s3cret".into(), ..PullGrant::default() };
         let request = PreheatRequest { grant: Some(grant.clone()), ..PreheatRequest::default() };
         let message = SchedulerMessage { message: Some(Message::Grant(grant)) };
-        let shown = format!("{request:?} {message:?}");
+        let token = Token { token: "s3cret".into(), ..Token::default() };
+        let shown = format!("{request:?} {message:?} {token:?}");
         assert!(shown.contains("***") && !shown.contains("s3cret"), "{shown}");
     }
 }

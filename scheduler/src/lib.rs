@@ -75,13 +75,17 @@ pub struct Addresses {
     pub metrics: SocketAddr,
 }
 
-/// Takes over what can be set while the scheduler runs, when the manager says so.
-pub fn follow(config: &Config, tasks: &Tasks, reloads: Reloads<Config>) -> anyhow::Result<()> {
-    manager::follow(config, tasks, reloads)
-}
-
 /// Binds all sockets and starts to serve; [`Tasks::finish`] waits for the end.
 pub async fn run(config: Config, tasks: &Tasks) -> anyhow::Result<Addresses> {
+    run_with(config, tasks, None).await
+}
+
+/// The same; with `reloads` it takes over what can be set while it runs, when the manager says so.
+async fn run_with(
+    config: Config,
+    tasks: &Tasks,
+    reloads: Option<Reloads<Config>>,
+) -> anyhow::Result<Addresses> {
     let (server, server_address) = open(config.server.listen, "server.listen").await?;
     let (metrics_listener, metrics_address) = open(config.metrics.listen, "metrics.listen").await?;
     let mut registry = d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version);
@@ -110,6 +114,9 @@ pub async fn run(config: Config, tasks: &Tasks) -> anyhow::Result<Addresses> {
         .serve_with_incoming_shutdown(incoming, closing.clone().cancelled_owned());
     tasks.spawn("session acceptor", OnEnd::Fatal, tasks.shutdown().under_way(serving));
     manager::keep_alive(&config, identity.clone(), server_address, &hub, tasks);
+    if let Some((discovered, reloads)) = manager::discover(&config, identity.clone(), tasks).zip(reloads) {
+        manager::follow(discovered, tasks, reloads);
+    }
     let watching = closing.clone();
     tasks.spawn("cluster secret", OnEnd::Fatal, async move {
         watching.run_until_cancelled(identity.watch()).await;

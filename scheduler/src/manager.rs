@@ -60,31 +60,44 @@ pub(crate) fn identity(config: &Config) -> anyhow::Result<Identity> {
     Ok(identity.map_err(Obstacle::configured)?)
 }
 
-/// Has the manager's settings taken over. A scheduler keeps nothing on disk: without the manager it starts with its own.
-pub(crate) fn follow(config: &Config, tasks: &Tasks, reloads: Reloads<Config>) -> anyhow::Result<()> {
+/// Asks the manager, if there is one, for settings and for its word on certificates. Settings are not kept on disk: without the manager
+/// a scheduler starts with its own.
+pub(crate) fn discover(
+    config: &Config,
+    identity: Identity,
+    tasks: &Tasks,
+) -> Option<watch::Receiver<Discovered>> {
     if !config.manager.is_set() {
-        return Ok(());
+        return None;
     }
     let asking = Asking {
         kind: Kind::Scheduler,
         config: config.manager.clone(),
-        identity: identity(config)?,
+        identity,
         version: crate::DAEMON.version,
         file: None,
         is_member: true,
         again: Arc::default(),
     };
     let (known, discovered) = watch::channel(Discovered::default());
-    let asking = d7y_manager_client::discover(asking, known);
+    let closing = tasks.shutdown().closing();
+    tasks.spawn("discovery", OnEnd::Fatal, async move {
+        closing.run_until_cancelled(d7y_manager_client::discover(asking, known)).await;
+        Ok::<_, Infallible>(())
+    });
+    Some(discovered)
+}
+
+/// Has the manager's settings taken over.
+pub(crate) fn follow(discovered: watch::Receiver<Discovered>, tasks: &Tasks, reloads: Reloads<Config>) {
     let following = d7y_manager_client::settings(discovered, reloads.manager());
     let closing = tasks.shutdown().closing();
     tasks.spawn("managed settings", OnEnd::Fatal, async move {
         // Nothing reads what was reloaded but the log.
         let _reloads = reloads;
-        closing.run_until_cancelled(async { tokio::join!(asking, following) }).await;
+        closing.run_until_cancelled(following).await;
         Ok::<_, Infallible>(())
     });
-    Ok(())
 }
 
 struct Sessions {

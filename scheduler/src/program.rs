@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
-use crate::{Config, DAEMON, follow, run};
+use crate::{Config, DAEMON, run_with};
 
 pub fn main() -> ExitCode {
     DAEMON.main_with_reloads(|config, tasks, reloads| async move {
-        run(Config::clone(&config), &tasks).await?;
-        follow(&config, &tasks, reloads)
+        run_with(Config::clone(&config), &tasks, Some(reloads)).await.map(drop)
     })
 }

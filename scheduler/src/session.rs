@@ -119,6 +119,9 @@ impl Sessions {
         if !arrival.caller.may_act_as(component) {
             return Err(SessionEnd::Denied(component));
         }
+        if !arrival.caller.may_be_named(info.id.as_str()) {
+            return Err(SessionEnd::OtherName);
+        }
         let (id, role, address) = (info.id.clone(), info.role, info.address.clone());
         let heartbeat_interval_ms = u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX);
         let member = self.hub.join(info, incarnation.clone(), &arrival.outbox)?;

@@ -21,6 +21,8 @@ pub(crate) enum SessionEnd {
     Malformed(#[from] WireError),
     #[error("the peer's certificate does not say what it announces")]
     Denied(Component),
+    #[error("the peer's certificate has another name than the one that it announces")]
+    OtherName,
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("nothing came from the peer for {0:?}, three heartbeat intervals")]
@@ -60,7 +62,7 @@ impl SessionEnd {
             Self::Broken(_) => "broken",
             Self::NoAnnounce(_) => "no_announce",
             Self::Malformed(_) => "malformed",
-            Self::Denied(_) => "denied",
+            Self::Denied(_) | Self::OtherName => "denied",
             Self::Refused(_) => "refused",
             Self::Silent(_) => "silent",
             Self::NotReading => "not_reading",
@@ -81,6 +83,7 @@ impl SessionEnd {
             Self::Broken(_) => Status::cancelled(text),
             Self::NoAnnounce(_) | Self::Malformed(_) => Status::invalid_argument(text),
             Self::Denied(component) => component.denied(),
+            Self::OtherName => Status::permission_denied(text),
             Self::Refused(_) | Self::NotReading => Status::resource_exhausted(text),
             Self::Silent(_) => Status::deadline_exceeded(text),
             Self::Replaced => Status::aborted(text),

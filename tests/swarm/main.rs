@@ -9,6 +9,7 @@ mod doors;
 mod drain;
 mod files;
 mod handover;
+mod joined;
 mod keys;
 mod layer;
 mod managed;

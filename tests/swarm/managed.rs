@@ -26,13 +26,13 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    async fn run(start: impl Future<Output = Vec<SocketAddr>> + Send + 'static) -> Self {
+    pub async fn run(start: impl Future<Output = Vec<SocketAddr>> + Send + 'static) -> Self {
         let runtime = runtime();
         let addresses = runtime.spawn(start).await.unwrap();
         Self { addresses, runtime: Some(runtime) }
     }
 
-    async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
             tokio::task::spawn_blocking(ended).await.unwrap();
@@ -57,7 +57,7 @@ pub struct Site {
     token: String,
 }
 
-fn any() -> SocketAddr {
+pub fn any() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 0).into()
 }
 
@@ -110,7 +110,7 @@ async fn scheduler_named(name: &str, manager: SocketAddr, listen: SocketAddr) ->
     .await
 }
 
-fn at(manager: SocketAddr) -> ManagerConfig {
+pub fn at(manager: SocketAddr) -> ManagerConfig {
     ManagerConfig { address: manager.to_string(), cluster: String::new() }
 }
 

@@ -11,7 +11,8 @@ pub(crate) fn backoff() -> Backoff {
     Backoff::new(Duration::from_millis(200), Duration::from_secs(5))
 }
 
-pub(crate) async fn connect(manager: &str, identity: &Identity) -> Result<Channel, String> {
+/// Connects to the manager at `host:port`; the error is a sentence.
+pub async fn connect(manager: &str, identity: &Identity) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(format!("http://{manager}"))
         .map_err(|error| chain(&error))?
         .connect_timeout(CONNECT_TIMEOUT)

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::durable::{self, Readers};
-use d7y_identity::Identity;
+use d7y_identity::{Bulletin, Identity, PublicKey};
 use d7y_proto::manager::manager_client::ManagerClient;
-use d7y_proto::manager::{DiscoverRequest, Discovery, Kind};
+use d7y_proto::manager::{self as wire, DiscoverRequest, Discovery, Kind};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -45,14 +45,22 @@ pub struct Asking {
     pub again: Arc<Notify>,
 }
 
-/// Asks for as long as the peer runs, beginning with what was known when it last ran.
+/// Asks for as long as the peer runs, beginning with what was known when it last ran. Beside that it keeps the certificate of a
+/// host that has joined.
 pub async fn discover(asking: Asking, known: watch::Sender<Discovered>) {
+    tokio::join!(keep_asking(&asking, known), asking.identity.keep_certified(&asking.config.address));
+}
+
+async fn keep_asking(asking: &Asking, known: watch::Sender<Discovered>) {
     known.send_replace(asking.file.as_deref().map(kept).unwrap_or_default());
     let mut backoff = backoff();
     let mut lost = false;
     loop {
-        let wait = match ask(&asking).await {
-            Ok(answer) => {
+        let wait = match ask(asking).await {
+            Ok(mut answer) => {
+                if let Some(said) = answer.bulletin.take() {
+                    asking.identity.hear(bulletin(said)).await;
+                }
                 if std::mem::take(&mut lost) && !asking.is_member {
                     tracing::info!(manager = asking.config.address, "the manager answers again");
                 }
@@ -113,6 +121,7 @@ pub async fn look(config: &ManagerConfig, identity: &Identity, version: &str) ->
         peer_id: identity.name().to_string(),
         version: version.to_owned(),
         kind: Kind::Unspecified.into(),
+        revoked_digest: identity.revoked_digest().into(),
     };
     send(config, identity, request).await
 }
@@ -123,6 +132,7 @@ async fn ask(asking: &Asking) -> Result<Discovery, AskError> {
         peer_id: asking.identity.name().to_string(),
         version: asking.version.to_owned(),
         kind: asking.kind.into(),
+        revoked_digest: asking.identity.revoked_digest().into(),
     };
     send(&asking.config, &asking.identity, request).await
 }
@@ -138,11 +148,26 @@ async fn send(
         // It says itself what is wrong.
         tonic::Code::NotFound => AskError::NoCluster(status.message().to_owned()),
         tonic::Code::Internal => AskError::Other(status.message().to_owned()),
-        _ => AskError::Other(chain(&status)),
+        // In TLS 1.3 a client hears only now that its certificate was refused.
+        _ => {
+            identity.renew_soon();
+            AskError::Other(chain(&status))
+        }
     })?;
     Ok(answer.into_inner())
 }
 
+fn bulletin(wire::Bulletin { as_of_ms, authorities, revoked }: wire::Bulletin) -> Bulletin {
+    let key = |bytes: Vec<u8>| bytes.try_into().ok().map(PublicKey);
+    Bulletin {
+        as_of_ms,
+        authorities: authorities.into_iter().take(MAX_AUTHORITIES).filter_map(key).collect(),
+        revoked: revoked.map(|revoked| revoked.keys.into_iter().filter_map(key).collect()),
+    }
+}
+
+/// A cluster has one, and two while its secret is changed.
+const MAX_AUTHORITIES: usize = 16;
 /// Schedulers, and seeds, of one cluster that are looked for.
 const MAX_HOSTS: usize = 1024;
 

@@ -13,6 +13,7 @@ mod settings;
 pub mod testing;
 
 pub use config::ManagerConfig;
+pub use connect::connect;
 pub use discover::{AskError, Asking, Discovered, discover, kept, look};
 pub use keep_alive::{Crowd, Member, keep_alive};
 pub use settings::settings;

@@ -22,6 +22,7 @@ impl MigratorTrait for Migrator {
             Box::new(SettingsAndUsers),
             Box::new(TokensOfTokens),
             Box::new(SessionsAndAudit),
+            Box::new(Hosts),
         ]
     }
 }
@@ -204,6 +205,57 @@ impl MigrationTrait for SessionsAndAudit {
     async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
         manager.drop_table(Table::drop().table("audit").take()).await?;
         manager.drop_table(Table::drop().table("session").take()).await
+    }
+}
+
+/// Join tokens, and the hosts that have joined.
+struct Hosts;
+
+impl MigrationName for Hosts {
+    fn name(&self) -> &str {
+        "0005_hosts"
+    }
+}
+
+#[async_trait::async_trait]
+impl MigrationTrait for Hosts {
+    async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
+        let token = table(
+            "join_token",
+            [
+                big_pk_auto("id"),
+                string_uniq("hash"),
+                string("roles"),
+                string_null("name"),
+                big_integer("uses_left"),
+                big_integer("created_at"),
+                big_integer("expires_at"),
+            ],
+        );
+        let host = table(
+            "host",
+            [
+                big_pk_auto("id"),
+                string("name"),
+                string_uniq("key"),
+                string("roles"),
+                big_integer("token_id"),
+                big_integer("created_at"),
+                big_integer("expires_at"),
+                big_integer_null("revoked_at"),
+            ],
+        );
+        for mut table in [token, host] {
+            manager.create_table(table.if_not_exists().take()).await?;
+        }
+        manager
+            .create_index(Index::create().if_not_exists().name("host_name").table("host").col("name").take())
+            .await
+    }
+
+    async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
+        manager.drop_table(Table::drop().table("host").take()).await?;
+        manager.drop_table(Table::drop().table("join_token").take()).await
     }
 }
 

@@ -3,9 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use d7y_manager_db::entity::join_token;
 use d7y_manager_db::{
-    AnyJob, Database, DbError, JobState, Kind, Lease, NewJob, NewMember, NewToken, PeerRole, Placement,
-    PlacementState, RegistryLogin, SeenPeer, Timestamp, UserRole, Vault,
+    AnyJob, Database, DbError, JobState, Kind, Lease, NewHost, NewJob, NewMember, NewToken, PeerRole,
+    Placement, PlacementState, RegistryLogin, SeenPeer, Timestamp, UserRole, Vault,
 };
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
@@ -348,4 +349,44 @@ async fn credentials_lie_sealed_and_go_with_their_job() {
     }
     db.end_job(job, JobState::Failure, "no such image", (T, T)).await.unwrap();
     assert_eq!(db.credential(vault, registry, job).await.unwrap(), Some(all), "the job's own is gone");
+}
+
+#[tokio::test]
+async fn a_name_is_free_once_its_host_is_gone_and_whoever_is_revoked_is_told_of() {
+    let (fixture, day) = (Fixture::new().await, |days: u64| T.plus(Duration::from_secs(days * 24 * 3600)));
+    let db = &fixture.db;
+    for role in ["node", "seed"] {
+        let (hash, roles) = (role.into(), role.into());
+        let token = join_token::Model {
+            id: 0,
+            hash,
+            roles,
+            name: None,
+            uses_left: 9,
+            created_at: T.0,
+            expires_at: day(99).0,
+        };
+        db.add_join_token(token).await.unwrap();
+    }
+    let joins = async |token_hash, key, on| {
+        let new = NewHost { token_hash, key, name: "one", life: day(on)..day(on + 1), gone_before: day(on) };
+        db.admit_host(new).await.unwrap().is_ok()
+    };
+    assert!(joins("seed", "first", 0).await && !joins("seed", "second", 0).await);
+    let cluster_id = db.default_cluster(T).await.unwrap().id;
+    let member = NewMember {
+        kind: Kind::Seed,
+        cluster_id,
+        name: "one".into(),
+        address: "a:1".into(),
+        version: String::new(),
+    };
+    db.register(member, T, T).await.unwrap();
+    assert!(!joins("node", "second", 2).await && joins("seed", "second", 2).await);
+    assert_eq!(db.revoked_keys(day(2)).await.unwrap(), ["first"]);
+    // It has kept its connections, and not renewed.
+    db.revoke_host("one", day(60)).await.unwrap().unwrap();
+    assert_eq!(db.revoked_keys(day(60)).await.unwrap(), ["second"]);
+    assert!(!joins("node", "third", 60).await && joins("seed", "third", 60).await);
+    assert!(db.revoked_keys(day(91)).await.unwrap().is_empty());
 }

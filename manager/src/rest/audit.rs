@@ -1,7 +1,6 @@
 //! Who changed what, and who was refused. A record is written before the change, so that there is no change without one.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Query, State};
@@ -13,10 +12,8 @@ use serde_json::{Value, json};
 
 use super::error::{ApiError, internal};
 use super::pages::{PageQuery, time};
-use crate::manager::{App, Manager};
+use crate::manager::{App, KEEP_AUDITS, Manager};
 
-/// By age alone, so that nobody can push a record out.
-const KEEP: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_PATH_CHARS: usize = 255;
 
 /// What a handler adds to the record of its request. No secrets.
@@ -79,7 +76,7 @@ impl Record {
     }
 
     async fn write(self, app: &Manager) -> Result<i64, ApiError> {
-        Ok(app.db.add_audit(audit::Model { created_at: app.clock.wall().0, ..self.0 }, KEEP).await?)
+        Ok(app.db.add_audit(audit::Model { created_at: app.clock.wall().0, ..self.0 }, KEEP_AUDITS).await?)
     }
 }
 

@@ -121,6 +121,7 @@ pub struct Metrics {
     pub store_limit_bytes: Gauge<u64, AtomicU64>,
     pub connected_parents: Gauge,
     pub scheduler_connected: Gauge,
+    pub plaintext: Gauge,
     pub parked_descriptors: Gauge,
     pub store_bytes: Gauge<u64, AtomicU64>,
     /// The same by layer, for `d7y status`.
@@ -182,6 +183,11 @@ impl Metrics {
             "scheduler_connected",
             "1 while the scheduler session is up",
             m.scheduler_connected.clone(),
+        );
+        registry.register(
+            "plaintext",
+            "1 when it has started to speak unencrypted with anybody",
+            m.plaintext.clone(),
         );
         registry.register(
             "parked_descriptors",

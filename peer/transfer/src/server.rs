@@ -182,16 +182,19 @@ impl<P: Provider> Server<P> {
     }
 
     async fn greet(&self, accepted: Accepted) -> Result<Greeted, WireError> {
-        let wire: Box<dyn Wire> = match accepted {
+        let (wire, caller): (Box<dyn Wire>, _) = match accepted {
             Accepted::Tcp(socket) => match self.identity.accept(socket).await? {
-                (stream, caller) if caller.may_act_as(Component::Peer) => Box::new(stream),
+                (stream, caller) if caller.may_act_as(Component::Peer) => (Box::new(stream), Some(caller)),
                 _ => return Err(WireError::Protocol("not a peer")),
             },
-            Accepted::Wire(wire) => wire,
+            Accepted::Wire(wire) => (wire, None),
         };
         let (reader, mut writer) = tokio::io::split(wire);
         let mut reader = BufReader::new(reader);
         let hello = read_hello(&mut reader).await?;
+        if caller.is_some_and(|caller| !caller.may_be_named(&hello.name())) {
+            return Err(WireError::Protocol("a peer id that is not the one in the certificate"));
+        }
         // A client of another version learns from the answer why it is not served.
         send_hello(&mut writer, &self.provider.peer_id()).await?;
         hello.check_version()?;

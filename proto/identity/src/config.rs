@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ClusterConfig {
-    /// The cluster's secret, the same on all its hosts; `d7y cluster init` makes it. Whoever can read it belongs to the cluster.
-    /// Of several secrets the first is shown to others and each is believed, so that it can be changed host by host. `index-key` lines name
-    /// whose layer indexes are mounted. Looked at every 10 s. What listens on a loopback address only does without.
+    /// The cluster's secret, which `d7y cluster init` makes, or this host's own key, which `d7y cluster join` makes. Whoever can read it
+    /// belongs to the cluster. Of several secrets the first is shown to others and each is believed, so that it can be changed host by host.
+    /// `index-key` lines name whose layer indexes are mounted. Looked at every 10 s. What listens on a loopback address only does without.
     pub secret_file: PathBuf,
+    /// Holds the renewed certificate and the list of revoked hosts, for a start while the manager is away. When empty, a peer takes
+    /// `/var/lib/d7y/cluster.json`, or with another `secretFile` `cluster.json` in its store; a scheduler keeps nothing.
+    pub state_file: PathBuf,
     /// An authority of your own instead of the secret: this daemon's certificate and its chain, in PEM, for server and client. Its DNS
     /// names say what the daemon is: `peer.d7y.internal`, of a seed `seed.d7y.internal` too, `scheduler.d7y.internal` or
-    /// `manager.d7y.internal`. Renewed files are taken over.
+    /// `manager.d7y.internal`; or a SPIFFE id does, `spiffe://DOMAIN/d7y/peer|seed|scheduler|manager[/NAME]`. Renewed files are taken over.
     pub certificate: PathBuf,
     /// The certificate's key, in PEM.
     pub key: PathBuf,
@@ -32,8 +35,8 @@ impl ClusterConfig {
 
 impl Default for ClusterConfig {
     fn default() -> Self {
-        let [certificate, key, authority] = Default::default();
+        let [state_file, certificate, key, authority] = Default::default();
         let secret_file = "/etc/d7y/cluster.secret".into();
-        Self { secret_file, certificate, key, authority, plaintext: false }
+        Self { secret_file, state_file, certificate, key, authority, plaintext: false }
     }
 }

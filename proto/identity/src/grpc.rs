@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tower::{Service, service_fn};
 
 use crate::component::Component;
 use crate::identity::{Caller, Identity};
+use crate::join::Registrar;
 use crate::stream::Stream;
 
 /// How long somebody who connects may take to show who it is.
@@ -61,6 +63,15 @@ fn connector(
 
 /// Those who connect and show who they are. None waits for another one to do so.
 pub fn incoming(listener: TcpListener, identity: Identity) -> impl Incoming<Item = io::Result<Accepted>> {
+    incoming_with_door(listener, identity, None)
+}
+
+/// The same; those who apply for a certificate are answered by the registrar, within the time for a handshake.
+pub fn incoming_with_door(
+    listener: TcpListener,
+    identity: Identity,
+    registrar: Option<Arc<dyn Registrar>>,
+) -> impl Incoming<Item = io::Result<Accepted>> {
     let sockets = stream::unfold(listener, |listener| async {
         loop {
             match listener.accept().await {
@@ -73,11 +84,13 @@ pub fn incoming(listener: TcpListener, identity: Identity) -> impl Incoming<Item
         }
     });
     let greeted = sockets.map(move |socket| {
-        let identity = identity.clone();
+        let (identity, registrar) = (identity.clone(), registrar.clone());
         async move {
             let address = socket.peer_addr().ok();
             socket.set_nodelay(true)?;
-            let accepted = tokio::time::timeout(HANDSHAKE, identity.accept(socket)).await;
+            let accepted =
+                tokio::time::timeout(HANDSHAKE, identity.accept_or_answer(socket, registrar.as_deref()))
+                    .await;
             let accepted = accepted.map_err(io::Error::from).flatten();
             if let Err(error) = &accepted {
                 tracing::debug!(?address, %error, "somebody who connected is no member of the cluster");
@@ -86,7 +99,7 @@ pub fn incoming(listener: TcpListener, identity: Identity) -> impl Incoming<Item
         }
     });
     greeted.buffer_unordered(HANDSHAKES).filter_map(async |accepted| {
-        let (stream, caller) = accepted.ok()?;
+        let (stream, caller) = accepted.ok()??;
         Some(Ok(Accepted { stream, caller }))
     })
 }

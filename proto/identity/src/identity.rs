@@ -1,19 +1,26 @@
+mod issued;
+
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use parking_lot::RwLock;
-use rustls::CertificateError;
+use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
+use tokio::sync::Notify;
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 
-use crate::component::Component;
+use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
-use crate::keys::{IdentityError, Keys, Proof};
-use crate::stream::Stream;
+use crate::join::{self, Registrar};
+use crate::keys::{DOOR, IdentityError, Keys, Proof};
+use crate::membership::Membership;
+use crate::standing::{Revocable, Standing};
+use crate::stream::{Stream, explained, revoked};
+use issued::State;
 
 /// How often the files are looked at.
 const LOOK: Duration = Duration::from_secs(10);
@@ -29,6 +36,14 @@ struct Inner {
     components: Vec<Component>,
     config: ClusterConfig,
     keys: RwLock<Option<Arc<Keys>>>,
+    /// Held while new keys are made of those that there are.
+    changing: Mutex<()>,
+    standing: Arc<Standing>,
+    /// Held while the state is written.
+    keeping: Mutex<()>,
+    /// The manager's time in that.
+    kept_as_of_ms: AtomicU64,
+    renew_now: Notify,
 }
 
 /// Who has connected.
@@ -36,7 +51,7 @@ struct Inner {
 pub struct Caller {
     pub address: Option<SocketAddr>,
     /// Nothing is known of who speaks unencrypted.
-    shown: Option<Vec<Component>>,
+    shown: Option<Holder>,
 }
 
 impl Caller {
@@ -47,12 +62,23 @@ impl Caller {
 
     /// Whether it may do what only such a component does. Where plaintext is allowed, who speaks it may do all.
     pub fn may_act_as(&self, component: Component) -> bool {
-        self.shown.as_ref().is_none_or(|shown| shown.contains(&component))
+        self.shown.is_none() || self.has_shown(component)
+    }
+
+    /// True when its certificate names the component; never in plaintext.
+    pub fn has_shown(&self, component: Component) -> bool {
+        self.shown.as_ref().is_some_and(|shown| shown.components.contains(&component))
+    }
+
+    /// True unless its certificate has another name.
+    pub fn may_be_named(&self, name: &str) -> bool {
+        self.shown.as_ref().and_then(|shown| shown.name.as_ref()).is_none_or(|shown| shown == name)
     }
 }
 
 impl Identity {
     /// Reads the cluster's secret. Without one only what `listens` on a loopback address, or is told to, speaks with anybody.
+    /// A name in its certificate comes before `name`.
     pub fn open(
         config: &ClusterConfig,
         name: &str,
@@ -66,20 +92,33 @@ impl Identity {
         if config.plaintext || proof.is_none() {
             tracing::warn!("other daemons are spoken with unencrypted, whoever they are (cluster.plaintext)");
         }
-        let identity = Self::new(name, components, config.clone());
-        let keys = proof.map(|proof| Keys::new(proof, config, components)).transpose()?;
+        let standing = Arc::new(Standing::default());
+        let renewed = proof.as_ref().and_then(|proof| recall(proof, config, &standing));
+        let keys = proof.map(|proof| Keys::new(proof, renewed, config, components, standing.clone()));
+        let keys = keys.transpose()?;
+        let certified = keys.as_ref().and_then(|keys| keys.name.clone());
+        let identity = Self::new(certified.as_deref().unwrap_or(name), components, config.clone(), standing);
         *identity.0.keys.write() = keys.map(Arc::new);
         Ok(identity)
     }
 
     /// Speaks unencrypted, with anybody.
     pub fn unencrypted(name: &str) -> Self {
-        Self::new(name, &[], ClusterConfig { plaintext: true, ..ClusterConfig::default() })
+        Self::new(name, &[], ClusterConfig { plaintext: true, ..ClusterConfig::default() }, Arc::default())
     }
 
-    fn new(name: &str, components: &[Component], config: ClusterConfig) -> Self {
-        let (name, components) = (name.into(), components.to_vec());
-        Self(Arc::new(Inner { name, components, config, keys: RwLock::default() }))
+    fn new(name: &str, components: &[Component], config: ClusterConfig, standing: Arc<Standing>) -> Self {
+        Self(Arc::new(Inner {
+            name: name.into(),
+            components: components.to_vec(),
+            config,
+            keys: RwLock::default(),
+            changing: Mutex::default(),
+            standing,
+            keeping: Mutex::default(),
+            kept_as_of_ms: AtomicU64::default(),
+            renew_now: Notify::new(),
+        }))
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -124,18 +163,31 @@ impl Identity {
     }
 
     fn look_again(&self) -> Result<(), IdentityError> {
-        let Inner { config, components, .. } = &*self.0;
+        let config = &self.0.config;
+        let proof = Proof::read(config)?;
+        let _one_at_a_time = self.0.changing.lock();
         let before = self.0.keys.read().clone();
-        match Proof::read(config)? {
+        match proof {
             Some(proof) if before.as_ref().is_none_or(|keys| keys.proof != proof) => {
-                let keys = Keys::new(proof, config, components)?;
-                *self.0.keys.write() = Some(Arc::new(keys));
+                let same_host = before.filter(|keys| keys.proof.host_key() == proof.host_key());
+                self.install(proof, same_host.and_then(|keys| keys.membership.clone()))?;
+                self.renew_soon();
                 tracing::info!("what makes this daemon one of its cluster has changed");
                 Ok(())
             }
             None if before.is_some() => Err(IdentityError::Missing(config.secret_file.clone())),
             _ => Ok(()),
         }
+    }
+
+    fn install(&self, proof: Proof, renewed: Option<Membership>) -> Result<(), IdentityError> {
+        let Inner { config, components, standing, name, .. } = &*self.0;
+        let keys = Keys::new(proof, renewed, config, components, standing.clone())?;
+        if let Some(other) = keys.name.clone().filter(|certified| **certified != **name) {
+            return Err(IdentityError::Renamed(other));
+        }
+        *self.0.keys.write() = Some(Arc::new(keys));
+        Ok(())
     }
 
     /// Reaches a component by a connection that `dial` opens: once more where the first one shows that plaintext is spoken there,
@@ -148,7 +200,7 @@ impl Identity {
         let Some(keys) = self.0.keys.read().clone() else { return Ok(Stream::Plain(socket)) };
         let name = ServerName::try_from(to.name()).expect("a constant that is a DNS name");
         match keys.client.connect(name, socket).await {
-            Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+            Ok(stream) => Ok(self.unless_revoked(stream.into())?.0),
             Err(_) if self.0.config.plaintext => dial().await.map(Stream::Plain),
             Err(error) => Err(explained(error)),
         }
@@ -156,17 +208,56 @@ impl Identity {
 
     /// Lets in who has connected.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(Stream, Caller)> {
+        self.accept_or_answer(socket, None).await?.ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// The same; nothing where it has applied for a certificate, and was answered.
+    pub(crate) async fn accept_or_answer(
+        &self,
+        socket: TcpStream,
+        registrar: Option<&dyn Registrar>,
+    ) -> io::Result<Option<(Stream, Caller)>> {
         let address = socket.peer_addr().ok();
         let keys = self.0.keys.read().clone();
-        let tls = match keys {
+        let keys = match keys {
             Some(keys) if !self.0.config.plaintext || speaks_tls(&socket).await? => keys,
-            _ => return Ok((Stream::Plain(socket), Caller::unknown(address))),
+            _ => return Ok(Some((Stream::Plain(socket), Caller::unknown(address)))),
         };
-        let stream = tls.server.accept(socket).await?;
-        let chain = stream.get_ref().1.peer_certificates();
-        let shown = Component::named_by(chain.and_then(<[_]>::first).ok_or(io::ErrorKind::PermissionDenied)?);
-        Ok((Stream::Tls(Box::new(stream.into())), Caller { address, shown: Some(shown) }))
+        let stream = match registrar.zip(address) {
+            None => keys.server.accept(socket).await?,
+            Some((registrar, address)) => {
+                let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+                if begun.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == DOOR)) {
+                    let stream = Stream::tls(begun.into_stream(keys.door.clone()).await?, None);
+                    return join::answer(stream, address.ip().to_canonical(), registrar).await.map(|()| None);
+                }
+                begun.into_stream(keys.server.config().clone()).await?
+            }
+        };
+        let (stream, holder) = self.unless_revoked(stream.into())?;
+        Ok(Some((stream, Caller { address, shown: Some(holder) })))
     }
+
+    /// A connection that ends when the other side is revoked, and who that is.
+    fn unless_revoked(&self, stream: TlsStream<TcpStream>) -> io::Result<(Stream, Holder)> {
+        let chain = stream.get_ref().1.peer_certificates();
+        let holder = Holder::of(chain.and_then(<[_]>::first).ok_or(io::ErrorKind::PermissionDenied)?);
+        let mut other = holder.key.map(|key| Revocable::new(key, self.0.standing.clone()));
+        if other.as_mut().is_some_and(Revocable::is_revoked) {
+            return Err(revoked());
+        }
+        Ok((Stream::tls(stream, other), holder))
+    }
+}
+
+/// Puts what was heard before the last stop into `standing`, and returns the certificate of then.
+fn recall(proof: &Proof, config: &ClusterConfig, standing: &Standing) -> Option<Membership> {
+    let Proof::ClusterFile(file) = proof else { return None };
+    let State { membership, as_of_ms, revoked, .. } = State::read(&config.state_file, file);
+    let joined_ms = file.host.as_ref().map_or(0, |host| host.membership.issued_ms);
+    standing.set_time(if as_of_ms > 0 { as_of_ms } else { joined_ms });
+    standing.set_revoked(revoked);
+    membership
 }
 
 impl fmt::Debug for Identity {
@@ -179,32 +270,4 @@ pub(crate) async fn speaks_tls(socket: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     socket.peek(&mut first).await?;
     Ok(first == [TLS_HANDSHAKE])
-}
-
-const UNENCRYPTED: &str =
-    "it seems to speak unencrypted: give its host the cluster's secret (cluster.secretFile)";
-
-/// Says what to do where the other side is not one of this cluster.
-fn explained(error: io::Error) -> io::Error {
-    use rustls::Error;
-    let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
-    let problem = match found {
-        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "it belongs to another cluster: give both hosts the same secret (cluster.secretFile)"
-        }
-        Some(Error::InvalidCertificate(
-            CertificateError::Expired
-            | CertificateError::ExpiredContext { .. }
-            | CertificateError::NotValidYet
-            | CertificateError::NotValidYetContext { .. },
-        )) => "its certificate is not valid now: renew it, and look at both clocks",
-        Some(Error::InvalidCertificate(_)) => "what answers there is another component of d7y",
-        Some(Error::InvalidMessage(_)) => UNENCRYPTED,
-        // It took the greeting for nonsense.
-        None if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {
-            UNENCRYPTED
-        }
-        _ => return error,
-    };
-    io::Error::new(io::ErrorKind::PermissionDenied, problem)
 }

@@ -8,21 +8,28 @@ use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::cluster_file::ClusterFile;
-use crate::component::Component;
+use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
-use crate::secret::{ClusterSecret, Credentials};
+use crate::host_key::{HostKey, PublicKey};
+use crate::membership::Membership;
+use crate::secret::{ClusterSecret, Credentials, anchor};
+use crate::standing::Standing;
+use crate::verifier::ComponentVerifier;
+
+/// The ALPN of the door for hosts that join or renew.
+pub(crate) const DOOR: &[u8] = b"d7y-join/1";
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(
-        "there is no {} (configuration key cluster.secretFile): `d7y cluster init` makes it on one host, copy it from there to the \
-         others; with cluster.plaintext: true d7y does without",
+        "there is no {} (configuration key cluster.secretFile): `d7y cluster init` makes it on the first host, and `d7y cluster join` \
+         on the others; with cluster.plaintext: true d7y does without",
         .0.display()
     )]
     Missing(PathBuf),
@@ -40,6 +47,14 @@ pub enum IdentityError {
     NoPem(PathBuf),
     #[error("the certificate in {} does not name {}", .0.display(), .1.name())]
     Unnamed(PathBuf, Component),
+    #[error("this host has joined in another role: its certificate does not name {}; join again with a token for this one", .0.name())]
+    OtherRole(Component),
+    #[error("this host has joined as {0} meanwhile: restart the daemon")]
+    Renamed(String),
+    #[error("this host has not joined with a token")]
+    NotJoined,
+    #[error("certificates are made of the cluster's secret, which this host has not (cluster.secretFile)")]
+    NoAuthority,
     #[error("cannot make a certificate")]
     Certificate(#[source] io::Error),
 }
@@ -47,7 +62,7 @@ pub enum IdentityError {
 /// What makes a daemon one of its cluster, as it lies on disk.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Proof {
-    ClusterFile(ClusterFile),
+    ClusterFile(Box<ClusterFile>),
     /// Certificate, key and authorities.
     Files([Vec<u8>; 3]),
 }
@@ -57,7 +72,7 @@ impl Proof {
     pub fn read(config: &ClusterConfig) -> Result<Option<Self>, IdentityError> {
         let files = config.files();
         match files.iter().filter(|file| !file.as_os_str().is_empty()).count() {
-            0 => Ok(cluster_file(&config.secret_file)?.map(Self::ClusterFile)),
+            0 => Ok(cluster_file(&config.secret_file)?.map(|file| Self::ClusterFile(Box::new(file)))),
             3 => {
                 let read = |file: &Path| {
                     std::fs::read(file).map_err(|error| IdentityError::Unreadable(file.to_owned(), error))
@@ -67,25 +82,38 @@ impl Proof {
             _ => Err(IdentityError::Incomplete),
         }
     }
+
+    pub fn host_key(&self) -> Option<&HostKey> {
+        match self {
+            Self::ClusterFile(file) => file.host.as_ref().map(|host| &host.key),
+            Self::Files(_) => None,
+        }
+    }
 }
 
-/// Nothing where there is no such file, or no secret in it.
+/// Nothing where there is no such file, or nothing secret in it.
 fn cluster_file(path: &Path) -> Result<Option<ClusterFile>, IdentityError> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| IdentityError::Unreadable(path.to_owned(), error))?,
     };
     let file = ClusterFile::parse(&text).map_err(|_| IdentityError::Malformed(path.to_owned()))?;
-    Ok(Some(file).filter(|file| !file.secrets.is_empty()))
+    Ok(Some(file).filter(|file| !file.secrets.is_empty() || file.host.is_some()))
 }
 
 /// What TLS is spoken with.
 pub(crate) struct Keys {
     pub proof: Proof,
+    /// Of a host that has joined: the newest.
+    pub membership: Option<Membership>,
+    /// The name in the certificate, where it has one.
+    pub name: Option<String>,
     pub client: TlsConnector,
     pub server: TlsAcceptor,
     /// For those who have nothing to show.
     pub web: TlsAcceptor,
+    /// For hosts that join or renew.
+    pub door: Arc<ServerConfig>,
 }
 
 /// What is shown, with its key, and who is believed.
@@ -96,30 +124,54 @@ struct Shown {
 }
 
 impl Keys {
+    /// A host that has joined shows `renewed`, or else the certificate in its file.
     pub fn new(
         proof: Proof,
+        renewed: Option<Membership>,
         config: &ClusterConfig,
         components: &[Component],
+        standing: Arc<Standing>,
     ) -> Result<Self, IdentityError> {
-        let shown = match &proof {
-            Proof::ClusterFile(file) => {
-                Shown::by(&file.secrets, components).map_err(IdentityError::Certificate)?
-            }
-            Proof::Files(files) => Shown::parse(files, config, components)?,
+        let (shown, membership) = match &proof {
+            Proof::ClusterFile(file) => match &file.host {
+                Some(host) => {
+                    let membership = renewed.unwrap_or_else(|| host.membership.clone());
+                    (Shown::issued(&host.key, &membership, components)?, Some(membership))
+                }
+                None => (Shown::by(&file.secrets, components).map_err(IdentityError::Certificate)?, None),
+            },
+            Proof::Files(files) => (Shown::parse(files, config, components)?, None),
         };
         let web = web_acceptor(shown.chain.clone(), shown.key.clone_key());
         let web = web.map_err(IdentityError::Certificate)?;
-        let (client, server) = shown.tls().map_err(IdentityError::Certificate)?;
-        Ok(Self { proof, client, server, web })
+        let mut door = ServerConfig::clone(web.config());
+        (door.alpn_protocols, door.send_tls13_tickets) = (vec![DOOR.to_vec()], 0);
+        let name = Holder::of(&shown.chain[0]).name;
+        let (client, server) = shown.tls(standing).map_err(IdentityError::Certificate)?;
+        Ok(Self { proof, membership, name, client, server, web, door: Arc::new(door) })
     }
 }
 
 impl Shown {
     fn by(secrets: &[ClusterSecret], components: &[Component]) -> io::Result<Self> {
-        let names: Vec<_> = components.iter().map(|component| component.name()).collect();
-        let Credentials { certificate, key } = secrets[0].credentials(&names).map_err(io::Error::other)?;
-        let authorities = secrets.iter().map(ClusterSecret::certificate).collect::<Result<_, _>>();
-        Ok(Self { chain: vec![certificate], key, authorities: authorities.map_err(io::Error::other)? })
+        let Credentials { certificate, key } =
+            secrets[0].credentials(components).map_err(io::Error::other)?;
+        let authorities: Vec<_> = secrets.iter().map(ClusterSecret::public).collect();
+        Ok(Self { chain: vec![certificate], key, authorities: anchors(&authorities)? })
+    }
+
+    fn issued(
+        key: &HostKey,
+        membership: &Membership,
+        components: &[Component],
+    ) -> Result<Self, IdentityError> {
+        let certificate = hex::decode(&membership.certificate).map_err(io::Error::other);
+        let certificate = CertificateDer::from(certificate.map_err(IdentityError::Certificate)?);
+        if let Some(missing) = unnamed(&certificate, components) {
+            return Err(IdentityError::OtherRole(missing));
+        }
+        let authorities = anchors(&membership.authorities).map_err(IdentityError::Certificate)?;
+        Ok(Self { chain: vec![certificate], key: key.pkcs8().into(), authorities })
     }
 
     fn parse(
@@ -133,36 +185,63 @@ impl Shown {
             found.ok().filter(|found| !found.is_empty()).ok_or_else(|| unusable(path))
         };
         let chain = certificates(chain, &config.certificate)?;
-        let named = Component::named_by(&chain[0]);
-        if let Some(missing) = components.iter().find(|component| !named.contains(component)) {
-            return Err(IdentityError::Unnamed(config.certificate.clone(), *missing));
+        if let Some(missing) = unnamed(&chain[0], components) {
+            return Err(IdentityError::Unnamed(config.certificate.clone(), missing));
         }
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable(&config.key))?;
         Ok(Self { chain, key, authorities: certificates(authorities, &config.authority)? })
     }
 
-    fn tls(self) -> io::Result<(TlsConnector, TlsAcceptor)> {
+    /// Without resumption: a resumed session is not asked for its certificate again, and so would outlive it.
+    fn tls(self, standing: Arc<Standing>) -> io::Result<(TlsConnector, TlsAcceptor)> {
         let Self { chain, key, authorities } = self;
-        let mut believed = RootCertStore::empty();
-        for authority in authorities {
-            believed.add(authority).map_err(io::Error::other)?;
-        }
-        let (provider, believed) = (Arc::new(provider()), Arc::new(believed));
-        let client = ClientConfig::builder_with_provider(provider.clone())
+        let (provider, believed) = (Arc::new(provider()), believed(authorities)?);
+        let verifier = Arc::new(ComponentVerifier::new(believed.clone(), &provider));
+        let client = ClientConfig::builder_with_details(provider.clone(), standing.clone())
             .with_protocol_versions(&[&TLS13])
             .and_then(|config| {
-                let config = config.with_root_certificates(believed.clone());
+                let config = config.dangerous().with_custom_certificate_verifier(verifier);
                 config.with_client_auth_cert(chain.clone(), key.clone_key())
             })
             .map_err(io::Error::other)?;
         let verifier = WebPkiClientVerifier::builder_with_provider(believed, provider.clone()).build();
         let verifier = verifier.map_err(io::Error::other)?;
-        let server = ServerConfig::builder_with_provider(provider)
+        let mut server = ServerConfig::builder_with_details(provider, standing)
             .with_protocol_versions(&[&TLS13])
             .and_then(|config| config.with_client_cert_verifier(verifier).with_single_cert(chain, key))
             .map_err(io::Error::other)?;
+        (server.send_tls13_tickets, server.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
         Ok((Arc::new(client).into(), Arc::new(server).into()))
     }
+}
+
+/// The first of the components that the certificate does not name.
+fn unnamed(certificate: &CertificateDer<'_>, components: &[Component]) -> Option<Component> {
+    let named = Holder::of(certificate).components;
+    components.iter().copied().find(|component| !named.contains(component))
+}
+
+fn anchors(authorities: &[PublicKey]) -> io::Result<Vec<CertificateDer<'static>>> {
+    authorities.iter().map(|key| anchor(*key).map_err(io::Error::other)).collect()
+}
+
+fn believed(authorities: Vec<CertificateDer<'static>>) -> io::Result<Arc<RootCertStore>> {
+    let mut believed = RootCertStore::empty();
+    for authority in authorities {
+        believed.add(authority).map_err(io::Error::other)?;
+    }
+    Ok(Arc::new(believed))
+}
+
+/// For a host that asks the manager of one of these authorities for a certificate.
+pub(crate) fn door_client(authorities: &[PublicKey]) -> io::Result<ClientConfig> {
+    let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
+        .with_protocol_versions(&[&TLS13])
+        .map_err(io::Error::other)?
+        .with_root_certificates(believed(anchors(authorities)?)?)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![DOOR.to_vec()];
+    Ok(config)
 }
 
 /// For people and their programs, which have nothing to show and need not be new enough for TLS 1.3.

@@ -1,7 +1,8 @@
 //! Who speaks on the ports between d7y's daemons: TLS 1.3 (RFC 8446), both sides known.
 //!
-//! A cluster has one secret, the same file on each of its hosts. From it each daemon makes the same authority, and with that a
-//! certificate for itself. It says by DNS names (RFC 5280, 4.2.1.6) what its holder is:
+//! A cluster has one secret, of which its authority is made. A daemon whose host has the secret makes its own certificate. Other hosts
+//! [`join`] with a token: they have a key of their own, for which the manager issues short-lived certificates, until it revokes the
+//! host. A certificate says by DNS names (RFC 5280, 4.2.1.6) what its holder is:
 //!
 //! | Name | Who | Serves |
 //! |---|---|---|
@@ -10,28 +11,37 @@
 //! | `scheduler.d7y.internal` | a scheduler | sessions and placements, port 8002 |
 //! | `manager.d7y.internal` | a manager | discovery, port 65003 |
 //!
-//! Whoever connects checks the name of the port's component, whoever serves the names that a request needs ([`Caller::may`]).
-//! The same file names the keys by which the cluster's seeds sign layer indexes.
+//! Or by a SPIFFE id, `spiffe://DOMAIN/d7y/peer|seed|scheduler|manager[/NAME]`; with a name, its holder is heard under no other.
+//! Whoever connects checks the name of the port's component, whoever serves the names that a request needs ([`Caller::may_act_as`]).
+//! The secret's file also names the keys by which the cluster's seeds sign layer indexes.
 //!
-//! An authority of one's own takes the place of the secret by three files; then nobody can be what his certificate does not name.
-//! Certificates made of the secret have no end that a wrong clock could reach: what is taken back is the secret. Why so: `docs/adr/0010`.
+//! An authority of one's own takes the place of the secret by three files. Why all this is so: `docs/adr/0010` and `docs/adr/0022`.
 
 mod cluster_file;
 mod component;
 mod config;
 mod grpc;
+mod host_key;
 mod identity;
+mod join;
 mod keys;
+mod membership;
 mod secret;
+mod standing;
 mod stream;
+mod verifier;
 mod web;
 
-pub use cluster_file::{ClusterFile, IndexKey};
-pub use component::Component;
+pub use cluster_file::{ClusterFile, Host, IndexKey};
+pub use component::{Component, is_host_name};
 pub use config::ClusterConfig;
-pub use grpc::{caller, channel, incoming, lazy_channel, only};
+pub use grpc::{caller, channel, incoming, incoming_with_door, lazy_channel, only};
+pub use host_key::{HostKey, PublicKey};
 pub use identity::{Caller, Identity};
+pub use join::{Admission, Application, JoinError, JoinToken, Registrar, join};
 pub use keys::IdentityError;
+pub use membership::Membership;
 pub use secret::{ClusterSecret, SecretError};
-pub use stream::Stream;
+pub use standing::Bulletin;
+pub use stream::{Stream, Tls};
 pub use web::{Web, connect_to_web};

@@ -1,19 +1,22 @@
 use std::fmt;
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ED25519,
+    KeyPair, KeyUsagePurpose, PKCS_ED25519, SanType, date_time_ymd,
 };
 use ring::hmac;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
-const PKCS8_ED25519: [u8; 16] =
-    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+use crate::component::Component;
+use crate::host_key::{HostKey, PublicKey, bytes};
+
 /// What the authority's key is derived for: another use of the same secret takes another text.
 const AUTHORITY: &[u8] = b"d7y cluster authority 1";
+/// The end of 9999, after which X.509 has no dates.
+const LAST_DATE: Duration = Duration::from_secs(253_402_300_799);
 
-/// What the members of a cluster have in common: 32 bytes, written as 64 hex digits.
+/// What the authority of a cluster is made of: 32 bytes, written as 64 hex digits.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret([u8; 32]);
 
@@ -33,9 +36,7 @@ impl ClusterSecret {
     }
 
     pub fn parse(text: &str) -> Result<Self, SecretError> {
-        let mut secret = [0; 32];
-        hex::decode_to_slice(text, &mut secret).map_err(|_| SecretError)?;
-        Ok(Self(secret))
+        bytes(text).map(Self)
     }
 
     /// For the file that it is kept in.
@@ -44,43 +45,83 @@ impl ClusterSecret {
     }
 
     /// The same key on each host, from the secret and nothing else.
-    fn authority(&self) -> Result<(CertificateParams, KeyPair), rcgen::Error> {
+    fn key(&self) -> HostKey {
         let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), AUTHORITY);
-        let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519, key.as_ref()].concat());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519)?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = name("d7y cluster");
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        // Some programs ask for them (RFC 5280, 4.2.1.1 and 4.2.1.3).
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        Ok((params, key))
+        HostKey(key.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    /// Who believes this one believes all who have the secret.
-    pub(crate) fn certificate(&self) -> Result<CertificateDer<'static>, rcgen::Error> {
-        let (params, key) = self.authority()?;
-        Ok(params.self_signed(&key)?.der().clone())
+    /// The authority's public key.
+    pub(crate) fn public(&self) -> PublicKey {
+        self.key().public()
     }
 
-    /// The same in PEM, for those who have no secret: no secret itself.
+    fn authority(&self) -> Result<(CertificateParams, KeyPair), rcgen::Error> {
+        Ok((authority(), KeyPair::from_pkcs8_der_and_sign_algo(&self.key().pkcs8(), &PKCS_ED25519)?))
+    }
+
+    /// The authority in PEM, for those who have no secret: no secret itself.
     pub fn authority_pem(&self) -> String {
         let made = self.authority().and_then(|(params, key)| params.self_signed(&key));
         made.expect("the same authority is made each time").pem()
     }
 
-    pub(crate) fn credentials(&self, names: &[&str]) -> Result<Credentials, rcgen::Error> {
-        let (authority, authority_key) = self.authority()?;
-        let names: Vec<_> = names.iter().map(ToString::to_string).collect();
-        let mut params = CertificateParams::new(names)?;
-        params.distinguished_name = name("d7y member");
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate_for(&PKCS_ED25519)?;
-        let certificate = params.signed_by(&key, &Issuer::new(authority, authority_key))?.der().clone();
-        let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-        Ok(Credentials { certificate, key })
+    /// For a daemon on a host that has the secret: without a name, and without an end.
+    pub(crate) fn credentials(&self, components: &[Component]) -> Result<Credentials, rcgen::Error> {
+        let key = HostKey::generate();
+        Ok(Credentials {
+            certificate: self.sign(key.public(), &member(components)?)?,
+            key: key.pkcs8().into(),
+        })
     }
+
+    /// For a host that has joined, until a time since 1970. It has no beginning that a slow clock could be before.
+    pub(crate) fn certify(
+        &self,
+        key: PublicKey,
+        host: &str,
+        components: &[Component],
+        until: Duration,
+    ) -> Result<CertificateDer<'static>, rcgen::Error> {
+        let mut params = member(components)?;
+        let id = components.first().ok_or(rcgen::Error::InvalidNameType)?.spiffe_id(host);
+        params.subject_alt_names.push(SanType::URI(id.try_into()?));
+        params.not_after = date_time_ymd(1970, 1, 1) + until.min(LAST_DATE);
+        params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
+        self.sign(key, &params)
+    }
+
+    fn sign(
+        &self,
+        key: PublicKey,
+        params: &CertificateParams,
+    ) -> Result<CertificateDer<'static>, rcgen::Error> {
+        let (authority, authority_key) = self.authority()?;
+        Ok(params.signed_by(&key, &Issuer::new(authority, authority_key))?.der().clone())
+    }
+}
+
+/// The trust anchor of a cluster's authority. Of an anchor only name and key count (RFC 5280, 6.1.1), so that anybody may sign it.
+pub(crate) fn anchor(key: PublicKey) -> Result<CertificateDer<'static>, rcgen::Error> {
+    ClusterSecret([0; 32]).sign(key, &authority())
+}
+
+fn authority() -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name("d7y cluster");
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    // Some programs ask for them (RFC 5280, 4.2.1.1 and 4.2.1.3).
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
+}
+
+fn member(components: &[Component]) -> Result<CertificateParams, rcgen::Error> {
+    let names: Vec<_> = components.iter().map(|component| component.name().to_owned()).collect();
+    let mut params = CertificateParams::new(names)?;
+    params.distinguished_name = name("d7y member");
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
 }
 
 impl fmt::Debug for ClusterSecret {

@@ -2,22 +2,63 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use rustls::CertificateError;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
+
+use crate::component::Holder;
+use crate::standing::Revocable;
 
 /// A connection to another member. What is written has left only once it is flushed.
 #[derive(Debug)]
 pub enum Stream {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<Tls>),
+}
+
+/// An encrypted connection. Nothing more is read or written once the other side is revoked.
+#[derive(Debug)]
+pub struct Tls {
+    stream: TlsStream<TcpStream>,
+    other: Option<Revocable>,
+}
+
+impl Stream {
+    pub(crate) fn tls(stream: impl Into<TlsStream<TcpStream>>, other: Option<Revocable>) -> Self {
+        Self::Tls(Box::new(Tls { stream: stream.into(), other }))
+    }
+
+    /// The name in the other side's certificate, where it has one.
+    pub fn name(&self) -> Option<String> {
+        let Self::Tls(tls) = self else { return None };
+        Holder::of(tls.stream.get_ref().1.peer_certificates()?.first()?).name
+    }
+
+    /// A value that both ends of this connection know and nobody else (RFC 8446, 7.5); none in plaintext.
+    pub fn export(&self, label: &[u8]) -> Option<[u8; 32]> {
+        let Self::Tls(tls) = self else { return None };
+        match &tls.stream {
+            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material([0; 32], label, None).ok(),
+            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material([0; 32], label, None).ok(),
+        }
+    }
+}
+
+impl Tls {
+    fn open(&mut self) -> io::Result<Pin<&mut TlsStream<TcpStream>>> {
+        match self.other.as_mut().is_some_and(Revocable::is_revoked) {
+            true => Err(revoked()),
+            false => Ok(Pin::new(&mut self.stream)),
+        }
+    }
 }
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Tls(tls) => tls.open()?.poll_read(cx, buf),
         }
     }
 }
@@ -26,7 +67,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
+            Self::Tls(tls) => tls.open()?.poll_write(cx, buf),
         }
     }
 
@@ -37,7 +78,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Self::Tls(tls) => tls.open()?.poll_write_vectored(cx, bufs),
         }
     }
 
@@ -48,14 +89,46 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Tls(tls) => tls.open()?.poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_shutdown(cx),
         }
     }
+}
+
+pub(crate) fn revoked() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, "its host has been revoked")
+}
+
+const UNENCRYPTED: &str =
+    "it seems to speak unencrypted: give its host the cluster's secret (cluster.secretFile)";
+
+/// Says what to do where the other side is not one of this cluster.
+pub(crate) fn explained(error: io::Error) -> io::Error {
+    use rustls::Error;
+    let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
+    let problem = match found {
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
+            "it belongs to another cluster: give both hosts the same secret (cluster.secretFile), or join with a token of its manager"
+        }
+        Some(Error::InvalidCertificate(
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. },
+        )) => "its certificate is not valid now: renew it, and look at both clocks",
+        Some(Error::InvalidCertificate(_)) => "what answers there is another component of d7y",
+        Some(Error::InvalidMessage(_)) => UNENCRYPTED,
+        // It took the greeting for nonsense.
+        None if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {
+            UNENCRYPTED
+        }
+        _ => return error,
+    };
+    io::Error::new(io::ErrorKind::PermissionDenied, problem)
 }

@@ -80,7 +80,7 @@ impl Web {
         let fits = shown
             .is_some_and(|shown| shown.key.choose_scheme(begun.client_hello().signature_schemes()).is_some());
         let config = self.fallback.as_ref().filter(|_| !fits).unwrap_or(&acceptor).config().clone();
-        Ok(Stream::Tls(Box::new(begun.into_stream(config).await?.into())))
+        Ok(Stream::tls(begun.into_stream(config).await?, None))
     }
 
     /// Takes over renewed files, for as long as it is polled.
@@ -156,7 +156,7 @@ where
         connected => connected,
     };
     match connected {
-        Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+        Ok(stream) => Ok(Stream::tls(stream, None)),
         Err(error) => Err(explained(error)),
     }
 }

@@ -42,7 +42,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Make the secret that all hosts of a cluster share
+    /// Make a cluster's secret; let hosts join, list and revoke them
     Cluster(cluster::Args),
     /// Connect this node's containerd with d7y
     Containerd(containerd::Args),

@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use d7y_identity::{ClusterConfig, Component, Identity, Stream, connect_to_web};
+use d7y_identity::{Component, Identity, Stream, connect_to_web};
 use serde_json::Value;
 use tokio::net::TcpStream;
 
@@ -105,11 +105,8 @@ fn is_here(address: &str) -> bool {
 
 /// On a host of the cluster its manager is known by the secret, for who may read that.
 fn member() -> Option<Identity> {
-    let config = ClusterConfig::default();
-    let found = config
-        .secret_file
-        .exists()
-        .then(|| Identity::open(&config, "d7y", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).ok());
+    let config = d7y_peer::Config::default();
+    let found = config.cluster.secret_file.exists().then(|| config.identity("d7y").ok());
     found.flatten().filter(|member| !member.is_open())
 }
 

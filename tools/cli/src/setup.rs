@@ -15,6 +15,8 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_identity::ClusterFile;
 use d7y_types::is_address;
 
+use crate::cluster::{self, MANAGER_PORT, address};
+
 const PROGRAMS: &str = "/usr/local/bin";
 const SECRET: &str = "/etc/d7y/cluster.secret";
 const INDEX_KEY: &str = "/etc/d7y/index.key";
@@ -38,6 +40,9 @@ pub struct Args {
     /// The manager's host, as all others reach it
     #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "scheduler")]
     manager: Option<String>,
+    /// What `d7y cluster join-token` has printed on the manager's host; without one this host needs the cluster's secret
+    #[arg(long, env = "D7Y_JOIN_TOKEN", hide_env_values = true, requires = "manager")]
+    token: Option<String>,
     /// Without a manager: the scheduler's host
     #[arg(long, value_name = "HOST[:PORT]", conflicts_with = "manager")]
     scheduler: Option<String>,
@@ -83,6 +88,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         eprintln!(
             "The console: port 8080, HTTPS. Its first user is root; the password, from the first start: journalctl -u d7y-manager | grep password"
         );
+        eprintln!("Other hosts join with a token: d7y cluster join-token --role node --uses COUNT");
     }
     if !args.has_peer() {
         return Ok(ExitCode::SUCCESS);
@@ -99,6 +105,11 @@ enum Step {
     Need {
         file: &'static str,
         from: String,
+    },
+    /// Joins with a token, unless the host is one of a cluster already.
+    Join {
+        manager: String,
+        token: String,
     },
     Install {
         program: PathBuf,
@@ -157,7 +168,10 @@ impl Args {
             let from =
                 self.manager.as_ref().or(self.scheduler.as_ref()).map_or("FIRST-HOST", |first| host(first));
             let needs = |file| Step::Need { file, from: from.to_owned() };
-            steps.push(needs(SECRET));
+            steps.push(match self.manager.clone().zip(self.token.clone()) {
+                Some((manager, token)) => Step::Join { manager, token },
+                None => needs(SECRET),
+            });
             steps.extend(self.is(Role::Seed).then(|| needs(INDEX_KEY)));
         }
         for program in ["d7y"].into_iter().chain(daemons.iter().map(|(daemon, _)| *daemon)) {
@@ -204,7 +218,7 @@ impl Args {
     /// How daemons are told of each other.
     fn found(&self) -> Result<Found> {
         if let Some(manager) = &self.manager {
-            let text = format!("manager:\n  address: \"{}\"\n", address(manager, 65003)?);
+            let text = format!("manager:\n  address: \"{}\"\n", address(manager, MANAGER_PORT)?);
             return Ok(Found { for_scheduler: text.clone(), for_peers: text });
         }
         let scheduler = address(self.scheduler.as_deref().unwrap_or_default(), 8002)?;
@@ -228,15 +242,6 @@ fn host(address: &str) -> &str {
     if is_address(address) { address.rsplit_once(':').map_or(address, |(host, _)| host) } else { address }
 }
 
-fn address(given: &str, port: u16) -> Result<String> {
-    let with_port = format!("{given}:{port}");
-    match (is_address(given), is_address(&with_port)) {
-        (true, _) => Ok(given.to_owned()),
-        (false, true) => Ok(with_port),
-        (false, false) => bail!("{given:?} is no host, and no host:port"),
-    }
-}
-
 impl Step {
     fn take(&self) -> Result<()> {
         match self {
@@ -246,8 +251,14 @@ impl Step {
             }
             // Of a cluster whose nodes list their seeds' keys.
             Self::Need { file: INDEX_KEY, .. } if !secret_names_a_key() => {}
+            Self::Join { .. } if Path::new(SECRET).exists() => {
+                eprintln!("  it is there and stays; to join anew: d7y cluster join --replace");
+            }
+            Self::Join { manager, token } => cluster::join(manager, token, None, Path::new(SECRET))?,
             Self::Need { file, from } => {
-                ensure!(Path::new(file).exists(), "it is not here yet: scp -p {from}:{file} {file}");
+                let token = "give --token what `d7y cluster join-token` prints on the manager's host, or ";
+                let instead = if *file == SECRET { token } else { "" };
+                ensure!(Path::new(file).exists(), "it is not here yet: {instead}scp -p {from}:{file} {file}");
                 chown(file, Some(0), Some(0))?;
                 fs::set_permissions(file, Permissions::from_mode(0o600))?;
             }
@@ -331,6 +342,7 @@ impl fmt::Display for Step {
         match self {
             Self::Directory(path) => write!(f, "install -d -m 755 {path}"),
             Self::Need { file, from } => write!(f, "[ -e {file} ]  # scp -p {from}:{file} {file}"),
+            Self::Join { manager, .. } => write!(f, "[ -e {SECRET} ] || d7y cluster join {manager} TOKEN"),
             Self::Install { program, to } => {
                 write!(f, "install -m 755 {} {}", program.display(), to.display())
             }
@@ -395,6 +407,9 @@ mod tests {
         assert!(node.contains(needs) && node.contains("address: \"m.example:7000\""), "{node}");
         assert!(node.ends_with("d7y containerd config --write && systemctl restart containerd\n"), "{node}");
         assert!(!node.contains("cluster init") && !node.contains("index.key"), "{node}");
+        let joining = steps("node --manager m.example --token d7yj_s3cret");
+        assert!(joining.contains("|| d7y cluster join m.example TOKEN\n"), "{joining}");
+        assert!(!joining.contains("scp") && !joining.contains("s3cret"), "{joining}");
         assert!(steps("seed --manager m.example").contains("[ -e /etc/d7y/index.key ]"));
         let both = steps("manager scheduler node --manager m.example");
         assert!(

@@ -3,7 +3,9 @@
 pub mod audit;
 pub mod cluster;
 pub mod credential;
+pub mod host;
 pub mod job;
+pub mod join_token;
 pub mod layer;
 pub mod member;
 pub mod peer;

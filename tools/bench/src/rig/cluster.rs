@@ -110,7 +110,14 @@ impl Cluster {
     /// # Errors
     /// It does not come up.
     pub fn peer(&self, lab: &Lab, name: &str, link: Link) -> Result<Peer> {
-        Peer::start(lab, lab.host(name, link)?, &self.shared, PeerRole::Node, &[])
+        Peer::start(lab, self.member(lab, name, link)?, &self.shared, PeerRole::Node, &[])
+    }
+
+    /// A node's host, which has joined where there is a manager.
+    fn member(&self, lab: &Lab, name: &str, link: Link) -> Result<Host> {
+        let host = lab.host(name, link)?;
+        self.manager.as_ref().map_or(Ok(()), |manager| manager.admit(lab, &host))?;
+        Ok(host)
     }
 
     /// Adds a node whose containerd uses d7y.
@@ -118,7 +125,7 @@ impl Cluster {
     /// # Errors
     /// One of its daemons does not come up.
     pub fn node(&self, lab: &Lab, name: &str, link: Link, extra: &Extra) -> Result<D7yNode> {
-        let host = lab.host(name, link)?;
+        let host = self.member(lab, name, link)?;
         let peer = Peer::start(lab, host.clone(), &self.shared, PeerRole::Node, &extra.peer)?;
         let dir = config::Snapshotter { dir: &host.dir, address: host.address };
         let snapshotter = Plan {

@@ -14,11 +14,12 @@ use super::client::Reference;
 use super::command::{command, output};
 use super::config;
 use super::daemon::Daemon;
+use super::host::Host;
 use super::host::Link;
 use super::http;
 use super::lab::Lab;
 use super::places::Places;
-use super::service::{Plan, Service, cluster_secret};
+use super::service::{Plan, Service, cluster_secret, host_key};
 
 /// For a password after the start, and for members after their own.
 const SOON: Duration = Duration::from_secs(30);
@@ -76,6 +77,19 @@ impl Manager {
         std::fs::write(&authority, printed)
             .with_context(|| format!("cannot write {}", authority.display()))?;
         Ok(Self { service, rest, grpc, password, token, authority })
+    }
+
+    /// Has a host join as a node, with a token.
+    ///
+    /// # Errors
+    /// One of the two commands fails.
+    pub fn admit(&self, lab: &Lab, node: &Host) -> Result<()> {
+        let (d7y, manager) = (lab.places.daemon("d7y")?, self.grpc.to_string());
+        let mut make = command(&d7y, ["cluster", "join-token", "--manager", &manager, "--file"]);
+        let token = output(make.arg(cluster_secret(lab)))?;
+        let mut join = node.command(&d7y);
+        join.args(["cluster", "join", &manager, "--name", &node.name, "--file"]).arg(host_key(node));
+        output(join.env("D7Y_JOIN_TOKEN", token)).map(drop)
     }
 
     /// Where schedulers and peers reach it.

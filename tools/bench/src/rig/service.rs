@@ -52,7 +52,7 @@ impl Service {
     /// It is not built, or does not come up: with the tail of its log.
     pub fn start(lab: &Lab, plan: Plan) -> Result<Self> {
         let file = plan.host.dir.join(format!("{}.yaml", plan.program));
-        let config = format!("{}{}", plan.config, in_cluster(lab, plan.program)?);
+        let config = format!("{}{}", plan.config, in_cluster(lab, plan.program, &plan.host)?);
         std::fs::write(&file, config).with_context(|| format!("cannot write {}", file.display()))?;
         let daemon = launch(lab, &plan, &file, None, None)?;
         Ok(Self { plan, file, group: None, clock: None, daemon })
@@ -116,16 +116,20 @@ impl Service {
     }
 }
 
-/// What tells a daemon that talks with others where the secret is that all of a lab's share. The seeds' key lies beside it.
-fn in_cluster(lab: &Lab, program: &str) -> Result<String> {
+/// What tells a daemon that talks with others where its host's key is, or else the lab's secret. The seeds' key lies beside that.
+fn in_cluster(lab: &Lab, program: &str, host: &Host) -> Result<String> {
     if program == "d7y-snapshotter" {
         return Ok(String::new());
     }
-    let file = cluster_secret(lab);
+    let file = Some(host_key(host)).filter(|own| own.exists()).unwrap_or_else(|| cluster_secret(lab));
     if !file.exists() {
         run(command(lab.places.daemon("d7y")?, ["cluster", "init", "--file"]).arg(&file))?;
     }
     Ok(format!("cluster:\n  secretFile: {}\n", file.display()))
+}
+
+pub(super) fn host_key(host: &Host) -> PathBuf {
+    host.dir.join("cluster.secret")
 }
 
 pub(super) fn cluster_secret(lab: &Lab) -> PathBuf {

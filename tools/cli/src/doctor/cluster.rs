@@ -1,30 +1,81 @@
 //! Whether this host has what makes it one of its cluster.
 
-use d7y_identity::{Component, Identity};
+use std::time::SystemTime;
+
+use d7y_identity::{Identity, IdentityError, JoinError, Membership};
+use tokio::time::timeout;
 
 use super::check::{Check, Mend};
+use super::network::PATIENCE;
 use super::settings::Settings;
 
 const NAME: &str = "cluster.secret";
 
 /// What the other daemons are asked with, as the peer would.
-pub fn check(settings: &Settings) -> (Identity, Check) {
+pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
     let config = &settings.peer;
     let shown = config.cluster.secret_file.display();
-    let listens = config.transfer.listen.ip();
-    match Identity::open(&config.cluster, &config.peer_id, &[Component::Peer], listens) {
-        Ok(identity) if config.cluster.plaintext => {
-            let detail = "whoever reaches this peer's port may read what it has: cluster.plaintext allows it";
-            (identity, Check::warning(NAME, detail, settings.set_peer("cluster.plaintext: false")))
-        }
-        Ok(identity) if identity.is_open() => {
-            (identity, Check::ok(NAME, "none, and the peer is reached from this host only"))
-        }
-        Ok(identity) => (identity, Check::ok(NAME, format!("{shown} is there"))),
+    let identity = match config.identity(&config.peer_id) {
+        Ok(identity) => identity,
         Err(error) => {
-            let init = format!("d7y cluster init --file {shown}  # on the first host; copy it to the others");
-            let check = Check::failed(NAME, error.to_string(), Mend::run(init));
-            (Identity::unencrypted(&config.peer_id), check)
+            let mend = match error {
+                IdentityError::OtherRole(_) => join_again(settings),
+                _ => Mend::run(format!(
+                    "d7y cluster init --file {shown}  # on the first host; the others join, or get a copy"
+                )),
+            };
+            return (Identity::unencrypted(&config.peer_id), Check::failed(NAME, error.to_string(), mend));
+        }
+    };
+    let check = match identity.membership() {
+        _ if config.cluster.plaintext => {
+            let detail = "whoever reaches this peer's port may read what it has: cluster.plaintext allows it";
+            Check::warning(NAME, detail, settings.set_peer("cluster.plaintext: false"))
+        }
+        _ if identity.is_open() => Check::ok(NAME, "none, and the peer is reached from this host only"),
+        Some(own) => joined(settings, &identity, &own, now).await,
+        None => Check::ok(NAME, format!("{shown} is there")),
+    };
+    (identity, check)
+}
+
+/// Whether the manager would renew this host's certificate. Without one the node reads registries itself, so these are warnings.
+async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now: SystemTime) -> Check {
+    let (manager, name) = (&settings.peer.manager, &own.name);
+    if !manager.is_set() {
+        let detail = format!("{name} has joined, and asks no manager to renew its certificate");
+        return Check::warning(NAME, detail, settings.set_peer("manager.address: HOST:65003"));
+    }
+    let left = match own.expires().duration_since(now) {
+        Ok(left) => format!("ends in {} min", left.as_secs() / 60),
+        Err(_) => "has ended".to_owned(),
+    };
+    match timeout(PATIENCE, identity.renew(&manager.address)).await {
+        Ok(Ok(_)) => Check::ok(NAME, format!("joined as {name}; the manager renews its certificate")),
+        Ok(Err(refused @ JoinError::Refused(_))) => Check::warning(
+            NAME,
+            format!("the certificate of {name} {left}, and {refused}"),
+            join_again(settings),
+        ),
+        Ok(Err(JoinError::Unreachable(_, error))) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Check::warning(
+                NAME,
+                format!("the certificate of {name} {left}; of the manager: {error}"),
+                join_again(settings),
+            )
+        }
+        _ => {
+            let detail = format!(
+                "the certificate of {name} {left}, and the manager does not answer; nobody expires while it is down"
+            );
+            Check::warning(NAME, detail, Mend::run_on(&manager.address, "systemctl start d7y-manager"))
         }
     }
+}
+
+fn join_again(settings: &Settings) -> Mend {
+    let manager = &settings.peer.manager.address;
+    Mend::run(format!(
+        "d7y cluster join --replace {manager} TOKEN  # of `d7y cluster join-token` on the manager's host"
+    ))
 }

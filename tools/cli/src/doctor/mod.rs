@@ -104,7 +104,7 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     }
     checks.extend(storage::check(&settings, machine));
     checks.extend(daemons::check(&settings).await);
-    let (identity, secret) = cluster::check(&settings);
+    let (identity, secret) = cluster::check(&settings, machine.now()).await;
     checks.push(secret);
     checks.extend(network::check(&settings, &identity).await);
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);

@@ -1,6 +1,7 @@
 //! The built `d7y`, as people call it.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod cluster;
 mod containerd;
 mod doctor;
 mod get;

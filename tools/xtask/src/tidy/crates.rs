@@ -6,7 +6,7 @@ use super::sources::Tree;
 const USES: &[(&str, &[&str])] = &[
     ("proto/types", &[]),
     ("tests/skip", &[]),
-    ("proto/identity", &[]),
+    ("proto/identity", &["chassis"]),
     ("proto", &["identity", "types"]),
     ("proto/chassis", &["types"]),
     ("snapshotter/image", &["types"]),

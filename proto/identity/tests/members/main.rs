@@ -1,6 +1,8 @@
 //! Who may speak with whom.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod issued;
+
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,12 +1,21 @@
 //! `d7y cluster`: what makes several hosts one cluster.
 
+mod hosts;
+mod join;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use d7y_chassis::durable::{self, Readers};
 use d7y_identity::{ClusterConfig, ClusterFile, ClusterSecret, IndexKey};
+use d7y_types::is_address;
+
+pub use join::join;
+
+/// Of the manager's gRPC.
+pub const MANAGER_PORT: u16 = 65003;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -22,6 +31,14 @@ enum Command {
         #[arg(long, value_name = "PATH", default_value_os_t = ClusterConfig::default().secret_file)]
         file: PathBuf,
     },
+    /// Print a token with which other hosts join; on the manager's host
+    JoinToken(hosts::TokenArgs),
+    /// Give this host a key and a certificate of its own, for a token
+    Join(join::Args),
+    /// List the hosts that have joined, and the tokens that can still be used; on the manager's host
+    Hosts(hosts::Manager),
+    /// Shut a host out, or take a token back; on the manager's host
+    Revoke(hosts::RevokeArgs),
     /// Print the certificate by which programs without the secret know the cluster's manager (D7Y_MANAGER_CA, curl --cacert)
     Authority {
         /// The cluster's secret
@@ -33,14 +50,37 @@ enum Command {
 pub fn run(args: &Args) -> Result<ExitCode> {
     match &args.command {
         Command::Init { file } => make(file),
+        Command::JoinToken(args) => hosts::make_token(args),
+        Command::Join(args) => join::run(args),
+        Command::Hosts(at) => hosts::list(at),
+        Command::Revoke(args) => hosts::revoke(args),
         Command::Authority { file } => {
-            let cannot_read = || format!("cannot read {}", file.display());
-            let found = ClusterFile::parse(&std::fs::read_to_string(file).with_context(cannot_read)?);
-            let found = found.with_context(cannot_read)?;
-            found.secrets.iter().for_each(|secret| print!("{}", secret.authority_pem()));
+            let secrets = read(file)?.map(|found| found.secrets).unwrap_or_default();
+            ensure!(
+                !secrets.is_empty(),
+                "{} has not the cluster's secret: run this on the manager's host",
+                file.display()
+            );
+            secrets.iter().for_each(|secret| print!("{}", secret.authority_pem()));
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+/// `host:port`, with this port where none is given.
+pub fn address(given: &str, port: u16) -> Result<String> {
+    let with_port = format!("{given}:{port}");
+    match (is_address(given), is_address(&with_port)) {
+        (true, _) => Ok(given.to_owned()),
+        (false, true) => Ok(with_port),
+        (false, false) => bail!("{given:?} is no host, and no host:port"),
+    }
+}
+
+fn read(file: &Path) -> Result<Option<ClusterFile>> {
+    let parsed =
+        || durable::read(file)?.map(|text| Ok(ClusterFile::parse(&String::from_utf8(text)?)?)).transpose();
+    parsed().map_err(|error: anyhow::Error| error.context(format!("cannot read {}", file.display())))
 }
 
 fn make(file: &Path) -> Result<ExitCode> {
@@ -51,7 +91,10 @@ fn make(file: &Path) -> Result<ExitCode> {
         Made::Key => eprintln!("{secret} is there already, and names the seeds' key now: copy it again."),
         Made::Secret => eprintln!("{secret} is made."),
     }
-    eprintln!("Copy it to each other host of the cluster, readable for root only:");
+    eprintln!(
+        "With a manager on this host, others join with a token of `d7y cluster join-token`, and the secret stays here."
+    );
+    eprintln!("Without one, copy it to each other host of the cluster, readable for root only:");
     println!("scp -p {secret} HOST:{secret}");
     if key.exists() {
         eprintln!(
@@ -80,7 +123,8 @@ fn init(file: &Path, key: &Path) -> Result<Made> {
         Some(found) => (String::from_utf8(found).with_context(cannot_read)?, Made::Key),
         None => (ClusterSecret::generate().expose(), Made::Secret),
     };
-    let ClusterFile { secrets, index_keys } = ClusterFile::parse(&text).with_context(cannot_read)?;
+    let ClusterFile { secrets, host, index_keys } = ClusterFile::parse(&text).with_context(cannot_read)?;
+    ensure!(host.is_none(), "this host has joined a cluster; remove {} to make another", file.display());
     let made = if secrets.is_empty() { Made::Secret } else { made };
     if secrets.is_empty() {
         text = format!("{}\n{}", text.trim_end(), ClusterSecret::generate().expose());

@@ -1,0 +1,26 @@
+use sea_orm::entity::prelude::*;
+
+/// A host that has joined with a token.
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[sea_orm(table_name = "host")]
+pub struct Model {
+    #[sea_orm(primary_key)]
+    pub id: i64,
+    /// Unique among those that are not revoked.
+    pub name: String,
+    /// Its Ed25519 public key, in hex.
+    #[sea_orm(unique)]
+    pub key: String,
+    /// Those of its token, with commas between them.
+    pub roles: String,
+    pub token_id: i64,
+    pub created_at: i64,
+    /// The latest end of a certificate that it was given.
+    pub expires_at: i64,
+    pub revoked_at: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
+pub enum Relation {}
+
+impl ActiveModelBehavior for ActiveModel {}

@@ -1,0 +1,341 @@
+//! Hosts that join with a token: their certificates, their revocation, and what all daemons are told of both (`docs/adr/0022`).
+//!
+//! The rows are the truth. The list of revoked keys is read from them at the start, after each change and now and then, and kept in the manager's
+//! own identity, from where every answer to a daemon takes it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_identity::{
+    Admission, Application, Component, IdentityError, JoinToken, PublicKey, Registrar, is_host_name,
+};
+use d7y_manager_db::entity::{audit, host, join_token};
+use d7y_manager_db::{DbError, NewHost, Timestamp, Unadmitted};
+use d7y_proto::manager as wire;
+use d7y_proto::manager::hosts_server;
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use crate::identity::token_hash;
+use crate::manager::{App, KEEP_AUDITS, Manager};
+use crate::members::internal;
+use crate::metrics::ByOutcome;
+
+/// What a token can make of a host, the most telling first. Nobody is made a manager.
+const ROLES: [(&str, &[Component]); 3] = [
+    ("seed", &[Component::Seed, Component::Peer]),
+    ("node", &[Component::Peer]),
+    ("scheduler", &[Component::Scheduler]),
+];
+/// The longest life of a token.
+const MAX_TOKEN_LIFE: Duration = Duration::from_secs(366 * 24 * 3600);
+/// After a start nobody's certificate counts as expired for this long, or a sixth of its life: four attempts to renew it.
+const TIME_TO_RENEW: Duration = Duration::from_secs(120);
+/// Applications that are at the database at once, so that a crowd of hosts keeps nobody else from it.
+const AT_ONCE: usize = 4;
+const NAMES: &str = "a host's name has 1 to 253 letters, digits, dots, dashes and underscores";
+
+/// The manager as an authority.
+#[derive(Debug)]
+pub(crate) struct Issuing {
+    life: Duration,
+    started: Instant,
+    /// Held from reading the revoked keys until they count, so that no older list comes after a newer one.
+    listing: Mutex<()>,
+    turns: Arc<Semaphore>,
+}
+
+impl Issuing {
+    pub fn new(life: Duration) -> Self {
+        Self {
+            life,
+            started: Instant::now(),
+            listing: Mutex::default(),
+            turns: Arc::new(Semaphore::new(AT_ONCE)),
+        }
+    }
+
+    /// True when hosts have had the time to renew since the start.
+    fn has_waited(&self) -> bool {
+        self.started.elapsed() >= TIME_TO_RENEW.min(self.life / 6)
+    }
+}
+
+impl Manager {
+    /// Now, by the earlier of two clocks: one that has jumped ahead frees no name and forgives no host.
+    fn surely_past(&self) -> Timestamp {
+        self.clock.wall().min(self.clock.steady())
+    }
+
+    /// Refuses the revoked hosts from now on, and has all others told.
+    pub async fn list_revoked(&self) -> Result<(), DbError> {
+        let _one_at_a_time = self.issuing.listing.lock().await;
+        let keys = self.db.revoked_keys(self.surely_past()).await?;
+        self.identity.set_revoked(keys.iter().filter_map(|key| key.parse().ok()).collect::<BTreeSet<_>>());
+        Ok(())
+    }
+
+    /// For a daemon that knows the revoked keys with this digest; none where this manager issues no certificates.
+    pub fn bulletin(&self, known: &[u8]) -> Option<wire::Bulletin> {
+        let bytes = |key: PublicKey| key.0.to_vec();
+        let authorities: Vec<_> = self.identity.authorities().into_iter().map(bytes).collect();
+        let revoked = || wire::Revoked { keys: self.identity.revoked().into_iter().map(bytes).collect() };
+        (!authorities.is_empty()).then(|| wire::Bulletin {
+            as_of_ms: self.issuing.has_waited().then(|| millis(self.clock.wall().0)),
+            authorities,
+            revoked: (known != self.identity.revoked_digest()).then(revoked),
+        })
+    }
+}
+
+/// The door for hosts, and the gRPC service for their operator.
+#[derive(Debug, Clone)]
+pub(crate) struct Hosts(pub App);
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(transparent)]
+    Unadmitted(#[from] Unadmitted),
+    #[error("{NAMES}")]
+    Name,
+    #[error("its database failed; its log says how")]
+    Database(#[from] DbError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("it stops")]
+    Stopped(#[from] tokio::task::JoinError),
+}
+
+impl Registrar for Hosts {
+    fn decide(&self, application: Application, from: IpAddr) -> BoxFuture<'_, Result<Admission, String>> {
+        Box::pin(async move {
+            // To its end, whoever hangs up: a host that was replaced is revoked.
+            let (turn, certifying) =
+                (self.0.issuing.turns.clone().acquire_owned().await, self.clone().certify(application, from));
+            let decided = tokio::spawn(async move {
+                let _turn = turn;
+                certifying.await
+            });
+            let decided = decided.await;
+            decided.map_err(Refusal::from).flatten().map_err(|refusal| {
+                self.count("refused");
+                match &refusal {
+                    Refusal::Database(error) => drop(internal(error)),
+                    _ => tracing::debug!(%from, "a host gets no certificate: {refusal}"),
+                }
+                refusal.to_string()
+            })
+        })
+    }
+}
+
+impl Hosts {
+    async fn certify(self, application: Application, from: IpAddr) -> Result<Admission, Refusal> {
+        let (manager, key) = (&self.0, application.key.to_string());
+        let now = manager.clock.wall();
+        let life = now..now.plus(manager.issuing.life);
+        let host = match (manager.db.renew_host(&key, life.end).await?, &application.token) {
+            (Err(Unadmitted::Unknown), Some(token)) => {
+                self.admit(token, &application, from, life.clone()).await?
+            }
+            (known, _) => known.inspect(|_| self.count("renewed"))?,
+        };
+        let is_given = |role: &&(&str, _)| host.roles.split(',').any(|given| given == role.0);
+        let components: Vec<_> = ROLES.iter().filter(is_given).flat_map(|role| role.1).copied().collect();
+        Ok(manager.identity.issue(
+            application.key,
+            &host.name,
+            &components,
+            millis(life.start.0)..millis(life.end.0),
+        )?)
+    }
+
+    async fn admit(
+        &self,
+        token: &str,
+        Application { key, name, .. }: &Application,
+        from: IpAddr,
+        life: Range<Timestamp>,
+    ) -> Result<host::Model, Refusal> {
+        if !is_host_name(name) {
+            return Err(Refusal::Name);
+        }
+        let gone_before = if self.0.issuing.has_waited() { self.0.surely_past() } else { Timestamp(0) };
+        let new = NewHost { token_hash: &token_hash(token), key: &key.to_string(), name, life, gone_before };
+        let host = self.0.db.admit_host(new).await??;
+        self.0.list_revoked().await?;
+        self.count("joined");
+        tracing::info!(name = host.name, roles = host.roles, %from, "a host has joined");
+        let by = Actor {
+            name: &host.name,
+            credential: format!("join token {}", host.token_id),
+            address: Some(from),
+        };
+        let joined = json!({ "name": host.name, "roles": host.roles, "key": host.key });
+        self.record(by, "Join", json!({ "after": joined })).await?;
+        Ok(host)
+    }
+
+    async fn record(&self, by: Actor<'_>, what: &str, change: Value) -> Result<(), DbError> {
+        let record = audit::Model {
+            created_at: self.0.clock.wall().0,
+            actor: by.name.to_owned(),
+            credential: by.credential,
+            address: by.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
+            method: "POST".to_owned(),
+            path: format!("/d7y.manager.v1.Hosts/{what}"),
+            status: 200,
+            change: change.to_string(),
+            ..Default::default()
+        };
+        self.0.db.add_audit(record, KEEP_AUDITS).await.map(drop)
+    }
+
+    fn count(&self, outcome: &'static str) {
+        self.0.metrics.certificates.get_or_create(&ByOutcome { outcome }).inc();
+    }
+
+    async fn revoke_host(self, name: String, by: Actor<'_>) -> Result<bool, DbError> {
+        let found = self.0.db.revoke_host(&name, self.0.clock.wall()).await?;
+        // Also without one: the attempt before may have failed just here.
+        self.0.list_revoked().await?;
+        let Some(host) = found else { return Ok(false) };
+        tracing::info!(name, "a host is revoked");
+        self.record(
+            by,
+            "Revoke",
+            json!({ "before": { "name": name, "roles": host.roles, "key": host.key } }),
+        )
+        .await?;
+        Ok(true)
+    }
+}
+
+struct Actor<'a> {
+    name: &'a str,
+    credential: String,
+    address: Option<IpAddr>,
+}
+
+/// Whoever shows a manager's certificate. Never in plaintext: what is granted here outlasts `cluster.plaintext`.
+fn operator<T>(request: &Request<T>) -> Result<Actor<'static>, Status> {
+    let caller = d7y_identity::caller(request).filter(|caller| caller.has_shown(Component::Manager));
+    let address = caller.ok_or_else(|| Component::Manager.denied())?.address.map(|address| address.ip());
+    Ok(Actor { name: "d7y cluster", credential: "cluster secret".to_owned(), address })
+}
+
+#[tonic::async_trait]
+impl hosts_server::Hosts for Hosts {
+    async fn make_token(
+        &self,
+        request: Request<wire::TokenRequest>,
+    ) -> Result<Response<wire::Token>, Status> {
+        let by = operator(&request)?;
+        let wire::TokenRequest { roles, name, uses, life_ms } = request.into_inner();
+        let life = Duration::from_millis(life_ms);
+        if let Some(fault) = fault_of_token(&roles, name.as_deref(), uses, life) {
+            return Err(Status::invalid_argument(fault));
+        }
+        let authority = self.0.identity.authorities().first().copied();
+        let authority =
+            authority.ok_or_else(|| Status::failed_precondition(IdentityError::NoAuthority.to_string()))?;
+        let (token, now) = (JoinToken::generate(authority), self.0.clock.wall());
+        let roles: Vec<_> =
+            ROLES.iter().map(|role| role.0).filter(|role| roles.iter().any(|asked| asked == role)).collect();
+        let row = join_token::Model {
+            id: 0,
+            hash: token_hash(&token.secret()),
+            roles: roles.join(","),
+            name,
+            uses_left: uses.into(),
+            created_at: now.0,
+            expires_at: now.plus(life).0,
+        };
+        let row = self.0.db.add_join_token(row).await.map_err(|error| internal(&error))?;
+        let made =
+            json!({ "id": row.id, "roles": row.roles, "name": row.name, "uses": uses, "life_ms": life_ms });
+        self.record(by, "MakeToken", json!({ "after": made })).await.map_err(|error| internal(&error))?;
+        Ok(Response::new(wire::Token { token: token.expose(), ..token_view(row) }))
+    }
+
+    async fn list(&self, request: Request<wire::ListRequest>) -> Result<Response<wire::HostList>, Status> {
+        operator(&request)?;
+        let now = self.0.clock.wall();
+        let hosts = self.0.db.hosts().await.map_err(|error| internal(&error))?;
+        let tokens = self.0.db.join_tokens(now).await.map_err(|error| internal(&error))?;
+        Ok(Response::new(wire::HostList {
+            hosts: hosts.into_iter().map(host_view).collect(),
+            tokens: tokens.into_iter().map(token_view).collect(),
+            now_ms: millis(now.0),
+        }))
+    }
+
+    async fn revoke(&self, request: Request<wire::RevokeRequest>) -> Result<Response<wire::Done>, Status> {
+        let by = operator(&request)?;
+        let was_there = match request.into_inner().what {
+            // To its end, whoever hangs up.
+            Some(wire::revoke_request::What::Host(name)) => {
+                tokio::spawn(self.clone().revoke_host(name, by)).await.map_err(|panic| internal(&panic))?
+            }
+            Some(wire::revoke_request::What::Token(id)) => match self.0.db.remove_join_token(id).await {
+                Ok(true) => {
+                    self.record(by, "Revoke", json!({ "before": { "token": id } })).await.map(|()| true)
+                }
+                other => other,
+            },
+            None => return Err(Status::invalid_argument("name a host or a token")),
+        };
+        match was_there.map_err(|error| internal(&error))? {
+            true => Ok(Response::new(wire::Done {})),
+            false => Err(Status::not_found(
+                "there is none, or it is revoked already: `d7y cluster hosts` lists them. A host that has the cluster's secret is kept \
+                 out by changing that",
+            )),
+        }
+    }
+}
+
+fn fault_of_token(roles: &[String], name: Option<&str>, uses: u32, life: Duration) -> Option<&'static str> {
+    if roles.is_empty() || !roles.iter().all(|asked| ROLES.iter().any(|role| role.0 == asked)) {
+        Some("a token's roles are one or more of node, seed and scheduler")
+    } else if name.is_some_and(|name| !is_host_name(name)) {
+        Some(NAMES)
+    } else if uses == 0 || (name.is_some() && uses > 1) {
+        Some("a token is for one host or more, and with a name for one")
+    } else {
+        (life.is_zero() || life > MAX_TOKEN_LIFE)
+            .then_some("a token lives for some time, and at most 366 days")
+    }
+}
+
+fn token_view(row: join_token::Model) -> wire::Token {
+    wire::Token {
+        id: row.id,
+        token: String::new(),
+        roles: row.roles.split(',').map(str::to_owned).collect(),
+        name: row.name,
+        uses_left: u32::try_from(row.uses_left).unwrap_or_default(),
+        expires_ms: millis(row.expires_at),
+    }
+}
+
+fn host_view(row: host::Model) -> wire::Host {
+    wire::Host {
+        name: row.name,
+        roles: row.roles.split(',').map(str::to_owned).collect(),
+        token_id: row.token_id,
+        joined_ms: millis(row.created_at),
+        expires_ms: millis(row.expires_at),
+        revoked_ms: row.revoked_at.map(millis),
+    }
+}
+
+fn millis(since_1970: i64) -> u64 {
+    u64::try_from(since_1970).unwrap_or_default()
+}

@@ -1,0 +1,391 @@
+//! Hosts that join with tokens: only the manager has the cluster's secret.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_identity::{
+    ClusterConfig, ClusterSecret, Component, HostKey, Identity, IndexKey, JoinError, channel,
+};
+use d7y_manager_client::{Asking, Discovered};
+use d7y_origin::testing::FakeRegistry;
+use d7y_peer::Role;
+use d7y_proto::manager::hosts_client::HostsClient;
+use d7y_proto::manager::revoke_request::What;
+use d7y_proto::manager::{Kind, RevokeRequest, TokenRequest};
+use d7y_proto::scheduler as wire;
+use tokio::task::JoinSet;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::SOON;
+use crate::layer::TestLayer;
+use crate::managed::{Daemon, any, at};
+use crate::rig::{Cluster, Peer, SEED_KEY, wait_for_metric_at};
+use crate::rights::{member, session};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const MONTH: Duration = Duration::from_secs(31 * 24 * 3600);
+
+struct Site {
+    cluster: Cluster,
+    manager: Daemon,
+    life: Duration,
+}
+
+fn config(secret_file: PathBuf) -> ClusterConfig {
+    ClusterConfig { secret_file, ..ClusterConfig::default() }
+}
+
+fn write_secrets(directory: &Path, secrets: &[&ClusterSecret]) {
+    let lines: Vec<_> = secrets.iter().map(|secret| secret.expose()).collect();
+    let text = format!("{}\n{}", lines.join("\n"), IndexKey::parse(SEED_KEY).unwrap().line());
+    std::fs::write(directory.join("manager.secret"), text).unwrap();
+}
+
+/// A manager whose clock is that much behind.
+async fn manager(directory: &Path, grpc: SocketAddr, life: Duration, behind: Duration) -> Daemon {
+    let listen = |listen| d7y_manager::ListenConfig { listen };
+    let mut config = d7y_manager::Config {
+        rest: listen(any()).into(),
+        grpc: listen(grpc),
+        metrics: listen(any()),
+        directory: directory.join("manager"),
+        initial_root_password: Secret::new("correct horse battery"),
+        cluster: config(directory.join("manager.secret")),
+        ..d7y_manager::Config::default()
+    };
+    config.discovery.refresh = HumanDuration::from_millis(100);
+    config.hosts.certificate_life = HumanDuration::from_secs(life.as_secs());
+    let clock = d7y_manager::Clock::of(move || d7y_manager::Timestamp::now().minus(behind));
+    let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
+    Daemon::run(async move {
+        let running = d7y_manager::start_by(clock, config, &tasks).await.expect("the manager starts");
+        vec![running.grpc, running.metrics]
+    })
+    .await
+}
+
+pub async fn to(address: SocketAddr, me: &Identity, component: Component) -> Channel {
+    channel(&Endpoint::from_shared(format!("http://{address}")).unwrap(), me, component).await.unwrap()
+}
+
+pub fn token_for(role: &str) -> TokenRequest {
+    TokenRequest { roles: vec![role.to_owned()], name: None, uses: 1, life_ms: 3_600_000 }
+}
+
+pub async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
+    let deadline = Instant::now() + SOON;
+    while !is_so().await {
+        assert!(Instant::now() < deadline, "never: {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+impl Site {
+    async fn new(life: Duration, behind: Duration) -> Self {
+        let cluster = Cluster::new();
+        write_secrets(cluster.directory.path(), &[&ClusterSecret::generate()]);
+        let manager = manager(cluster.directory.path(), any(), life, behind).await;
+        Self { cluster, manager, life }
+    }
+
+    /// With a right clock.
+    async fn restart_manager(&mut self) {
+        self.manager.kill().await;
+        self.manager = manager(self.cluster.directory.path(), self.grpc(), self.life, Duration::ZERO).await;
+    }
+
+    fn grpc(&self) -> SocketAddr {
+        self.manager.addresses[0]
+    }
+
+    fn config(&self, host: &str) -> ClusterConfig {
+        config(self.cluster.directory.path().join(format!("{host}.secret")))
+    }
+
+    fn identity(&self, host: &str, components: &[Component]) -> Identity {
+        Identity::open(&self.config(host), host, components, any().ip()).unwrap()
+    }
+
+    async fn operator(&self) -> HostsClient<Channel> {
+        HostsClient::new(
+            to(self.grpc(), &self.identity("manager", &[Component::Manager]), Component::Manager).await,
+        )
+    }
+
+    async fn token(&self, request: TokenRequest) -> String {
+        self.operator().await.make_token(request).await.unwrap().into_inner().token
+    }
+
+    async fn revoke(&self, what: What) {
+        self.operator().await.revoke(RevokeRequest { what: Some(what) }).await.unwrap();
+    }
+
+    /// The name that it is given, or the refusal.
+    async fn join_with(&self, token: &str, name: &str, key: HostKey) -> Result<String, String> {
+        let joined = d7y_identity::join(&self.grpc().to_string(), &token.parse().unwrap(), name, key).await;
+        let file = joined.map_err(|error| error.to_string())?;
+        let name = file.host.as_ref().unwrap().membership.name.clone();
+        std::fs::write(self.config(&name).secret_file, file.expose()).unwrap();
+        Ok(name)
+    }
+
+    async fn join(&self, name: &str, role: &str) {
+        self.join_with(&self.token(token_for(role)).await, name, HostKey::generate()).await.unwrap();
+    }
+
+    async fn scheduler(&self) -> Daemon {
+        let mut config = d7y_scheduler::Config::default();
+        (config.server.listen, config.metrics.listen) = (any(), any());
+        (config.settle, config.cluster) = (HumanDuration::from_millis(0), self.config("scheduler"));
+        config.manager = at(self.grpc());
+        let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
+        Daemon::run(async move { vec![d7y_scheduler::run(config, &tasks).await.unwrap().server] }).await
+    }
+
+    /// Its configuration has no name, and no key of seeds.
+    async fn peer(&self, host: &str, role: Role, scheduler: &Daemon) -> Peer {
+        let joined = |config: &mut d7y_peer::Config| {
+            (config.standalone, config.role, config.manager) = (false, role, at(self.grpc()));
+            (config.peer_id, config.cluster) = (String::new(), self.config(host));
+            config.scheduler.address = scheduler.addresses[0].to_string();
+            config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+            if role == Role::Seed {
+                config.index_trust.signing_key = Secret::new(SEED_KEY);
+            }
+        };
+        let peer = self.cluster.start_with(host, &[], joined).await;
+        peer.wait_for_scheduler().await;
+        peer
+    }
+
+    /// A node that does nothing but keep its certificate.
+    fn idle(&self, host: &str, running: &mut JoinSet<()>) -> Identity {
+        let identity = self.identity(host, &[Component::Peer]);
+        let asking = Asking {
+            kind: Kind::Unspecified,
+            config: at(self.grpc()),
+            identity: identity.clone(),
+            version: "",
+            file: None,
+            is_member: false,
+            again: Arc::default(),
+        };
+        running.spawn(d7y_manager_client::discover(
+            asking,
+            tokio::sync::watch::Sender::new(Discovered::default()),
+        ));
+        identity
+    }
+
+    async fn is_heard(&self, host: &Identity) -> bool {
+        d7y_manager_client::look(&at(self.grpc()), host, "").await.is_ok()
+    }
+}
+
+/// A new layer, which has to come through the seed.
+async fn assert_reads_through(node: &Peer, seed: &Peer, number: u32) {
+    let (registry, layer) = (FakeRegistry::start().await, TestLayer::numbered([number], 100_000));
+    let from = async |peer: &Peer, source| {
+        peer.metric(&format!("d7y_peer_received_bytes_total{{source=\"{source}\"}}")).await
+    };
+    let before = from(seed, "origin").await;
+    node.assert_reads(&layer.push(&registry), &layer).await;
+    until("the seed has read it", async || from(seed, "origin").await > before).await;
+    assert!(from(node, "origin").await < 1.0, "the node has read the registry");
+}
+
+async fn is_served(peer: &Peer, me: &Identity) -> bool {
+    d7y_transfer::identify(peer.running.transfer, me, SOON).await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_that_were_off_for_a_month_work_without_the_manager_and_renew_when_it_is_back() {
+    let mut site = Site::new(24 * HOUR, MONTH).await;
+    for role in ["scheduler", "seed", "node"] {
+        site.join(role, role).await;
+    }
+    site.manager.kill().await;
+    let scheduler = site.scheduler().await;
+    let seed = site.peer("seed", Role::Seed, &scheduler).await;
+    let node = site.peer("node", Role::Node, &scheduler).await;
+    assert_reads_through(&node, &seed, 1).await;
+
+    let stale = site.identity("node", &[Component::Peer]);
+    site.restart_manager().await;
+    assert!(!site.is_heard(&stale).await, "its certificate has expired");
+    wait_for_metric_at(site.manager.addresses[1], "d7y_manager_certificates_total{outcome=\"renewed\"}", 3.0)
+        .await;
+    let kept = ClusterConfig { state_file: node.store.join("cluster.json"), ..site.config("node") };
+    let restarted = || Identity::open(&kept, "", &[Component::Peer], any().ip()).unwrap();
+    until("the new certificate is on disk", async || site.is_heard(&restarted()).await).await;
+    assert_eq!(&**restarted().name(), "node");
+    assert_reads_through(&node, &seed, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_is_renewed_again_and_again_and_one_that_is_not_ends() {
+    let (site, mut running) = (Site::new(Duration::from_secs(3), Duration::ZERO).await, JoinSet::new());
+    site.join("node", "node").await;
+    let (stale, node) = (site.identity("node", &[Component::Peer]), site.idle("node", &mut running));
+    let seed = |config: &mut d7y_peer::Config| {
+        (config.standalone, config.role, config.manager) = (false, Role::Seed, at(site.grpc()));
+        config.cluster = site.config("manager");
+    };
+    let seed = site.cluster.start_with("seed", &[], seed).await;
+    until("the first certificate has ended", async || !is_served(&seed, &stale).await).await;
+    let second_ends = SystemTime::now() + Duration::from_secs(3);
+    until("a later one is shown", async || {
+        node.membership().unwrap().expires() > second_ends && is_served(&seed, &node).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_has_slept_through_the_end_of_its_certificate_renews_when_it_is_refused() {
+    let (mut site, mut running) = (Site::new(24 * HOUR, MONTH).await, JoinSet::new());
+    site.join("node", "node").await;
+    let first = site.identity("node", &[Component::Peer]).membership();
+    let node = site.idle("node", &mut running);
+    until("it has renewed at its start", async || node.membership() != first).await;
+    site.restart_manager().await;
+    until("it is heard", async || site.is_heard(&node).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_host_is_cut_off_everywhere_and_stays_so_after_restarts() {
+    let mut site = Site::new(24 * HOUR, Duration::ZERO).await;
+    for (name, role) in [("scheduler", "scheduler"), ("seed", "seed"), ("good", "node"), ("bad", "node")] {
+        site.join(name, role).await;
+    }
+    let scheduler = site.scheduler().await;
+    let seed = site.peer("seed", Role::Seed, &scheduler).await;
+    let bad = site.peer("bad", Role::Node, &scheduler).await;
+    assert_reads_through(&bad, &seed, 3).await;
+    let [good, stolen] = ["good", "bad"].map(|host| site.identity(host, &[Component::Peer]));
+    assert!(is_served(&seed, &stolen).await);
+
+    site.revoke(What::Host("bad".into())).await;
+    assert!(!site.is_heard(&stolen).await);
+    until("the seed refuses it", async || !is_served(&seed, &stolen).await).await;
+    until("its session has ended", async || !bad.client.status(SOON).await.unwrap().scheduler_connected)
+        .await;
+    let renewed = stolen.renew(&site.grpc().to_string()).await;
+    assert!(matches!(&renewed, Err(JoinError::Refused(why)) if why.contains("revoked")), "{renewed:?}");
+
+    let kept = ClusterConfig { state_file: seed.store.join("cluster.json"), ..site.config("seed") };
+    until("the list is on disk", async || {
+        !Identity::open(&kept, "", &[], any().ip()).unwrap().revoked().is_empty()
+    })
+    .await;
+    site.manager.kill().await;
+    seed.crash().await;
+    let seed = site.peer("seed", Role::Seed, &scheduler).await;
+    assert!(is_served(&seed, &good).await && !is_served(&seed, &stolen).await);
+    site.restart_manager().await;
+    assert!(site.is_heard(&good).await && !site.is_heard(&stolen).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_gives_what_it_was_made_for_and_no_more() {
+    let mut site = Site::new(24 * HOUR, MONTH).await;
+    let (old, key) = (site.token(token_for("node")).await, HostKey::generate);
+    site.join("gone", "node").await;
+    site.restart_manager().await;
+    let twice = site.token(TokenRequest { uses: 2, ..token_for("node") }).await;
+    let many = site.token(TokenRequest { uses: 100, ..token_for("node") }).await;
+    let named = site.token(TokenRequest { name: Some("one".into()), ..token_for("node") }).await;
+    let withdrawn = site.operator().await.make_token(token_for("node")).await.unwrap().into_inner();
+    site.revoke(What::Token(withdrawn.id)).await;
+    let first_host = site.identity("manager", &[Component::Seed]);
+    member(to(site.grpc(), &first_host, Component::Manager).await, "first-host", Kind::Seed).await.unwrap();
+    let (ones, forged) = (key(), format!("{}{}", &many[..69], "0".repeat(32)));
+    let table = [
+        (&old, "late", key(), Err("expired")),
+        (&withdrawn.token, "late", key(), Err("taken back")),
+        (&forged, "forger", key(), Err("unknown")),
+        (&twice, "one", ones.clone(), Ok("one")),
+        // Its answer was lost.
+        (&twice, "one", ones.clone(), Ok("one")),
+        (&twice, "one", key(), Err("another host has the name")),
+        (&twice, "a/../b", key(), Err("letters, digits")),
+        (&twice, "two", key(), Ok("two")),
+        (&twice, "three", key(), Err("used up")),
+        (&many, "first-host", key(), Err("another host has the name")),
+        // It has had no time to renew.
+        (&many, "gone", key(), Err("another host has the name")),
+        (&named, "other", key(), Ok("one")),
+        (&many, "one", ones, Err("revoked")),
+    ];
+    for (row, (token, name, key, expected)) in table.into_iter().enumerate() {
+        match (site.join_with(token, name, key).await, expected) {
+            (Ok(given), Ok(name)) => assert_eq!(given, name, "row {row}"),
+            (Err(why), Err(word)) => assert!(why.contains(word), "row {row}: {why}"),
+            (found, _) => panic!("row {row}: {found:?}"),
+        }
+    }
+    for wrong in [
+        token_for("manager"),
+        TokenRequest { uses: 0, ..token_for("node") },
+        TokenRequest { life_ms: u64::MAX, ..token_for("node") },
+    ] {
+        assert_eq!(site.operator().await.make_token(wrong).await.unwrap_err().code(), Code::InvalidArgument);
+    }
+    let as_seed = Identity::open(&site.config("two"), "two", &[Component::Seed], any().ip());
+    assert!(as_seed.unwrap_err().to_string().contains("another role"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_is_heard_under_its_own_name_alone() {
+    let site = Site::new(24 * HOUR, Duration::ZERO).await;
+    for (name, role) in [("scheduler", "scheduler"), ("seed", "seed"), ("other", "seed")] {
+        site.join(name, role).await;
+    }
+    let scheduler = site.scheduler().await;
+    let seed = site.peer("seed", Role::Seed, &scheduler).await;
+    let me = site.identity("other", &[Component::Seed]);
+    for (name, is_heard) in [("seed", false), ("other", true)] {
+        let expected = (!is_heard).then_some(Code::PermissionDenied);
+        let answer =
+            session(to(scheduler.addresses[0], &me, Component::Scheduler).await, name, wire::Role::Seed)
+                .await;
+        assert_eq!(answer.err().map(|status| status.code()), expected);
+        let answer = member(to(site.grpc(), &me, Component::Manager).await, name, Kind::Seed).await;
+        assert_eq!(answer.err().map(|status| status.code()), expected);
+        assert_eq!(is_greeted(&seed, &me, name).await, is_heard);
+    }
+}
+
+/// With a Hello of the piece protocol under any name.
+async fn is_greeted(peer: &Peer, me: &Identity, name: &str) -> bool {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let dial = || tokio::net::TcpStream::connect(peer.running.transfer);
+    let mut stream = me.connect(Component::Peer, dial).await.unwrap();
+    let header = [1, 0, 3, name.len() as u32].map(u32::to_le_bytes).concat();
+    stream.write_all(&[&header, name.as_bytes()].concat()).await.unwrap();
+    stream.flush().await.unwrap();
+    stream.read_u8().await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_secret_is_changed_on_the_managers_host_and_the_others_follow() {
+    let (mut site, mut running) = (Site::new(24 * HOUR, Duration::ZERO).await, JoinSet::new());
+    let (old, new) = (ClusterSecret::generate(), ClusterSecret::generate());
+    write_secrets(site.cluster.directory.path(), &[&old]);
+    site.restart_manager().await;
+    site.join("node", "node").await;
+    let (stale, node) = (site.identity("node", &[Component::Peer]), site.idle("node", &mut running));
+    for secrets in [&[&old, &new][..], &[&new, &old], &[&new]] {
+        write_secrets(site.cluster.directory.path(), secrets);
+        site.restart_manager().await;
+        let authorities = site.identity("manager", &[Component::Manager]).authorities();
+        let has_followed =
+            |own: d7y_identity::Membership| own.authorities == authorities && own.issuer == authorities[0];
+        until("the node has followed", async || node.membership().is_some_and(has_followed)).await;
+        assert!(site.is_heard(&node).await);
+    }
+    assert!(!site.is_heard(&stale).await);
+}

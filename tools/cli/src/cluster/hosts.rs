@@ -1,0 +1,173 @@
+//! Join tokens and hosts, for whoever has the cluster's secret.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use d7y_identity::{ClusterConfig, Component, Identity};
+use d7y_proto::manager::hosts_client::HostsClient;
+use d7y_proto::manager::revoke_request::What;
+use d7y_proto::manager::{Host, HostList, ListRequest, RevokeRequest, TokenRequest};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use super::{MANAGER_PORT, address, read};
+use crate::status::table::Table;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+/// A list of 131,072 hosts with long names.
+const MAX_ANSWER_BYTES: usize = 64 << 20;
+
+#[derive(clap::Args, Debug)]
+pub struct Manager {
+    /// The manager's gRPC
+    #[arg(long, value_name = "HOST[:PORT]", default_value = "127.0.0.1")]
+    manager: String,
+    /// The cluster's secret
+    #[arg(long, value_name = "PATH", default_value_os_t = ClusterConfig::default().secret_file)]
+    file: PathBuf,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct TokenArgs {
+    /// What its hosts may be; may be given many times
+    #[arg(long, value_parser = ["node", "seed", "scheduler"], default_value = "node")]
+    role: Vec<String>,
+    /// How long it can be used; its hosts stay after that
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    ttl: Duration,
+    /// How many hosts may join with it
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    uses: u32,
+    /// The name that its one host gets; a host that has it now is revoked when the token is used
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    at: Manager,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct RevokeArgs {
+    /// The host's name
+    #[arg(required_unless_present = "token")]
+    host: Option<String>,
+    /// A token's id instead; the hosts that have joined with it stay
+    #[arg(long, value_name = "ID", conflicts_with = "host")]
+    token: Option<i64>,
+    #[command(flatten)]
+    at: Manager,
+}
+
+pub fn make_token(args: &TokenArgs) -> Result<ExitCode> {
+    let life_ms = u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX);
+    let request =
+        TokenRequest { roles: args.role.clone(), name: args.name.clone(), uses: args.uses, life_ms };
+    let made = args.at.ask(async |client| client.make_token(request).await)?;
+    let (id, uses, until) = (made.id, made.uses_left, time(made.expires_ms));
+    eprintln!(
+        "Token {id} is good for {uses} host(s) until {until}, and is shown this once. On each of them:"
+    );
+    eprintln!("  d7y setup {} --manager THIS-HOST --token TOKEN", made.roles.join(" "));
+    println!("{}", made.token);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn list(at: &Manager) -> Result<ExitCode> {
+    print!("{}", tables(&at.ask(async |client| client.list(ListRequest {}).await)?));
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn revoke(args: &RevokeArgs) -> Result<ExitCode> {
+    let what = args.host.clone().map(What::Host).or(args.token.map(What::Token));
+    args.at.ask(async |client| client.revoke(RevokeRequest { what }).await)?;
+    let Some(name) = &args.host else {
+        eprintln!("The token is taken back.");
+        return Ok(ExitCode::SUCCESS);
+    };
+    eprintln!(
+        "{name} is revoked. Each daemon cuts it off when it next asks the manager (discovery.refresh)."
+    );
+    let HostList { hosts, tokens, .. } = args.at.ask(async |client| client.list(ListRequest {}).await)?;
+    for token in
+        tokens.iter().filter(|token| hosts.iter().any(|host| host.name == *name && host.token_id == token.id))
+    {
+        eprintln!(
+            "The token that it has joined with still lets it in again: d7y cluster revoke --token {}",
+            token.id
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Manager {
+    fn ask<T>(
+        &self,
+        call: impl AsyncFnOnce(&mut HostsClient<Channel>) -> Result<Response<T>, Status>,
+    ) -> Result<T> {
+        let has_secret = read(&self.file)?.is_some_and(|file| !file.secrets.is_empty());
+        ensure!(
+            has_secret,
+            "{} has not the cluster's secret: run this on the manager's host",
+            self.file.display()
+        );
+        let config = ClusterConfig { secret_file: self.file.clone(), ..ClusterConfig::default() };
+        let me = Identity::open(&config, "d7y", &[Component::Manager], Ipv4Addr::UNSPECIFIED.into())?;
+        let manager = address(&self.manager, MANAGER_PORT)?;
+        let asking = async {
+            let channel = d7y_manager_client::connect(&manager, &me)
+                .await
+                .map_err(|why| anyhow!("{manager}: {why}"))?;
+            let answer =
+                call(&mut HostsClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)).await;
+            answer.map(Response::into_inner).map_err(|status| match status.code() {
+                tonic::Code::Unimplemented => {
+                    anyhow!("the manager at {manager} knows no tokens yet: upgrade it")
+                }
+                _ => anyhow!("{}", status.message()),
+            })
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let answer = runtime.block_on(async { tokio::time::timeout(PATIENCE, asking).await });
+        answer.with_context(|| format!("the manager at {manager} does not answer"))?
+    }
+}
+
+fn tables(HostList { hosts, tokens, now_ms }: &HostList) -> String {
+    let state = |host: &Host| match host.revoked_ms {
+        Some(_) => "revoked",
+        None if host.expires_ms < *now_ms => "expired",
+        None => "valid",
+    };
+    let mut table = Table::new(["HOST", "ROLES", "STATE", "CERTIFICATE UNTIL", "JOINED", "TOKEN"]);
+    for host in hosts {
+        let (until, joined) = (time(host.expires_ms), time(host.joined_ms));
+        table.row([
+            host.name.clone(),
+            host.roles.join(","),
+            state(host).into(),
+            until,
+            joined,
+            host.token_id.to_string(),
+        ]);
+    }
+    let mut usable = Table::new(["TOKEN", "ROLES", "NAME", "USES LEFT", "UNTIL"]);
+    for token in tokens {
+        let name = token.name.clone().unwrap_or_else(|| "any".to_owned());
+        usable.row([
+            token.id.to_string(),
+            token.roles.join(","),
+            name,
+            token.uses_left.to_string(),
+            time(token.expires_ms),
+        ]);
+    }
+    if tokens.is_empty() { table.text() } else { format!("{}\n{}", table.text(), usable.text()) }
+}
+
+fn time(ms: u64) -> String {
+    // The last second that RFC 3339 can say.
+    let since = Duration::from_millis(ms).min(Duration::from_secs(253_402_300_799));
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
+}

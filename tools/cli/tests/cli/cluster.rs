@@ -1,0 +1,88 @@
+//! `d7y cluster` against a manager in this process.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+
+use d7y_chassis::{Shutdown, Tasks};
+use d7y_identity::ClusterConfig;
+
+use crate::program::{Ended, d7y, d7y_with};
+
+fn assert_fails(ended: &Ended, with: &str) {
+    assert!(ended.code == Some(1) && ended.stderr.contains(with), "{with:?}: {ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name).display().to_string();
+    let (secret, own) = (at("first/cluster.secret"), at("node/cluster.secret"));
+    assert_eq!(d7y(["cluster", "init", "--file", &secret]).code, Some(0));
+    let listen = d7y_manager::ListenConfig { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)) };
+    let config = d7y_manager::Config {
+        rest: listen.clone().into(),
+        grpc: listen.clone(),
+        metrics: listen,
+        directory: at("manager").into(),
+        cluster: ClusterConfig { secret_file: secret.clone().into(), ..ClusterConfig::default() },
+        ..d7y_manager::Config::default()
+    };
+    let manager =
+        d7y_manager::start(config, &Tasks::new(Shutdown::default())).await.unwrap().grpc.to_string();
+    let with = |file: &str, words: &[&str]| {
+        d7y([&["cluster"], words, &["--manager", &manager, "--file", file]].concat())
+    };
+    let token = with(&secret, &["join-token", "--uses", "3"]).stdout;
+    let join = |manager: &str, more: &[&str]| {
+        let words = [&["cluster", "join", manager, "--name", "node-1", "--file", &own], more].concat();
+        d7y_with(&[("D7Y_JOIN_TOKEN", &token)], words)
+    };
+    let mistyped = join(&manager, &[&token[..60]]);
+    assert_fails(&mistyped, "96 hex digits");
+    assert!(!mistyped.stderr.contains(&token[..60]));
+    assert_fails(&join("127.0.0.1:1", &[]), "cannot ask the manager");
+    let pending = std::fs::read_to_string(at("node/cluster.joining")).unwrap();
+    assert_eq!(join(&manager, &[]).code, Some(0));
+    let (joined, first) = (std::fs::read_to_string(&own).unwrap(), std::fs::read_to_string(&secret).unwrap());
+    assert!(joined.contains(&pending), "a join that was cut short goes on with its key");
+    assert!(
+        matches!(first.lines().map(|line| joined.contains(line)).collect::<Vec<_>>()[..], [false, true]),
+        "the seeds' key alone"
+    );
+    assert_eq!(std::fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(std::fs::read_dir(at("node")).unwrap().count(), 1);
+    assert_fails(&join(&manager, &[]), "--replace");
+    assert_fails(&with(&own, &["join-token"]), "on the manager's host");
+    std::fs::write(at("first/manager.yaml"), "{}").unwrap();
+    assert_fails(
+        &d7y(["cluster", "join", &manager, &token, "--replace", "--file", &secret]),
+        "a manager needs the secret",
+    );
+    assert_fails(&d7y(["cluster", "init", "--file", &own]), "has joined");
+
+    let text = format!(
+        "manager: {{address: \"{manager}\"}}\ncluster: {{secretFile: {own}}}\nstore: {{directory: {}}}\n",
+        at("store")
+    );
+    std::fs::write(at("peer.yaml"), text).unwrap();
+    let doctor = || {
+        let said = d7y(["doctor", "--peer", &at("peer.yaml"), "--containerd", "/no/such/containerd"]).stdout;
+        said.lines().find(|line| line.contains(" cluster.secret ")).unwrap().to_owned()
+    };
+    let listed = || with(&secret, &["hosts"]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(doctor().starts_with("ok") && doctor().contains("joined as node-1"), "{}", doctor());
+    assert!(listed().contains("node-1 node valid") && listed().contains("1 node any 2"), "{}", listed());
+    let revoked = with(&secret, &["revoke", "node-1"]);
+    assert!(revoked.code == Some(0) && revoked.stderr.contains("revoke --token 1"), "{revoked:?}");
+    assert_fails(&with(&secret, &["revoke", "node-1"]), "revoked already");
+    assert!(doctor().starts_with("warning") && doctor().contains("has been revoked"), "{}", doctor());
+    assert_eq!(join(&manager, &["--replace"]).code, Some(0));
+    assert_eq!(with(&secret, &["revoke", "--token", "1"]).code, Some(0));
+    let listed = listed();
+    assert!(
+        listed.contains("node-1 node revoked")
+            && listed.contains("node-1 node valid")
+            && !listed.contains("USES"),
+        "{listed}"
+    );
+}
