@@ -4,10 +4,12 @@
 
 mod console;
 mod deny;
+mod dist;
 mod fuzz;
 mod nightly;
 mod packages;
 mod run;
+mod sbom;
 mod setup;
 mod test;
 mod tidy;
@@ -39,6 +41,7 @@ cargo xtask COMMAND
       --process NAME         this one alone
   nightly                    what is too long for test: demo, chaos and fuzzing (root)
   console                    build the manager's console, for the next build of d7y-manager (npm)
+  dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
   tidy                       check what holds the house: crate directions, sizes, circles, promises, documents
   setup                      install what the others need (root), and nothing else
 ";
@@ -64,6 +67,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "test" => test::run(test::Plan::parse(rest)?),
         "nightly" => nightly::run(),
         "console" => console::build().map(|()| ExitCode::SUCCESS),
+        "dist" => dist::run(rest).map(|()| ExitCode::SUCCESS),
         "tidy" => tidy::run(),
         "setup" => setup::everything().map(|()| ExitCode::SUCCESS),
         "help" | "--help" | "-h" => {

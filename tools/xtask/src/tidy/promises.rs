@@ -1,10 +1,12 @@
-//! Promises and figures in docs/SPECIFICATION.md: the tests, files and commands that they name are there.
+//! Promises and figures in docs/SPECIFICATION.md, and the pages on security: the tests, files and commands that they name are there.
 
 use std::collections::BTreeSet;
 
 use super::sources::{Tree, backticked};
 
 const SPECIFICATION: &str = "docs/SPECIFICATION.md";
+/// Further pages whose tests are there.
+const PAGES: [&str; 2] = ["docs/advisories.md", "docs/security.md"];
 /// Commands of xtask and of the bench, as their usage names them.
 const USAGE: &str = "tools/xtask/src/main.rs";
 
@@ -14,16 +16,19 @@ pub fn check(tree: &Tree) -> Vec<String> {
     };
     let functions: BTreeSet<&str> = tree.with_extension("rs").flat_map(|(_, text)| functions(text)).collect();
     let unheld = promises(specification).filter_map(promise_without_test);
-    let named = backticked(specification);
-    let missing = named.iter().filter_map(|name| match kind(name) {
+    let pages = PAGES.into_iter().chain([SPECIFICATION]);
+    let named = pages.flat_map(|page| {
+        backticked(tree.get(page).unwrap_or_default()).into_iter().map(move |name| (page, name))
+    });
+    let missing = named.filter_map(|(page, name)| match kind(name) {
         Kind::Test if !functions.contains(name) => {
-            Some(format!("{SPECIFICATION} names the test {name}, which is not there"))
+            Some(format!("{page} names the test {name}, which is not there"))
         }
         Kind::Modules if !tests_modules(tree, name) => {
-            Some(format!("{SPECIFICATION} names the tests {name}, which are not there"))
+            Some(format!("{page} names the tests {name}, which are not there"))
         }
         Kind::Command(command) if !tree.get(USAGE).is_some_and(|usage| is_command(usage, command)) => {
-            Some(format!("{SPECIFICATION} names the command `{name}`, which {USAGE} does not have"))
+            Some(format!("{page} names the command `{name}`, which {USAGE} does not have"))
         }
         _ => None,
     });
@@ -93,6 +98,12 @@ mod tests {
             (USAGE, "const USAGE: &str = \"\n  demo [OPTIONS]  does\n\";"),
             ("tests/e2e/start.rs", "#[test]\nfn a_start_is_seen_whole() {}"),
         ]))
+    }
+
+    #[test]
+    fn the_test_of_an_advisory_is_there() {
+        let tree = Tree::of(&[(SPECIFICATION, ""), (PAGES[0], "| CVE-2025-1 | `cve_2025_1_is_gone` |")]);
+        assert_eq!(check(&tree).len(), 1);
     }
 
     #[test]
