@@ -37,6 +37,7 @@ use d7y_identity::{Component, Identity};
 pub use d7y_manager_db::Timestamp;
 use d7y_manager_db::{Database, DbError};
 use d7y_origin::Origin;
+use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
 use d7y_proto::manager::hosts_server::HostsServer;
 use d7y_proto::manager::manager_server::ManagerServer;
@@ -167,6 +168,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
 }
 
 async fn open_database(config: &Config) -> anyhow::Result<Database> {
+    secrets::close_database_to_others(config);
     Database::open(&config.directory.join(secrets::DATABASE)).await.map_err(|error| match error {
         DbError::Newer { path, found } => {
             Obstacle::Version { path, found, expected: Database::version() }.into()
@@ -187,18 +189,18 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let hosts = Hosts(manager.clone());
     let members = Members::new(manager, tasks.clone());
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let service = Gated::new(service, QUESTIONS);
+    let allowance = Allowance::default();
+    let service = allowance.count(Gated::new(service, QUESTIONS), Long::RequestsOf(Component::Scheduler));
     let incoming = d7y_identity::incoming_with_door(listener, identity, Some(Arc::new(hosts.clone())));
+    let hosts = Gated::new(HostsServer::new(hosts).max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
     let closing = tasks.shutdown().closing();
     let serving = Server::builder()
         .http2_keepalive_interval(Some(interval))
         .http2_keepalive_timeout(Some(interval))
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         .add_service(service)
-        .add_service(Gated::new(
-            HostsServer::new(hosts).max_decoding_message_size(MAX_COMMAND_BYTES),
-            QUESTIONS,
-        ))
+        .add_service(allowance.count(hosts, Long::RequestsOf(Component::Manager)))
         .serve_with_incoming_shutdown(incoming, closing.cancelled_owned());
     tasks.spawn("grpc server", OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }

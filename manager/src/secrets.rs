@@ -1,6 +1,8 @@
 //! The key of stored secrets, the certificate for browsers, and the first user.
 
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 
 use anyhow::Context;
@@ -50,6 +52,14 @@ pub(crate) fn vault(config: &Config) -> anyhow::Result<Vault> {
             path.display()
         )
     })
+}
+
+/// The database has hashes of passwords, and SQLite gives its journals the mode that it has. What is in the way here, its opening says.
+pub(crate) fn close_database_to_others(config: &Config) {
+    let path = config.directory.join(DATABASE);
+    // One that is there is not opened: closing it would end this process's locks on it (fcntl(2)).
+    let _ = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let _ = fs::set_permissions(path, Permissions::from_mode(0o600));
 }
 
 /// Without `rest.certificate` browsers are shown one that is made once, so that their users accept it once.

@@ -178,7 +178,14 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
 
 /// Opens the origins. A problem that the check missed, such as a file that has gone since, is a configuration fault too.
 fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
-    Origin::new(config.origins()).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))
+    let origin =
+        Origin::new(config.origins()).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))?;
+    // What a seed reads, others have named.
+    Ok(if config.role == Role::Seed && is_reachable(config) { origin.for_strangers() } else { origin })
+}
+
+fn is_reachable(config: &Config) -> bool {
+    !config.transfer.listen.ip().is_loopback()
 }
 
 fn set_rates(rates: &Rates, config: &RatesConfig) {
@@ -346,6 +353,7 @@ fn engine_config(config: &Config) -> EngineConfig {
     let seed = config.role == Role::Seed;
     EngineConfig {
         seed,
+        reachable: is_reachable(config),
         // A seed is there to have everything.
         background: config.fetch.background || seed,
         origin_fallback_after: config.fetch.origin_fallback_after.get(),

@@ -1,6 +1,7 @@
 //! Wire contracts: the scheduler session, the manager, the node's local socket, containerd's snapshotter plugin.
 #![allow(clippy::too_many_lines, reason = "generated code")]
 
+pub mod allowance;
 mod convert;
 pub mod gate;
 mod masked;

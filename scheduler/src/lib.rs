@@ -34,6 +34,8 @@ use std::time::Duration;
 use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::{Daemon, DaemonName, Health, OnEnd, Reloads, Tasks};
+use d7y_identity::Component;
+use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
 use d7y_proto::observe::observation_server::ObservationServer;
 use d7y_proto::scheduler::placement_server::PlacementServer;
@@ -100,17 +102,19 @@ async fn run_with(
     let identity = manager::identity(&config)?;
     let incoming = d7y_identity::incoming(server, identity.clone());
     let closing = tasks.shutdown().closing();
+    let (allowance, of_manager) = (Allowance::default(), Long::RequestsOf(Component::Manager));
+    let placements = Gated::new(PlacementServer::new(Placements { hub: hub.clone(), spans }), PLACEMENTS);
+    // A gate of its own: a peer that does not answer holds up no preheat.
+    let observations =
+        Gated::new(ObservationServer::new(observation::Observations::new(hub.clone())), OBSERVATIONS);
     let serving = Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         .http2_keepalive_interval(Some(config.heartbeat.interval.get()))
         .http2_keepalive_timeout(Some(config.heartbeat.interval.get()))
-        .add_service(service)
-        .add_service(Gated::new(PlacementServer::new(Placements { hub: hub.clone(), spans }), PLACEMENTS))
-        // A gate of its own: a peer that does not answer holds up no preheat.
-        .add_service(Gated::new(
-            ObservationServer::new(observation::Observations::new(hub.clone())),
-            OBSERVATIONS,
-        ))
+        .add_service(allowance.count(service, Long::Sessions))
+        .add_service(allowance.count(placements, of_manager))
+        .add_service(allowance.count(observations, of_manager))
         .serve_with_incoming_shutdown(incoming, closing.clone().cancelled_owned());
     tasks.spawn("session acceptor", OnEnd::Fatal, tasks.shutdown().under_way(serving));
     manager::keep_alive(&config, identity.clone(), server_address, &hub, tasks);

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 pub struct Daemon {
     pub program: &'static str,
     /// All that it needs to start and serve here.
-    settings: &'static [&'static str],
+    pub settings: &'static [&'static str],
     /// Keys of addresses, with the value that sets one to `ADDRESS`.
     pub listens: &'static [(&'static str, &'static str)],
     /// The key of the address at which it speaks with other hosts of its cluster.
@@ -24,7 +24,7 @@ pub struct Daemon {
     pub make_newer: Option<fn(&Path)>,
     pub held_up: HeldUp,
     /// It mounts, in a namespace of its own that ends with it.
-    mounts: bool,
+    pub mounts: bool,
 }
 
 /// What the daemon has under way and does not finish: a client that says nothing, unless it says something else.

@@ -4,12 +4,15 @@
 //! What is said here: each obstacle is one line of the log that names the key and the remedy, and an exit code that
 //! docs/operations.md explains; what need not stop a daemon does not.
 
+mod advisories;
 mod clock;
 mod daemon;
+mod floods;
 mod frozen;
 mod names;
 mod obstacles;
 mod running;
+mod secrets;
 mod sick;
 mod signals;
 mod unreachable;
@@ -67,6 +70,13 @@ mod privileged {
     fn a_frozen_disk_holds_up_no_read_of_what_is_here() {
         if is_root() {
             frozen::what_is_here_is_given();
+        }
+    }
+
+    #[test]
+    fn cve_2025_59349_no_daemon_writes_where_another_user_has_prepared_the_way() {
+        if is_root() {
+            [&PEER, &SNAPSHOTTER, &MANAGER].into_iter().for_each(advisories::prepared_directories);
         }
     }
 

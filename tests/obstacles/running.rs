@@ -1,7 +1,8 @@
 //! A daemon as a process, and what it says.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command};
+use std::net::SocketAddr;
+use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -49,6 +50,13 @@ impl Running {
         }
     }
 
+    /// The address that it has logged in this field.
+    pub fn address(&self, field: &str) -> SocketAddr {
+        let mut words = self.said.iter().flat_map(|line| line.split_whitespace());
+        let address = words.find_map(|word| word.strip_prefix(field)?.parse().ok());
+        address.unwrap_or_else(|| panic!("{field} is not in {:#?}", self.said))
+    }
+
     pub fn id(&self) -> u32 {
         self.child.id()
     }
@@ -59,12 +67,16 @@ impl Running {
 
     /// Its exit code, once it has ended by itself and said everything.
     pub fn code(&mut self) -> Option<i32> {
+        self.status().code()
+    }
+
+    pub fn status(&mut self) -> ExitStatus {
         let deadline = Instant::now() + PATIENCE;
         while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             self.said.push(line);
         }
         assert!(Instant::now() < deadline, "it does not end: {:#?}", self.said);
-        self.child.wait().unwrap().code()
+        self.child.wait().unwrap()
     }
 }
 

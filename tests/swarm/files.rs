@@ -312,7 +312,7 @@ async fn a_file_comes_no_faster_than_it_may() {
 
 /// Two files at once: a rate is that of the host.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_rate_of_a_host_holds_all_its_files_back() {
+async fn cve_2025_59348_each_rate_of_a_host_holds_all_its_files_back() {
     let with = async |rate: fn(&mut Config) -> &mut ByteSize, is_seeded: bool| {
         let (origin, cluster) = (FakeRegistry::start().await, Cluster::new());
         let files = [1 << 20, (1 << 20) + 8].map(|bytes| wanted(&origin.add_blob("files", content(bytes))));

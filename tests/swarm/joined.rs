@@ -290,7 +290,7 @@ async fn a_revoked_host_is_cut_off_everywhere_and_stays_so_after_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_gives_what_it_was_made_for_and_no_more() {
+async fn cve_2025_59353_a_token_gives_what_it_was_made_for_and_no_more() {
     let mut site = Site::new(24 * HOUR, MONTH).await;
     let (old, key) = (site.token(token_for("node")).await, HostKey::generate);
     site.join("gone", "node").await;

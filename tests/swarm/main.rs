@@ -1,6 +1,7 @@
 //! Real peers and schedulers, real sockets, a registry that misbehaves on request.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod advisories;
 mod back_to_source;
 mod builders;
 mod crowded;
@@ -26,6 +27,7 @@ mod seeds;
 mod seekable;
 mod sick;
 mod traced;
+mod upgrade;
 
 use std::time::{Duration, Instant};
 
@@ -197,7 +199,7 @@ async fn what_the_origin_refuses_is_said_clearly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_layer_that_is_not_what_its_digests_say_is_refused_and_not_kept() {
+async fn cve_2025_59354_a_layer_that_is_not_what_its_digests_say_is_refused_and_not_kept() {
     let registry = FakeRegistry::start().await;
     let good = TestLayer::random(3, 10_000).push(&registry);
     let other = TestLayer::random(4, 10_000).push(&registry);

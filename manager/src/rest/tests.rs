@@ -237,7 +237,7 @@ async fn jobs_that_cannot_be_are_refused_with_a_sentence() {
 }
 
 #[tokio::test]
-async fn credentials_go_in_and_never_come_out() {
+async fn cve_2026_49254_credentials_go_in_and_never_come_out() {
     let api = Api::new().await;
     let (root, path) = (api.token(1, &[]).await, "/api/v1/registry-credentials");
     let new = json!({ "registry": "Registry.example:5000", "username": "robot", "password": "hunter2" });

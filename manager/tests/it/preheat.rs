@@ -133,7 +133,7 @@ fn http_answer(status: &str, headers: &str, body: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_only_this_machine_has_is_not_read_for_strangers() {
+async fn cve_2025_59346_what_only_this_machine_has_is_not_read_for_strangers() {
     let secret = r#"{"errors":[{"code":"NAME_UNKNOWN","message":"hush-hush"}]}"#;
     let (inner, asked) = answering(http_answer("404 Not Found", "", secret)).await;
     let (named, _) = answering(http_answer("404 Not Found", "", secret)).await;

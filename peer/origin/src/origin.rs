@@ -35,6 +35,8 @@ pub struct Origin {
     pub(crate) strangers: Arc<OnceLock<Option<Arc<Registries>>>>,
     /// The same for clients of the proxy, with connections of its own: no layer waits for theirs.
     pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
+    /// Registries, too, are asked by the clients of `strangers`.
+    pub(crate) is_for_strangers: bool,
 }
 
 impl Origin {
@@ -92,7 +94,14 @@ impl Origin {
             config: kept,
             strangers: Arc::default(),
             proxied: Arc::default(),
+            is_for_strangers: false,
         })
+    }
+
+    /// The same logins and tokens, for registries that other machines name: these are reached as by [`Self::guarded`].
+    #[must_use]
+    pub fn for_strangers(&self) -> Self {
+        Self { is_for_strangers: true, ..self.clone() }
     }
 
     pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
@@ -281,16 +290,16 @@ impl Origin {
         capability: Capability,
     ) -> Result<Route, OriginError> {
         check_repository(repository)?;
-        self.registries.refresh().await;
+        let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
+        registries.refresh().await;
         let patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
-        let mut endpoints = self.registries.endpoints(registry)?;
+        let mut endpoints = registries.endpoints(registry)?;
         let itself = endpoints.pop();
         endpoints.retain(|mirror| mirror.capabilities.has(capability));
         endpoints.extend(itself);
         // Who has answered at a port is there, though not at this moment.
         let answers = |endpoint: &Endpoint| self.fetcher.transport.hosts.has_answered(&endpoint.name);
-        let elsewhere =
-            self.registries.elsewhere(registry).filter(|_| !endpoints.last().is_some_and(answers));
+        let elsewhere = registries.elsewhere(registry).filter(|_| !endpoints.last().is_some_and(answers));
         Ok(Route::new(endpoints, elsewhere, patience))
     }
 }

@@ -13,6 +13,7 @@ use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, chain};
 use crate::engine::fetch::{Job, Work, stock};
 use crate::engine::follow::NoConsent;
+use crate::engine::openings::Asker;
 
 impl Engine {
     /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
@@ -100,7 +101,9 @@ impl Engine {
         tracing::warn!(layer = %task, "no peer holds what is waited for; reading the origin again");
         let mut refused = None;
         for name in self.names.of(layer.reference()) {
-            match self.origin_reads.read_again(layer, &name, &self.fetcher, pieces.clone()).await {
+            let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
+            let reads = self.reads_for(if is_foreign { Asker::Peer } else { Asker::Local });
+            match reads.read_again(layer, &name, &self.fetcher, pieces.clone()).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => drop(refused.get_or_insert(failure)),
             }

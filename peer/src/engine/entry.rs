@@ -35,6 +35,8 @@ use crate::engine::trust::Trust;
 
 pub struct EngineConfig {
     pub seed: bool,
+    /// By the peers of other machines.
+    pub reachable: bool,
     pub background: bool,
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
@@ -180,7 +182,8 @@ impl Engine {
         let task = content.task();
         // An image can name any blob, and a client of the mirror any registry.
         let has_to_show = asker == Asker::Peer || content.claims_digest();
-        let is_new_name = self.names.note(content, None);
+        let is_new_name =
+            if asker == Asker::Peer { self.names.hear(content) } else { self.names.note(content, None) };
         if let Some(known) = self.known(task).await {
             if !is_as_named(&known, content) {
                 let problem = "the image's config gives this layer another diff id than its bytes have";
@@ -195,11 +198,11 @@ impl Engine {
             }
             return Ok(match !has_to_show || self.shown.is_by(&known, content) {
                 true => Open::Ready(known),
-                false => Open::Following(self.have_it_shown(content)),
+                false => Open::Following(self.have_it_shown(content, asker)),
             });
         }
         if has_to_show && self.openings.is_read_elsewhere(content) {
-            return Ok(Open::Following(self.have_it_shown(content)));
+            return Ok(Open::Following(self.have_it_shown(content, asker)));
         }
         if asker == Asker::Peer && !self.config.seed {
             let running = self.openings.running(task).map(Open::Following);
@@ -269,12 +272,12 @@ impl Engine {
     }
 
     /// Has the registry by whose name another peer asks for a layer show that it has it. Many who ask cost it one look.
-    fn have_it_shown(self: &Arc<Self>, content: &Content) -> watch::Receiver<Progress> {
+    fn have_it_shown(self: &Arc<Self>, content: &Content, asker: Asker) -> watch::Receiver<Progress> {
         let (progress, reporter) = self.shown.look(content);
         if let Some(reporter) = reporter {
             let (this, content, stopping) = (self.clone(), content.clone(), self.tasks.shutdown().stopping());
             self.tasks.spawn("have a layer shown", OnEnd::Expected, async move {
-                let looking = this.look_at_registry(&content, &reporter);
+                let looking = this.look_at_registry(&content, asker, &reporter);
                 let ended = || OpenFailure::new(FailureCode::Unavailable, "the registry is not looked at");
                 let looked = tokio::select! {
                     looked = stopping.run_until_cancelled(looking) => looked.unwrap_or_else(|| Err(ended())),
@@ -290,6 +293,7 @@ impl Engine {
     async fn look_at_registry(
         &self,
         content: &Content,
+        asker: Asker,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let task = content.task();
@@ -302,7 +306,8 @@ impl Engine {
         };
         let known =
             self.known(task).await.filter(|known| content.is_of_kind(known.reference())).ok_or_else(gone)?;
-        let looking = self.origin_reads.look_at(&known, content, self.shown.choice(content));
+        let reads = self.reads_for(asker);
+        let looking = reads.look_at(&known, content, self.shown.choice(content));
         if !reporter.while_working(looking).await? {
             let (store, known) = (self.store.clone(), known.clone());
             if self.config.seed {
@@ -313,6 +318,15 @@ impl Engine {
         }
         tracing::info!(layer = %task, registry = content.host(), "another registry has shown that it has the layer");
         Ok(known)
+    }
+
+    /// A registry that only another machine has named leads to nothing that only this one reaches.
+    pub(super) fn reads_for(&self, named_by: Asker) -> OriginReads {
+        let mut reads = self.origin_reads.clone();
+        if named_by == Asker::Peer && self.config.reachable {
+            reads.origin = Arc::new(reads.origin.for_strangers());
+        }
+        reads
     }
 
     /// Tells the core that a task is about to be read. Waits for nobody but the loop, and may be dropped half-way.

@@ -15,6 +15,8 @@ pub struct Name {
     pub content: Content,
     /// Of a file. Never leaves this peer but for the file's own host.
     pub access: FileAccess,
+    /// Nobody but other peers has said it.
+    pub is_hearsay: bool,
 }
 
 /// The locations of tasks: the registries and URLs under which they were requested, newest first. One that has gone, or that somebody made
@@ -29,12 +31,22 @@ impl Names {
 
     /// Under `access`, or, without one, under what is known of this very name. True for a new one.
     pub fn note(&self, content: &Content, access: Option<FileAccess>) -> bool {
+        self.put(content, access, false)
+    }
+
+    /// The same for a name that another peer says.
+    pub fn hear(&self, content: &Content) -> bool {
+        self.put(content, None, true)
+    }
+
+    fn put(&self, content: &Content, access: Option<FileAccess>, is_heard: bool) -> bool {
         let mut names = self.0.lock();
         let names = names.get_or_insert_mut(content.task(), Vec::new);
         let known = names.iter().position(|name| name.content == *content).map(|at| names.remove(at));
         let is_new = known.is_none();
+        let is_hearsay = is_heard && known.as_ref().is_none_or(|name| name.is_hearsay);
         let access = access.or_else(|| known.map(|name| name.access)).unwrap_or_else(FileAccess::of_stranger);
-        names.insert(0, Name { content: content.clone(), access });
+        names.insert(0, Name { content: content.clone(), access, is_hearsay });
         names.truncate(MAX_NAMES);
         is_new
     }
@@ -44,7 +56,11 @@ impl Names {
         let mut names = self.0.lock().get(&content.task()).cloned().unwrap_or_default();
         names.retain(|name| name.content.is_same_as(content));
         if !names.iter().any(|name| name.content == *content) {
-            names.push(Name { content: content.clone(), access: FileAccess::of_stranger() });
+            names.push(Name {
+                content: content.clone(),
+                access: FileAccess::of_stranger(),
+                is_hearsay: false,
+            });
         }
         names
     }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -135,6 +136,7 @@ impl Daemon {
             return self.print(&loaded);
         }
         give_memory_back();
+        dump_no_core();
         let config = loaded.config;
         let level = match telemetry::init(config.log()) {
             Ok(level) => level,
@@ -257,6 +259,16 @@ fn give_memory_back() {
         .exec();
 }
 
+/// Memory holds the cluster's secret and registries' logins. Where cores go to a pipe, Linux minds no limit but one of exactly 1
+/// (`fs/coredump.c`); the filter leaves memory out of what is written all the same. `PR_SET_DUMPABLE` would also close
+/// `/proc/PID`, where the doctor reads the peer's proxies.
+fn dump_no_core() {
+    let maximum = getrlimit(Resource::Core).maximum;
+    // Neither fails for a process's own values, but without /proc.
+    let _ = setrlimit(Resource::Core, Rlimit { current: Some(maximum.unwrap_or(1).min(1)), maximum });
+    let _ = std::fs::write("/proc/self/coredump_filter", "0");
+}
+
 fn exit_code(error: &anyhow::Error) -> ExitCode {
     ExitCode::from(error.chain().find_map(known_code).unwrap_or(1))
 }
@@ -268,7 +280,7 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     if let Some(obstacle) = cause.downcast_ref::<Obstacle>() {
         return Some(match obstacle {
             Obstacle::Twice { .. } => EX_TEMPFAIL,
-            Obstacle::Directory { .. } => EX_CANTCREAT,
+            Obstacle::Directory { .. } | Obstacle::Foreign { .. } => EX_CANTCREAT,
             Obstacle::Version { .. } => EX_DATAERR,
             Obstacle::Configured(_) => EX_CONFIG,
         });

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,7 +37,11 @@ use crate::tasks::{OnEnd, Tasks};
 use crate::telemetry;
 
 /// Connections served at once per listener: a few scrapers and probes; the rest wait in the backlog.
-const MAX_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 256;
+/// Of one address; further ones are closed at once, so that no pod keeps the kubelet's probe out.
+const MAX_CONNECTIONS_PER_ADDRESS: usize = 32;
+/// A request's head; those of browsers with their cookies have some KiB.
+const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long a client may take to send its request's head.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one connection may live; a scrape takes milliseconds.
@@ -237,6 +241,7 @@ impl Server {
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let (mut spare, closed) = (Spare::new(), Arc::new(Notify::new()));
+        let mut visitors: Vec<Weak<IpAddr>> = Vec::new();
         while let Ok(slot) = slots.clone().acquire_owned().await {
             // Its place may be free only once the connection that took it is closed.
             let accepted = loop {
@@ -263,11 +268,18 @@ impl Server {
                     continue;
                 }
             };
+            visitors.retain(|visitor| visitor.strong_count() > 0);
+            let visitor = Arc::new(remote.ip());
+            let same = visitors.iter().filter_map(Weak::upgrade).filter(|other| *other == visitor);
+            if same.count() >= MAX_CONNECTIONS_PER_ADDRESS {
+                continue;
+            }
+            visitors.push(Arc::downgrade(&visitor));
             let (server, stopping, closed) = (self.clone(), self.shutdown.stopping(), closed.clone());
             self.tasks.spawn("metrics connection", OnEnd::Expected, async move {
                 let serving = tokio::time::timeout(CONNECTION_TIMEOUT, server.connection(stream, remote));
                 stopping.run_until_cancelled(serving).await;
-                drop(slot);
+                drop((slot, visitor));
                 closed.notify_one();
                 Ok::<_, Infallible>(())
             });
@@ -283,6 +295,7 @@ impl Server {
         let served = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(MAX_HEAD_BYTES)
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service)
             .await;

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{AtFlags, CWD, FlockOperation, StatxFlags, flock, statx};
 
 use crate::durable::{self, Readers};
 
@@ -15,6 +16,12 @@ pub enum Obstacle {
     Twice { path: PathBuf, key: &'static str },
     #[error("cannot use the directory {} (configuration key {key}): {}", path.display(), advice(.source))]
     Directory { path: PathBuf, key: &'static str, source: io::Error },
+    #[error(
+        "{} (configuration key {key}) belongs to the user {owner}, who could lead the daemon's writes elsewhere; give it to the \
+         daemon's user (chown -h), move it away, or set another path",
+        path.display()
+    )]
+    Foreign { path: PathBuf, key: &'static str, owner: u32 },
     #[error(
         "{} holds data of version {found:?}, this program writes version {expected}; start the version that wrote it, or \
          move it away",
@@ -37,6 +44,13 @@ impl Obstacle {
 pub fn writable_directory(path: &Path, key: &'static str) -> Result<(), Obstacle> {
     let failed = |source| Obstacle::Directory { path: path.to_owned(), key, source };
     fs::create_dir_all(path).map_err(failed)?;
+    if let Some((path, owner)) = foreign(path) {
+        return Err(Obstacle::Foreign { path, key, owner });
+    }
+    // Not refused: so Kubernetes makes an emptyDir, which nobody else can reach.
+    if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o002 != 0) {
+        tracing::warn!(directory = %path.display(), "every user of this host may write there: chmod o-w");
+    }
     let probe = path.join(format!(".write-test-{}", std::process::id()));
     match fs::File::create(&probe).and_then(|_| fs::remove_file(&probe)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
@@ -45,6 +59,20 @@ pub fn writable_directory(path: &Path, key: &'static str) -> Result<(), Obstacle
         }
         made => made.map_err(failed),
     }
+}
+
+/// The first that is neither this user's nor root's, of a link to the directory, the directory, and what lies directly in it.
+fn foreign(directory: &Path) -> Option<(PathBuf, u32)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let own = rustix::process::geteuid().as_raw();
+    // Without a slash at its end, which would follow a link.
+    let itself = [directory.components().collect(), directory.join(".")];
+    itself.into_iter().chain(entries).find_map(|path| {
+        // A FUSE mount of the last process answers nothing before this one serves it.
+        let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
+        let owner = statx(CWD, &path, flags, StatxFlags::UID).ok()?.stx_uid;
+        (owner != own && owner != 0).then_some((path, owner))
+    })
 }
 
 /// A directory that this process alone uses, until this is dropped.

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{Stream as Incoming, StreamExt, stream};
@@ -12,6 +12,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
+use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status};
@@ -20,12 +21,19 @@ use tower::{Service, service_fn};
 use crate::component::Component;
 use crate::identity::{Caller, Identity};
 use crate::join::Registrar;
+use crate::quotas::{Quota, Quotas};
 use crate::stream::Stream;
 
 /// How long somebody who connects may take to show who it is.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// How many may be at it at once.
 const HANDSHAKES: usize = 4096;
+/// Of one address; further ones are closed at once. Anybody can begin one, and an honest one takes milliseconds.
+const HANDSHAKES_PER_ADDRESS: usize = 128;
+/// Behind one address may be a whole rack; a daemon needs one or two.
+const CONNECTIONS_PER_ADDRESS: usize = 1024;
+/// RFC 9113, 3.4. Before it no ping of HTTP/2 finds out that a client is silent.
+const PREFACE_BYTES: usize = 24;
 /// What waits before the next accept when descriptors or memory ran out: others have to give them back.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -72,10 +80,14 @@ pub fn incoming_with_door(
     identity: Identity,
     registrar: Option<Arc<dyn Registrar>>,
 ) -> impl Incoming<Item = io::Result<Accepted>> {
-    let sockets = stream::unfold(listener, |listener| async {
+    let quotas = [HANDSHAKES_PER_ADDRESS, CONNECTIONS_PER_ADDRESS].map(Quotas::new);
+    let sockets = stream::unfold((listener, quotas), |(listener, quotas)| async {
         loop {
             match listener.accept().await {
-                Ok((socket, _)) => return Some((socket, listener)),
+                Ok((socket, from)) => match quotas.each_ref().map(|quotas| quotas.take(from.ip(), 1)) {
+                    [Some(turn), Some(place)] => return Some(((socket, turn, place), (listener, quotas))),
+                    _ => tracing::debug!(%from, "too many connections of this address; one more is refused"),
+                },
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -83,7 +95,7 @@ pub fn incoming_with_door(
             }
         }
     });
-    let greeted = sockets.map(move |socket| {
+    let greeted = sockets.map(move |(socket, turn, place)| {
         let (identity, registrar) = (identity.clone(), registrar.clone());
         async move {
             let address = socket.peer_addr().ok();
@@ -95,12 +107,15 @@ pub fn incoming_with_door(
             if let Err(error) = &accepted {
                 tracing::debug!(?address, %error, "somebody who connected is no member of the cluster");
             }
-            accepted
+            drop(turn);
+            accepted.map(|accepted| (accepted, place))
         }
     });
     greeted.buffer_unordered(HANDSHAKES).filter_map(async |accepted| {
-        let (stream, caller) = accepted.ok()??;
-        Some(Ok(Accepted { stream, caller }))
+        let (accepted, place) = accepted.ok()?;
+        let (stream, caller) = accepted?;
+        let preface = Some((PREFACE_BYTES, Box::pin(tokio::time::sleep(HANDSHAKE))));
+        Some(Ok(Accepted { stream, caller, preface, _place: place }))
     })
 }
 
@@ -122,6 +137,9 @@ pub fn only<T>(to: Component, request: &Request<T>) -> Result<(), Status> {
 pub struct Accepted {
     stream: Stream,
     caller: Caller,
+    /// The bytes of it that are still to come, and their time.
+    preface: Option<(usize, Pin<Box<Sleep>>)>,
+    _place: Quota,
 }
 
 impl Connected for Accepted {
@@ -138,7 +156,16 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let Some((left, time)) = &mut self.preface else { return read };
+        if read.is_pending() {
+            ready!(time.as_mut().poll(cx));
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        *left = left.saturating_sub(buf.filled().len() - before);
+        self.preface.take_if(|(left, _)| *left == 0);
+        read
     }
 }
 

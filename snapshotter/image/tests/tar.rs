@@ -160,6 +160,16 @@ fn extension_headers_apply_to_one_entry() {
     ]);
 }
 
+/// Who goes by the header's size, 0, takes the entries of the inner archive for those of the outer one.
+#[test]
+fn cve_2025_62518_an_archive_in_a_file_smuggles_no_entry() {
+    let inner = one(&Item::file("smuggled", "x"));
+    let size = long(b'x', &record(b"size", inner.len().to_string().as_bytes()));
+    let outer = [size, one(&Item::file("outer", "")), inner.clone(), one(&Item::file("next", "y"))].concat();
+    let whole = format!("outer {} {}", inner.len(), inner.escape_ascii());
+    assert_eq!(read(&outer).unwrap(), [whole.as_str(), "next 1 y"]);
+}
+
 /// A size that only the pax header knows.
 fn patched_size() -> Vec<u8> {
     let file = Item::file("f", "abc");

@@ -83,7 +83,7 @@ impl Peer {
         let listen = format!("observability.listen=[\"{metrics}\"]");
         let all: Vec<_> = settings.iter().chain([&listen]).map(String::as_str).collect();
         let running = Running::start(PEER.command(place.path(), &all));
-        let (client, address) = (connect(&place), address(&running, "transfer="));
+        let (client, address) = (connect(&place), running.address("transfer="));
         Self { running, client, address, metrics, settings, place }
     }
 
@@ -156,7 +156,7 @@ impl Scheduler {
     pub fn start() -> Self {
         // It keeps nothing on disk.
         let running = Running::start(SCHEDULER.command("/nonexistent".as_ref(), &["settle=0s"]));
-        Self { address: address(&running, "server="), running }
+        Self { address: running.address("server="), running }
     }
 }
 
@@ -201,11 +201,4 @@ pub async fn until(what: &str, is_there: impl Fn() -> bool) {
 
 fn connect(place: &TempDir) -> LocalClient {
     LocalClient::new(place.path().join("socket/peer.sock"))
-}
-
-/// The address that a daemon has logged in this field.
-fn address(running: &Running, field: &str) -> SocketAddr {
-    let mut words = running.said.iter().flat_map(|line| line.split_whitespace());
-    let address = words.find_map(|word| word.strip_prefix(field)?.parse().ok());
-    address.unwrap_or_else(|| panic!("{field} is not in {:#?}", running.said))
 }

@@ -8,7 +8,7 @@ mod callers;
 mod cluster;
 #[path = "../../swarm/layer.rs"]
 #[expect(dead_code, reason = "the swarm's tests need more kinds of layers")]
-mod layer;
+pub mod layer;
 mod liar;
 mod parents;
 mod registries;

@@ -54,7 +54,7 @@ const ROUTES: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn every_route_has_its_permission_and_refuses_all_others() {
+async fn cve_2025_59345_cve_2026_24124_every_route_has_its_permission_and_refuses_all_others() {
     let api = Api::new().await;
     let routes = routes(api.manager.clone());
     let listed: Vec<_> =

@@ -204,7 +204,7 @@ impl Origin {
     }
 
     /// Clients that reach nothing that only this machine can reach.
-    fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
+    pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
         let made = self.strangers.get_or_init(|| {
             let proxies = Proxies::clone(&self.fetcher.transport.proxies);
             let proxies = Arc::new(proxies.within(Reach::guarded(self.config.hosts())));

@@ -40,7 +40,7 @@ fn turn(speaker: Speaker, answer: Answer) -> Option<Turn> {
         Answer::IgnoresRange => None,
         // tls::https_is_not_left_for_http
         Answer::RedirectDowngrade | Answer::UnsafeRealm => None,
-        // blobs::nobody_there, blobs::stalls, tls::certificates_and_schemes
+        // blobs::nobody_there, blobs::stalls, tls::cve_2025_59347_certificates_and_schemes
         Answer::Unreachable | Answer::Silent | Answer::Tls => None,
     }
 }

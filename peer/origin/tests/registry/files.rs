@@ -302,7 +302,7 @@ async fn redirects_that_are_not_followed() {
 }
 
 #[tokio::test]
-async fn a_strangers_url_reaches_nothing_of_this_machine_but_what_is_named() {
+async fn cve_2025_59346_a_strangers_url_reaches_nothing_of_this_machine_but_what_is_named() {
     let inner = Server::start(file).await;
     let to = inner.url("/file");
     let named =

@@ -85,7 +85,7 @@ pub async fn terminate_for(
 }
 
 #[tokio::test]
-async fn certificates_and_schemes() {
+async fn cve_2025_59347_certificates_and_schemes() {
     let dir = TempDir::new().unwrap();
     make_certificate(dir.path());
     let ca = Some(dir.path().join("cert.pem"));

@@ -65,7 +65,7 @@ mod tests {
 
     /// The example of RFC 7617, section 2.
     #[test]
-    fn only_the_whole_login_opens_and_only_as_basic() {
+    fn cve_2025_59350_only_the_whole_login_opens_and_only_as_basic() {
         let login = d7y_chassis::Secret::new("Aladdin:open sesame");
         let gate = Gate::new(&ProxyConfig { login, ..ProxyConfig::default() }, Instant::now());
         let basic = |login: &str| format!("Basic {}", BASE64_STANDARD.encode(login));

@@ -11,7 +11,7 @@ on_both_wires!(
     a_connection_begins_with_a_hello,
     a_client_of_another_version_is_told_this_one,
     connections_over_the_limit_are_closed_and_room_comes_back,
-    parents_that_break_the_rules_are_left,
+    cve_2025_59351_parents_that_break_the_rules_are_left,
     openings_that_break_the_rules_are_left,
     greetings_that_fail_say_why,
     a_pack_that_is_bound_again_is_announced_once,
@@ -168,7 +168,7 @@ async fn parent(over: Over, script: Vec<u8>) -> Endpoint {
     address
 }
 
-async fn parents_that_break_the_rules_are_left(over: Over) {
+async fn cve_2025_59351_parents_that_break_the_rules_are_left(over: Over) {
     let bits = |bytes: usize| raw::message(HOLDING, 0, [0, 0], &vec![1; bytes]);
     let cases: &[(&str, Vec<u8>)] = &[
         ("noise", b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()),

@@ -49,7 +49,7 @@ async fn start(setting: &Setting, name: &str, parent: &str) -> std::path::PathBu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forged_diff_id_keeps_no_other_image_from_its_layer() {
+async fn cve_2026_50195_a_forged_diff_id_keeps_no_other_image_from_its_layer() {
     for (attacker, driver, restart) in [
         (Attacker::Late, "erofs", false),
         (Attacker::Late, "fuse", true),

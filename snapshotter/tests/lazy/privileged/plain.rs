@@ -117,3 +117,16 @@ async fn without_a_peer_what_is_not_mounted_fails_soon_and_says_why() {
     assert!(refused.message().contains("d7y-peer does not run"), "{refused}");
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 }
+
+/// A runtime that is given no mount, or a directory of the host, may take the host's disk for the container's.
+#[tokio::test(flavor = "multi_thread")]
+async fn cve_2026_24054_an_image_without_layers_is_an_empty_directory_of_its_own() {
+    let setting = Setting::new("auto", &[]).await;
+    let container = setting.containerd.prepare("c1", "", &[]).await.unwrap();
+    let view = setting.containerd.view("v1", "").await.unwrap();
+    assert_ne!(container[0].source, view[0].source);
+    for (name, mounts) in [("c1", container), ("v1", view)] {
+        assert!(Path::new(&mounts[0].source).starts_with(setting.node.path()), "{mounts:?}");
+        assert_eq!(fs::read_dir(setting.node.mount(name, &mounts)).unwrap().count(), 0);
+    }
+}

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_makes_nothing_but_whole_files_below_its_directory() {
+    fn cve_2026_33056_an_archive_makes_nothing_but_whole_files_below_its_directory() {
         for (name, kind, bytes, expected) in [
             ("a/b", EntryType::Regular, 3, None),
             ("../b", EntryType::Regular, 3, Some("below the output directory")),
