@@ -71,6 +71,7 @@ pub struct Config {
     pub hub: HubConfig,
     pub s3: S3Config,
     pub index_trust: IndexTrustConfig,
+    pub access: AccessConfig,
     pub fetch: FetchConfig,
     pub rates: RatesConfig,
 }
@@ -185,6 +186,23 @@ impl Default for IndexTrustConfig {
         let (signing_key, public_keys, files, published_at) = Default::default();
         Self { signing_key, signing_key_file: "/etc/d7y/index.key".into(), public_keys, files, published_at }
     }
+}
+
+#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct AccessConfig {
+    /// The peers that this one gives private layers and blobs: those that have `proven` that they can read them at the registry, or all
+    /// `members` of the cluster. Where only the seeds have a login, set `members` on all peers.
+    pub private_content: PrivateContent,
+}
+
+/// The peers that are given private content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PrivateContent {
+    #[default]
+    Proven,
+    Members,
 }
 
 /// Whose word is taken for files. Layers are mounted on the word of listed keys only.

@@ -358,6 +358,7 @@ fn engine_config(config: &Config) -> EngineConfig {
         background: config.fetch.background || seed,
         origin_fallback_after: config.fetch.origin_fallback_after.get(),
         zstd_level: config.fetch.zstd_level,
+        private_content: config.access.private_content,
     }
 }
 

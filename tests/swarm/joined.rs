@@ -16,6 +16,8 @@ use d7y_proto::manager::hosts_client::HostsClient;
 use d7y_proto::manager::revoke_request::What;
 use d7y_proto::manager::{Kind, RevokeRequest, TokenRequest};
 use d7y_proto::scheduler as wire;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -356,18 +358,33 @@ async fn a_host_is_heard_under_its_own_name_alone() {
         let answer = member(to(site.grpc(), &me, Component::Manager).await, name, Kind::Seed).await;
         assert_eq!(answer.err().map(|status| status.code()), expected);
         assert_eq!(is_greeted(&seed, &me, name).await, is_heard);
+        assert_eq!(is_believed(&site.identity("seed", &[Component::Peer]), &me, name).await, is_heard);
     }
 }
 
-/// With a Hello of the piece protocol under any name.
+/// A Hello of the piece protocol under any name.
+fn hello(name: &str) -> Vec<u8> {
+    [&[1, 0, 3, name.len() as u32].map(u32::to_le_bytes).concat(), name.as_bytes()].concat()
+}
+
 async fn is_greeted(peer: &Peer, me: &Identity, name: &str) -> bool {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let dial = || tokio::net::TcpStream::connect(peer.running.transfer);
+    let dial = || TcpStream::connect(peer.running.transfer);
     let mut stream = me.connect(Component::Peer, dial).await.unwrap();
-    let header = [1, 0, 3, name.len() as u32].map(u32::to_le_bytes).concat();
-    stream.write_all(&[&header, name.as_bytes()].concat()).await.unwrap();
+    stream.write_all(&hello(name)).await.unwrap();
     stream.flush().await.unwrap();
     stream.read_u8().await.is_ok()
+}
+
+/// By a client that has dialled it.
+async fn is_believed(client: &Identity, me: &Identity, name: &str) -> bool {
+    let listener = TcpListener::bind(any()).await.unwrap();
+    let answering = async {
+        let mut stream = me.accept(listener.accept().await.unwrap().0).await.unwrap().0;
+        stream.write_all(&hello(name)).await.unwrap();
+        stream.flush().await.unwrap();
+        stream
+    };
+    tokio::join!(d7y_transfer::identify(listener.local_addr().unwrap(), client, SOON), answering).0.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]

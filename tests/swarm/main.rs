@@ -26,6 +26,7 @@ mod scrub;
 mod seeds;
 mod seekable;
 mod sick;
+mod tickets;
 mod traced;
 mod upgrade;
 

@@ -13,11 +13,11 @@ use crate::rig::{Cluster, Peer};
 
 const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 /// robot:hunter2
-const LOGIN: &str = "Authorization: Basic cm9ib3Q6aHVudGVyMg==";
+pub const LOGIN: &str = "Authorization: Basic cm9ib3Q6aHVudGVyMg==";
 
-struct Answer {
+pub struct Answer {
     head: String,
-    body: Vec<u8>,
+    pub body: Vec<u8>,
 }
 
 impl Answer {
@@ -27,7 +27,7 @@ impl Answer {
 }
 
 impl Peer {
-    async fn ask(&self, method: &str, path: &str, headers: &[&str]) -> Answer {
+    pub async fn ask(&self, method: &str, path: &str, headers: &[&str]) -> Answer {
         let mut socket = TcpStream::connect(self.running.mirror.unwrap()).await.unwrap();
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let request = format!("{method} {path} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n{headers}\r\n");
@@ -40,7 +40,7 @@ impl Peer {
     }
 }
 
-fn mirrored(registry: &FakeRegistry) -> impl Fn(&mut Config) {
+pub fn mirrored(registry: &FakeRegistry) -> impl Fn(&mut Config) {
     let host = registry.host();
     move |config| {
         config.mirror.listen = Some(([127, 0, 0, 1], 0).into());
@@ -49,11 +49,11 @@ fn mirrored(registry: &FakeRegistry) -> impl Fn(&mut Config) {
     }
 }
 
-fn path(blob: &LayerRef) -> String {
+pub fn path(blob: &LayerRef) -> String {
     format!("/v2/{}/blobs/{}", blob.repository, blob.digest)
 }
 
-fn content(bytes: usize) -> Vec<u8> {
+pub fn content(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|at| (at / 5 + at * at / 1021) as u8).collect()
 }
 

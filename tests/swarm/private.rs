@@ -3,6 +3,7 @@
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use d7y_peer::{Config, Role};
 use d7y_proto::local::Reason;
+use d7y_transfer::Open;
 use d7y_types::LayerRef;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ use crate::layer::TestLayer;
 use crate::managed::{Site, image, layer_requests};
 use crate::rig::Cluster;
 use crate::scheduled::{Scheduler, any, join_with};
+use crate::tickets::Bob;
 use crate::{SOON, blob_requests, refused};
 
 const PASSWORD: &str = "hunter2";
@@ -49,13 +51,18 @@ async fn peers_open_a_private_image_with_a_token_and_read_it_once() {
     }
     let served = registry.seen().into_iter().filter(|seen| seen.authorization.is_some()).count();
     assert!(served > 0);
-    let refused_or_served = layer_requests(&registry, &layers);
+    // For each layer the seed asks as anybody, and seed and node ask for two parts; the node may be challenged for each.
+    let parts = registry.seen().into_iter().filter_map(|seen| seen.range).collect::<Vec<_>>();
+    assert!(parts.len() <= 7 * layers.len() && parts.iter().all(|part| !part.ends_with('-')), "{parts:?}");
+    let refused_or_served = layer_requests(&registry, &layers) - parts.len();
     assert!(
         refused_or_served <= 4,
         "one reader: a challenge and an answer for each layer, {refused_or_served}"
     );
+    assert_eq!(one.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
     for (reference, layer) in &layers {
         one.assert_reads(reference, layer).await;
+        assert!(!Bob::called("bob").gets_by_open(&one, &Open::new(reference), None).await);
     }
     drop(seed);
 }

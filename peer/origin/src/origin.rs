@@ -154,6 +154,23 @@ impl Origin {
     /// # Errors
     /// As [`Self::open_blob`].
     pub async fn read_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
+        self.read_part_of(layer, part, None).await
+    }
+
+    /// The same, where the registry says that the blob is as long as `layer` has it.
+    ///
+    /// # Errors
+    /// As [`Self::open_blob`].
+    pub async fn read_sized_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
+        self.read_part_of(layer, part, Some(layer.size)).await
+    }
+
+    async fn read_part_of(
+        &self,
+        layer: &LayerRef,
+        part: ByteRange,
+        total: Option<u64>,
+    ) -> Result<Vec<u8>, OriginError> {
         let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         loop {
             let (endpoint, patience) = route.next().await?;
@@ -161,7 +178,9 @@ impl Origin {
             let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(part) };
             let read = match self.fetcher.get(target, blob, patience).await {
                 Ok(reply) => {
-                    let given = content_range(&reply.headers).map(|range| (range.first, range.last));
+                    let given = content_range(&reply.headers)
+                        .filter(|range| total.is_none() || range.total == total)
+                        .map(|range| (range.first, range.last));
                     let is_part = given == Some((part.offset, part.end().saturating_sub(1)))
                         || (reply.status == StatusCode::OK && part == ByteRange::new(0, layer.size));
                     let (host, fault) = (reply.host.clone(), ProtocolFault::IgnoresRange);

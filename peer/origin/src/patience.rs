@@ -43,6 +43,11 @@ impl Patience {
         }
     }
 
+    /// The longest that an answer to this read may keep it, and others, away.
+    pub fn max_retry_after(&self) -> Duration {
+        self.retry.max_retry_after
+    }
+
     /// Runs `work` for at most `limit` and for at most what is left of the time without progress.
     pub async fn run<T>(
         &mut self,

@@ -44,6 +44,8 @@ pub(crate) struct Endpoint {
     /// Sent with each request to it.
     pub headers: HeaderMap,
     pub capabilities: Capabilities,
+    /// True when `client` shows a certificate of this host.
+    pub has_identity: bool,
 }
 
 impl Endpoint {
@@ -205,8 +207,9 @@ impl Registries {
         let own = self.endpoint(name, None)?;
         let (client, ca_file) = (client.clone(), host.ca.first().cloned());
         let (prefix, headers, capabilities) = (host.prefix(), host.headers.clone(), host.capabilities);
+        let has_identity = !host.client.is_empty();
         let Some(url) = &host.url else {
-            return Some(Endpoint { client, ca_file, prefix, headers, capabilities, ..own });
+            return Some(Endpoint { client, ca_file, prefix, headers, capabilities, has_identity, ..own });
         };
         let mut base = url.clone();
         if name == HUB && base.host_str() == Some(HUB) {
@@ -219,7 +222,7 @@ impl Registries {
             true => (own.name, None),
             false => (host_and_port(&base), Some(name.to_owned())),
         };
-        Some(Endpoint { name, base, mirror_of, client, ca_file, prefix, headers, capabilities })
+        Some(Endpoint { name, base, mirror_of, client, ca_file, prefix, headers, capabilities, has_identity })
     }
 
     fn endpoint(&self, name: &str, mirror_of: Option<&str>) -> Option<Endpoint> {
@@ -240,6 +243,7 @@ impl Registries {
             prefix: "/v2".to_owned(),
             headers: HeaderMap::new(),
             capabilities: Capabilities::default(),
+            has_identity: false,
         })
     }
 }

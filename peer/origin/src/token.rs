@@ -20,6 +20,7 @@ use crate::challenge::{Bearer, Challenge};
 use crate::credentials::{CredentialStore, Credentials, Login};
 use crate::error::{Detail, OriginError, ProtocolFault, Wait};
 use crate::grant::{PullAccess, PullToken};
+use crate::logged_in::LoggedIn;
 use crate::patience::Patience;
 use crate::refusal::refusal;
 use crate::registry::Endpoint;
@@ -88,6 +89,7 @@ pub(crate) struct Tokens {
     logins: Mutex<LruCache<Key, Credentials>>,
     /// True when these tokens are a visitor's, who is given nothing that is configured here for the registries.
     are_a_visitors: bool,
+    pub logged_in: LoggedIn,
 }
 
 /// The endpoint and the repository that a token is for.
@@ -107,6 +109,7 @@ impl Tokens {
             granted,
             logins: Mutex::new(LruCache::new(MAX_TOKENS)),
             are_a_visitors: false,
+            logged_in: LoggedIn::default(),
         }
     }
 
@@ -143,11 +146,15 @@ impl Tokens {
             return Ok(latest);
         }
         if let Some(granted) = self.granted(target).filter(|granted| Some(granted) != rejected) {
+            self.logged_in.note(target.repository);
             slot.keep(challenge, None, &Ok(granted.clone()));
             return Ok(granted);
         }
         let credentials = self.credentials(target).await?;
         slot.check(&credentials)?;
+        if credentials.is_some() {
+            self.logged_in.note(target.repository);
+        }
         let outcome = self.dance(target, challenge, credentials.clone(), patience).await;
         slot.keep(challenge, credentials, &outcome);
         outcome

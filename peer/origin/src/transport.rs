@@ -111,7 +111,9 @@ impl Transport {
             self.head(&host, &ask, patience).await?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();
         if let Some(pause) = pause(head.status, &head.headers) {
-            host.pause_until(Instant::now() + pause.min(self.max_retry_after));
+            host.pause_until(
+                Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()),
+            );
         }
         let idle = self.timeouts.idle;
         let body = Body {

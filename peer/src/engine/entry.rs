@@ -14,6 +14,8 @@ use d7y_types::FailureCode;
 use d7y_types::{Content, Role, Sha256Digest};
 use tokio::sync::{Semaphore, watch};
 
+use crate::config::PrivateContent;
+use crate::engine::access::Access;
 use crate::engine::cluster::Cluster;
 use crate::engine::content::OriginReads;
 use crate::engine::content::ranges::Ranges;
@@ -40,6 +42,7 @@ pub struct EngineConfig {
     pub background: bool,
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
+    pub private_content: PrivateContent,
 }
 
 impl EngineConfig {
@@ -68,6 +71,7 @@ pub struct Engine {
     pub slots: ReadSlots,
     pub names: Arc<Names>,
     pub shown: Shown,
+    pub access: Arc<Access>,
     pub engaged: Arc<Engaged>,
     pub rates: Arc<Rates>,
 }
@@ -93,7 +97,14 @@ impl Engine {
             parts;
         let (haves, engaged): (Arc<Haves>, Arc<Engaged>) = Default::default();
         let names = Arc::new(Names::new());
-        let ranges = Ranges { origin, names: names.clone(), metrics: metrics.clone(), rates: rates.clone() };
+        let access = Arc::new(Access::new(origin.clone(), store.clone(), config.private_content));
+        let ranges = Ranges {
+            origin,
+            names: names.clone(),
+            metrics: metrics.clone(),
+            rates: rates.clone(),
+            with_metadata: Arc::default(),
+        };
         let ((fetcher, inbox), known_seeds) = (fetch::channel(), seeds.subscribe());
         let context = FetchContext {
             download: rates.download.clone(),
@@ -118,6 +129,7 @@ impl Engine {
             background: config.background,
             decoding: Decoding::default(),
             fetcher: fetcher.clone(),
+            access: access.clone(),
         };
         let rechecker = Rechecker {
             store: store.clone(),
@@ -145,6 +157,7 @@ impl Engine {
             slots: ReadSlots::default(),
             names,
             shown: Shown::new(),
+            access,
             engaged,
             rates,
         };

@@ -9,17 +9,19 @@ use d7y_image::TrustError;
 use d7y_peer_core::policy::LONGEST_CHAIN;
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
-use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
+use d7y_transfer::{AccessKey, ClientError, Grant, Open, OpenStream, Opened};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use crate::engine::access::Access;
 use crate::engine::clock;
 use crate::engine::decoding::Decoding;
 use crate::engine::failure::{OpenFailure, chain};
 use crate::engine::fetch::Fetcher;
 use crate::engine::metrics::{Metrics, Source};
 use crate::engine::openings::{Reporter, WORKING_EVERY};
+use crate::engine::progress::Provenance;
 use crate::engine::rates::Rates;
 use crate::engine::seeds::SeedBook;
 use crate::engine::staged::Staged;
@@ -54,6 +56,27 @@ pub struct Upstream {
     pub background: bool,
     pub decoding: Decoding,
     pub fetcher: Fetcher,
+    pub access: Arc<Access>,
+}
+
+/// The proofs with which a task is opened at a parent.
+#[derive(Clone)]
+pub struct Rights {
+    pub key: Option<AccessKey>,
+    pub grant: Option<Grant>,
+}
+
+/// The end of an opening at a parent that has not given the task.
+#[derive(Debug)]
+pub enum NotReceived {
+    TicketWanted,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for NotReceived {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
 }
 
 /// The reason why a peer that was asked does not go back to source for a layer.
@@ -80,9 +103,9 @@ impl Upstream {
         &self,
         parent: &Parent,
         content: &Content,
-        grant: Option<Grant>,
+        Rights { key, grant }: Rights,
         reporter: &Reporter,
-    ) -> Result<Arc<Layer>, Refusal> {
+    ) -> Result<Arc<Layer>, NotReceived> {
         // Of a file some pieces may be here.
         let begun = match content.is_verbatim() {
             true => Some(self.stage(parent, content, reporter).await?),
@@ -90,13 +113,14 @@ impl Upstream {
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
         let open = Open { from, grant, relay: self.relay(content), ..Open::new(content) };
-        let connected = OpenStream::connect(&*parent.address, &self.identity, &open, CONNECT_TIMEOUT).await;
+        let connected =
+            OpenStream::connect_with(&*parent.address, &self.identity, &open, key, CONNECT_TIMEOUT).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
         self.tell(content.task(), Headway::Reached).await;
         let id = stream.peer_id().clone();
         self.seeds.heard(&parent.address, &id);
         if id == *self.identity.name() {
-            return Err(gives_up("it is this very peer under another address"));
+            return Err(gives_up("it is this very peer under another address").into());
         }
         reporter.follows([id.to_string()]);
         let mut staged = match begun {
@@ -104,6 +128,13 @@ impl Upstream {
             None => self.stage(parent, content, reporter).await?,
         };
         let (from_relay, staging) = (staged.of_relay(), staged.staging.clone());
+        // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
+        let is_free = key.is_none() && stream.asks_for_tickets();
+        reporter.came(|| match key {
+            _ if is_free && staging.is_empty() => Provenance::Free,
+            Some(_) if stream.asks_for_tickets() => Provenance::Registry(content.clone()),
+            _ => Provenance::Unknown(content.clone()),
+        });
         let (name, named) = oneshot::channel();
         let enough = CancellationToken::new();
         let followed = async {
@@ -112,8 +143,22 @@ impl Upstream {
             enough.cancel();
             sealed
         };
-        let (sealed, ()) = tokio::join!(followed, self.take_pieces(content, named, from_relay, &enough));
-        self.take(parent, content, staging, sealed?).await
+        let (sealed, ()) = tokio::join!(followed, self.take_pieces(named, from_relay, key, &enough));
+        let sealed = sealed?;
+        let ready = self.take(parent, content, staging, sealed.clone()).await?;
+        if is_free && content.is_blob() {
+            self.note_free(&ready, sealed).await;
+        }
+        Ok(ready)
+    }
+
+    /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
+    async fn note_free(&self, ready: &Arc<Layer>, sealed: Bytes) {
+        let layer = ready.clone();
+        let is_same = tokio::task::spawn_blocking(move || layer.has_index(&sealed));
+        if is_same.await.unwrap_or(false) {
+            self.access.mark_public(ready).await;
+        }
     }
 
     /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked: it is rate-limited,
@@ -135,14 +180,14 @@ impl Upstream {
         mut following: Following<'_>,
         stream: &mut OpenStream,
         staged: &mut Staged,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, NotReceived> {
         let Following { task, reporter, relay, told } = &mut following;
         let id = stream.peer_id().clone();
         loop {
             let said = stream.next(IDLE_TIMEOUT).await;
             match said.map_err(|error| Refusal::Broken(unreachable(error)))? {
                 Opened::Staged { .. } if relay.is_none() => {
-                    return Err(gives_up("it sends pieces that another peer was to send"));
+                    return Err(gives_up("it sends pieces that another peer was to send").into());
                 }
                 Opened::Staged { number, record, frame } => {
                     self.rates.download.pay(frame.len()).await;
@@ -161,26 +206,27 @@ impl Upstream {
                     reporter.working();
                 }
                 Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
-                    return Err(gives_up("too many peers wait for each other one behind the other"));
+                    return Err(gives_up("too many peers wait for each other one behind the other").into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
                 Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal).await,
                 Opened::Index(sealed) => return Ok(sealed),
                 // Another peer's pieces begin with the first.
                 Opened::PiecesAt(_) if !staged.staging.is_empty() => {
-                    return Err(gives_up("it names another peer for pieces of which it has sent some"));
+                    return Err(gives_up("it names another peer for pieces of which it has sent some").into());
                 }
                 Opened::PiecesAt(address) => {
                     // Whoever takes them has ended when it does not listen any more.
                     let _ = relay.take().map(|relay| relay.send(address));
                 }
                 Opened::Elsewhere(address) => {
-                    return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }));
+                    return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
                 }
                 Opened::Failed { code, message } => {
                     self.tell(*task, Headway::Declined(message.clone())).await;
-                    return Err(Refusal::Failed(OpenFailure::new(code, message)));
+                    return Err(Refusal::Failed(OpenFailure::new(code, message)).into());
                 }
+                Opened::TicketWanted => return Err(NotReceived::TicketWanted),
             }
         }
     }
@@ -194,14 +240,14 @@ impl Upstream {
     /// but them.
     async fn take_pieces(
         &self,
-        content: &Content,
         named: oneshot::Receiver<String>,
         mut staged: Staged,
+        key: Option<AccessKey>,
         enough: &CancellationToken,
     ) {
         let Some(Ok(relay)) = enough.run_until_cancelled(named).await else { return };
-        let open = Open::new(content);
-        let connecting = OpenStream::connect(&*relay, &self.identity, &open, CONNECT_TIMEOUT);
+        let open = Open::new(staged.staging.reference());
+        let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, CONNECT_TIMEOUT);
         let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
         while let Some(Ok(said)) = enough.run_until_cancelled(stream.next(IDLE_TIMEOUT)).await {
             let goes_on = match said {
@@ -209,7 +255,9 @@ impl Upstream {
                     self.rates.download.pay(frame.len()).await;
                     staged.push(number, &record, frame).await.is_ok() && !staged.is_full()
                 }
-                Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) => false,
+                Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
+                    false
+                }
                 _ => true,
             };
             if !goes_on {
@@ -275,7 +323,7 @@ impl Upstream {
         loop {
             match stream.next(IDLE_TIMEOUT).await {
                 Ok(Opened::Index(_)) => return true,
-                Ok(Opened::Failed { .. }) | Err(_) => return false,
+                Ok(Opened::Failed { .. } | Opened::TicketWanted) | Err(_) => return false,
                 Ok(_) => {}
             }
         }
@@ -285,8 +333,15 @@ impl Upstream {
     /// damaged.
     pub async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
         let open = Open::new(layer.reference());
-        let stream = OpenStream::connect(from, &self.identity, &open, CONNECT_TIMEOUT);
-        let sealed = match stream.await.map_err(unreachable)?.next(IDLE_TIMEOUT).await.map_err(unreachable)? {
+        let ask = async |key| {
+            let stream = OpenStream::connect_with(from, &self.identity, &open, key, CONNECT_TIMEOUT);
+            stream.await.map_err(unreachable)?.next(IDLE_TIMEOUT).await.map_err(unreachable)
+        };
+        let answer = match ask(None).await? {
+            Opened::TicketWanted => ask(Some(self.access.key_by(layer.reference()).await?)).await?,
+            answer => answer,
+        };
+        let sealed = match answer {
             Opened::Index(sealed) => sealed,
             Opened::Failed { code, message } => return Err(OpenFailure::new(code, message)),
             _ => {

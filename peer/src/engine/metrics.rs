@@ -115,6 +115,7 @@ pub struct Metrics {
     pub origin_refills: Counter,
     pub bad_replies: Counter,
     pub lease_handovers: Counter,
+    pub refused_tickets: Counter,
     pub origin_requests: Family<ByHost, Counter>,
     pub origin_bytes: Family<ByHost, Counter>,
     pub waiting_reads: Gauge,
@@ -146,6 +147,11 @@ impl Metrics {
             &m.received_chunks,
         );
         registry.register("uploaded_bytes", "Bytes of frames sent to other peers", m.uploaded_bytes.clone());
+        registry.register(
+            "refused_tickets",
+            "Requests of other peers for a private layer that were refused: an Open with a wrong ticket, or any for pieces without a right one",
+            m.refused_tickets.clone(),
+        );
         registry.register_family("rejected_chunks", "Chunks that failed their digest", &m.rejected_chunks);
         registry.register(
             "hedged_chunks",

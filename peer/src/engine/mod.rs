@@ -4,6 +4,8 @@
 //! reads an origin, `follow` another peer that does, `back_to_source` runs the errands for pieces that nobody holds, `dedup` and
 //! `recheck` find those that are here, and `cluster` has the words for the scheduler.
 
+mod access;
+mod answers;
 mod back_to_source;
 pub mod bring;
 pub mod clock;

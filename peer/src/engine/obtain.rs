@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use d7y_chassis::tasks::OnEnd;
 use d7y_peer_core::policy::{INTAKE_EVERY, ROOM_LOOK_BYTES};
 use d7y_peer_core::{Headway, Order, Parent, Refusal};
 use d7y_proto::scheduler::inventory::State;
@@ -12,7 +13,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
-use crate::engine::follow::gives_up;
+use crate::engine::follow::{NotReceived, Rights, gives_up};
 use crate::engine::metrics::opened;
 use crate::engine::openings::Reporter;
 use crate::engine::shown;
@@ -69,17 +70,8 @@ impl Engine {
         reporter: &Reporter,
         orders: &mut mpsc::Receiver<Order>,
     ) -> Result<Arc<Layer>, Refusal> {
-        let asking = async {
-            let received = self.upstream.receive(parent, content, None, reporter).await;
-            if let Err(Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. })) = &received
-                && let Some(grant) = self.grant_for(parent, content).await
-            {
-                return self.upstream.receive(parent, content, Some(grant), reporter).await;
-            }
-            received
-        };
         let received = tokio::select! {
-            received = asking => received,
+            received = self.receive_with_rights(parent, content, reporter) => received,
             // While a parent is asked there is no other order than to leave it.
             _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the layer gets nowhere")),
         };
@@ -91,6 +83,49 @@ impl Engine {
             }
         }
         received
+    }
+
+    /// Asks a parent once more with a ticket when it wants one, and with a token when it lacks a login.
+    async fn receive_with_rights(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let mut rights = Rights { key: self.access.known_key(content), grant: None };
+        loop {
+            match self.upstream.receive(parent, content, rights.clone(), reporter).await {
+                Ok(ready) => return Ok(ready),
+                Err(NotReceived::TicketWanted) if rights.key.is_none() => {
+                    let key = reporter.while_working(self.access.key_by(content)).await;
+                    rights.key = Some(key.map_err(Refusal::Failed)?);
+                }
+                Err(NotReceived::TicketWanted) => {
+                    self.access.forget_key(content);
+                    let problem = "the parent has another blob than this peer's registry";
+                    return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
+                }
+                Err(NotReceived::Refused(
+                    refusal @ Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. }),
+                )) if rights.grant.is_none() => {
+                    rights.grant = Some(self.grant_for(parent, content).await.ok_or(refusal)?);
+                }
+                Err(NotReceived::Refused(refusal)) => return Err(refusal),
+            }
+        }
+    }
+
+    /// Notes that a task which was read from its origin is public, where it is. A seed asks now: the registry may be away when a node comes.
+    async fn note_access(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
+        if self.access.was_anonymous(name) {
+            self.access.mark_public(ready).await;
+        } else if self.config.seed && self.access.asks_for_tickets {
+            let (access, ready) = (self.access.clone(), ready.clone());
+            self.tasks.spawn("ask whether a layer is public", OnEnd::Expected, async move {
+                access.is_public(&ready).await;
+                Ok::<_, std::convert::Infallible>(())
+            });
+        }
     }
 
     async fn read_origin(
@@ -124,6 +159,7 @@ impl Engine {
             match reporter.while_working(work).await {
                 Ok(ready) => {
                     self.metrics.opened(opened::INGESTED);
+                    self.note_access(&ready, &name.content).await;
                     // Whoever was to read its metadata may not be able to read its data either.
                     if ready.has_spans() && !is_shared {
                         self.dedup.look(&ready).await;

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::failure::OpenFailure;
-pub use crate::engine::progress::{Outcome, Progress, Supply, Taken, WORKING_EVERY};
+pub use crate::engine::progress::{Outcome, Progress, Provenance, Supply, Taken, WORKING_EVERY};
 pub use crate::engine::reporter::Reporter;
 use crate::engine::shares::{Share, Shares};
 use crate::engine::shown;

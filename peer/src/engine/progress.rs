@@ -8,6 +8,7 @@ use std::time::Duration;
 use d7y_image::Seal;
 use d7y_peer_core::Relay;
 use d7y_store::{Layer, Staging};
+use d7y_types::Content;
 use parking_lot::Mutex;
 
 use crate::engine::failure::OpenFailure;
@@ -32,6 +33,8 @@ pub struct Progress {
     /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
+    /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
+    pub provenance: Option<Arc<Provenance>>,
     /// The place of the one follower that is sent the chunks of a layer as they are staged.
     pub ahead: Ahead,
     /// The same of those who pass them on: who stands first in their line.
@@ -47,6 +50,17 @@ pub struct Progress {
     /// The number of refusals by peers that read the origin for others, and the text of the last one.
     pub refused: (u32, Arc<str>),
     pub outcome: Option<Outcome>,
+}
+
+/// The way by which staged pieces have come, which decides who is given them.
+#[derive(Debug)]
+pub enum Provenance {
+    /// Without a ticket, from a peer that asks for tickets.
+    Free,
+    /// From the registry of this name, or for a ticket that was made of its answer.
+    Registry(Content),
+    /// Under this name, from a peer that asks for no tickets, or in part from an earlier attempt.
+    Unknown(Content),
 }
 
 /// One peer at a time gets a layer's chunks before there is an index: the others could use none of them, all would be sent the same, and

@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::meter::Meter;
-use crate::engine::progress::{Outcome, Progress, WORKING_EVERY};
+use crate::engine::progress::{Outcome, Progress, Provenance, WORKING_EVERY};
 
 /// The writing end of an opening's progress.
 #[derive(Debug, Clone)]
@@ -86,7 +86,16 @@ impl Reporter {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
-            (progress.seals, progress.is_full) = Default::default();
+            (progress.seals, progress.is_full, progress.provenance) = Default::default();
+        });
+    }
+
+    /// Says how the staged chunks have come, unless that was said since [`Self::staging`].
+    pub fn came(&self, provenance: impl FnOnce() -> Provenance) {
+        self.progress.send_if_modified(|progress| {
+            let is_new = progress.provenance.is_none();
+            progress.provenance.get_or_insert_with(|| Arc::new(provenance()));
+            is_new
         });
     }
 

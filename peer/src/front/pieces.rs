@@ -10,13 +10,15 @@ use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_store::{FrameLocation, Layer, Staging};
 use d7y_transfer::{
-    Asker as Client, Feed, Feeder, Holding, Open, Opening, Provider, Purpose, Region, Served,
+    AccessKey, Asker as Client, Channel, Feed, Feeder, Holding, Open, Opening, Provider, Purpose, Region,
+    Served, Ticket,
 };
 use d7y_types::{Content, Lane, PackId, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::pass::Pass;
 use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
 use crate::engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
@@ -53,11 +55,11 @@ impl Provider for Uploads {
                 engine.take_grant(&open.content, grant);
             }
             let plea = Plea { asker: asker.peer_id.clone(), first: open.first_wanted() };
+            let pass = Pass::new(&engine, &open, asker.channel);
             let last = match open_within_share(&engine, &open.content, asker.address).await {
                 Ok(openings::Open::Ready(ready)) => match open.purpose {
                     Purpose::Index => {
-                        send_small(&ready, &send, open.from, open.relay.as_deref()).await;
-                        index_of(ready).await
+                        Follower::new(&open, asker.peer_id, pass, &send, closing).give(ready).await
                     }
                     Purpose::BackToSource => plea.answer(&engine, ready).await,
                 },
@@ -68,7 +70,7 @@ impl Provider for Uploads {
                 }
                 Ok(openings::Open::Following(progress)) => match relay_for(&open, &progress) {
                     Some(relay) => Opening::Elsewhere(relay.to_string()),
-                    None => Follower::new(&open, asker.peer_id, &send, closing).follow(progress).await,
+                    None => Follower::new(&open, asker.peer_id, pass, &send, closing).follow(progress).await,
                 },
                 Err(failure) => failed(failure),
             };
@@ -112,6 +114,21 @@ impl Provider for Uploads {
         }
     }
 
+    fn asks_for_tickets(&self) -> bool {
+        self.engine.access.asks_for_tickets
+    }
+
+    fn admits(&self, pack: PackId, ticket: Option<Ticket>, channel: Channel) -> bool {
+        if !self.asks_for_tickets() {
+            return true;
+        }
+        let Some(known) = self.known(pack) else { return false };
+        let is_right = |ticket| AccessKey(known.table_key()).has_made(ticket, pack.layer, channel);
+        let is_admitted = self.engine.access.is_known_public(&known) || ticket.is_some_and(is_right);
+        self.engine.metrics.refused_tickets.inc_by((!is_admitted).into());
+        is_admitted
+    }
+
     fn uploaded(&self, bytes: u64) {
         self.engine.metrics.uploaded_bytes.inc_by(bytes);
     }
@@ -147,6 +164,10 @@ async fn open_within_share(
     content: &Content,
     address: IpAddr,
 ) -> Result<openings::Open, OpenFailure> {
+    // It would need no ticket, and count as the place of the blob that it resembles.
+    if !content.is_blob() && !content.repository().is_empty() {
+        return Err(OpenFailure::new(FailureCode::NotFound, "it is not the name of a blob"));
+    }
     let task = content.task();
     let share = engine.openings.share_of(address);
     if share.is_none() && !engine.openings.is_running(task) && !engine.store.has(task) {
@@ -173,6 +194,7 @@ fn relay_for(open: &Open, progress: &watch::Receiver<Progress>) -> Option<Arc<st
 /// A peer that follows an opening here.
 struct Follower<'a> {
     asker: Arc<str>,
+    pass: Pass,
     send: &'a Feeder,
     /// Staged chunks that it has, or was sent.
     sent: u32,
@@ -198,9 +220,10 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(open: &Open, asker: Arc<str>, send: &'a Feeder, closing: CancellationToken) -> Self {
+    fn new(open: &Open, asker: Arc<str>, pass: Pass, send: &'a Feeder, closing: CancellationToken) -> Self {
         Self {
             asker,
+            pass,
             send,
             sent: open.from,
             sealed: 0,
@@ -223,10 +246,7 @@ impl<'a> Follower<'a> {
             let now = progress.borrow_and_update().clone();
             if let Some(outcome) = now.outcome {
                 return match outcome {
-                    Outcome::Ready(layer) => {
-                        send_small(&layer, self.send, self.sent, self.relay.as_deref()).await;
-                        index_of(layer).await
-                    }
+                    Outcome::Ready(layer) => self.give(layer).await,
                     Outcome::Failed(failure) => failed(failure),
                 };
             }
@@ -250,9 +270,14 @@ impl<'a> Follower<'a> {
                     return unavailable("the asker is gone");
                 }
             }
+            let pieces = now.provenance.as_ref().filter(|_| now.staging.is_some() && now.staged_chunks > 0);
+            let may_have = match self.pass.check_staged(pieces, &progress, self.send).await {
+                Ok(may_have) => may_have,
+                Err(refusal) => return refusal,
+            };
             // A piece that waited for credit here would keep signs of life and the index waiting, too.
             let has_room = self.send.has_room();
-            let passed_on = match has_room.then(|| self.next_staged(&now)).flatten() {
+            let passed_on = match (has_room && may_have).then(|| self.next_staged(&now)).flatten() {
                 Some(staged) => self.send.send(staged).await.is_ok(),
                 None => tokio::select! {
                     changed = progress.changed() => match changed {
@@ -269,6 +294,15 @@ impl<'a> Follower<'a> {
                 return unavailable("the asker is gone");
             }
         }
+    }
+
+    /// The last word on a task that is here.
+    async fn give(self, layer: Arc<Layer>) -> Opening {
+        if let Err(refusal) = self.pass.check_task(&layer, self.send).await {
+            return refusal;
+        }
+        send_small(&layer, self.send, self.sent, self.relay.as_deref()).await;
+        index_of(layer).await
     }
 
     fn next_staged(&mut self, now: &Progress) -> Option<Opening> {
@@ -434,5 +468,6 @@ fn region(location: FrameLocation) -> Region {
     Region { file: location.file, offset: location.offset, length: location.length }
 }
 
+mod pass;
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ use crate::error::StoreError;
 use crate::form::{DEVICE, Form, PACK, clone_range};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
-use crate::table::Table;
+use crate::table::{Table, table_key};
 use crate::written::Written;
 
 mod recheck;
@@ -25,6 +25,7 @@ pub(crate) mod small;
 /// Chunks of one layer that may be written at once.
 const WRITERS: usize = 16;
 pub(crate) const RETAINED: &str = "retained";
+pub(crate) const PUBLIC: &str = "public";
 
 #[derive(Debug, Clone)]
 pub struct LayerPaths {
@@ -50,6 +51,8 @@ pub struct Layer {
     pack: Option<Form>,
     is_rechecked: AtomicBool,
     pub(crate) retained: AtomicBool,
+    pub(crate) public: AtomicBool,
+    pub(crate) table_key: [u8; 32],
     /// Of the index as it lay there at the opening.
     sealed_hash: blake3::Hash,
     /// True when the opening found its bits damaged; what the bits lost is among the claims.
@@ -86,6 +89,7 @@ impl Layer {
             bits_damaged,
             pack,
             retained: at(RETAINED).exists().into(),
+            public: at(PUBLIC).exists().into(),
             ..Self::new(reference, directory.to_owned(), index, &sealed, device)
         };
         let chunks = layer.chunks()?;
@@ -112,6 +116,8 @@ impl Layer {
             pack: None,
             is_rechecked: AtomicBool::new(false),
             retained: AtomicBool::new(false),
+            public: AtomicBool::new(false),
+            table_key: table_key(&index.chunks),
             has_spans: LayerIndex::has_spans(sealed),
             table: Table::new(index.chunks),
             kept: Kept::default(),
@@ -235,10 +241,15 @@ impl Layer {
         Ok(sealed)
     }
 
+    /// True when this is the very index that the task was opened with.
+    pub fn has_index(&self, sealed: &[u8]) -> bool {
+        blake3::hash(sealed) == self.sealed_hash
+    }
+
     /// True when this is an index of the same chunks, as somebody signed it.
     pub(crate) fn check_index(&self, sealed: &[u8]) -> Result<(), StoreError> {
         // Every follower is served one: taking it apart each time would cost more than sending it.
-        if blake3::hash(sealed) == self.sealed_hash {
+        if self.has_index(sealed) {
             return Ok(());
         }
         let index = open_unchanged(sealed)?;

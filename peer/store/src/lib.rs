@@ -31,6 +31,7 @@
 //! set bit vouches for is never punched or cut off again, nor written, except by [`Scrub`] with the bytes that should be
 //! there, and a layer goes only as a whole, by its name.
 
+mod access;
 mod bitmap;
 mod catalogue;
 mod chunks;

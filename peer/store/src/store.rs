@@ -85,7 +85,7 @@ pub struct Store {
     evicting: Mutex<()>,
     /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
     /// which readers need and which nobody holds while he waits for the disk.
-    naming: Mutex<()>,
+    pub(crate) naming: Mutex<()>,
     /// True when files of this file system can share blocks.
     clones: bool,
     pub(crate) reused_bytes: AtomicU64,

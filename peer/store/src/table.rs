@@ -76,6 +76,15 @@ pub(crate) fn prefix(chunk: &Chunk) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
+/// Another hash of the records than the one that names them.
+pub(crate) fn table_key(chunks: &[Chunk]) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new_derive_key("d7y 2026-12-26 key of a table");
+    for chunk in chunks {
+        hasher.update(&chunk.encode());
+    }
+    hasher.finalize().into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

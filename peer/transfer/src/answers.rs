@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use d7y_types::{PackId, is_address};
 
 use crate::codec::{
-    Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, WireError,
+    Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError,
 };
 use crate::haves::decode_runs;
 use crate::provider::{Opened, SEAL_BYTES};
@@ -223,6 +223,7 @@ impl OpenAnswers {
             Kind::Failed if payload.len() > MAX_MESSAGE_BYTES => {
                 Err(WireError::Protocol("a failure's message over the limit"))
             }
+            Kind::Failed if header.stream == TICKETS => Ok(Some(Opened::TicketWanted)),
             Kind::Failed => {
                 let message = String::from_utf8_lossy(&payload).into_owned();
                 Ok(Some(Opened::Failed { code: header.failure(), message }))

@@ -18,7 +18,8 @@ use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
 use crate::provider::Opened;
 use crate::request::Open;
 use crate::throttle::Throttle;
-use crate::wire::{Address, Greeted, Reader, Writer};
+use crate::ticket::{AccessKey, Channel};
+use crate::wire::{Address, Greeted, Reader, Writer, certified_name, exporter};
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
@@ -50,6 +51,8 @@ pub struct Client {
     send: mpsc::Sender<Bytes>,
     questions: Arc<Mutex<Questions>>,
     peer_id: Arc<str>,
+    /// Nothing where the parent asks for no tickets.
+    channel: Option<Channel>,
 }
 
 /// The work of a connection for fetching chunks: nothing moves unless it is run.
@@ -69,13 +72,14 @@ impl Client {
         me: &Identity,
         timeout: Duration,
     ) -> Result<(Self, Connection), ClientError> {
-        let (Greeted { reader, writer, hello }, _) = greet(address, me, Component::Peer, timeout).await?;
-        let peer_id = hello.name();
+        let (Greeted { reader, writer, hello, channel }, _) =
+            greet(address, me, Component::Peer, timeout).await?;
+        let (peer_id, channel) = (hello.name(), hello.asks_for_tickets.then_some(channel));
         let (send, queue) = mpsc::channel(SEND_QUEUE);
         let questions = Arc::<Mutex<Questions>>::default();
         let connection =
             Connection { queue, questions: questions.clone(), reader, writer, download: Throttle::default() };
-        Ok((Self { send, questions, peer_id }, connection))
+        Ok((Self { send, questions, peer_id, channel }, connection))
     }
 
     pub fn peer_id(&self) -> &str {
@@ -85,11 +89,17 @@ impl Client {
     /// Asks what the parent holds of a layer, now and from now on; asks again when it did not know the layer. False
     /// when the connection is gone, clogged or has too many layers: then it is of no more use.
     pub fn bind(&self, pack: PackId) -> bool {
+        self.bind_with(pack, None)
+    }
+
+    /// The same with a ticket of this key, where the parent asks for tickets.
+    pub fn bind_with(&self, pack: PackId, key: Option<AccessKey>) -> bool {
         match lock(&self.questions).bind(pack) {
             Binding::Done => true,
             Binding::Full => false,
             Binding::Ask(stream) => {
-                let id = [pack.layer.0, pack.table.0].concat();
+                let ticket = key.zip(self.channel).map(|(key, channel)| key.ticket(pack.layer, channel).0);
+                let id: Vec<u8> = [pack.layer.0, pack.table.0].into_iter().chain(ticket).flatten().collect();
                 self.send.try_send(frame(Header::new(Kind::Bind, stream, 0, id.len()), &id)).is_ok()
             }
         }
@@ -188,6 +198,7 @@ pub struct OpenStream {
     writer: Writer,
     answers: OpenAnswers,
     window: Window,
+    asks_for_tickets: bool,
 }
 
 impl OpenStream {
@@ -197,15 +208,34 @@ impl OpenStream {
         open: &Open,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
+        Self::connect_with(address, me, open, None, timeout).await
+    }
+
+    /// The same with a ticket of this key.
+    pub async fn connect_with(
+        address: impl Address,
+        me: &Identity,
+        open: &Open,
+        key: Option<AccessKey>,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
         let text = address.to_string();
         let to = if open.grant.is_some() { Component::Seed } else { Component::Peer };
-        let (Greeted { reader, mut writer, hello }, round_trip) = greet(address, me, to, timeout).await?;
-        let sent = send(&mut writer, &open.encode()).await;
+        let (Greeted { reader, mut writer, hello, channel }, round_trip) =
+            greet(address, me, to, timeout).await?;
+        let ticket = key.map(|key| key.ticket(open.content.task(), channel)).or(open.ticket);
+        let sent = send(&mut writer, &Open { ticket, ..open.clone() }.encode()).await;
         sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
         let (peer_id, answers) = (hello.name(), OpenAnswers::default());
         let least_bytes = if open.content.is_verbatim() { FILE_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
         let window = Window::new(least_bytes, round_trip, Instant::now());
-        Ok(Self { address: text, peer_id, reader, writer, answers, window })
+        let asks_for_tickets = hello.asks_for_tickets;
+        Ok(Self { address: text, peer_id, reader, writer, answers, window, asks_for_tickets })
+    }
+
+    /// True when the server says that it gives nothing private without a ticket.
+    pub fn asks_for_tickets(&self) -> bool {
+        self.asks_for_tickets
     }
 
     pub fn peer_id(&self) -> &Arc<str> {
@@ -256,13 +286,16 @@ async fn greet(
         let dialed = address.dial(me, to).await;
         let dialed = dialed.map_err(|error| ClientError::Connect(text.clone(), error))?;
         let wire = |error| ClientError::Wire(text.clone(), error);
+        let exporter = exporter(&*dialed).map_err(|error| wire(error.into()))?;
+        let certified = certified_name(&*dialed);
         let (reader, mut writer) = tokio::io::split(dialed);
         let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
         let began = Instant::now();
-        send_hello(&mut writer, me.name()).await.map_err(wire)?;
+        send_hello(&mut writer, me.name(), false).await.map_err(wire)?;
         let hello = read_hello(&mut reader).await.map_err(wire)?;
-        hello.check_version().map_err(wire)?;
-        Ok((Greeted { reader, writer, hello }, began.elapsed()))
+        hello.check_version().and_then(|()| hello.check_name(certified.as_deref())).map_err(wire)?;
+        let channel = exporter.between(me.name(), &hello.name());
+        Ok((Greeted { reader, writer, hello, channel }, began.elapsed()))
     };
     let greeted = tokio::time::timeout(timeout, greeting).await;
     greeted.map_err(|_| ClientError::Timeout(text.clone()))?

@@ -22,6 +22,9 @@ pub(crate) const PART_BYTES: usize = 256 << 10;
 /// The number of a Working that says so; others have 0.
 pub(crate) const SUPPLIED: u32 = 1;
 
+/// The stream of a server's Hello that asks for tickets, and of a Failed for want of one. Peers that know none do not look there.
+pub(crate) const TICKETS: u32 = 1;
+
 /// The reason for which a task is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]

@@ -9,7 +9,9 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::codec::{Header, Kind, MAX_REQUEST_BYTES, PROTOCOL_VERSION, WireError, frame, read_frame};
+use crate::codec::{
+    Header, Kind, MAX_REQUEST_BYTES, PROTOCOL_VERSION, TICKETS, WireError, frame, read_frame,
+};
 
 /// The send buffer of a server that readers wait for: what a demand has to wait behind. 256 KiB carry 1 Gbit/s at 2 ms.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
@@ -50,8 +52,13 @@ pub(crate) fn prepare_client(socket: &TcpStream) -> std::io::Result<()> {
     Ok(sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS)?)
 }
 
-pub(crate) async fn send_hello(output: &mut (impl AsyncWrite + Unpin), me: &str) -> Result<(), WireError> {
-    let header = Header::new(Kind::Hello, 0, PROTOCOL_VERSION, me.len());
+pub(crate) async fn send_hello(
+    output: &mut (impl AsyncWrite + Unpin),
+    me: &str,
+    asks_for_tickets: bool,
+) -> Result<(), WireError> {
+    let stream = if asks_for_tickets { TICKETS } else { 0 };
+    let header = Header::new(Kind::Hello, stream, PROTOCOL_VERSION, me.len());
     send(output, &frame(header, me.as_bytes())).await
 }
 
@@ -65,12 +72,15 @@ pub(crate) async fn send(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -
 pub(crate) struct Hello {
     peer_id: Bytes,
     version: u32,
+    pub asks_for_tickets: bool,
 }
 
 pub(crate) async fn read_hello(input: &mut (impl AsyncRead + Unpin)) -> Result<Hello, WireError> {
     let (header, peer_id) = read_frame(input, MAX_REQUEST_BYTES).await?;
     match header.kind {
-        Kind::Hello => Ok(Hello { peer_id, version: header.number }),
+        Kind::Hello => {
+            Ok(Hello { peer_id, version: header.number, asks_for_tickets: header.stream & TICKETS != 0 })
+        }
         _ => Err(WireError::Protocol("not a hello")),
     }
 }
@@ -79,6 +89,13 @@ impl Hello {
     /// The peer's id.
     pub fn name(&self) -> Arc<str> {
         String::from_utf8_lossy(&self.peer_id).into()
+    }
+
+    pub fn check_name(&self, certified: Option<&str>) -> Result<(), WireError> {
+        match certified.is_none_or(|name| name.as_bytes() == self.peer_id) {
+            true => Ok(()),
+            false => Err(WireError::Protocol("a peer id that is not the one in the certificate")),
+        }
     }
 
     pub fn check_version(&self) -> Result<(), WireError> {

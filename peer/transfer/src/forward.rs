@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_types::Lane;
+use d7y_types::{FailureCode, Lane};
 use tokio::sync::mpsc;
 
-use crate::codec::{Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUPPLIED, WireError};
+use crate::codec::{Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError};
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
 use crate::provider::{Feed, Opening, next_status};
 
 /// The stream of a connection that opens a task.
 const OPENED: u32 = 0;
+/// For the logs of peers that know no tickets.
+const NO_TICKET: &str = "it is private, and given only for a ticket (access.privateContent)";
 
 /// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
 pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> Result<(), WireError> {
@@ -68,6 +70,12 @@ async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, 
         }
         Opening::Elsewhere(address) => {
             say(Kind::Elsewhere, 0, address.as_bytes()).await;
+            false
+        }
+        Opening::TicketWanted => {
+            let header =
+                Header::new(Kind::Failed, TICKETS, FailureCode::Unauthorized as u32, NO_TICKET.len());
+            lanes.send(Lane::Demand, header, NO_TICKET.as_bytes()).await;
             false
         }
         Opening::Failed { code, message } => {

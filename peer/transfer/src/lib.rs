@@ -17,9 +17,9 @@
 //!
 //! | Kind | From | Payload |
 //! |---|---|---|
-//! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3 |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent |
-//! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
+//! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
 //! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and are not being sent yet are answered by Missing |
@@ -28,7 +28,7 @@
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
-//! | 19 Failed | server | UTF-8 sentence of at most 4 KiB; `number` is a [`FailureCode`] |
+//! | 19 Failed | server | UTF-8 sentence of at most 4 KiB; `number` is a [`FailureCode`]; with `stream` 1 the task is private, and the Open had no ticket for it |
 //! | 20 Frame | server | the frame of chunk `number` |
 //! | 21 Missing | server | empty: chunk `number` is not here |
 //! | 22 Holding | server | a part of the bits of all chunks that are here; `number` is its first byte; an empty part is the last |
@@ -40,6 +40,10 @@
 //!
 //! A Holding without bits says that the layer is unknown, or known with another chunk table; the client may bind the same stream again. A later Holding
 //! replaces the first: the server sends one when it has more haves than the connection takes. Of a pack that is bound to several streams, haves come on the newest.
+//!
+//! Tickets (`docs/adr/0023`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a
+//! Bind without one as that of an unknown layer: no bits, no Have, every chunk Missing. A ticket is the BLAKE3 of task and [`Channel`], keyed with the
+//! key of the blob in an Open and with that of the table in a Bind. So it is of no use on another connection.
 //!
 //! Within a connection a server sends demand before prefetch before preheat before background. A demand waits for what is in the
 //! socket's send buffer and for one batch of about 256 KiB that is being written. Staged chunks go in the background
@@ -78,6 +82,7 @@ mod server;
 mod serving;
 mod slots;
 mod throttle;
+mod ticket;
 mod wire;
 
 pub use answers::Event;
@@ -89,4 +94,5 @@ pub use request::{Grant, Open};
 pub use server::{ServerLimits, Stop, serve};
 pub use serving::Served;
 pub use throttle::Throttle;
+pub use ticket::{AccessKey, Channel, Ticket};
 pub use wire::{Address, Dialing, Listener, MemoryAddress, Wire};

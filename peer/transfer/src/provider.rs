@@ -11,6 +11,7 @@ use tokio::sync::{broadcast, mpsc};
 
 use crate::request::Open;
 use crate::serving::Served;
+use crate::ticket::{Channel, Ticket};
 
 /// A part of a file.
 #[derive(Debug, Clone)]
@@ -48,6 +49,8 @@ pub enum Opening<F = Region> {
     Elsewhere(String),
     /// The same, and the index comes from here.
     PiecesAt(String),
+    /// The task is private, and the Open had no ticket, or a wrong one. The last word, as a failure is.
+    TicketWanted,
     Failed {
         code: FailureCode,
         message: String,
@@ -130,6 +133,8 @@ pub struct Asker {
     pub peer_id: Arc<str>,
     /// As it is seen: the one to hold limits against.
     pub address: IpAddr,
+    /// The connection that its ticket has to be made for.
+    pub channel: Channel,
 }
 
 /// The content behind a server.
@@ -142,6 +147,15 @@ pub trait Provider: Send + Sync + 'static {
     fn holding(&self, pack: PackId) -> Option<Holding>;
     /// A client wants chunks that none of its parents holds. Advice: it says so again while they do not come.
     fn wanted(&self, _pack: PackId, _lane: Lane, _chunks: Vec<u32>) {}
+
+    /// True when this server gives nothing private without a ticket. Clients show none to other servers.
+    fn asks_for_tickets(&self) -> bool {
+        false
+    }
+    /// True when a client that has bound the pack with this ticket may have its chunks and hear of them.
+    fn admits(&self, _pack: PackId, _ticket: Option<Ticket>, _channel: Channel) -> bool {
+        true
+    }
 
     /// Called after frames of this many bytes were handed to a socket.
     fn uploaded(&self, bytes: u64);

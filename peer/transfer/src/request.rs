@@ -5,6 +5,7 @@ use d7y_types::{Caller, Content, Lane, PackId, Sha256Digest, TableHash};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
+use crate::ticket::Ticket;
 
 /// A task that is opened at another peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub struct Open {
     pub grant: Option<Grant>,
     /// The `host:port` at which the asker passes on what it is sent.
     pub relay: Option<String>,
+    /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
+    pub ticket: Option<Ticket>,
 }
 
 /// The asker waits for no piece before others.
@@ -56,12 +59,21 @@ struct Asked<C> {
     grant: Option<Grant>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     relay: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ticket: Option<Ticket>,
 }
 
 impl Open {
     /// To have it from its first piece on.
     pub fn new(content: impl Into<Content>) -> Self {
-        Self { content: content.into(), purpose: Purpose::Index, from: 0, grant: None, relay: None }
+        Self {
+            content: content.into(),
+            purpose: Purpose::Index,
+            from: 0,
+            grant: None,
+            relay: None,
+            ticket: None,
+        }
     }
 
     /// To have it read again by whoever is asked, this piece as soon as can be.
@@ -76,7 +88,7 @@ impl Open {
 
     pub(crate) fn encode(&self) -> Bytes {
         let (grant, relay) = (self.grant.clone(), self.relay.clone());
-        let asked = Asked { content: &self.content, grant, relay };
+        let asked = Asked { content: &self.content, grant, relay, ticket: self.ticket };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
         frame(Header::new(Kind::Open, self.from, self.purpose as u32, payload.len()), &payload)
     }
@@ -86,7 +98,7 @@ impl Open {
 #[derive(Debug)]
 pub(crate) enum Request {
     Open(Box<Open>),
-    Bind { stream: u32, pack: PackId },
+    Bind { stream: u32, pack: PackId, ticket: Option<Ticket> },
     Get { stream: u32, lane: Lane, chunks: Vec<u32>, caller: Option<Caller> },
     Cancel { stream: u32, chunks: Vec<u32> },
     Want { stream: u32, lane: Lane, chunks: Vec<u32> },
@@ -99,20 +111,20 @@ impl Request {
         match header.kind {
             Kind::Open => {
                 let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay } =
+                let Asked { content, grant, relay, ticket } =
                     asked.map_err(|_| WireError::Protocol("no reference to any content"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose = purpose.ok_or(WireError::Protocol("unknown purpose of an open"))?;
-                Ok(Self::Open(Box::new(Open { content, purpose, from: stream, grant, relay })))
+                Ok(Self::Open(Box::new(Open { content, purpose, from: stream, grant, relay, ticket })))
             }
             Kind::Bind => {
-                let (&[layer, table], []) = payload.as_chunks::<32>() else {
-                    return Err(WireError::Protocol("not a pack's id"));
+                let (layer, table, ticket) = match payload.as_chunks::<32>() {
+                    (&[layer, table], []) => (layer, table, None),
+                    (&[layer, table, ticket], []) => (layer, table, Some(Ticket(ticket))),
+                    _ => return Err(WireError::Protocol("not a pack's id")),
                 };
-                Ok(Self::Bind {
-                    stream,
-                    pack: PackId { layer: Sha256Digest(layer), table: TableHash(table) },
-                })
+                let pack = PackId { layer: Sha256Digest(layer), table: TableHash(table) };
+                Ok(Self::Bind { stream, pack, ticket })
             }
             Kind::Get => Ok(Self::Get { stream, lane, chunks: numbers(payload)?, caller: None }),
             Kind::GetFor => {

@@ -20,7 +20,8 @@ use crate::request::Request;
 use crate::serving::Serving;
 use crate::slots::Slots;
 use crate::throttle::Throttle;
-use crate::wire::{Accepted, Greeted, Listener, Reader, Wire};
+use crate::ticket::{Channel, Ticket};
+use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter};
 
 /// The end of a server, in two steps.
 #[derive(Clone)]
@@ -144,7 +145,7 @@ impl<P: Provider> Server<P> {
         // Who has said nothing yet has asked for nothing.
         let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted));
         let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
-        let Greeted { mut reader, writer, hello } =
+        let Greeted { mut reader, writer, hello, channel } =
             greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
         let Self { provider, limits, stop: Stop { closing, stopping, under_way }, .. } = self;
         let (lanes, receivers) = lanes();
@@ -154,6 +155,7 @@ impl<P: Provider> Server<P> {
             provider,
             asker: hello.name(),
             seen,
+            channel,
             undecided,
             lanes,
             binds: HashMap::new(),
@@ -182,23 +184,23 @@ impl<P: Provider> Server<P> {
     }
 
     async fn greet(&self, accepted: Accepted) -> Result<Greeted, WireError> {
-        let (wire, caller): (Box<dyn Wire>, _) = match accepted {
+        let wire: Box<dyn Wire> = match accepted {
             Accepted::Tcp(socket) => match self.identity.accept(socket).await? {
-                (stream, caller) if caller.may_act_as(Component::Peer) => (Box::new(stream), Some(caller)),
+                (stream, caller) if caller.may_act_as(Component::Peer) => Box::new(stream),
                 _ => return Err(WireError::Protocol("not a peer")),
             },
-            Accepted::Wire(wire) => (wire, None),
+            Accepted::Wire(wire) => wire,
         };
+        let (exporter, certified) = (exporter(&*wire)?, certified_name(&*wire));
         let (reader, mut writer) = tokio::io::split(wire);
         let mut reader = BufReader::new(reader);
         let hello = read_hello(&mut reader).await?;
-        if caller.is_some_and(|caller| !caller.may_be_named(&hello.name())) {
-            return Err(WireError::Protocol("a peer id that is not the one in the certificate"));
-        }
+        hello.check_name(certified.as_deref())?;
         // A client of another version learns from the answer why it is not served.
-        send_hello(&mut writer, &self.provider.peer_id()).await?;
+        send_hello(&mut writer, &self.provider.peer_id(), self.provider.asks_for_tickets()).await?;
         hello.check_version()?;
-        Ok(Greeted { reader, writer, hello })
+        let channel = exporter.between(&hello.name(), &self.provider.peer_id());
+        Ok(Greeted { reader, writer, hello, channel })
     }
 }
 
@@ -208,6 +210,7 @@ struct Connection<P> {
     asker: Arc<str>,
     /// The address that it comes from.
     seen: IpAddr,
+    channel: Channel,
     undecided: Option<Undecided>,
     lanes: Lanes,
     binds: HashMap<u32, Bound>,
@@ -228,6 +231,8 @@ struct Connection<P> {
 struct Bound {
     pack: PackId,
     known: bool,
+    ticket: Option<Ticket>,
+    is_admitted: bool,
 }
 
 impl<P: Provider> Connection<P> {
@@ -246,17 +251,20 @@ impl<P: Provider> Connection<P> {
                 }
                 Request::Open(mut open) => {
                     open.relay = open.relay.and_then(|relay| advertised(&relay, Some(self.seen)).ok());
-                    let asker = Asker { peer_id: self.asker.clone(), address: self.seen };
+                    let asker =
+                        Asker { peer_id: self.asker.clone(), address: self.seen, channel: self.channel };
                     let feed = self.provider.open(*open, asker);
                     return self.open(feed, reader).await;
                 }
                 Request::Credit { .. } => return Err(WireError::Protocol("credit without an open")),
-                Request::Bind { stream, pack } => !self.bind(stream, pack).await?,
+                Request::Bind { stream, pack, ticket } => !self.bind(stream, pack, ticket).await?,
                 Request::Get { stream, lane, chunks, caller } => {
                     !self.get(stream, lane, &chunks, caller).await?
                 }
                 Request::Want { stream, lane, chunks } => {
-                    self.provider.wanted(self.pack_of(stream)?, lane, chunks);
+                    if let Some(pack) = self.admitted(stream)? {
+                        self.provider.wanted(pack, lane, chunks);
+                    }
                     false
                 }
                 Request::Cancel { stream, chunks } => {
@@ -311,7 +319,7 @@ impl<P: Provider> Connection<P> {
         }
     }
 
-    async fn bind(&mut self, stream: u32, pack: PackId) -> Result<bool, WireError> {
+    async fn bind(&mut self, stream: u32, pack: PackId, ticket: Option<Ticket>) -> Result<bool, WireError> {
         match self.binds.get(&stream) {
             None if self.binds.len() >= MAX_BINDS => {
                 return Err(WireError::Protocol("too many layers on one connection"));
@@ -322,8 +330,9 @@ impl<P: Provider> Connection<P> {
             // What was unknown may have come since.
             _ => {}
         }
-        let holding = self.provider.holding(pack);
-        self.binds.insert(stream, Bound { pack, known: holding.is_some() });
+        let is_admitted = self.provider.admits(pack, ticket, self.channel);
+        let holding = is_admitted.then(|| self.provider.holding(pack)).flatten();
+        self.binds.insert(stream, Bound { pack, known: holding.is_some(), ticket, is_admitted });
         let bits = holding.as_ref().map_or(&[][..], |holding| &holding.bits);
         let sent = send_holding(&self.lanes, stream, bits).await;
         if let Some(holding) = holding {
@@ -336,11 +345,22 @@ impl<P: Provider> Connection<P> {
         Ok(sent)
     }
 
-    fn pack_of(&self, stream: u32) -> Result<PackId, WireError> {
-        self.binds
-            .get(&stream)
-            .map(|bound| bound.pack)
-            .ok_or(WireError::Protocol("a stream that no layer was bound to"))
+    /// The pack of a stream, if the client may have it. The ticket for one that was unknown is looked at again.
+    fn admitted(&mut self, stream: u32) -> Result<Option<PackId>, WireError> {
+        let bound = self.binds.get_mut(&stream);
+        let bound = bound.ok_or(WireError::Protocol("a stream that no layer was bound to"))?;
+        bound.is_admitted = bound.is_admitted || self.provider.admits(bound.pack, bound.ticket, self.channel);
+        Ok(bound.is_admitted.then_some(bound.pack))
+    }
+
+    /// Answers as for a layer that is not here.
+    async fn refuse(&self, stream: u32, chunks: &[u32]) -> bool {
+        for &number in chunks {
+            if !self.lanes.send(Lane::Demand, Header::new(Kind::Missing, stream, number, 0), &[]).await {
+                return false;
+            }
+        }
+        true
     }
 
     async fn get(
@@ -350,7 +370,7 @@ impl<P: Provider> Connection<P> {
         chunks: &[u32],
         caller: Option<Caller>,
     ) -> Result<bool, WireError> {
-        let pack = self.pack_of(stream)?;
+        let Some(pack) = self.admitted(stream)? else { return Ok(self.refuse(stream, chunks).await) };
         self.requests += 1;
         let serving = caller.map(|caller| Arc::new(Serving::new(caller, &self.asker, pack, chunks.len())));
         for &number in chunks {

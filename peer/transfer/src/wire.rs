@@ -1,24 +1,28 @@
 //! The byte streams that the protocol runs over: TCP, with TLS where the cluster has a secret, or any other within one process.
 
+use std::any::Any;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 
-use d7y_identity::{Component, Identity};
+use d7y_identity::{Component, Identity, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, DuplexStream, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::sync::mpsc;
 
 use crate::connection::{Hello, prepare_client};
+use crate::ticket::{Channel, Exporter};
 
 /// Bytes on their way in each direction of a wire in memory.
 const IN_MEMORY_BYTES: usize = 64 << 10;
 /// Wires in memory that wait to be accepted.
 const BACKLOG: usize = 128;
+/// RFC 9266, section 2.
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
 /// A reliable stream of bytes in both directions.
-pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + 'static {}
+pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + Any {}
 
 impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + 'static> Wire for T {}
 
@@ -30,6 +34,23 @@ pub(crate) struct Greeted {
     pub reader: Reader,
     pub writer: Writer,
     pub hello: Hello,
+    pub channel: Channel,
+}
+
+pub(crate) fn exporter(wire: &dyn Wire) -> io::Result<Exporter> {
+    match encrypted(wire) {
+        Some(stream) => stream.export(EXPORTER_LABEL).map(Exporter).ok_or(io::ErrorKind::NotConnected.into()),
+        None => Ok(Exporter([0; 32])),
+    }
+}
+
+/// The only peer id that the other side may say, where its certificate has a name.
+pub(crate) fn certified_name(wire: &dyn Wire) -> Option<String> {
+    encrypted(wire)?.name()
+}
+
+fn encrypted(wire: &dyn Wire) -> Option<&Stream> {
+    (wire as &dyn Any).downcast_ref().filter(|stream| matches!(stream, Stream::Tls(_)))
 }
 
 /// A wire that is being laid.

@@ -23,6 +23,9 @@ pub struct Samples {
 }
 
 impl Samples {
+    /// The length of one, at most.
+    pub const BYTES: u64 = SAMPLE_BYTES;
+
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
     }
@@ -38,6 +41,22 @@ impl Samples {
             (range, others[number as usize])
         });
         chosen.into_iter().filter(|chosen| *chosen != last).chain([last]).collect()
+    }
+
+    /// The parts of a blob of this length that its access key is made of: one from the middle, and the last one.
+    pub fn key_parts(blob_bytes: u64) -> Vec<ByteRange> {
+        let (offset, last_bytes) = (middle(blob_bytes) * EVERY, blob_bytes.min(SAMPLE_BYTES));
+        let mut parts = vec![
+            ByteRange::new(offset, SAMPLE_BYTES.min(blob_bytes - offset)),
+            ByteRange::new(blob_bytes - last_bytes, last_bytes),
+        ];
+        parts.dedup();
+        parts
+    }
+
+    /// The digests of [`Self::key_parts`]; none without samples.
+    pub fn key_hashes(&self) -> Vec<ChunkHash> {
+        self.choose(middle(self.blob_bytes)).into_iter().map(|(_, hash)| hash).collect()
     }
 
     /// As a frame that zstd decoders skip: the blob's length, and the digests.
@@ -67,6 +86,11 @@ impl Samples {
         let hashes = hashes.as_chunks().0.iter().map(|hash| ChunkHash(*hash)).collect();
         is_whole.then_some(Self { blob_bytes, hashes })
     }
+}
+
+/// The number of the sample in the middle of a blob.
+fn middle(blob_bytes: u64) -> u64 {
+    blob_bytes.saturating_sub(1) / EVERY / 2
 }
 
 /// Takes samples of a blob that passes by.
@@ -150,6 +174,10 @@ mod tests {
                 }
             }
             assert!(ends >= 9, "the end is always asked for");
+            let hash = |part: ByteRange| blake3::hash(&blob[part.offset as usize..part.end() as usize]);
+            let parts = Samples::key_parts(length as u64).into_iter();
+            let hashes: Vec<_> = parts.map(|part| ChunkHash(hash(part).into())).collect();
+            assert_eq!(taken[0].key_hashes(), hashes, "{length}");
         }
     }
 

@@ -2,17 +2,21 @@
 
 mod nydus;
 
+use std::time::Duration;
+
 use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
 use d7y_proto::local::Reason;
-use d7y_types::{Format, LayerRef};
+use d7y_transfer::Open;
+use d7y_types::{ByteRange, Format, LayerRef};
 use futures_util::future::join_all;
 
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer};
 use crate::scheduled::{Scheduler, any, join_with};
+use crate::tickets::{Bob, Tenants};
 use crate::{SOON, refused};
 use nydus::{Builder, files};
 
@@ -196,4 +200,38 @@ async fn a_task_is_not_had_as_the_tar_of_its_name() {
         let alias = LayerRef { digest, diff_id, format: Format::Tar, ..image.bootstrap.clone() };
         refused(node.client.open_layer(&alias, SOON).await);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_seekable_layer_goes_to_alice_and_not_to_bob() {
+    let Some(builder) = Builder::find() else { return };
+    let tenants = Tenants::new().await;
+    let image = builder.usual(&tenants.registry);
+    let seed = tenants.seed().await;
+    let one = tenants.node("one", &[&seed]).await;
+    image.assert_reads(&one).await;
+    assert_eq!(one.metric(FROM_ORIGIN).await, 0.0);
+    for holder in [&seed, &one] {
+        assert!(!Bob::called("bob").gets_by_open(holder, &Open::new(&image.bootstrap), None).await);
+    }
+}
+
+/// Bob's own public metadata has spans in alice's blobs, and he tells the seed that it is in her repository too.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_reads_no_spans_with_its_login_where_the_metadata_is_not() {
+    let Some(builder) = Builder::find() else { return };
+    let (tenants, bobs) = (Tenants::new().await, FakeRegistry::start().await);
+    let image = builder.usual(&bobs);
+    for (blob, bytes) in &image.blobs {
+        tenants.registry.add_blob("app", bytes.clone());
+        bobs.change_blob(blob, vec![0; bytes.len()]);
+    }
+    let seed = tenants.seed().await;
+    let node = tenants.without_login("bob", &[&seed], |config| config.fetch.background = false).await;
+    node.client.open_layer(&image.bootstrap, SOON).await.unwrap();
+    let hers = LayerRef { registry: tenants.registry.host(), ..image.bootstrap.clone() };
+    assert!(Bob::called("bob").gets_by_open(&seed, &Open::new(hers), None).await, "it is his");
+    let range = ByteRange::new(0, 4096);
+    let read = node.client.ensure_range(image.bootstrap.task(), range, Duration::from_secs(2)).await;
+    assert!(read.is_err() && node.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await == 0.0);
 }

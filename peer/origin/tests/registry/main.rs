@@ -12,6 +12,7 @@ mod grant;
 mod hub;
 mod image;
 mod proxies;
+mod public;
 mod published;
 mod real;
 mod redirects;

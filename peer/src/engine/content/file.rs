@@ -20,6 +20,7 @@ use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
 use crate::engine::meter::Meter;
 use crate::engine::openings::Reporter;
+use crate::engine::progress::Provenance;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
 const PIECES: u64 = 256;
@@ -31,7 +32,7 @@ const USUAL_BYTES: u64 = 256 << 10;
 /// when this peer ends.
 const SEAL_PART: u32 = 64;
 
-fn piece_bytes(version: &FileVersion) -> u64 {
+pub(super) fn piece_bytes(version: &FileVersion) -> u64 {
     let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(LEAST_BYTES, MOST_BYTES);
     version.bytes.map_or(USUAL_BYTES, shared)
 }
@@ -111,6 +112,8 @@ impl OriginReads {
             })?;
             if filled > 0 {
                 reporter.supplied();
+                // Not before: what was there is given under this name only once its registry has sent something.
+                reporter.came(|| Provenance::Registry(file.clone().into()));
                 let count = pieces.push(&self.store, &mut buffer[..], filled).map_err(kept_not)?;
                 reporter.staged(count);
                 self.seal(pieces, reporter);

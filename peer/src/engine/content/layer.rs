@@ -21,6 +21,7 @@ use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
 use crate::engine::meter::Meter;
 use crate::engine::openings::Reporter;
+use crate::engine::progress::Provenance;
 
 /// A build that came to its end: its error is the layer's or the reply's, not the origin's.
 pub(super) type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
@@ -83,6 +84,9 @@ impl OriginReads {
         let (this, reference) = (self.clone(), layer.clone());
         let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
+        if !matches!(stream, Stream::Peers(_)) {
+            reporter.came(|| Provenance::Registry(layer.into()));
+        }
         self.pump(layer.task(), stream, &reporter.meter, move |body| {
             let index = match this.build(&reference, body, &mut sink)? {
                 Ok(index) => index,

@@ -2,6 +2,7 @@
 
 mod body;
 mod file;
+pub mod key;
 mod layer;
 mod published;
 pub mod ranges;

@@ -1,10 +1,14 @@
 //! Ranges of the blobs of a seekable layer, from its registry.
 
+use std::io;
 use std::sync::Arc;
 
-use d7y_origin::{Origin, OriginError};
+use d7y_image::{BuildError, BuildOptions, LayerIndex, read_index};
+use d7y_origin::{Origin, OriginError, ProtocolFault};
 use d7y_types::{ByteRange, Content, FailureCode, LayerRef, Sha256Digest};
+use tokio::sync::{mpsc, oneshot};
 
+use crate::engine::answers::{Answers, id_of};
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::metrics::{Metrics, Source};
 use crate::engine::names::Names;
@@ -17,6 +21,8 @@ pub struct Ranges {
     pub names: Arc<Names>,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
+    /// The names under which a layer's metadata was found.
+    pub with_metadata: Arc<Answers<()>>,
 }
 
 impl Ranges {
@@ -44,15 +50,62 @@ impl Ranges {
         let mut refused = None;
         for name in self.names.of(task).into_iter().filter(|name| shown::is_same(&name.content, task)) {
             let Content::Layer(layer) = &name.content else { continue };
-            match self.read(layer, blob, range).await {
+            let read = async {
+                let bytes =
+                    self.read(layer, blob, range).await.map_err(|error| failure::of_origin(&error))?;
+                self.check_place(layer).await.map(|()| bytes)
+            };
+            match read.await {
                 Ok(bytes) => {
                     // The next read begins with this one.
                     self.names.note(&name.content, None);
                     return Ok(bytes);
                 }
-                Err(error) => refused = refused.or(Some(failure::of_origin(&error))),
+                Err(failure) => refused = refused.or(Some(failure)),
             }
         }
         Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
+    }
+
+    /// Ok when the layer's metadata is where a login has opened its data. Anybody can name any repository, and can write metadata whose spans
+    /// lie in another's blob: peers would pass those on to him.
+    async fn check_place(&self, layer: &LayerRef) -> Result<(), OpenFailure> {
+        if !layer.format.is_seekable() || self.origin.was_anonymous(layer) {
+            return Ok(());
+        }
+        let check = || async {
+            // A table of contents has no digest that its registry knows.
+            if !layer.format.has_toc() {
+                return self.origin.probe(layer).await.map_err(|error| failure::of_origin(&error));
+            }
+            let index = self.read_metadata(layer, BuildOptions::default()).await?;
+            index.map(drop).map_err(|error| failure::of_build(&error))
+        };
+        self.with_metadata.cell(id_of(&layer.into())).get_or_try_init(check).await.copied()
+    }
+
+    /// The index of a layer. The parser runs on the blocking pool, and asks for one range after the other.
+    pub(super) async fn read_metadata(
+        &self,
+        layer: &LayerRef,
+        options: BuildOptions,
+    ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
+        let ((ask, mut asked), spec) = (mpsc::channel(1), layer.clone());
+        let mut read = move |blob, range| {
+            let (reply, answer) = oneshot::channel();
+            let _ = ask.blocking_send((blob, range, reply));
+            answer.blocking_recv().map_err(io::Error::other)
+        };
+        let parser = tokio::task::spawn_blocking(move || read_index(&spec, &mut read, &options));
+        while let Some((blob, range, reply)) = asked.recv().await {
+            match self.read(layer, blob, range).await {
+                Ok(bytes) => drop(reply.send(bytes)),
+                Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
+                    return Ok(Err(BuildError::Metadata("its registry does not give ranges of blobs")));
+                }
+                Err(error) => return Err(failure::of_origin(&error)),
+            }
+        }
+        parser.await.map_err(|panic| OpenFailure::internal(&panic))
     }
 }

@@ -1,15 +1,12 @@
 //! The index of a layer whose image has it in its own metadata.
 
-use std::io;
 use std::sync::Arc;
 
-use d7y_image::{BuildError, Fault, LayerIndex, read_index};
-use d7y_origin::{OriginError, ProtocolFault};
+use d7y_image::Fault;
 use d7y_store::Layer;
 use d7y_types::LayerRef;
-use tokio::sync::{mpsc, oneshot};
 
-use crate::engine::content::layer::Built;
+use crate::engine::answers::id_of;
 use crate::engine::content::{OriginReads, stage};
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::metrics::opened;
@@ -25,7 +22,7 @@ impl OriginReads {
     ) -> Result<Arc<Layer>, OpenFailure> {
         let mut reply = 1;
         let index = loop {
-            match self.read_metadata(layer).await? {
+            match self.ranges.read_metadata(layer, self.options()).await? {
                 Ok(index) => break index,
                 Err(error) if layer.format.has_toc() => {
                     let (format, why) = (layer.format, error.clause());
@@ -40,32 +37,12 @@ impl OriginReads {
                 Err(error) => return Err(failure::of_build(&error)),
             }
         };
+        let _ = self.ranges.with_metadata.cell(id_of(&layer.into())).set(());
         let (this, staging) = (self.clone(), stage(&self.store, &layer.into()).await?);
         let commit = move || {
             let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
             this.store.commit(&staging, &index, &sealed).map_err(|error| OpenFailure::internal(&error))
         };
         tokio::task::spawn_blocking(commit).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
-    }
-
-    /// The parser runs on the blocking pool, and asks for one range after the other.
-    async fn read_metadata(&self, layer: &LayerRef) -> Built<LayerIndex> {
-        let ((ask, mut asked), spec, options) = (mpsc::channel(1), layer.clone(), self.options());
-        let mut read = move |blob, range| {
-            let (reply, answer) = oneshot::channel();
-            let _ = ask.blocking_send((blob, range, reply));
-            answer.blocking_recv().map_err(io::Error::other)
-        };
-        let parser = tokio::task::spawn_blocking(move || read_index(&spec, &mut read, &options));
-        while let Some((blob, range, reply)) = asked.recv().await {
-            match self.ranges.read(layer, blob, range).await {
-                Ok(bytes) => drop(reply.send(bytes)),
-                Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
-                    return Ok(Err(BuildError::Metadata("its registry does not give ranges of blobs")));
-                }
-                Err(error) => return Err(failure::of_origin(&error)),
-            }
-        }
-        parser.await.map_err(|panic| OpenFailure::internal(&panic))
     }
 }

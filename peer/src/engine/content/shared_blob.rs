@@ -8,7 +8,7 @@ use d7y_types::{ByteRange, Content, FailureCode, FileRef, TaskId};
 
 use crate::engine::content::{IsAlive, Parts};
 use crate::engine::entry::Engine;
-use crate::engine::openings::Reporter;
+use crate::engine::openings::{self, Reporter, WORKING_EVERY};
 use crate::engine::reader;
 
 impl Engine {
@@ -31,6 +31,9 @@ impl Engine {
             let parts = Parts::begin(bytes, layer.size, self.signs_of(blob.task())).await?;
             let failure = match self.origin_reads.read_from_peers(layer, reporter, parts).await {
                 Ok(ready) => {
+                    if self.is_public_blob(&blob).await {
+                        self.access.mark_public(&ready).await;
+                    }
                     self.store.is_done_with(blob.task());
                     return Some(ready);
                 }
@@ -48,6 +51,14 @@ impl Engine {
             None
         };
         reporter.while_working(reading).await
+    }
+
+    /// True when a blob that was just read to its end is known to need no ticket. Its index comes a moment after its last piece.
+    async fn is_public_blob(&self, blob: &Content) -> bool {
+        if let Some(progress) = self.openings.running(blob.task()) {
+            let _ = tokio::time::timeout(WORKING_EVERY, openings::outcome(progress)).await;
+        }
+        self.access.was_anonymous(blob) && self.store.layer(blob.task()).is_some_and(|blob| blob.is_public())
     }
 
     /// Signs of life of a task: the reader of its origin may serve others first but reports work; once the table is here, any piece counts.

@@ -2,7 +2,7 @@
 
 use d7y_peer_core::{Action, Event, Fault, LinkEvent, ParentId, ReaderId, Request, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
-use d7y_transfer::Client;
+use d7y_transfer::{AccessKey, Client};
 use d7y_types::{Lane, PackId, TaskId};
 
 use super::FetchLoop;
@@ -24,7 +24,10 @@ impl FetchLoop {
             Action::Dial(link, parent) => self.links.dial(link, parent),
             Action::Drop(link) => self.links.remove(link),
             Action::Blame(link, fault) => self.blame(link, fault),
-            Action::Bind(link, task) => self.send(link, task, |_, client, pack| client.bind(pack)),
+            Action::Bind(link, task) => self.send(link, task, |this, client, pack| {
+                client
+                    .bind_with(pack, this.entries.get(&task).map(|entry| AccessKey(entry.layer.table_key())))
+            }),
             Action::Get(Request { parent, task, lane, pieces }) => {
                 self.send(parent, task, |this, client, pack| match lane {
                     Lane::Demand => this.get_for_readers(client, pack, &pieces),

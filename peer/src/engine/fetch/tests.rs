@@ -12,8 +12,13 @@ use crate::testing::TestStore;
 
 fn fetch_loop(store: &TestStore) -> FetchLoop {
     let origin = Arc::new(d7y_origin::Origin::new(d7y_origin::OriginConfig::default()).unwrap());
-    let ranges =
-        Ranges { origin, names: Arc::new(Names::new()), metrics: Arc::default(), rates: Arc::default() };
+    let ranges = Ranges {
+        origin,
+        names: Arc::new(Names::new()),
+        metrics: Arc::default(),
+        rates: Arc::default(),
+        with_metadata: Arc::default(),
+    };
     let context = FetchContext {
         policy: d7y_peer_core::Policy { patience: Duration::from_secs(10) },
         ranges,

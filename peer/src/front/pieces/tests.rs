@@ -16,7 +16,7 @@ fn layer() -> d7y_types::LayerRef {
 async fn followed(progress: watch::Receiver<Progress>, asker: &str) -> (usize, Option<Opening>) {
     let (send, mut feed) = Feed::channel();
     let open = Open::new(layer());
-    let follower = Follower::new(&open, asker.into(), &send, CancellationToken::new());
+    let follower = Follower::new(&open, asker.into(), Pass::Member, &send, CancellationToken::new());
     let mut signs = 0;
     let count = async {
         loop {
@@ -60,7 +60,8 @@ async fn a_follower_without_credit_is_given_the_outcome() {
     }
     reporter.borrow().seals.lock().insert(1, [0; 96]);
     let open = Open { from: 1, ..Open::new(layer()) };
-    let following = Follower::new(&open, "node".into(), &send, CancellationToken::new()).follow(progress);
+    let following =
+        Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new()).follow(progress);
     let mut following = std::pin::pin!(following);
     assert!(tokio::time::timeout(WORKING_EVERY, &mut following).await.is_err());
     let failure = OpenFailure::new(FailureCode::NotFound, "no");

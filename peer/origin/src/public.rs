@@ -1,0 +1,62 @@
+//! Blobs that anybody may read, and those that this process may have read by a login.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use d7y_types::{ByteRange, LayerRef};
+use http::StatusCode;
+use http::header::CONTENT_LENGTH;
+
+use crate::blob::content_range;
+use crate::certs::Capability;
+use crate::config::RetryConfig;
+use crate::error::OriginError;
+use crate::fetch::{Object, ObjectAsk, Want};
+use crate::origin::Origin;
+use crate::token::Target;
+
+impl Origin {
+    /// True when all that this process has read of the blob's repository so far was given to it as to anybody. Asks nobody.
+    pub fn was_anonymous(&self, blob: &LayerRef) -> bool {
+        let is_bare = self.registries.endpoints(&blob.registry).is_ok_and(|endpoints| {
+            endpoints.iter().all(|endpoint| endpoint.headers.is_empty() && !endpoint.has_identity)
+        });
+        is_bare && !self.fetcher.tokens.logged_in.has(&blob.repository)
+    }
+
+    /// True when the registry gives a byte of the blob to somebody without a login. No HEAD: its redirect may lead to a page for
+    /// logging in. False where this host is known by a certificate, which every request shows. One attempt, whose `Retry-After` holds
+    /// nobody up: limits for strangers are not those of a login.
+    ///
+    /// # Errors
+    /// Only those that may pass.
+    pub async fn is_public(&self, blob: &LayerRef) -> Result<bool, OriginError> {
+        let endpoints = self.registries.endpoints(&blob.registry).unwrap_or_default();
+        if endpoints.iter().any(|endpoint| endpoint.has_identity) {
+            return Ok(false);
+        }
+        let retry =
+            RetryConfig { attempts: NonZeroU32::MIN, max_retry_after: Duration::ZERO, ..self.retry.clone() };
+        match (Self { retry, ..self.for_visitor(&blob.registry, None) }).gives_first_byte(blob).await {
+            Err(error) if !error.is_transient() => Ok(false),
+            known => known,
+        }
+    }
+
+    async fn gives_first_byte(&self, blob: &LayerRef) -> Result<bool, OriginError> {
+        let mut route = self.route(&blob.registry, &blob.repository, Capability::Pull).await?;
+        let ask = ObjectAsk { object: Object::Blob(blob.digest), want: Want::Part(ByteRange::new(0, 1)) };
+        let reply = loop {
+            let (endpoint, patience) = route.next().await?;
+            match self.fetcher.get(Target { endpoint, repository: &blob.repository }, ask, patience).await {
+                Ok(reply) => break reply,
+                Err(error) => route.after(error)?,
+            }
+        };
+        let bytes = match reply.status {
+            StatusCode::PARTIAL_CONTENT => content_range(&reply.headers).and_then(|range| range.total),
+            _ => reply.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()),
+        };
+        Ok(bytes == Some(blob.size))
+    }
+}

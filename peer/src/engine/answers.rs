@@ -1,0 +1,37 @@
+//! Answers of registries about a task under one of its names, asked for once.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use d7y_types::Content;
+use lru::LruCache;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+/// Of more, a registry is asked once more.
+pub const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+
+/// Answers of which each is worked out once, however many wait for it.
+pub struct Answers<T>(Mutex<LruCache<blake3::Hash, Arc<OnceCell<T>>>>);
+
+impl<T> Default for Answers<T> {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(MAX_REMEMBERED)))
+    }
+}
+
+impl<T> Answers<T> {
+    pub fn cell(&self, id: blake3::Hash) -> Arc<OnceCell<T>> {
+        self.0.lock().get_or_insert(id, Arc::default).clone()
+    }
+
+    pub fn forget(&self, id: blake3::Hash) {
+        self.0.lock().pop(&id);
+    }
+}
+
+/// A task with the registry, repository and length by which it is named.
+pub fn id_of(name: &Content) -> blake3::Hash {
+    let place = (name.host(), name.repository(), name.bytes());
+    blake3::keyed_hash(&name.task().0, format!("{place:?}").as_bytes())
+}

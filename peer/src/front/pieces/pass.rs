@@ -1,0 +1,128 @@
+//! The check of an asker's ticket (`docs/adr/0023`).
+//!
+//! It is made against what is about to be sent, and never against the name that the asker gives: while a task is opened, its pieces come
+//! now from one source and now from another.
+
+use std::sync::Arc;
+
+use d7y_store::Layer;
+use d7y_transfer::{AccessKey, Channel, Feeder, Open, Opening, Ticket};
+use d7y_types::{FailureCode, TaskId};
+use tokio::sync::watch;
+
+use super::{failed, unavailable};
+use crate::engine::entry::Engine;
+use crate::engine::failure::OpenFailure;
+use crate::engine::openings::{self, Progress, Provenance, WORKING_EVERY};
+
+/// An asker's right to the task that it opens. A refusal is the last word to it.
+pub(super) enum Pass {
+    /// This peer asks for no tickets.
+    Member,
+    Checked(Check),
+}
+
+pub(super) struct Check {
+    engine: Arc<Engine>,
+    task: TaskId,
+    ticket: Option<Ticket>,
+    channel: Channel,
+    /// The staged pieces that it was last let at.
+    admitted: Option<Arc<Provenance>>,
+    /// The registry did not give the key: the asker gets no staged pieces, and is checked by the index.
+    is_left_to_index: bool,
+}
+
+impl Pass {
+    pub fn new(engine: &Arc<Engine>, open: &Open, channel: Channel) -> Self {
+        if !engine.access.asks_for_tickets {
+            return Self::Member;
+        }
+        let (engine, task, ticket) = (engine.clone(), open.content.task(), open.ticket);
+        Self::Checked(Check { engine, task, ticket, channel, admitted: None, is_left_to_index: false })
+    }
+
+    /// Ok when the asker may have the index and the pieces of a task that is here.
+    pub async fn check_task(&self, layer: &Arc<Layer>, send: &Feeder) -> Result<(), Opening> {
+        let Self::Checked(check) = self else { return Ok(()) };
+        let access = &check.engine.access;
+        // A task is in the store a moment before it is marked.
+        if !access.is_known_public(layer)
+            && let Some(progress) = check.engine.openings.running(check.task)
+        {
+            let _ = tokio::time::timeout(WORKING_EVERY, openings::outcome(progress)).await;
+        }
+        match access.is_known_public(layer) {
+            true => Ok(()),
+            false => check.admit(access.key_of(layer), access.is_public(layer), send).await,
+        }
+    }
+
+    /// True when the asker may have staged pieces and their seals; false while it is not known how they have come.
+    pub async fn check_staged(
+        &mut self,
+        pieces: Option<&Arc<Provenance>>,
+        progress: &watch::Receiver<Progress>,
+        send: &Feeder,
+    ) -> Result<bool, Opening> {
+        let Self::Checked(check) = self else { return Ok(true) };
+        let Some(pieces) = pieces.filter(|_| !check.is_left_to_index) else { return Ok(false) };
+        if let Provenance::Registry(name) | Provenance::Unknown(name) = &**pieces
+            && !check.admitted.as_ref().is_some_and(|admitted| Arc::ptr_eq(admitted, pieces))
+        {
+            let access = &check.engine.access;
+            let admitting = check.admit(access.key_by(name), access.are_public(pieces), send);
+            // The index has the key, and may be there before a slow registry has answered.
+            let admitted = tokio::select! {
+                admitted = admitting => admitted,
+                _ = openings::outcome(progress.clone()) => return Ok(false),
+            };
+            check.is_left_to_index =
+                matches!(admitted, Err(Opening::Failed { code: FailureCode::Unavailable, .. }));
+            if check.is_left_to_index {
+                return Ok(false);
+            }
+            admitted?;
+            check.admitted = Some(pieces.clone());
+        }
+        Ok(true)
+    }
+}
+
+impl Check {
+    /// The key is worked out only for who has a ticket, and the registry asked as anybody only for who has no right one.
+    async fn admit(
+        &self,
+        key: impl Future<Output = Result<AccessKey, OpenFailure>>,
+        is_public: impl Future<Output = bool>,
+        send: &Feeder,
+    ) -> Result<(), Opening> {
+        let mut refusal = Opening::TicketWanted;
+        if let Some(ticket) = self.ticket {
+            match while_asked(key, send).await? {
+                Ok(key) if key.has_made(ticket, self.task, self.channel) => return Ok(()),
+                Ok(_) => {}
+                // A seed without a login is brought a token for this.
+                Err(failure) => refusal = failed(failure),
+            }
+        }
+        if while_asked(is_public, send).await? {
+            return Ok(());
+        }
+        if self.ticket.is_some() && matches!(refusal, Opening::TicketWanted) {
+            self.engine.metrics.refused_tickets.inc();
+        }
+        Err(refusal)
+    }
+}
+
+/// Shows signs of life while a registry takes its time, and ends when the asker has gone.
+async fn while_asked<T>(work: impl Future<Output = T>, send: &Feeder) -> Result<T, Opening> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        if let Ok(done) = tokio::time::timeout(WORKING_EVERY, &mut work).await {
+            return Ok(done);
+        }
+        send.send(Opening::Working).await.map_err(|_| unavailable("the asker is gone"))?;
+    }
+}
