@@ -395,6 +395,10 @@ impl Validate for Config {
             );
             faults.push(Fault::new("transfer.advertise", problem));
         }
+        if !d7y_origin::is_registry(&self.mirror.default_registry) {
+            let problem = "is host or host:port, without scheme, login and path";
+            faults.push(Fault::new("mirror.defaultRegistry", problem));
+        }
         let key = self.index_trust.signing_key.expose();
         if !key.is_empty() && IndexSigner::from_hex(key).is_err() {
             faults.push(Fault::new(

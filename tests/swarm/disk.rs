@@ -2,14 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use d7y_chassis::HumanDuration;
+use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{FakeRegistry, Turn};
-use d7y_peer::Role;
+use d7y_peer::{Config, Role};
 use d7y_types::ByteRange;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use crate::SOON;
 use crate::layer::TestLayer;
 use crate::rig::Cluster;
+use crate::scheduled::{Scheduler, any, join_with};
+use crate::{SOON, blob_requests};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_takes_all_the_descriptors_that_it_may_have() {
@@ -135,4 +138,33 @@ async fn what_the_disk_does_not_give_back_comes_with_the_answer() {
         assert_eq!(node.metric("d7y_peer_received_chunks_total").await, fetched, "{lost:?}");
         assert!(std::fs::read(node.file_of(&reference, "device")).unwrap() == layer.device, "{lost:?}");
     }
+}
+
+/// The only one who wants a task is believed: its complaint would have the seed passed over, and the origin read again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nodes_own_disk_is_not_held_against_its_parent() {
+    let play = async |refused: Option<&str>| {
+        let (registry, layer) = (FakeRegistry::start().await, TestLayer::noise(3, 1 << 20));
+        let reference = layer.push(&registry);
+        let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+        let _seed = join_with(&cluster, scheduler.address, "seed", |config| config.role = Role::Seed).await;
+        let small = |config: &mut Config| {
+            config.store.limit = ByteSize::mib(if refused.is_some() { 100 } else { 1 });
+            config.fetch.origin_fallback_after = HumanDuration::from_secs(2);
+        };
+        let node = join_with(&cluster, scheduler.address, "node", small).await;
+        if let Some(directory) = refused.map(|name| node.store.join(name)) {
+            // Nothing can be made there, as on a file system that is full to its last inode.
+            std::fs::remove_dir(&directory).unwrap();
+            std::fs::write(&directory, "").unwrap();
+            node.client.open_layer(&reference, SOON).await.unwrap_err();
+        } else {
+            node.assert_reads(&reference, &layer).await;
+        }
+        let other = join_with(&cluster, scheduler.address, "other", |_| ()).await;
+        other.assert_reads(&reference, &layer).await;
+        let of_seed = other.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await;
+        assert!(of_seed > 0.0 && blob_requests(&registry) == 1, "{refused:?}: {of_seed} bytes of the seed");
+    };
+    futures_util::future::join_all([None, Some("staging"), Some("layers")].map(play)).await;
 }

@@ -41,7 +41,7 @@ fn url(file: &LayerRef) -> String {
     format!("http://{}/v2/{}/blobs/{}", file.registry, file.repository, file.digest)
 }
 
-fn wanted(file: &LayerRef) -> GetFile {
+pub fn wanted(file: &LayerRef) -> GetFile {
     let file = File { url: url(file), ..File::default() };
     GetFile { file: Some(file), ..GetFile::default() }
 }
@@ -55,7 +55,7 @@ fn with_origin(role: Role) -> impl FnOnce(&mut Config) {
 }
 
 impl Peer {
-    async fn file(&self, wanted: &GetFile) -> Result<Vec<u8>, ClientError> {
+    pub async fn file(&self, wanted: &GetFile) -> Result<Vec<u8>, ClientError> {
         self.get_with_progress(wanted).await.map(|(bytes, _)| bytes)
     }
 

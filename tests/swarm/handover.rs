@@ -2,6 +2,7 @@
 
 use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
+use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_types::LayerRef;
@@ -9,6 +10,7 @@ use d7y_types::rendezvous::NameHash;
 use futures_util::future::join_all;
 
 use crate::blob_requests;
+use crate::files::{content, wanted};
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer};
 use crate::scheduled::{Scheduler, any, join_with};
@@ -38,6 +40,7 @@ impl Site {
             let configure = |config: &mut Config| {
                 // Who waited for it would come too late.
                 config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+                config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
                 config.role = if name.starts_with("seed") { Role::Seed } else { Role::Node };
                 if *name == names[0] {
                     of_owner(config);
@@ -64,6 +67,24 @@ async fn a_seed_whose_reply_stalls_or_drips_leaves_the_layer_to_the_next_seed() 
         assert_eq!((site.read().await, blob_requests(&site.registry)), (vec![1.0, 0.0], 2), "{turn:?}");
     };
     join_all([Turn::StallHead, Turn::Drip(DRIP_BYTES)].map(read)).await;
+}
+
+/// The former holder has pieces and half of one when its read is dropped, and takes the rest from its heir.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_whose_read_is_handed_over_is_whole_at_every_peer() {
+    let site = Site::new(2, |_| ()).await;
+    let content = content((4 << 20) + 1);
+    let wanted = wanted(&site.registry.add_blob("files", content.clone()));
+    site.registry.then([Turn::Drip(DRIP_BYTES)]);
+    for peers in [&site.nodes, &site.seeds] {
+        let got = join_all(peers.iter().map(|peer| peer.file(&wanted))).await;
+        assert!(got.into_iter().all(|bytes| bytes.unwrap() == content));
+    }
+    let sum =
+        async |name| join_all(site.seeds.iter().map(|seed| seed.metric(name))).await.iter().sum::<f64>();
+    assert_eq!(sum("d7y_peer_lease_handovers_total").await, 1.0);
+    let copies = sum("d7y_peer_received_bytes_total{source=\"origin\"}").await / content.len() as f64;
+    assert!((1.0..2.0).contains(&copies), "{copies:.2} copies");
 }
 
 #[tokio::test(flavor = "multi_thread")]

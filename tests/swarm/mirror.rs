@@ -87,6 +87,10 @@ async fn blobs_come_once_from_their_registry_and_in_parts_where_that_is_asked() 
     assert_eq!(beyond.status(), 416);
     let head = node.ask("HEAD", &path(&blob), &[]).await;
     assert!(head.head.contains("content-length: 5000001") && head.body.is_empty(), "{}", head.head);
+    for range in ["Range: bytes=5-9", "Range: bytes=5000001-"] {
+        let head = node.ask("HEAD", &path(&blob), &[range]).await;
+        assert!(head.status() == 200 && head.head.contains("content-length: 5000001"), "{}", head.head);
+    }
     let manifest = node.ask("GET", "/v2/team/app/manifests/1", &["Accept: application/json"]).await;
     assert!(
         manifest.status() == 200 && manifest.body.starts_with(b"{\"schemaVersion\""),

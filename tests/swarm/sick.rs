@@ -18,6 +18,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::net::TcpListener;
 use tokio::sync::broadcast;
 
+use crate::files::{content, wanted};
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer, in_cluster};
 use crate::scheduled::{Scheduler, any, join_with};
@@ -216,6 +217,8 @@ enum Lie {
     Rotten,
     /// They are, and it is always the first one.
     Repeated,
+    /// They are, and there is always one more.
+    Endless,
     /// It gives the index, says that it has all, and has nothing when it is asked.
     Denied(Vec<u8>),
 }
@@ -230,6 +233,7 @@ impl Provider for Liar {
                 let (number, hash) = match &lie {
                     Lie::Denied(index) => return drop(send.send(Opening::Index(index.clone().into())).await),
                     Lie::Rotten => (sent, ChunkHash([7; 32])),
+                    Lie::Endless => (sent, ChunkHash(*blake3::hash(&[0; 4096]).as_bytes())),
                     Lie::Repeated => (0, ChunkHash(*blake3::hash(&[0; 4096]).as_bytes())),
                 };
                 let chunk = Chunk {
@@ -308,5 +312,19 @@ async fn a_parent_that_sends_what_is_no_layer_is_asked_once_and_the_origin_helps
         node.assert_reads(&reference, &layer).await;
         assert_eq!(liar.asked.load(Ordering::Relaxed), 1);
         assert_eq!(blob_requests(&registry), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parent_that_sends_more_pieces_than_a_file_has_is_left_at_its_end() {
+    for (bytes, pieces) in [(20 * 4096, 20.0), (20 * 4096 + 1, 21.0)] {
+        let (origin, content) = (FakeRegistry::start().await, content(bytes));
+        let file = origin.add_blob("files", content.clone());
+        let (address, liar) = liar(Lie::Endless).await;
+        let cluster = Cluster::new();
+        let node = cluster.start_with("node", &[], |config| config.seeds = vec![address.to_string()]).await;
+        assert!(node.file(&wanted(&file)).await.unwrap() == content);
+        assert_eq!(liar.asked.load(Ordering::Relaxed), 1);
+        assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await, pieces * 4096.0);
     }
 }

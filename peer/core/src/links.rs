@@ -19,8 +19,6 @@ pub struct Links {
     left_alone: HashMap<Arc<str>, Moment>,
     /// Peers that have sent corrupt pieces, by id.
     doubts: HashMap<Arc<str>, Doubt>,
-    /// Peers whose last piece was corrupt, and its time, by address.
-    lying: HashMap<Arc<str>, Moment>,
     /// The number of times that a peer did not answer, and the last such time, by address.
     hung: HashMap<Arc<str>, (u32, Moment)>,
 }
@@ -35,6 +33,8 @@ struct Link {
 
 #[derive(Debug)]
 struct Doubt {
+    /// The address from which the last rotten piece came.
+    address: Arc<str>,
     /// Good pieces that the peer owes for the rotten ones.
     owes: u32,
     /// Rotten ones since the last good one.
@@ -114,9 +114,6 @@ impl Links {
 
     /// A parent sent a piece that is what it should be.
     pub fn kept_its_word(&mut self, id: ParentId) {
-        if let Some(link) = self.links.get(&id).filter(|_| !self.lying.is_empty()) {
-            self.lying.remove(&link.address);
-        }
         if !self.doubts.is_empty()
             && let Some(doubt) = self.links.get(&id).and_then(|link| self.doubts.get_mut(&link.peer))
         {
@@ -130,15 +127,16 @@ impl Links {
         let is_last = self.links.len() == 1;
         self.doubts.retain(|_, doubt| now.since(doubt.last) < QUARANTINE);
         let Some(link) = self.links.get(&id) else { return false };
-        self.lying.retain(|_, at| now.since(*at) < QUARANTINE);
-        self.lying.insert(link.address.clone(), now);
-        let doubt = self.doubts.entry(link.peer.clone()).or_insert(Doubt { owes: 0, in_a_row: 0, last: now });
-        (doubt.owes, doubt.last) = (doubt.owes.saturating_add(GOOD_FOR_A_LIE), now);
+        let first = || Doubt { address: link.address.clone(), owes: 0, in_a_row: 0, last: now };
+        let doubt = self.doubts.entry(link.peer.clone()).or_insert_with(first);
+        (doubt.address, doubt.last) = (link.address.clone(), now);
+        doubt.owes = doubt.owes.saturating_add(GOOD_FOR_A_LIE);
         doubt.in_a_row = doubt.in_a_row.saturating_add(1);
         if doubt.in_a_row < LIAR || is_last {
             return false;
         }
-        self.doubts.remove(&link.peer);
+        // It pays by being left alone.
+        doubt.owes = 0;
         let names = [link.address.clone(), link.peer.clone()];
         self.left_alone.extend(names.map(|name| (name, now + QUARANTINE)));
         true
@@ -146,7 +144,8 @@ impl Links {
 
     /// True when the last piece from this address was corrupt, whatever became of the link.
     pub fn is_lying(&self, address: &str, now: Moment) -> bool {
-        self.lying.get(address).is_some_and(|at| now.since(*at) < QUARANTINE)
+        let is_fresh = |doubt: &Doubt| doubt.in_a_row > 0 && now.since(doubt.last) < QUARANTINE;
+        self.doubts.values().any(|doubt| *doubt.address == *address && is_fresh(doubt))
     }
 
     /// The id that the peer at the other end has said.
@@ -233,6 +232,7 @@ mod tests {
         links.ended(ParentId(0), START + Duration::from_secs(9));
         let later = START + QUARANTINE / 2;
         assert!(links.is_left_alone("a", later) && !links.is_left_alone("a", START + QUARANTINE));
+        assert!(links.is_lying("a", later) && !links.is_lying("a", START + QUARANTINE));
         assert_eq!(links.begin_dialling(&named(&["a"]), later), []);
         assert_eq!(links.begin_dialling(&named(&["nat"]), later), [parent("nat")]);
         assert!(!links.connected(ParentId(5), &parent("nat"), "a", later), "the same peer");
@@ -246,7 +246,9 @@ mod tests {
         for lie in 1..=LIAR * 2 {
             assert!(!links.lied(ParentId(0), START));
             assert_eq!(links.is_doubted(ParentId(0)), lie >= LIES, "after {lie}");
+            assert!(links.is_lying("a", START) && !links.is_lying("b", START));
             links.kept_its_word(ParentId(0));
+            assert!(!links.is_lying("a", START));
         }
         (0..GOOD_FOR_A_LIE * LIAR * 2).for_each(|_| links.kept_its_word(ParentId(0)));
         assert!(!links.is_doubted(ParentId(0)));

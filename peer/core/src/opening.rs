@@ -74,12 +74,17 @@ pub struct Opening {
     spare: Option<Parent>,
     /// The last peer that has handed the lease over: it may have a way to the origin that its heir lacks.
     former: Lease,
-    /// The first time that this peer could not keep what it was sent.
-    unkept_since: Option<Moment>,
-    /// The reason, once that has happened again after all of the patience.
-    unkept: Option<OpenFailure>,
+    unkept: Option<Unkept>,
     /// That came from anybody.
     pieces: u64,
+}
+
+/// This peer's failure to keep what it is sent.
+#[derive(Debug)]
+enum Unkept {
+    Since(Moment),
+    /// It has happened again after all of the patience.
+    ForGood(OpenFailure),
 }
 
 /// A parent's behaviour during this opening.
@@ -125,7 +130,6 @@ impl Opening {
             sick: None,
             spare: None,
             former: Lease::Nobody,
-            unkept_since: None,
             unkept: None,
             pieces: 0,
         }
@@ -137,8 +141,8 @@ impl Opening {
             self.former = plan.former.clone();
         }
         // The origin's bytes would go to the same disk.
-        if let Some(failure) = self.unkept.take() {
-            return Step::GiveUp(failure);
+        if let Some(Unkept::ForGood(failure)) = &self.unkept {
+            return Step::GiveUp(failure.clone());
         }
         if self.round.is_none() {
             if self.is_to_read(plan, now) {
@@ -198,8 +202,11 @@ impl Opening {
             }
             Refusal::Broken(failure) => failure,
             Refusal::Unkept(failure) => {
-                let since = *self.unkept_since.get_or_insert(now);
-                self.unkept = (now.since(since) >= self.policy.patience).then_some(failure);
+                if let Unkept::Since(since) = self.unkept.get_or_insert(Unkept::Since(now))
+                    && now.since(*since) >= self.policy.patience
+                {
+                    self.unkept = Some(Unkept::ForGood(failure));
+                }
                 return;
             }
             Refusal::Failed(failure) => {
@@ -239,13 +246,16 @@ impl Opening {
         self.parents.values_mut().for_each(|record| record.works = false);
     }
 
-    /// This peer could not read the origin.
-    pub fn read_failed(&mut self, failure: OpenFailure, now: Moment) -> Step {
+    /// This peer could not read the origin: gives the pause before it tries again.
+    ///
+    /// # Errors
+    /// The failure itself, when the opening ends with it.
+    pub fn read_failed(&mut self, failure: OpenFailure, now: Moment) -> Result<Duration, OpenFailure> {
         let sick = self.sick.get_or_insert(Sick { since: now, pause: RIDE_OUT_FIRST });
         if self.role == Role::Node || !failure.passing || now.since(sick.since) >= RIDE_OUT {
-            return Step::GiveUp(failure);
+            return Err(failure);
         }
-        Step::Pause(doubling(&mut sick.pause, RIDE_OUT_MOST))
+        Ok(doubling(&mut sick.pause, RIDE_OUT_MOST))
     }
 
     fn end_round(&mut self, plan: &Plan) -> Step {

@@ -148,6 +148,9 @@ pub(crate) const OWN_WORD: Duration = Duration::from_millis(250);
 /// The interval between checks that a task which another peer wanted still has followers.
 pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
 
+/// A seed that has shown that it reads an origin, and then sends not one byte for this long, hangs: as a parent does over a link. It
+/// speaks every second and a half at least. Others may be waiting for somebody themselves, and have the socket's longer time-out.
+pub const SILENT_READER: Duration = Duration::from_secs(3);
 /// A parent that is at work for this long without a piece is given up: a queue of layers takes minutes, not hours.
 pub(crate) const WORKING_COUNTS: Duration = Duration::from_secs(600);
 /// The same of one that was named by the peer that reads the task: it is there for the pieces alone, and may have no room for them.
@@ -210,6 +213,8 @@ pub const ROOM_LOOK_BYTES: u64 = 1 << 20;
 
 /// A seed's wait for pieces that no parent holds before it goes back to source for another peer: parents are still being dialled.
 pub(crate) const UNHELD: Duration = Duration::from_millis(500);
+/// Parents that have brought a piece within this time are counted on for the rest, when the origin is read beside them.
+pub(crate) const STILL_SENDING: Duration = Duration::from_secs(2);
 /// The shortest interval between rechecks of a task that another peer doubts.
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(10);
 

@@ -78,7 +78,8 @@ impl Play {
             ["plan", ref words @ ..] => self.plan = plan(words),
             ["origin", what] => {
                 let failure = OpenFailure { passing: what == "sick", ..failure(what) };
-                self.after_read = Some(self.opening.read_failed(failure, self.now));
+                self.after_read =
+                    Some(self.opening.read_failed(failure, self.now).map_or_else(Step::GiveUp, Step::Pause));
             }
             [name, "names", other] => {
                 self.opening.refused(&parent(name), Refusal::Elsewhere(parent(other)), self.now);

@@ -24,7 +24,7 @@ use tower::ServiceExt;
 use crate::addresses::{Reach, refused};
 use crate::config::{ConfigError, ConfigFault, Timeouts};
 use crate::error::{OriginError, Wait};
-use crate::file::{FileAccess, is_of_version, start_of, version_of};
+use crate::file::{FileAccess, is_of_version, marks_of, start_of};
 use crate::origin::Origin;
 use crate::proxy::{Proxies, ProxyConnector};
 use crate::tls::Trust;
@@ -167,7 +167,7 @@ impl Forwarder {
         }
         match start_of(status, headers) {
             Some(start)
-                if start <= range.offset && is_of_version(&version_of(status, headers), &file.version) =>
+                if start <= range.offset && is_of_version(&marks_of(status, headers), &file.version) =>
             {
                 let end = file.version.bytes.filter(|_| start < range.offset).unwrap_or(range.end());
                 Ok(placed(answer.into_body(), start..end, self.timeouts.idle))

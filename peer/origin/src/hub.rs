@@ -13,7 +13,7 @@ use url::Url;
 
 use crate::error::{OriginError, RedirectFault};
 use crate::fetch::{is_redirect, location};
-use crate::file::{FileAccess, version_of};
+use crate::file::{FileAccess, marks_of};
 use crate::forward::Forwarder;
 use crate::transport::host_and_port;
 
@@ -147,7 +147,7 @@ impl Hub {
             .filter(|answer| answer.status().is_success())?;
         let (digest, bytes) = (
             digest_of(answer.headers().get("x-linked-etag")?)?,
-            version_of(answer.status(), answer.headers()).bytes?,
+            marks_of(answer.status(), answer.headers()).bytes?,
         );
         let file = FileRef::new(url.into(), FileVersion { bytes: Some(bytes), ..FileVersion::default() });
         Some(FileRef { digest: Some(digest), tag: self.endpoint().to_owned(), ..file })
@@ -196,7 +196,8 @@ fn file_of(url: Url, answer: &Response<Incoming>, authorization: Option<&HeaderV
     let (url, version) = match answer.status() {
         StatusCode::OK => {
             access.headers = headers(authorization);
-            (url, version_of(StatusCode::OK, said))
+            // A hash of the content, also where a proxy has marked it as weak.
+            (url, marks_of(StatusCode::OK, said))
         }
         status if is_redirect(status) && digest.is_some() => {
             let bytes = said.get("x-linked-size")?.to_str().ok()?.parse().ok();

@@ -66,5 +66,6 @@ pub use origin::Origin;
 pub use pace::READ_DEADLINE;
 pub use passing::PassedOn;
 pub use ping::{Place, Pong, Way};
+pub use registry::is_registry;
 pub use stats::{HostStats, OriginStats};
 pub use tls::CaFileError;

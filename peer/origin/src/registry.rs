@@ -330,6 +330,11 @@ fn canonical(registry: &str) -> String {
     if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name }
 }
 
+/// True for a name by which a registry can be asked: `host` or `host:port`.
+pub fn is_registry(name: &str) -> bool {
+    parse_host(&canonical(name), Scheme::Https).is_some()
+}
+
 /// `host` or `host:port`, and nothing that a URL parser would take for something else.
 pub(crate) fn parse_host(text: &str, scheme: Scheme) -> Option<Url> {
     let safe = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);

@@ -1,12 +1,16 @@
 //! The keys of the proxy and of the hub's endpoint.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use d7y_chassis::config::{ByteSize, Fault, Secret, Validate};
 use d7y_origin::{HUGGING_FACE, Hub};
 use http::uri::Authority;
 use regex::Regex;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::server::ParsedCertificate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -137,6 +141,8 @@ impl Validate for ProxyConfig {
         }
         if self.ca_file.is_some() != self.ca_key_file.is_some() {
             faults.push(Fault::new("caFile", "set both proxy.caFile and proxy.caKeyFile, or neither"));
+        } else if let Some(problem) = self.ca_file.as_deref().and_then(certificate_fault) {
+            faults.push(Fault::new("caFile", problem));
         }
         if !self.login.is_empty() && !self.login.expose().contains(':') {
             faults.push(Fault::new("login", "must be user:password"));
@@ -147,6 +153,18 @@ impl Validate for ProxyConfig {
         }
         faults
     }
+}
+
+/// A file that only the peer may read is no fault: every `d7y get` reads this configuration. So the key is left to the proxy's start.
+fn certificate_fault(path: &Path) -> Option<String> {
+    let pem = match std::fs::read(path) {
+        Ok(pem) => pem,
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
+        Err(error) => return Some(format!("cannot read {}: {error}", path.display())),
+    };
+    let is_certificate =
+        CertificateDer::from_pem_slice(&pem).is_ok_and(|own| ParsedCertificate::try_from(&own).is_ok());
+    (!is_certificate).then(|| format!("{} holds no certificate in PEM", path.display()))
 }
 
 impl Validate for HubConfig {

@@ -50,9 +50,25 @@ fn each_limit_holds_from_its_first_wrong_value_and_names_its_key() {
         ),
         (json!({"proxy": {"listen": "[::1]:4001"}}), ""),
         (json!({"proxy": {"listen": "[::]:4001"}}), "proxy.listen"),
+        (json!({"mirror": {"defaultRegistry": "Registry.example:5000"}}), ""),
+        (json!({"mirror": {"defaultRegistry": "https://registry.example"}}), "mirror.defaultRegistry"),
+        (json!({"mirror": {"defaultRegistry": ""}}), "mirror.defaultRegistry"),
         (json!({"s3": {"listen": "127.0.0.1:4001"}}), "s3.keys s3.stores"),
     ] {
         assert_eq!(faults(&config), expected, "{config}");
+    }
+}
+
+#[test]
+fn the_proxys_authority_is_a_certificate_that_is_there() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("ca.crt");
+    let faults = || faults(&json!({"proxy": {"caFile": file, "caKeyFile": "ca.key"}}));
+    assert_eq!(faults(), "proxy.caFile");
+    let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+    for (text, expected) in [(made.signing_key.serialize_pem(), "proxy.caFile"), (made.cert.pem(), "")] {
+        std::fs::write(&file, text).unwrap();
+        assert_eq!(faults(), expected);
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::TrustError;
-use d7y_peer_core::policy::LONGEST_CHAIN;
+use d7y_peer_core::policy::{LONGEST_CHAIN, SILENT_READER};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
 use d7y_transfer::{AccessKey, ClientError, Grant, Open, OpenStream, Opened};
@@ -42,6 +42,7 @@ struct Following<'a> {
     relay: Option<oneshot::Sender<String>>,
     /// The last sign of life that the core was told.
     told: Option<(Sign, Moment)>,
+    is_seed: bool,
 }
 
 #[derive(Clone)]
@@ -138,7 +139,13 @@ impl Upstream {
         let (name, named) = oneshot::channel();
         let enough = CancellationToken::new();
         let followed = async {
-            let following = Following { task: content.task(), reporter, relay: Some(name), told: None };
+            let following = Following {
+                task: content.task(),
+                reporter,
+                relay: Some(name),
+                told: None,
+                is_seed: parent.seed,
+            };
             let sealed = self.follow(following, &mut stream, &mut staged).await;
             enough.cancel();
             sealed
@@ -181,11 +188,18 @@ impl Upstream {
         stream: &mut OpenStream,
         staged: &mut Staged,
     ) -> Result<Bytes, NotReceived> {
-        let Following { task, reporter, relay, told } = &mut following;
-        let id = stream.peer_id().clone();
+        let Following { task, reporter, relay, told, is_seed } = &mut following;
+        let (id, mut is_reader) = (stream.peer_id().clone(), *is_seed);
         loop {
             let said = stream.next(IDLE_TIMEOUT).await;
-            match said.map_err(|error| Refusal::Broken(unreachable(error)))? {
+            let said = said.map_err(|error| Refusal::Broken(unreachable(error)))?;
+            if let Opened::Following(chain) = &said {
+                is_reader = *is_seed && chain.is_empty();
+            }
+            // Between two parents it follows nobody either, and says nothing.
+            let is_at_work = is_reader && !matches!(said, Opened::Following(_));
+            stream.limit_silence(if is_at_work { SILENT_READER } else { IDLE_TIMEOUT });
+            match said {
                 Opened::Staged { .. } if relay.is_none() => {
                     return Err(gives_up("it sends pieces that another peer was to send").into());
                 }

@@ -64,3 +64,23 @@ impl Meter {
         Intake { bytes, total_bytes: content.bytes(), waits_for_origin, is_resumable: content.is_verbatim() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// A lease may come back, and be handed over once more.
+    #[tokio::test]
+    async fn each_hand_over_waits_for_the_work_of_the_read_that_it_drops() {
+        let meter = Meter::default();
+        for _ in 0..2 {
+            let (end, ended) = std::sync::mpsc::channel::<()>();
+            drop(meter.spawn_blocking(move || ended.recv()));
+            assert!(meter.settle().now_or_never().is_none());
+            drop(end);
+            meter.settle().await;
+        }
+    }
+}

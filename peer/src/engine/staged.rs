@@ -130,7 +130,7 @@ impl Staged {
     fn is_beyond_end(&self, chunk: &Chunk) -> bool {
         let content = self.staging.reference();
         content.bytes().is_some_and(|bytes| match content.is_verbatim() {
-            true => chunk.device_range().end() > bytes.saturating_add(BLOCK_BYTES),
+            true => chunk.device_range().end().div_ceil(BLOCK_BYTES) > bytes.div_ceil(BLOCK_BYTES),
             false => chunk.pack_offset > most_staged_bytes(bytes),
         })
     }

@@ -163,10 +163,11 @@ impl Mirror {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(CONTENT_DIGEST, value(digest));
-        let (head, range) = web::ranged(request.headers(), headers, size);
+        // Only a GET has ranges (RFC 9110, section 14.2).
         if request.method() == Method::HEAD {
-            return Ok(head);
+            return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
+        let (head, range) = web::ranged(request.headers(), headers, size);
         let blob = LayerRef {
             registry: client.registry.clone(),
             repository: client.repository.clone(),

@@ -241,7 +241,8 @@ impl<'a> Follower<'a> {
 
     /// Passes staged chunks and signs of life on as they are made, until the index is known.
     async fn follow(mut self, mut progress: watch::Receiver<Progress>) -> Opening {
-        let mut every = tokio::time::interval(WORKING_EVERY);
+        // At the pace of the signs themselves a look could just miss one, and the asker would hear nothing for twice as long.
+        let mut every = tokio::time::interval(WORKING_EVERY / 2);
         loop {
             let now = progress.borrow_and_update().clone();
             if let Some(outcome) = now.outcome {

@@ -17,6 +17,7 @@ use crate::connection::{read_hello, send, send_hello};
 use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
 use crate::provider::Opened;
 use crate::request::Open;
+use crate::silence::Watched;
 use crate::throttle::Throttle;
 use crate::ticket::{AccessKey, Channel};
 use crate::wire::{Address, Greeted, Reader, Writer, certified_name, exporter};
@@ -199,6 +200,7 @@ pub struct OpenStream {
     answers: OpenAnswers,
     window: Window,
     asks_for_tickets: bool,
+    silence: Duration,
 }
 
 impl OpenStream {
@@ -230,7 +232,16 @@ impl OpenStream {
         let least_bytes = if open.content.is_verbatim() { FILE_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
         let window = Window::new(least_bytes, round_trip, Instant::now());
         let asks_for_tickets = hello.asks_for_tickets;
-        Ok(Self { address: text, peer_id, reader, writer, answers, window, asks_for_tickets })
+        Ok(Self {
+            address: text,
+            peer_id,
+            reader,
+            writer,
+            answers,
+            window,
+            asks_for_tickets,
+            silence: Duration::MAX,
+        })
     }
 
     /// True when the server says that it gives nothing private without a ticket.
@@ -240,6 +251,11 @@ impl OpenStream {
 
     pub fn peer_id(&self) -> &Arc<str> {
         &self.peer_id
+    }
+
+    /// From now on [`Self::next`] also fails when not one byte comes for this long.
+    pub fn limit_silence(&mut self, most: Duration) {
+        self.silence = most;
     }
 
     /// The next chunk or sign of life, or the outcome. `idle` bounds the time until then, or until the next full part of an index; after an error, or when cancelled, the
@@ -263,7 +279,8 @@ impl OpenStream {
 
     /// Grants before the caller works on a piece: the next one travels meanwhile.
     async fn take_frame(&mut self) -> Result<(Header, Bytes), WireError> {
-        let (header, payload) = read_frame(&mut self.reader, MAX_PAYLOAD_BYTES).await?;
+        let mut reader = Watched::new(&mut self.reader, self.silence);
+        let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
         if header.kind == Kind::Staged
             && let Some(bytes) = self.window.take(cost(&header), Instant::now())
         {

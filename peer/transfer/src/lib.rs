@@ -80,6 +80,7 @@ mod provider;
 mod request;
 mod server;
 mod serving;
+mod silence;
 mod slots;
 mod throttle;
 mod ticket;

@@ -51,7 +51,7 @@ pub struct FileRef {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileVersion {
-    /// As in the ETag header, without the mark of a weak one.
+    /// As in the ETag header; a weak one counts as none.
     pub entity_tag: String,
     /// As in the Last-Modified header.
     pub modified: String,

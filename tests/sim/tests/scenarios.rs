@@ -109,6 +109,23 @@ fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() 
     }
 }
 
+/// It was left after 5 s. One that only pauses, as under load, is not to cost a second copy.
+#[test]
+fn a_seed_that_falls_silent_in_a_first_read_is_left_after_three_seconds() {
+    for (script, is_left, milliseconds) in [
+        ("1200 ms seed-0 stops", true, 7000),
+        ("1200 ms seed-0 is cut off", true, 7000),
+        ("1200 ms seed-0 stops\n2700 ms seed-0 recovers", false, 4500),
+    ] {
+        let incidents = Incident::script(script).unwrap();
+        let cold = Settings { seeds: 2, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
+        let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+        eprintln!("{script}: {:?}", report.makespan);
+        assert_eq!(report.origin_bytes > report.task_bytes, is_left, "{script}: {report:?}");
+        assert!(report.makespan < Duration::from_millis(milliseconds), "{script}: {report:?}");
+    }
+}
+
 /// At 10 kB/s the first read took 35 minutes, and all nodes waited for it.
 #[test]
 fn a_first_read_that_drips_goes_to_the_next_seed_and_then_to_a_node() {

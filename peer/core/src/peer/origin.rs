@@ -13,7 +13,7 @@ use crate::back_to_source::{Act, End, Holders, Reason, act, is_alone};
 use crate::directory::Inquiry;
 use crate::event::{Consent, Layout, Stock};
 use crate::plan::{Lease, Parent};
-use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD, STALLED};
+use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD, STILL_SENDING};
 use crate::preheat::Standstill;
 
 #[derive(Debug)]
@@ -230,7 +230,7 @@ impl Core {
             return;
         };
         let (is_asked, len) = (*reason == Reason::Asked, task.len);
-        let do_parents_send = self.now.since(task.last_piece) < STALLED;
+        let do_parents_send = self.now.since(task.last_piece) < STILL_SENDING;
         // Meanwhile somebody may have come back who has it all.
         if stock.is_whole {
             return self.end_run(id, Ok(End::Whole));

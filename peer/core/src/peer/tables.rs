@@ -191,11 +191,14 @@ impl Core {
         let Some(search) = self.searches.get_mut(&id) else { return };
         let is_leased = matches!(search.stage, Stage::Reading(Reading::Leased { .. }));
         let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
-        let step = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
-            true => Step::Pause(RIDE_OUT_FIRST),
+        let pause = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
+            true => Ok(RIDE_OUT_FIRST),
             false => search.opening.read_failed(failure, self.now),
         };
-        let Step::Pause(pause) = step else { return self.take_step(id, step, &Plan::default()) };
+        let pause = match pause {
+            Ok(pause) => pause,
+            Err(failure) => return self.order(id, Order::GiveUp(failure), Stage::GivenUp),
+        };
         if is_leased {
             self.offer(id, Offer::Fruitless);
         }

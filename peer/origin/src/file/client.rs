@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_types::FileVersion;
-use http::header::{CONTENT_LENGTH, ETAG, LAST_MODIFIED, RANGE};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, LAST_MODIFIED, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 use url::Url;
@@ -138,6 +138,21 @@ impl FileReply {
         version_of(self.status, &self.headers)
     }
 
+    pub fn marks(&self) -> FileVersion {
+        marks_of(self.status, &self.headers)
+    }
+
+    pub fn is_part(&self) -> bool {
+        meant(self.status, &self.headers) == StatusCode::PARTIAL_CONTENT
+    }
+
+    /// True when a range was refused that begins at this byte, and nothing says that the file ends elsewhere.
+    pub fn ends_at(&self, position: u64) -> bool {
+        let said = self.headers.get(CONTENT_RANGE).and_then(|value| value.to_str().ok());
+        let bytes = said.and_then(|said| digits(said.strip_prefix("bytes */")?));
+        self.status == StatusCode::RANGE_NOT_SATISFIABLE && bytes.is_none_or(|bytes| bytes == position)
+    }
+
     /// The byte of the file with which the body begins.
     pub fn start(&self) -> Option<u64> {
         start_of(self.status, &self.headers)
@@ -156,8 +171,18 @@ impl FileReply {
     }
 }
 
-/// The version of a file that the head of an answer tells of.
+/// The version of a file that the head of an answer tells of. A weak tag names none: other bytes may have the same (RFC 9110,
+/// sections 8.8.1 and 13.1.5).
 pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
+    let mut version = marks_of(status, headers);
+    if headers.get(ETAG).is_some_and(|tag| tag.as_bytes().trim_ascii().starts_with(b"W/")) {
+        version.entity_tag.clear();
+    }
+    version
+}
+
+/// All that an answer is compared by with a version. Here a weak tag counts: where it is another one, so is the file.
+pub(crate) fn marks_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
     let text = |name: HeaderName| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or_default().trim().to_owned()

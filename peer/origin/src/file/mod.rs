@@ -8,7 +8,7 @@ mod stream;
 mod width;
 
 pub use client::version_of;
-pub(crate) use client::{is_of_version, start_of};
+pub(crate) use client::{is_of_version, marks_of, start_of};
 pub use stream::FileStream;
 
 use std::sync::Arc;

@@ -34,6 +34,8 @@ enum FileStreamState {
     One {
         patience: Patience,
         connected: Option<Connected>,
+        /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
+        is_open_ended: bool,
     },
     Finished,
 }
@@ -141,16 +143,17 @@ impl FileStream {
 
     async fn advance_one(&mut self) -> Result<Option<Bytes>, OriginError> {
         let Self { client, version, position, state } = self;
-        let FileStreamState::One { patience, connected } = state else { return Ok(None) };
+        let FileStreamState::One { patience, connected, is_open_ended } = state else { return Ok(None) };
         loop {
             let read = match connected {
                 Some(connected) => connected.read(patience).await,
                 None if version.bytes == Some(*position) && *position > 0 => return Ok(None),
                 None => {
                     patience.begin(client.url.host_str().unwrap_or_default())?;
-                    match connect(client, version, *position, patience).await {
+                    match connect(client, version, *position, is_open_ended, patience).await {
+                        Ok(None) => return Ok(None),
                         Ok(new) => {
-                            *connected = Some(new);
+                            *connected = new;
                             continue;
                         }
                         Err(error) => Err(error),
@@ -167,7 +170,9 @@ impl FileStream {
                     patience.advanced(bytes.len() as u64);
                     return Ok(Some(bytes));
                 }
-                Ok(None) if expected.is_none_or(|expected| expected == *position) => return Ok(None),
+                Ok(None) if expected.map_or(!*is_open_ended, |expected| expected == *position) => {
+                    return Ok(None);
+                }
                 Ok(None) => {
                     let (host, received) = (client.url.host_str().unwrap_or_default().to_owned(), *position);
                     let expected = expected.unwrap_or_default();
@@ -184,27 +189,32 @@ impl FileStream {
 }
 
 fn one(client: &FileClient) -> FileStreamState {
-    FileStreamState::One { patience: client.patience(), connected: None }
+    FileStreamState::One { patience: client.patience(), connected: None, is_open_ended: false }
 }
 
-/// Asks for the rest of the file, and learns its length where that was not known.
+/// Asks for the rest of the file, and learns its length where that was not known. Nothing when there is no rest.
 async fn connect(
     client: &FileClient,
     version: &mut FileVersion,
     position: u64,
+    is_open_ended: &mut bool,
     patience: &mut Patience,
-) -> Result<Connected, OriginError> {
+) -> Result<Option<Connected>, OriginError> {
     let reply = client.ask(Part::From(position), patience).await?;
+    if *is_open_ended && reply.ends_at(position) {
+        return Ok(None);
+    }
     let (reply, start) = check(reply, client, version)?;
     let fault = ProtocolFault::ContentRange;
     let skip = position.checked_sub(start);
     let skip = skip.ok_or_else(|| OriginError::Protocol { host: reply.host.clone(), fault })?;
     // A part may be shorter than was asked for (RFC 9110, section 15.3.7): its end is not the file's.
     version.bytes = version.bytes.or(reply.version().bytes);
+    *is_open_ended = version.bytes.is_none() && reply.is_part();
     if skip > 0 {
         patience.bear_drips();
     }
-    Ok(Connected { body: reply.body, skip })
+    Ok(Some(Connected { body: reply.body, skip }))
 }
 
 /// The answer and where it begins, if it is of this version.
@@ -220,7 +230,7 @@ fn check(
     if !reply.status.is_success() {
         return Err(reply.refusal());
     }
-    if !version.may_be(&reply.version()) || (client.is_proxied && !is_of_version(&reply.version(), version)) {
+    if !version.may_be(&reply.marks()) || (client.is_proxied && !is_of_version(&reply.marks(), version)) {
         return Err(OriginError::Changed { host: reply.host });
     }
     match reply.start() {

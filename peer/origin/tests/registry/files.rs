@@ -59,7 +59,11 @@ async fn the_version_is_what_a_head_says() {
     let known = version(Some(BYTES));
     let table: [(&str, Script, FileVersion); 6] = [
         ("all", file, known.clone()),
-        ("a weak tag (8.8.3)", |it| file(it).with("etag", "W/\"one\""), known.clone()),
+        (
+            "a weak tag (13.1.5)",
+            |it| file(it).with("etag", "W/\"one\""),
+            FileVersion { entity_tag: String::new(), ..known.clone() },
+        ),
         ("no name", |it| file(it).unnamed(), FileVersion { bytes: known.bytes, ..FileVersion::default() }),
         ("no length", |it| file(it).chunked(), version(None)),
         ("the length of the head's own body", |it| file(it).with("content-length", "0"), version(None)),
@@ -169,9 +173,35 @@ async fn a_read_that_breaks_off_goes_on_where_it_stood() {
     }
 }
 
+/// Sections 14.4 and 15.3.7: a part need say neither the file's length nor that it is short.
+#[tokio::test]
+async fn a_file_of_unknown_length_ends_where_the_next_part_is_refused() {
+    let table: [(&str, Script, &str); 5] = [
+        ("with its length", file, "ok"),
+        ("without", |_| Reply::status(416), "ok"),
+        ("all of it again", |_| Reply::whole(&FILE).chunked(), "ok"),
+        ("with another length", |it| Reply::file(it, &FILE.slice(..9)), "changed"),
+        ("its last part again", |_| open_ended(90_000), "truncated"),
+    ];
+    for (what, at_the_end, expected) in table {
+        let server = Server::start(move |it| match it.range(BYTES).map_or(0, |range| range.start) {
+            BYTES => at_the_end(it),
+            from => open_ended(from),
+        })
+        .await;
+        assert_eq!(drain(open(&server, None, 0), &FILE).await, (BYTES, expected.into()), "{what}");
+    }
+}
+
+fn open_ended(from: usize) -> Reply {
+    let end = BYTES.min(from + 30_000);
+    Reply::part(&FILE, from..end).with("content-range", format!("bytes {from}-{}/*", end - 1))
+}
+
 #[tokio::test]
 async fn nothing_is_joined_to_what_came_but_the_rest_of_the_same_version() {
-    let table: [(&str, Script, &str, usize); 9] = [
+    let table: [(&str, Script, &str, usize); 10] = [
+        ("another weak tag", |it| file(it).with("etag", "W/\"two\""), "changed", 1),
         ("another tag", |it| file(it).with("etag", "\"two\""), "changed", 1),
         ("another date", |it| file(it).with("last-modified", "Mon, 07 Nov 1994 08:49:37 GMT"), "changed", 1),
         ("longer", |it| Reply::file(it, &FILE.repeat(2).into()).unnamed(), "changed", 1),

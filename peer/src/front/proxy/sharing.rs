@@ -10,9 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 use d7y_origin::{FileAccess, Forwarder, version_of};
 use d7y_types::{FileRef, FileVersion};
 use http::header::{
-    AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, ETAG, IF_MATCH,
-    IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, PRAGMA, RANGE, SET_COOKIE, TRANSFER_ENCODING,
-    UPGRADE, VARY,
+    AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, IF_MATCH, IF_MODIFIED_SINCE,
+    IF_NONE_MATCH, IF_UNMODIFIED_SINCE, PRAGMA, RANGE, SET_COOKIE, TRANSFER_ENCODING, UPGRADE, VARY,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_cache_semantics::{CacheOptions, CachePolicy};
@@ -69,7 +68,7 @@ impl Sharing {
             }
         };
         head.suits(asked)?;
-        Bypass::first_of([("no-version", !is_immutable && !head.has_version())])?;
+        Bypass::first_of([("no-version", !is_immutable && !head.version.is_named())])?;
         let mut headers = head.headers.clone();
         let age: u64 = web::text(&headers, AGE).and_then(|age| age.parse().ok()).unwrap_or_default();
         headers.insert(AGE, age.saturating_add(head.came.elapsed().as_secs()).into());
@@ -129,12 +128,6 @@ impl Head {
             came: Instant::now(),
             fresh_for: policy.time_to_live(now),
         })
-    }
-
-    /// True when bytes of two answers may be joined (RFC 9111, section 3.4).
-    fn has_version(&self) -> bool {
-        !self.version.modified.is_empty()
-            || web::text(&self.headers, ETAG).is_some_and(|tag| !tag.is_empty() && !tag.starts_with("W/"))
     }
 
     /// The origin would have chosen the same for a request with these headers (RFC 9111, section 4.1).

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use d7y_peer_core::policy::SILENT_READER;
 use d7y_peer_core::{Headway, Order, Refusal, Sign, TaskEvent};
 use d7y_types::{FailureCode, OpenFailure, Role};
 
@@ -84,11 +85,15 @@ impl Swarm {
         let theirs = self.peers[following.parent].process.opening.as_ref().map(|opening| opening.signs);
         let signs =
             theirs.filter(|signs| *signs != following.signs && self.are_in_touch(peer, following.parent));
+        let parent = &self.peers[following.parent];
+        let follows = parent.process.opening.as_ref().is_some_and(|opening| opening.following.is_some());
+        let is_reader = parent.info.role == Role::Seed && following.signs > 0 && !follows;
+        let silence = if is_reader { SILENT_READER } else { IDLE_TIMEOUT };
         if let (Some(signs), Some(opening)) = (signs, &mut self.peers[peer].process.opening) {
             opening.following = Some(Following { signs, heard_at: self.now, ..following });
             opening.signs += 1;
             self.tell(peer, TaskEvent::Opening(Headway::Sign(Sign::Supplied)));
-        } else if self.now.since(following.heard_at) >= IDLE_TIMEOUT {
+        } else if self.now.since(following.heard_at) >= silence {
             return self.answer(Asker { peer, number }, Duration::ZERO, Refusal::Broken);
         }
         self.to(peer, WORKING_EVERY, Task::Follow(number));
