@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use d7y_proto::scheduler as wire;
-use d7y_scheduler_core::{Assignment, Event, HoldState, IndexState, Lease, PeerInfo};
+use d7y_scheduler_core::{Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo};
 use d7y_types::{AddressError, PeerId, PeerIdError, Role, Sha256Digest, advertised};
 
 use crate::grant::Grant;
@@ -33,7 +33,12 @@ pub(crate) fn announce(announce: wire::Announce, remote: Option<IpAddr>) -> Resu
         wire::Role::Unspecified => return Err(WireError::Role),
     };
     let id = PeerId::new(&announce.peer_id)?;
-    Ok(PeerInfo { id, role, address: advertised(&announce.address, remote)? })
+    Ok(PeerInfo {
+        id,
+        role,
+        address: advertised(&announce.address, remote)?,
+        host: remote.map(|host| host.to_canonical()),
+    })
 }
 
 /// The event that a message after the announcement stands for; none for messages of a newer contract.
@@ -54,7 +59,12 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
         }
         Some(Message::Complaint(complaint)) => {
             let task = digest("Complaint.task", &complaint.task)?;
-            Event::Complained { peer, task, address: complaint.address }
+            let grievance = match complaint.kind() {
+                wire::complaint::Kind::Unspecified => Grievance::GivesNothing,
+                wire::complaint::Kind::Denies => Grievance::Denies,
+                wire::complaint::Kind::Lies => Grievance::Lies,
+            };
+            Event::Complained { peer, task, address: complaint.address, grievance }
         }
         Some(Message::LeaseOffer(offer)) => {
             Event::LeaseOffered { peer, task: digest("LeaseOffer.task", &offer.task)?, drips: offer.drips }

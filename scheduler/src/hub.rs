@@ -255,6 +255,12 @@ impl Hub {
             let (to, message) = match action {
                 Action::Assign { to, assignment } => (to, Outgoing::Assignment(assignment)),
                 Action::SendTrace { to, image, body } => (to, Outgoing::Trace { image, body }),
+                Action::Quarantined { peer, reporters: [first, second], lasts } => {
+                    let seconds = lasts.as_secs();
+                    tracing::warn!(%peer, %first, %second, seconds, "quarantined: two peers say that it lies; look at its disk and who runs it");
+                    self.metrics.quarantines.inc();
+                    continue;
+                }
                 Action::Refuse { to, reason } => {
                     state.refuse(&to, reason);
                     self.metrics.refusals.inc();

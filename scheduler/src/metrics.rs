@@ -37,6 +37,8 @@ impl Labels for ReasonLabel {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Metrics {
     peers: Family<RoleLabel, Gauge>,
+    quarantined_peers: Gauge,
+    pub quarantines: Counter,
     tasks: Gauge,
     open_tasks: Gauge,
     traces: Gauge,
@@ -53,6 +55,16 @@ impl Metrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
         registry.register_family("peers", "Connected peers", &metrics.peers);
+        registry.register(
+            "quarantined_peers",
+            "Connected peers that are in quarantine",
+            metrics.quarantined_peers.clone(),
+        );
+        registry.register(
+            "quarantines",
+            "Quarantines begun: two hosts said that a peer lies",
+            metrics.quarantines.clone(),
+        );
         registry.register("tasks", "Tasks that are held or open", metrics.tasks.clone());
         registry.register("open_tasks", "Tasks that at least one peer has open", metrics.open_tasks.clone());
         registry.register("traces", "Access traces kept", metrics.traces.clone());
@@ -70,6 +82,7 @@ impl Metrics {
         let level = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.peers.get_or_create(&RoleLabel { role: "node" }).set(level(stats.nodes));
         self.peers.get_or_create(&RoleLabel { role: "seed" }).set(level(stats.seeds));
+        self.quarantined_peers.set(level(stats.quarantined));
         self.tasks.set(level(stats.tasks));
         self.open_tasks.set(level(stats.open_tasks));
         self.traces.set(level(stats.traces));

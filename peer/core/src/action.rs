@@ -19,6 +19,8 @@ pub enum Action {
     Forget(TaskId),
     /// Tells the scheduler of a parent that gives nothing of a task: it sees only that the parent is connected to it.
     Complain(TaskId, Parent),
+    /// The same of one that does so against its own word.
+    Accuse(TaskId, Parent, Charge),
     /// Tells the scheduler that this peer would rather not read the origin of a task whose lease it holds.
     Offer(TaskId, Offer),
     /// The answer to [`Inquire`](crate::TaskEvent::Inquire).
@@ -56,6 +58,15 @@ pub enum Action {
     Resign(TaskId),
     /// Reads the origin again in the slot that was just taken, these pieces first. Without this the slot is given back.
     ReadOrigin(TaskId, Range<u32>),
+}
+
+/// The matter of an accusation, the lesser one first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Charge {
+    /// It keeps refusing the task's table.
+    Denies,
+    /// It sent more corrupt bytes than a bad sector explains, or denied a piece that it had promised anew.
+    Lies,
 }
 
 /// A parent's fault.

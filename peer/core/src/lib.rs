@@ -47,7 +47,7 @@ mod supply;
 mod tasks;
 mod turn;
 
-pub use action::{Action, Errand, Fault, Order};
+pub use action::{Action, Charge, Errand, Fault, Order};
 pub use bits::Bits;
 pub use delivery::{Await, Delivery, Stall};
 pub use detours::{Detour, Detours, Miss};

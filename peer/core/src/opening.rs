@@ -13,8 +13,8 @@ use d7y_types::{FailureCode, Moment, OpenFailure, Role};
 
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
-    Policy, RELAY_COUNTS, REPLIES, RIDE_OUT, RIDE_OUT_FIRST, RIDE_OUT_MOST, ROUND_FIRST, ROUND_MOST,
-    WORKING_COUNTS, doubling,
+    DENIES_FOR, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT, RIDE_OUT_FIRST, RIDE_OUT_MOST, ROUND_FIRST,
+    ROUND_MOST, WORKING_COUNTS, doubling,
 };
 
 /// The next step of an opening.
@@ -94,6 +94,8 @@ struct Record {
     /// It worked and then gave up: that it is at work again says nothing.
     gave_up: bool,
     unreachable_since: Option<Moment>,
+    /// The first time that it said that it cannot give the task.
+    denied_at: Option<Moment>,
     /// The time at which it was reached, or last had a piece.
     advanced: Moment,
     lied: bool,
@@ -210,6 +212,7 @@ impl Opening {
                 return;
             }
             Refusal::Failed(failure) => {
+                record.denied_at.get_or_insert(now);
                 record.gave_up |= std::mem::take(&mut record.works);
                 failure
             }
@@ -304,6 +307,12 @@ impl Opening {
             since.is_some_and(|since| now.since(since) >= self.policy.gone_after())
         };
         !parents.is_empty() && parents.iter().all(is_gone)
+    }
+
+    /// True for a node that has refused the task long ago already. Not for a seed, which refuses on behalf of origins.
+    pub fn keeps_denying(&self, parent: &Parent, now: Moment) -> bool {
+        let since = self.parents.get(&parent.address).and_then(|record| record.denied_at);
+        !parent.seed && since.is_some_and(|since| now.since(since) >= DENIES_FOR)
     }
 
     pub fn has_lied(&self, parent: &Parent) -> bool {

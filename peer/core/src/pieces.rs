@@ -207,6 +207,10 @@ impl Pieces {
         is_none
     }
 
+    pub fn is_disbelieved(&self, parent: ParentId, piece: u32) -> bool {
+        self.broken.get(&(parent, piece)).is_some_and(|times| *times >= BROKEN_PROMISES)
+    }
+
     /// The bytes that a piece takes of a parent's window.
     pub fn weight(&self, piece: u32) -> u64 {
         u64::from(self.frame_bytes[piece as usize]).max(MIN_WEIGHT_BYTES)

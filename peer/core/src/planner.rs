@@ -252,6 +252,11 @@ impl Planner {
         is_none
     }
 
+    /// True when a parent has promised a piece again and again, and not given it.
+    pub fn is_disbelieved(&self, task: TaskId, piece: u32, parent: ParentId) -> bool {
+        self.tasks.get(task).is_some_and(|task| task.is_disbelieved(parent, piece))
+    }
+
     /// A piece could not be kept (disk full): it was delivered, but is absent again.
     pub fn dropped(&mut self, task: TaskId, piece: u32, now: Moment) {
         self.arrived(task, piece, now);

@@ -3,12 +3,13 @@
 //! What waits to be said are topics, not messages: each stands once in the queue, and what is said of it is what holds
 //! when its turn comes. So nothing is dropped, nothing stale overtakes, and the queue is no longer than the inventory.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d7y_peer_core::{Offer, Parent};
+use d7y_peer_core::{Charge, Offer, Parent};
+use d7y_proto::scheduler::complaint::Kind;
 use d7y_proto::scheduler::inventory::State;
 use d7y_proto::scheduler::{
     CloseTask, Complaint, GetTrace, Heartbeat, Inventory, LayerProgress, LeaseOffer, OpenTask,
@@ -35,8 +36,8 @@ struct Said {
     traces: HashMap<Sha256Digest, Vec<u8>>,
     /// Preheat progress that has not been reported yet, by job and layer.
     preheats: BTreeMap<(Arc<str>, u32), LayerProgress>,
-    /// Parents that gave nothing of a task.
-    complaints: BTreeSet<(Sha256Digest, Arc<str>)>,
+    /// Parents that gave nothing of a task, each with the worst that is to be said of it.
+    complaints: BTreeMap<(Sha256Digest, Arc<str>), Option<Charge>>,
     /// The topics still to be reported in this session.
     session: Option<Topics>,
 }
@@ -169,10 +170,11 @@ impl Cluster {
     }
 
     /// A parent gives nothing of a layer that it should have, or read.
-    pub fn complain(&self, layer: Sha256Digest, parent: &Parent) {
+    pub fn complain(&self, layer: Sha256Digest, parent: &Parent, charge: Option<Charge>) {
         let mut said = self.said.lock();
         if said.session.is_some() && said.complaints.len() < MAX_COMPLAINTS {
-            said.complaints.insert((layer, parent.address.clone()));
+            let worst = said.complaints.entry((layer, parent.address.clone())).or_default();
+            *worst = charge.max(*worst);
         }
         drop(said);
         self.say(Topic::Complaints);
@@ -292,11 +294,20 @@ impl Said {
                     })
                 }
                 Topic::Complaints => {
-                    let Some((layer, address)) = self.complaints.pop_first() else { continue };
+                    let Some(((layer, address), charge)) = self.complaints.pop_first() else { continue };
                     if let Some(session) = self.session.as_mut().filter(|_| !self.complaints.is_empty()) {
                         session.push(Topic::Complaints);
                     }
-                    Message::Complaint(Complaint { task: layer.0.to_vec(), address: address.to_string() })
+                    let kind = match charge {
+                        None => Kind::Unspecified,
+                        Some(Charge::Denies) => Kind::Denies,
+                        Some(Charge::Lies) => Kind::Lies,
+                    };
+                    Message::Complaint(Complaint {
+                        task: layer.0.to_vec(),
+                        address: address.to_string(),
+                        kind: kind.into(),
+                    })
                 }
                 Topic::GetTrace(image) => Message::GetTrace(GetTrace { image: image.0.to_vec() }),
             });

@@ -4,12 +4,14 @@
 //! Free places go to one complete seed (the source that stays), then to complete nodes, partial nodes and at last to
 //! more seeds; within a class by two draws, of which the less loaded wins (Mitzenmacher: The power of two
 //! choices in randomized load balancing, 2001). The draws are a hash of asker and task.
+//!
+//! Holders in quarantine are added only where the task would be lost without them.
 
 use d7y_types::Sha256Digest;
 use d7y_types::rendezvous::{self, NameHash};
 
+use crate::holders::{Class, Holders};
 use crate::peers::{Peer, Peers, Slot};
-use crate::task::{Class, Holders};
 
 /// Links per asker and task: within the 8 to 16 at which distribution gets close to its bound.
 pub const MAX_PARENTS: usize = 12;
@@ -21,6 +23,8 @@ pub const RELAYS: usize = MAX_PARENTS - 1;
 /// Followers of a partial node from which on others of its kind are preferred: evenly spread they have one less than it has
 /// parents, and who has none sends nothing.
 const FOLLOWERS: u32 = MAX_PARENTS as u32 - 1;
+/// Places for holders in quarantine: more than one, since one of them may be there wrongly.
+const SUSPECT_LINKS: usize = 2;
 /// Draws per free place; more than these, and most holders are links already.
 const DRAWS_PER_LINK: usize = 4;
 /// Bytes sent between two heartbeats that weigh as much as one more link.
@@ -35,6 +39,7 @@ pub(crate) struct Link {
 
 pub(crate) struct Choice<'a> {
     pub holders: &'a Holders,
+    pub suspects: &'a Holders,
     pub peers: &'a Peers,
     pub asker: Slot,
     /// Which of the relays the asker is.
@@ -63,8 +68,23 @@ impl Choice<'_> {
         for class in [Class::PartialNode, Class::CompleteNode, Class::CompleteSeed, Class::PartialSeed] {
             self.fill(&mut links, class, MAX_PARENTS);
         }
+        self.add_suspects(&mut links);
         self.place_seeds(&mut links);
         links
+    }
+
+    /// Those that have all of a task of which nobody else has all, or a part of one of which nobody else has any.
+    fn add_suspects(&self, links: &mut Vec<Link>) {
+        if self.holders.any_complete() {
+            return;
+        }
+        let classes = [Class::CompleteSeed, Class::CompleteNode, Class::PartialSeed, Class::PartialNode];
+        let needed = classes.into_iter().filter(|class| class.is_complete() || links.is_empty());
+        let all = needed
+            .flat_map(|class| self.suspects.of(class).iter().map(move |slot| Link { slot: *slot, class }));
+        let last: Vec<_> = all.filter(|link| link.slot != self.asker).take(SUSPECT_LINKS).collect();
+        links.truncate(MAX_PARENTS - last.len());
+        links.extend(last);
     }
 
     /// How many nodes come before the seeds tells a relay which one it is, and all others that they are none.

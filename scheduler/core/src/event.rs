@@ -1,4 +1,6 @@
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_types::{PeerId, Role, Sha256Digest};
 
@@ -9,6 +11,8 @@ pub struct PeerInfo {
     pub role: Role,
     /// `host:port` of the piece protocol.
     pub address: String,
+    /// The other end of its session, as the scheduler sees it: the one thing here that is not the peer's own word.
+    pub host: Option<IpAddr>,
 }
 
 /// What a peer says it has of a task.
@@ -23,6 +27,17 @@ pub enum HoldState {
     Ingesting,
     /// Gave up reading it: the origin refused or the blob was bad.
     Failed,
+}
+
+/// The matter of a complaint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Grievance {
+    /// It cannot be reached, hangs, or lacks what it should have.
+    GivesNothing,
+    /// It keeps refusing the task's index. No proof of a lie: a holder also refuses those whose registry does not show the layer.
+    Denies,
+    /// It sent what fails its digest, or denied a piece that it had promised anew.
+    Lies,
 }
 
 #[derive(Debug, Clone)]
@@ -56,6 +71,7 @@ pub enum Event {
         task: Sha256Digest,
         /// Of whom.
         address: String,
+        grievance: Grievance,
     },
     /// The holder of the lease of a task without an index gets nothing of use from the origin, or cannot keep it.
     LeaseOffered {
@@ -83,6 +99,8 @@ pub enum Action {
     Assign { to: PeerId, assignment: Assignment },
     /// `body` is empty when the cluster knows no trace.
     SendTrace { to: PeerId, image: Sha256Digest, body: Arc<[u8]> },
+    /// For the log: a quarantine has begun.
+    Quarantined { peer: PeerId, reporters: [PeerId; 2], lasts: Duration },
     /// The event was not accepted.
     Refuse { to: PeerId, reason: Refusal },
 }

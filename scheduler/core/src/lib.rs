@@ -10,19 +10,23 @@
 //!   stays where it is until its holder goes, fails, does not begin, or hands it over ([`task`]).
 //! - A seed that two peers got nothing from, or whose heirs have read two tasks, is *sick* for a while: tasks that it has not begun go to other seeds, as long as
 //!   there is one ([`sickness`]).
+//! - A peer that two hosts have caught lying is in *quarantine* for a while: it gets no lease, and is a parent only where nobody else has the task
+//!   whole ([`quarantine`]).
 //! - The answer to an opened task is immediate. Later changes go to all openers at the next tick.
 
 pub mod choice;
 mod event;
 mod handover;
+mod holders;
 mod peers;
 mod preheat;
+mod quarantine;
 mod scheduler;
 mod sickness;
 mod task;
 mod traces;
 
-pub use event::{Action, Assignment, Event, HoldState, IndexState, Lease, PeerInfo, Refusal};
+pub use event::{Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Refusal};
 pub use preheat::PreheatScope;
 pub use scheduler::{Scheduler, Settings, Stats};
 
@@ -58,6 +62,25 @@ pub const SICK_MOST: Duration = Duration::from_secs(480);
 pub const SICK_MEMORY: Duration = Duration::from_secs(600);
 /// Seeds of which complaints are remembered; far more than a cluster has.
 pub const MAX_SICK_SEEDS: usize = 1024;
+/// A liar's first time in quarantine; twice as long each further time, up to [`QUARANTINE_MOST`]. It may be a disk that has rotted,
+/// and is being mended.
+pub const QUARANTINE_FIRST: Duration = Duration::from_secs(60);
+/// The longest such time: only serving shows that a peer is honest again, and its reporters may be the liars.
+pub const QUARANTINE_MOST: Duration = Duration::from_secs(960);
+/// A peer that has been out of quarantine for this long has never been in it.
+pub const QUARANTINE_MEMORY: Duration = Duration::from_secs(3600);
+/// One in so many connected peers may be in quarantine at once, and one in any cluster.
+pub const QUARANTINED_PART: usize = 4;
+/// Peers that are in quarantine at once by the word of one host: all that two hosts can do to a cluster together.
+pub const QUARANTINES_OF_HOST: usize = 3;
+/// Quarantines that stand or are remembered.
+pub const MAX_QUARANTINES: usize = 256;
+/// The time for which a report of a lie waits for a second one: as long as its reporter leaves the liar alone, and so says no more.
+pub const REPORT_MEMORY: Duration = Duration::from_secs(600);
+/// Reports that wait for a second one; of more, the oldest goes.
+pub const MAX_REPORTS: usize = 1024;
+/// Those of one host.
+pub const MAX_REPORTS_OF_HOST: usize = 16;
 /// One trace, in bytes: far above the chunk numbers of any image that was measured.
 pub const MAX_TRACE_BYTES: usize = 4 << 20;
 /// Traces kept; the least recently used goes first.

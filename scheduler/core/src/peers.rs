@@ -6,6 +6,7 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 
 use crate::MAX_PEERS;
 use crate::event::PeerInfo;
+use crate::quarantine::Quarantine;
 use crate::sickness::Sickness;
 
 /// A connected peer's place; never names another peer, because the generation grows with every reuse.
@@ -38,8 +39,11 @@ pub(crate) struct Peers {
     places: Vec<Place>,
     free: Vec<u32>,
     seeds: BTreeSet<Slot>,
-    /// Outlives their sessions.
+    /// Both outlive sessions.
     pub sickness: Sickness,
+    pub quarantine: Quarantine,
+    /// The connected peers that it holds.
+    pub quarantined: BTreeSet<Slot>,
 }
 
 #[derive(Debug)]
@@ -66,6 +70,9 @@ impl Peers {
         if info.role == Role::Seed {
             self.seeds.insert(slot);
         }
+        if self.quarantine.holds(&info) {
+            self.quarantined.insert(slot);
+        }
         self.by_id.insert(info.id.clone(), slot);
         place.peer = Some(Peer {
             name_hash: NameHash::of(info.id.as_str()),
@@ -86,6 +93,7 @@ impl Peers {
         place.generation = place.generation.wrapping_add(1);
         self.free.push(slot.index);
         self.seeds.remove(&slot);
+        self.quarantined.remove(&slot);
         self.by_id.remove(&peer.info.id);
         Some(peer)
     }
@@ -105,6 +113,10 @@ impl Peers {
     pub fn get_mut(&mut self, slot: Slot) -> Option<&mut Peer> {
         let place = self.places.get_mut(slot.index as usize)?;
         if place.generation == slot.generation { place.peer.as_mut() } else { None }
+    }
+
+    pub fn is_quarantined(&self, slot: Slot) -> bool {
+        self.quarantined.contains(&slot)
     }
 
     pub fn seeds(&self) -> impl Iterator<Item = (Slot, &Peer)> {

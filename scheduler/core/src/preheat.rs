@@ -51,7 +51,12 @@ mod tests {
             .map(|n| (format!("node-{n}"), Role::Node))
             .chain([("a", Role::Seed), ("b", Role::Seed)].map(|(n, r)| (n.to_owned(), r)));
         for (name, role) in all {
-            peers.insert(PeerInfo { id: PeerId::new(&name).unwrap(), role, address: "h:1".into() });
+            peers.insert(PeerInfo {
+                id: PeerId::new(&name).unwrap(),
+                role,
+                address: "h:1".into(),
+                host: None,
+            });
         }
         let image = Sha256Digest([3; 32]);
         let table = [

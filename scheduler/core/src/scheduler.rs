@@ -1,3 +1,5 @@
+mod complaints;
+
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
@@ -6,10 +8,11 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 use crate::choice::{self, Choice, MAX_PARENTS};
 use crate::event::{Action, Assignment, Event, HoldState, Lease, PeerInfo, Refusal};
 use crate::handover::Offer;
+use crate::holders::Class;
 use crate::peers::{Peers, Slot};
 use crate::preheat::{self, PreheatScope};
 use crate::sickness::Witness;
-use crate::task::{Class, Moment, Task};
+use crate::task::{Moment, Task};
 use crate::traces::Traces;
 use crate::{MAX_OPEN_PER_PEER, MAX_PUSHES_PER_TICK, MAX_TASKS, MAX_TASKS_PER_PEER};
 
@@ -41,6 +44,8 @@ pub struct Scheduler {
 pub struct Stats {
     pub nodes: usize,
     pub seeds: usize,
+    /// Those of both that are in quarantine.
+    pub quarantined: usize,
     pub tasks: usize,
     /// Tasks that at least one peer has open.
     pub open_tasks: usize,
@@ -80,7 +85,13 @@ impl Scheduler {
             Event::TaskOpened { peer, task } => return self.open(peer, task, now),
             Event::TaskClosed { peer, task } => self.close(&peer, task),
             Event::Inventory { peer, task, state } => return self.report(peer, task, state, now),
-            Event::Complained { peer, task, address } => self.complain(&peer, task, &address, now),
+            Event::Complained { peer, task, address, grievance } => {
+                let parties = self.parties(&peer, task, &address);
+                return parties
+                    .and_then(|parties| self.complain(parties, grievance, now))
+                    .into_iter()
+                    .collect();
+            }
             Event::LeaseOffered { peer, task, drips } => return self.take_offer(&peer, task, drips, now),
             Event::TracePublished { peer, image, body } => {
                 let published = self.peers.find(&peer).map_or(Ok(()), |_| self.traces.publish(image, body));
@@ -117,6 +128,7 @@ impl Scheduler {
         Stats {
             nodes: self.peers.count(Role::Node),
             seeds: self.peers.count(Role::Seed),
+            quarantined: self.peers.quarantined.len(),
             tasks: self.tasks.len(),
             open_tasks: self.open_tasks,
             traces: self.traces.count(),
@@ -194,7 +206,6 @@ impl Scheduler {
     fn report(&mut self, peer: PeerId, id: Sha256Digest, state: HoldState, now: Duration) -> Vec<Action> {
         let Some(slot) = self.peers.find(&peer) else { return Vec::new() };
         let Some(reporter) = self.peers.get_mut(slot) else { return Vec::new() };
-        let role = reporter.info.role;
         if state == HoldState::None {
             reporter.known.remove(&id);
         } else if !reporter.known.contains(&id) {
@@ -210,32 +221,11 @@ impl Scheduler {
         let Some(task) = self.tasks.get_mut(&id) else { return Vec::new() };
         let outdone =
             task.outdone_by(slot).filter(|_| matches!(state, HoldState::Partial | HoldState::Complete));
-        let told = task.report(slot, role, state, now);
+        let told = task.report(slot, state, &self.peers, now);
         outdone.into_iter().for_each(|former| self.testify(Witness::Task(id), former, now));
         let moved = told && self.renew_lease(id, now);
         self.settle_task(id, told || moved);
         if state == HoldState::Partial && told { self.answer_partial(slot, id) } else { Vec::new() }
-    }
-
-    /// Only of those whom the opener was told to ask.
-    fn complain(&mut self, by: &PeerId, id: Sha256Digest, address: &str, now: Duration) {
-        let Some(by) = self.peers.find(by) else { return };
-        let Some(task) = self.tasks.get_mut(&id) else { return };
-        let Some(opener) = task.openers.get(&by) else { return };
-        let mut named = opener.links.iter().map(|link| link.slot).chain(task.lease_holder());
-        let about = named.find(|slot| self.peers.get(*slot).is_some_and(|peer| peer.info.address == address));
-        let Some(about) = about.filter(|about| *about != by) else { return };
-        let believed = task.complain(by, about, now);
-        if !believed.is_empty() {
-            let witnesses =
-                believed.into_iter().filter_map(|slot| Some(self.peers.get(slot)?.info.id.clone()));
-            witnesses
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|id| self.testify(Witness::Peer(id), about, now));
-            self.renew_lease(id, now);
-            self.settle_task(id, true);
-        }
     }
 
     /// The former holder hears of it at once, before the origin sends it anything more in vain.
@@ -248,15 +238,6 @@ impl Scheduler {
         }
         self.mark_changed(id);
         self.decide(from, id).into_iter().collect()
-    }
-
-    /// A seed that turns out to be sick loses the leases of the tasks that it has not begun, at the next tick.
-    fn testify(&mut self, witness: Witness, about: Slot, now: Duration) {
-        let Some(seed) = self.peers.get(about).map(|peer| peer.info.clone()) else { return };
-        if seed.role == Role::Seed && self.peers.sickness.testify(witness, &seed.id, now) {
-            let leases = self.peers.get(about).map(|seed| seed.leases.clone());
-            leases.into_iter().flatten().for_each(|id| self.mark_changed(id));
-        }
     }
 
     /// A peer that has just come by the table begins to fetch: it hears of the others that do, and the first ones of it.
@@ -272,6 +253,7 @@ impl Scheduler {
     }
 
     fn tick(&mut self, now: Duration) -> Vec<Action> {
+        self.end_quarantines(now);
         while let Some((_, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now) {
             self.deadlines.pop_first();
             let moved = self.renew_lease(id, now);
@@ -366,7 +348,14 @@ impl Scheduler {
         let draws = choice::draw_seed(asker.name_hash, &id).wrapping_add(opener.rounds);
         opener.rounds += 1;
         let relay = task.relays.iter().position(|relay| *relay == slot);
-        let choice = Choice { holders: &task.holders, peers: &self.peers, asker: slot, relay, draws };
+        let choice = Choice {
+            holders: &task.holders,
+            suspects: &task.suspects,
+            peers: &self.peers,
+            asker: slot,
+            relay,
+            draws,
+        };
         let links = choice.links(&opener.links);
         if opener.links == links && opener.told == Some(told) {
             return None;

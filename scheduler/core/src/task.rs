@@ -1,6 +1,6 @@
 //! One task: who holds it, who wants it, and who holds its origin lease.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d7y_types::{Role, Sha256Digest};
@@ -8,91 +8,9 @@ use d7y_types::{Role, Sha256Digest};
 use crate::choice::{Link, RELAYS};
 use crate::event::{HoldState, IndexState};
 use crate::handover::{Handover, Heir, Offer};
+use crate::holders::{Class, Holders};
 use crate::peers::{Peer, Peers, Slot};
 use crate::{FAILURE_MEMORY, LEASE_CLAIM, MAX_FAILED_PER_TASK, PASSED_OVER_FIRST};
-
-/// What a holder is good for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Class {
-    CompleteNode,
-    PartialNode,
-    CompleteSeed,
-    PartialSeed,
-    Ingesting,
-}
-
-impl Class {
-    const COUNT: usize = 5;
-
-    fn of(state: HoldState, role: Role) -> Option<Self> {
-        match (state, role) {
-            (HoldState::Complete, Role::Node) => Some(Self::CompleteNode),
-            (HoldState::Partial, Role::Node) => Some(Self::PartialNode),
-            (HoldState::Complete, Role::Seed) => Some(Self::CompleteSeed),
-            (HoldState::Partial, Role::Seed) => Some(Self::PartialSeed),
-            (HoldState::Ingesting, _) => Some(Self::Ingesting),
-            (HoldState::None | HoldState::Failed, _) => None,
-        }
-    }
-
-    pub fn is_seed(self) -> bool {
-        matches!(self, Self::CompleteSeed | Self::PartialSeed)
-    }
-
-    pub fn is_complete(self) -> bool {
-        matches!(self, Self::CompleteNode | Self::CompleteSeed)
-    }
-}
-
-/// Holders by class, each class a vector to draw from.
-#[derive(Debug, Default)]
-pub(crate) struct Holders {
-    places: HashMap<Slot, (Class, usize)>,
-    classes: [Vec<Slot>; Class::COUNT],
-}
-
-impl Holders {
-    pub fn class(&self, slot: Slot) -> Option<Class> {
-        self.places.get(&slot).map(|(class, _)| *class)
-    }
-
-    pub fn of(&self, class: Class) -> &[Slot] {
-        &self.classes[class as usize]
-    }
-
-    /// True when something changed.
-    fn set(&mut self, slot: Slot, class: Option<Class>) -> bool {
-        if self.class(slot) == class {
-            return false;
-        }
-        if let Some((old, place)) = self.places.remove(&slot) {
-            let members = &mut self.classes[old as usize];
-            members.swap_remove(place);
-            if let Some(moved) = members.get(place) {
-                self.places.insert(*moved, (old, place));
-            }
-        }
-        if let Some(class) = class {
-            let members = &mut self.classes[class as usize];
-            self.places.insert(slot, (class, members.len()));
-            members.push(slot);
-        }
-        true
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = (Slot, Class)> {
-        self.places.iter().map(|(slot, (class, _))| (*slot, *class))
-    }
-
-    pub fn any_complete(&self) -> bool {
-        !self.of(Class::CompleteNode).is_empty() || !self.of(Class::CompleteSeed).is_empty()
-    }
-
-    pub fn index(&self) -> IndexState {
-        let partial = !self.of(Class::PartialNode).is_empty() || !self.of(Class::PartialSeed).is_empty();
-        if partial || self.any_complete() { IndexState::Known } else { IndexState::Absent }
-    }
-}
 
 /// A peer that wants the task, and what it was told last.
 #[derive(Debug, Default)]
@@ -146,6 +64,8 @@ struct Complaint {
 #[derive(Debug, Default)]
 pub(crate) struct Task {
     pub holders: Holders,
+    /// The holders that are in quarantine. Their word says that there is an index, and ends no lease.
+    pub suspects: Holders,
     pub openers: BTreeMap<Slot, Opener>,
     /// Openers that fetch from seeds what no opener has, and pass it on: at most [`RELAYS`].
     pub relays: Vec<Slot>,
@@ -177,8 +97,8 @@ pub(crate) struct Moment {
 
 impl Task {
     /// Records what a peer says of itself; true when openers should hear of it.
-    pub fn report(&mut self, slot: Slot, role: Role, state: HoldState, now: Duration) -> bool {
-        let class = Class::of(state, role);
+    pub fn report(&mut self, slot: Slot, state: HoldState, peers: &Peers, now: Duration) -> bool {
+        let class = peers.get(slot).and_then(|peer| Class::of(state, peer.info.role));
         if let Some(at) = self.aside.iter().position(|(aside, _)| *aside == slot) {
             match class {
                 Some(class) => self.aside[at].1 = class,
@@ -189,7 +109,7 @@ impl Task {
         if matches!(state, HoldState::Partial | HoldState::Complete) {
             self.failed.retain(|failure| failure.slot != slot);
         }
-        let changed = self.holders.set(slot, class);
+        let changed = self.place(slot, class, peers);
         if state != HoldState::Failed {
             return changed;
         }
@@ -197,9 +117,19 @@ impl Task {
         true
     }
 
-    /// An opener got nothing from a peer that should have the task or read it. Two who say so are believed, and the only one who
-    /// wants the task. Returns those who are believed when the peer is passed over from now on, else nobody.
-    pub fn complain(&mut self, by: Slot, about: Slot, now: Duration) -> Vec<Slot> {
+    /// Sorts a peer anew whose quarantine has begun or ended.
+    pub fn reconsider(&mut self, slot: Slot, peers: &Peers) {
+        self.place(slot, self.class(slot), peers);
+    }
+
+    /// True when a peer says that it has the index.
+    pub fn is_held_by(&self, slot: Slot) -> bool {
+        self.class(slot).is_some_and(|class| class != Class::Ingesting)
+    }
+
+    /// An opener got nothing from a peer that should have the task or read it. It takes a second one who says so, unless one
+    /// `is_enough`. Returns those who are believed when the peer is passed over from now on, else nobody.
+    pub fn complain(&mut self, by: Slot, about: Slot, is_enough: bool, now: Duration) -> Vec<Slot> {
         if self.is_passed_over(about, now) {
             return Vec::new();
         }
@@ -207,7 +137,7 @@ impl Task {
         self.complaints.retain(is_recent);
         let of_it = self.complaints.iter().filter(|complaint| complaint.about == about);
         let other = of_it.map(|complaint| complaint.by).find(|other| *other != by);
-        let is_believed = self.openers.len() == 1 || other.is_some();
+        let is_believed = is_enough || other.is_some();
         self.complaints.retain(|complaint| complaint.about != about);
         if !is_believed {
             if self.complaints.len() >= MAX_FAILED_PER_TASK {
@@ -216,8 +146,9 @@ impl Task {
             self.complaints.push(Complaint { by, about, at: now });
             return Vec::new();
         }
-        self.aside.extend(self.holders.class(about).map(|class| (about, class)));
+        self.aside.extend(self.class(about).map(|class| (about, class)));
         self.holders.set(about, None);
+        self.suspects.set(about, None);
         self.fail(about, now, FAILURE_MEMORY);
         other.into_iter().chain([by]).collect()
     }
@@ -226,7 +157,7 @@ impl Task {
     pub fn forget(&mut self, slot: Slot) -> bool {
         self.aside.retain(|(aside, _)| *aside != slot);
         self.failed.retain(|failure| failure.slot != slot);
-        self.holders.set(slot, None)
+        self.holders.set(slot, None) | self.suspects.set(slot, None)
     }
 
     pub fn state(&self) -> Told {
@@ -234,15 +165,40 @@ impl Task {
         let holder = self.lease_holder();
         let is_idle = |from: &Slot| holder != Some(*from) && self.holders.class(*from).is_none();
         let former = self.handover.map(|handover| handover.from).filter(is_idle);
-        Told { index: self.holders.index(), complete, holder, former }
+        Told { index: self.index(), complete, holder, former }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.openers.is_empty() && self.holders.places.is_empty() && self.failed.is_empty()
+        let is_unheld = self.holders.is_empty() && self.suspects.is_empty();
+        self.openers.is_empty() && is_unheld && self.failed.is_empty()
     }
 
     pub fn lease_holder(&self) -> Option<Slot> {
         self.grant.map(|grant| grant.holder)
+    }
+
+    fn index(&self) -> IndexState {
+        if self.holders.any_index() || self.suspects.any_index() {
+            IndexState::Known
+        } else {
+            IndexState::Absent
+        }
+    }
+
+    fn class(&self, slot: Slot) -> Option<Class> {
+        self.holders.class(slot).or_else(|| self.suspects.class(slot))
+    }
+
+    /// True when something changed.
+    fn place(&mut self, slot: Slot, class: Option<Class>, peers: &Peers) -> bool {
+        let (trusted, suspect) = if peers.is_quarantined(slot) { (None, class) } else { (class, None) };
+        self.holders.set(slot, trusted) | self.suspects.set(slot, suspect)
+    }
+
+    /// A peer in quarantine reads for nobody but itself.
+    fn is_able(&self, slot: Slot, peers: &Peers, now: Duration) -> bool {
+        let is_barred = peers.is_quarantined(slot) && self.openers.keys().any(|opener| *opener != slot);
+        !is_barred && !self.is_passed_over(slot, now)
     }
 
     fn fail(&mut self, slot: Slot, now: Duration, first: Duration) {
@@ -260,7 +216,7 @@ impl Task {
     }
 
     fn ingests(&self, slot: Slot) -> bool {
-        self.holders.class(slot) == Some(Class::Ingesting)
+        self.class(slot) == Some(Class::Ingesting)
     }
 
     /// Keeps, moves, grants or ends the lease. Idempotent at one moment.
@@ -268,7 +224,7 @@ impl Task {
         for (slot, class) in std::mem::take(&mut self.aside) {
             match self.is_passed_over(slot, moment.now) {
                 true => self.aside.push((slot, class)),
-                false => drop(self.holders.set(slot, Some(class))),
+                false => drop(self.place(slot, Some(class), peers)),
             }
         }
         self.failed.retain(|failure| moment.now < failure.at + failure.pause + FAILURE_MEMORY);
@@ -290,11 +246,11 @@ impl Task {
 
     /// Takes the holder's offer, if somebody else may do better.
     pub fn hand_over(&mut self, offer: Offer, task: &Sha256Digest, peers: &Peers, now: Duration) {
-        if self.lease_holder() != Some(offer.from) || self.holders.index() == IndexState::Known {
+        if self.lease_holder() != Some(offer.from) || self.index() == IndexState::Known {
             return;
         }
         let is_able = |slot: &Slot| {
-            *slot != offer.from && peers.get(*slot).is_some() && !self.is_passed_over(*slot, now)
+            *slot != offer.from && peers.get(*slot).is_some() && self.is_able(*slot, peers, now)
         };
         let is_sick =
             |slot: &Slot| peers.get(*slot).is_some_and(|peer| peers.sickness.is_sick(&peer.info.id, now));
@@ -302,26 +258,24 @@ impl Task {
         let seed = first_seed(task, peers, |slot| is_able(slot) && !is_sick(slot));
         let node = || self.first_opener(|slot| is_able(slot) && is_node(slot));
         let Some(next) = Handover::after(self.handover, offer, seed, node, is_able) else { return };
-        self.holders.set(offer.from, None);
+        self.place(offer.from, None, peers);
         (self.grant, self.handover) = (Some(Grant { holder: next.to, at: now }), Some(next));
     }
 
     /// The peer from which this seed has the lease, and which is to blame if this one makes the index.
     pub fn outdone_by(&self, slot: Slot) -> Option<Slot> {
-        let handover = self.handover.filter(|_| self.holders.index() == IndexState::Absent)?;
+        let handover = self.handover.filter(|_| self.index() == IndexState::Absent)?;
         (handover.to == slot && handover.heir == Heir::Seed).then_some(handover.from)
     }
 
     /// Only while the index is absent: otherwise nobody may have needed the holder yet.
     fn never_began(&self, grant: Grant, now: Duration) -> bool {
-        self.holders.index() == IndexState::Absent
-            && !self.ingests(grant.holder)
-            && now >= grant.at + LEASE_CLAIM
+        self.index() == IndexState::Absent && !self.ingests(grant.holder) && now >= grant.at + LEASE_CLAIM
     }
 
     fn may_keep(&self, holder: Slot, peers: &Peers, now: Duration) -> bool {
         let Some(peer) = peers.get(holder) else { return false };
-        if self.is_passed_over(holder, now) || self.leaves_it_to_others(holder, peers, now) {
+        if !self.is_able(holder, peers, now) || self.leaves_it_to_others(holder, peers, now) {
             return false;
         }
         let another_began = !self.holders.of(Class::Ingesting).is_empty();
@@ -334,12 +288,12 @@ impl Task {
         let is_sick = |peer: &Peer| peers.sickness.is_sick(&peer.info.id, now);
         peers.get(slot).is_some_and(is_sick)
             && self.holders.class(slot).is_none()
-            && peers.seeds().any(|(other, seed)| !is_sick(seed) && !self.is_passed_over(other, now))
+            && peers.seeds().any(|(other, seed)| !is_sick(seed) && self.is_able(other, peers, now))
     }
 
     /// Who ingests already, else the seed that wins the rendezvous, else the first node that asked.
     fn successor(&self, task: &Sha256Digest, peers: &Peers, moment: Moment) -> Option<Slot> {
-        let able = |slot: &Slot| !self.is_passed_over(*slot, moment.now);
+        let able = |slot: &Slot| self.is_able(*slot, peers, moment.now);
         if let Some(already) = self.holders.of(Class::Ingesting).iter().copied().filter(able).min() {
             return Some(already);
         }
@@ -375,9 +329,8 @@ impl Task {
 
     /// The next time at which the lease may change with no event.
     pub fn next_deadline(&self, moment: Moment) -> Option<Duration> {
-        let unclaimed = self
-            .grant
-            .filter(|grant| self.holders.index() == IndexState::Absent && !self.ingests(grant.holder));
+        let unclaimed =
+            self.grant.filter(|grant| self.index() == IndexState::Absent && !self.ingests(grant.holder));
         let claim = unclaimed.map(|grant| grant.at + LEASE_CLAIM);
         let next = |failure: &Failure| match failure.is_over(moment.now) {
             false => failure.at + failure.pause,

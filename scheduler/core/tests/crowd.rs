@@ -33,7 +33,12 @@ impl Crowd {
     }
 
     fn join(&mut self, name: &str, role: Role) {
-        self.apply(Event::PeerAnnounced(PeerInfo { id: id(name), role, address: "a:1".to_owned() }));
+        self.apply(Event::PeerAnnounced(PeerInfo {
+            id: id(name),
+            role,
+            address: "a:1".to_owned(),
+            host: None,
+        }));
     }
 
     fn holds(&mut self, name: &str, state: HoldState) {
@@ -166,7 +171,7 @@ fn what_a_peer_can_make_the_scheduler_remember_is_bounded_and_forgotten() {
 fn failures_are_forgotten_with_time_and_no_task_is_left() {
     let mut scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
     let peer = id("n1");
-    let info = PeerInfo { id: peer.clone(), role: Role::Node, address: "a:1".to_owned() };
+    let info = PeerInfo { id: peer.clone(), role: Role::Node, address: "a:1".to_owned(), host: None };
     scheduler.apply(Event::PeerAnnounced(info), Duration::ZERO);
     let failed = Event::Inventory { peer, task: task(0), state: HoldState::Failed };
     scheduler.apply(failed, Duration::ZERO);

@@ -34,7 +34,8 @@ impl Crowd {
     }
 
     fn join(&mut self, name: &str, role: Role) {
-        let info = PeerInfo { id: PeerId::new(name).unwrap(), role, address: format!("{name}:4000") };
+        let info =
+            PeerInfo { id: PeerId::new(name).unwrap(), role, address: format!("{name}:4000"), host: None };
         self.apply(Event::PeerAnnounced(info));
     }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d7y_scheduler_core::{
-    Action, Assignment, Event, HoldState, IndexState, Lease, PeerInfo, Scheduler, Settings, TICK,
+    Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Scheduler, Settings, TICK,
 };
 use d7y_types::{PeerId, Role, Sha256Digest};
 
@@ -44,6 +44,7 @@ fn play_with(title: &str, settle: Duration, script: &str) {
                 peer: PeerId::new(name).unwrap(),
                 task: TASK,
                 address: format!("{other}:4000"),
+                grievance: Grievance::GivesNothing,
             }),
             [name, what] => play.act(name, what),
             _ => panic!("{title}, line {number}: what is {line:?}?"),
@@ -59,7 +60,7 @@ impl Play {
 
     fn act(&mut self, name: &str, what: &str) {
         let peer = PeerId::new(name).unwrap();
-        let info = |role| PeerInfo { id: peer.clone(), role, address: format!("{name}:4000") };
+        let info = |role| PeerInfo { id: peer.clone(), role, address: format!("{name}:4000"), host: None };
         let inventory = |state| Event::Inventory { peer: peer.clone(), task: TASK, state };
         self.apply(match what {
             "seed" => Event::PeerAnnounced(info(Role::Seed)),

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use d7y_scheduler_core::{
-    Action, Event, HoldState, Lease, PeerInfo, SICK_FIRST, SICK_MEMORY, SICK_MOST, Scheduler, Settings, TICK,
+    Action, Event, Grievance, HoldState, Lease, PeerInfo, SICK_FIRST, SICK_MEMORY, SICK_MOST, Scheduler,
+    Settings, TICK,
 };
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{PeerId, Role, Sha256Digest};
@@ -37,7 +38,12 @@ impl Cluster {
     }
 
     fn join(&mut self, name: &str, role: Role) {
-        self.apply(Event::PeerAnnounced(PeerInfo { id: id(name), role, address: format!("{name}:4000") }));
+        self.apply(Event::PeerAnnounced(PeerInfo {
+            id: id(name),
+            role,
+            address: format!("{name}:4000"),
+            host: None,
+        }));
     }
 
     fn new_task(&mut self, openers: &[&str]) -> Sha256Digest {
@@ -52,7 +58,12 @@ impl Cluster {
     }
 
     fn complain(&mut self, by: &str, of: &str, task: Sha256Digest) {
-        self.apply(Event::Complained { peer: id(by), task, address: format!("{of}:4000") });
+        self.apply(Event::Complained {
+            peer: id(by),
+            task,
+            address: format!("{of}:4000"),
+            grievance: Grievance::GivesNothing,
+        });
     }
 
     /// These nodes open a task, complain of the sick seed, and give the task up.

@@ -1,4 +1,4 @@
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use d7y_chassis::{HumanDuration, Shutdown, ShutdownConfig, TaskFailure, Tasks};
@@ -78,8 +78,17 @@ pub struct Peer {
 
 impl Peer {
     pub async fn open(server: SocketAddr) -> Self {
+        Self::open_from(None, server).await
+    }
+
+    pub async fn open_from(host: Option<IpAddr>, server: SocketAddr) -> Self {
         let (outbound, messages) = mpsc::channel(16);
-        let channel = Endpoint::from_shared(format!("http://{server}")).unwrap().connect().await.unwrap();
+        let channel = Endpoint::from_shared(format!("http://{server}"))
+            .unwrap()
+            .local_address(host)
+            .connect()
+            .await
+            .unwrap();
         let mut client = SchedulerClient::new(channel).max_decoding_message_size(8 << 20);
         let answer = client.session(ReceiverStream::new(messages)).await.unwrap();
         Self { outbound, inbound: answer.into_inner() }

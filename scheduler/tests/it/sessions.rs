@@ -5,7 +5,9 @@ use d7y_chassis::HumanDuration;
 use d7y_proto::scheduler::inventory::State;
 use d7y_proto::scheduler::peer_message::Message;
 use d7y_proto::scheduler::scheduler_message::Message as Heard;
-use d7y_proto::scheduler::{Announce, CloseTask, GetTrace, Inventory, PublishTrace, Role};
+use d7y_proto::scheduler::{
+    Announce, CloseTask, Complaint, GetTrace, Inventory, PublishTrace, Role, complaint,
+};
 use d7y_scheduler_core::MAX_OPEN_PER_PEER;
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -299,5 +301,30 @@ async fn metrics_show_who_is_there() {
     for (name, value) in expected {
         let shown = cluster.metric(name).await;
         assert!(shown.is_some_and(|shown| shown >= value), "{name} is {shown:?}");
+    }
+}
+
+#[tokio::test]
+async fn reporters_of_a_lie_are_told_apart_by_the_host_of_their_sessions() {
+    let cluster = Cluster::start().await;
+    let liar = cluster.join("liar", Role::Node).await;
+    for (number, host, quarantines) in [(1, 2, 0), (2, 2, 0), (3, 3, 1)] {
+        let (task, state) = (vec![number; 32], State::Complete.into());
+        liar.say(Message::Inventory(Inventory { task: task.clone(), state })).await;
+        let mut node = Peer::open_from(Some([127, 0, 0, host].into()), cluster.addresses.server).await;
+        let (peer_id, address) = (format!("node-{number}"), format!("192.0.2.{number}:4000"));
+        node.say(Message::Announce(Announce {
+            peer_id,
+            address,
+            role: Role::Node.into(),
+            ..Announce::default()
+        }))
+        .await;
+        node.hear().await.unwrap();
+        node.say(open(&task)).await;
+        let address = node.parents_become(&["liar"]).await.parents.remove(0).address;
+        node.say(Message::Complaint(Complaint { task, address, kind: complaint::Kind::Lies.into() })).await;
+        node.parents_become(&[]).await;
+        assert_eq!(cluster.metric("quarantines_total").await, Some(quarantines), "after node-{number}");
     }
 }

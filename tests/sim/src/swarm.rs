@@ -122,7 +122,8 @@ impl Swarm {
 
     fn add(&mut self, name: &str, role: Role) {
         let id = PeerId::new(name).expect("a name without spaces");
-        let info = PeerInfo { id: id.clone(), role, address: self.peers.len().to_string() };
+        let host = Some(std::net::Ipv6Addr::from(self.peers.len() as u128).into());
+        let info = PeerInfo { id: id.clone(), role, address: self.peers.len().to_string(), host };
         let is_whole = role == Role::Seed && self.settings.is_seeded;
         let pieces = if is_whole { Bits::all(self.settings.pieces) } else { Bits::new(self.settings.pieces) };
         self.network.host(self.settings.rate_of(role));

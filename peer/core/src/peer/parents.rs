@@ -6,7 +6,7 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{Role, TaskId};
 
 use super::{Core, SpanTable};
-use crate::action::{Action, Fault};
+use crate::action::{Action, Charge, Fault};
 use crate::bits::Bits;
 use crate::event::LinkEvent;
 use crate::plan::Parent;
@@ -63,7 +63,12 @@ impl Core {
             LinkEvent::Missing(id, piece) => {
                 self.planner.heard(link);
                 if self.planner.refused(id, piece, link) {
-                    self.actions.push(Action::Complain(id, self.connected[&link].clone()));
+                    let parent = self.connected[&link].clone();
+                    // Once may be an eviction.
+                    self.actions.push(match self.planner.is_disbelieved(id, piece, link) {
+                        true => Action::Accuse(id, parent, Charge::Lies),
+                        false => Action::Complain(id, parent),
+                    });
                 }
             }
         }
@@ -105,12 +110,16 @@ impl Core {
 
     /// The piece is asked of another; a parent that goes on so is left.
     pub(super) fn lied(&mut self, link: ParentId, task: TaskId, piece: u32) {
-        if self.planner.refused(task, piece, link) {
-            self.actions
-                .extend(self.connected.get(&link).map(|parent| Action::Complain(task, parent.clone())));
-        }
+        let holds_nothing = self.planner.refused(task, piece, link);
         let is_left = self.links.lied(link, self.now);
-        self.planner.doubt(link, self.links.is_doubted(link));
+        let is_doubted = self.links.is_doubted(link);
+        self.planner.doubt(link, is_doubted);
+        if let Some(parent) = self.connected.get(&link).filter(|_| holds_nothing || is_left).cloned() {
+            self.actions.push(match is_left || is_doubted {
+                true => Action::Accuse(task, parent, Charge::Lies),
+                false => Action::Complain(task, parent),
+            });
+        }
         self.actions.push(Action::Blame(link, Fault::Rotten { task, piece, is_left }));
         if is_left {
             self.give_up(link);

@@ -3,7 +3,7 @@
 use d7y_types::{Moment, OpenFailure, Role, TaskId};
 
 use super::Core;
-use crate::action::{Action, Order};
+use crate::action::{Action, Charge, Order};
 use crate::directory::Inquiry;
 use crate::event::Headway;
 use crate::handover::{Intake, LeasedRead, Offer};
@@ -95,9 +95,16 @@ impl Core {
                 self.actions.push(Action::Opening(id, Order::Declined(words)));
             }
             (Headway::Refused(refusal), Stage::Asking(Asking { parent, .. })) => {
-                if !matches!(refusal, Refusal::Failed(_) | Refusal::Unkept(_) | Refusal::Elsewhere(_)) {
-                    self.actions.push(Action::Complain(id, parent.clone()));
-                }
+                self.actions.extend(match refusal {
+                    Refusal::Lied(_) => Some(Action::Accuse(id, parent.clone(), Charge::Lies)),
+                    Refusal::Failed(_) if opening.keeps_denying(parent, now) => {
+                        Some(Action::Accuse(id, parent.clone(), Charge::Denies))
+                    }
+                    Refusal::Unreachable(_) | Refusal::Broken(_) => {
+                        Some(Action::Complain(id, parent.clone()))
+                    }
+                    Refusal::Failed(_) | Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
+                });
                 opening.refused(parent, refusal, now);
                 self.inquire_anew(id);
             }
@@ -126,7 +133,7 @@ impl Core {
                         .ask
                         .iter()
                         .filter(|parent| matches!(step, Step::Pause(_)) && search.opening.has_lied(parent));
-                    self.actions.extend(liars.map(|liar| Action::Complain(id, liar.clone())));
+                    self.actions.extend(liars.map(|liar| Action::Accuse(id, liar.clone(), Charge::Lies)));
                     self.take_step(id, step, &plan);
                 }
             }

@@ -19,6 +19,7 @@ mod handovers;
 #[path = "../../../../tests/sim/src/incident.rs"]
 #[allow(dead_code, reason = "the simulator uses the rest")]
 mod incident;
+mod liars;
 mod origins;
 mod parents;
 mod several_tasks;

@@ -15,7 +15,10 @@ impl FetchLoop {
         match action {
             Action::Want(task) => self.context.cluster.want(task),
             Action::Forget(task) => self.context.cluster.forget(task),
-            Action::Complain(task, parent) => self.context.cluster.complain(task, &parent),
+            Action::Complain(task, parent) => self.context.cluster.complain(task, &parent, None),
+            Action::Accuse(task, parent, charge) => {
+                self.context.cluster.complain(task, &parent, Some(charge))
+            }
             Action::Offer(task, offer) => self.context.cluster.offer(task, offer),
             Action::Holders(task, parents) => {
                 let inquirers = self.inquirers.remove(&task).into_iter().flatten();

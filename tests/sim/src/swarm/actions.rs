@@ -2,8 +2,8 @@
 
 use std::hash::Hash;
 
-use d7y_peer_core::{Action, Errand, Event, Layout, Parent, TaskEvent};
-use d7y_scheduler_core::PeerInfo;
+use d7y_peer_core::{Action, Charge, Errand, Event, Layout, Parent, TaskEvent};
+use d7y_scheduler_core::{Grievance, PeerInfo};
 use d7y_types::{Lane, Role};
 
 use super::{LATENCY, Swarm, TASK};
@@ -57,7 +57,13 @@ impl Swarm {
         match action {
             Action::Want(_) => self.want(peer, true),
             Action::Forget(_) => self.want(peer, false),
-            Action::Complain(_, parent) => self.complain(peer, number_of(&parent)),
+            Action::Complain(_, parent) => self.complain(peer, number_of(&parent), Grievance::GivesNothing),
+            Action::Accuse(_, parent, Charge::Denies) => {
+                self.complain(peer, number_of(&parent), Grievance::Denies)
+            }
+            Action::Accuse(_, parent, Charge::Lies) => {
+                self.complain(peer, number_of(&parent), Grievance::Lies)
+            }
             Action::Offer(_, offer) => self.offer(peer, offer),
             // A handshake, and a Hello each way.
             Action::Dial(id, parent) => {

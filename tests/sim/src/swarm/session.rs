@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use d7y_peer_core::{self as peer, Offer, Plan, SessionState, TaskEvent};
-use d7y_scheduler_core::{self as core, Action, Assignment, Event, IndexState, Lease, Scheduler};
+use d7y_scheduler_core::{self as core, Action, Assignment, Event, Grievance, IndexState, Lease, Scheduler};
 use d7y_types::PeerId;
 
 use super::actions::parent_of;
@@ -29,11 +29,11 @@ impl Swarm {
         }
     }
 
-    pub(super) fn complain(&mut self, by: usize, about: usize) {
+    pub(super) fn complain(&mut self, by: usize, about: usize, grievance: Grievance) {
         let [peer, about] = [by, about].map(|number| &self.peers[number]);
         if peer.in_session && peer.is_in_touch() {
             let (peer, address) = (peer.info.id.clone(), about.info.address.clone());
-            self.tell_scheduler(Event::Complained { peer, task: TASK, address });
+            self.tell_scheduler(Event::Complained { peer, task: TASK, address, grievance });
         }
     }
 

@@ -11,7 +11,6 @@ const LARGEST: &[(&str, usize)] = &[
     ("peer/origin", 8),
     ("peer/store", 3),
     ("proto/chassis", 6),
-    ("scheduler/core", 2),
     ("snapshotter", 2),
     ("snapshotter/fuse", 5),
     ("snapshotter/image", 2),

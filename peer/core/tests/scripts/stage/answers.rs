@@ -16,6 +16,9 @@ impl Stage {
                 self.say("forgets the task");
             }
             Action::Complain(_, parent) => self.say(format!("complains of {}", parent.address)),
+            Action::Accuse(_, parent, charge) => {
+                self.say(format!("complains of {} that it {charge:?}", parent.address))
+            }
             Action::Offer(_, offer) => self.say(format!("offers the lease as {offer:?}")),
             Action::Holders(_, parents) => {
                 self.say(
