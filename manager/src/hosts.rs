@@ -1,29 +1,20 @@
-//! Hosts that join with a token: their certificates, their revocation, and what all daemons are told of both (`docs/adr/0022`).
-//!
-//! The rows are the truth. The list of revoked keys is read from them at the start, after each change and now and then, and kept in the manager's
-//! own identity, from where every answer to a daemon takes it.
+//! Hosts that join with a token: their certificates, their tokens and their revocation (`docs/adr/0022`).
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_identity::{
-    Admission, Application, Component, IdentityError, JoinToken, PublicKey, Registrar, is_host_name,
-};
+use d7y_identity::{Admission, Application, Component, IdentityError, JoinToken, Registrar, is_host_name};
 use d7y_manager_db::entity::{audit, host, join_token};
 use d7y_manager_db::{DbError, NewHost, Timestamp, Unadmitted};
 use d7y_proto::manager as wire;
 use d7y_proto::manager::hosts_server;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, Semaphore};
-use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::identity::token_hash;
-use crate::manager::{App, KEEP_AUDITS, Manager};
+use crate::manager::{App, KEEP_AUDITS};
 use crate::members::internal;
 use crate::metrics::ByOutcome;
 
@@ -35,64 +26,7 @@ const ROLES: [(&str, &[Component]); 3] = [
 ];
 /// The longest life of a token.
 const MAX_TOKEN_LIFE: Duration = Duration::from_secs(366 * 24 * 3600);
-/// After a start nobody's certificate counts as expired for this long, or a sixth of its life: four attempts to renew it.
-const TIME_TO_RENEW: Duration = Duration::from_secs(120);
-/// Applications that are at the database at once, so that a crowd of hosts keeps nobody else from it.
-const AT_ONCE: usize = 4;
 const NAMES: &str = "a host's name has 1 to 253 letters, digits, dots, dashes and underscores";
-
-/// The manager as an authority.
-#[derive(Debug)]
-pub(crate) struct Issuing {
-    life: Duration,
-    started: Instant,
-    /// Held from reading the revoked keys until they count, so that no older list comes after a newer one.
-    listing: Mutex<()>,
-    turns: Arc<Semaphore>,
-}
-
-impl Issuing {
-    pub fn new(life: Duration) -> Self {
-        Self {
-            life,
-            started: Instant::now(),
-            listing: Mutex::default(),
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
-        }
-    }
-
-    /// True when hosts have had the time to renew since the start.
-    fn has_waited(&self) -> bool {
-        self.started.elapsed() >= TIME_TO_RENEW.min(self.life / 6)
-    }
-}
-
-impl Manager {
-    /// Now, by the earlier of two clocks: one that has jumped ahead frees no name and forgives no host.
-    fn surely_past(&self) -> Timestamp {
-        self.clock.wall().min(self.clock.steady())
-    }
-
-    /// Refuses the revoked hosts from now on, and has all others told.
-    pub async fn list_revoked(&self) -> Result<(), DbError> {
-        let _one_at_a_time = self.issuing.listing.lock().await;
-        let keys = self.db.revoked_keys(self.surely_past()).await?;
-        self.identity.set_revoked(keys.iter().filter_map(|key| key.parse().ok()).collect::<BTreeSet<_>>());
-        Ok(())
-    }
-
-    /// For a daemon that knows the revoked keys with this digest; none where this manager issues no certificates.
-    pub fn bulletin(&self, known: &[u8]) -> Option<wire::Bulletin> {
-        let bytes = |key: PublicKey| key.0.to_vec();
-        let authorities: Vec<_> = self.identity.authorities().into_iter().map(bytes).collect();
-        let revoked = || wire::Revoked { keys: self.identity.revoked().into_iter().map(bytes).collect() };
-        (!authorities.is_empty()).then(|| wire::Bulletin {
-            as_of_ms: self.issuing.has_waited().then(|| millis(self.clock.wall().0)),
-            authorities,
-            revoked: (known != self.identity.revoked_digest()).then(revoked),
-        })
-    }
-}
 
 /// The door for hosts, and the gRPC service for their operator.
 #[derive(Debug, Clone)]
@@ -166,10 +100,10 @@ impl Hosts {
         if !is_host_name(name) {
             return Err(Refusal::Name);
         }
-        let gone_before = if self.0.issuing.has_waited() { self.0.surely_past() } else { Timestamp(0) };
+        let gone_before = self.0.issuing.gone_before();
         let new = NewHost { token_hash: &token_hash(token), key: &key.to_string(), name, life, gone_before };
         let host = self.0.db.admit_host(new).await??;
-        self.0.list_revoked().await?;
+        self.0.issuing.list_revoked(&self.0.db).await?;
         self.count("joined");
         tracing::info!(name = host.name, roles = host.roles, %from, "a host has joined");
         let by = Actor {
@@ -204,7 +138,7 @@ impl Hosts {
     async fn revoke_host(self, name: String, by: Actor<'_>) -> Result<bool, DbError> {
         let found = self.0.db.revoke_host(&name, self.0.clock.wall()).await?;
         // Also without one: the attempt before may have failed just here.
-        self.0.list_revoked().await?;
+        self.0.issuing.list_revoked(&self.0.db).await?;
         let Some(host) = found else { return Ok(false) };
         tracing::info!(name, "a host is revoked");
         self.record(

@@ -13,6 +13,7 @@ mod config;
 pub mod fuzzing;
 mod hosts;
 mod identity;
+mod issuing;
 mod manager;
 mod members;
 mod metrics;
@@ -50,7 +51,8 @@ pub use config::{
     Config, DiscoveryConfig, HostsConfig, JobsConfig, KeepAliveConfig, ListenConfig, RestConfig,
     SecretsConfig,
 };
-use hosts::{Hosts, Issuing};
+use hosts::Hosts;
+use issuing::Issuing;
 use manager::{Manager, Settings};
 use members::Members;
 pub use metrics::described as described_metrics;
@@ -120,10 +122,10 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     let web = secrets::web(&config, &identity)?;
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {
+        issuing: Issuing::new(config.hosts.certificate_life.get(), identity.clone(), clock.clone()),
         clock,
         survey: survey::Survey::new(identity.clone()),
         identity,
-        issuing: Issuing::new(config.hosts.certificate_life.get()),
         spans: Spans::start(&config.tracing, &DAEMON, &grpc_address.to_string(), counts, tasks)?,
         vault: secrets::vault(&config)?,
         origin: Origin::guarded(config.origin.clone())
@@ -142,7 +144,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         _lock: lock,
     });
     manager.db.default_cluster(manager.clock.wall()).await?;
-    manager.list_revoked().await?;
+    manager.issuing.list_revoked(&manager.db).await?;
     // The lock says that nobody else is at it.
     manager.db.free_leases().await?;
     manager.db.take_over_jobs(manager.settings.keep_for, manager.clock.steady()).await?;

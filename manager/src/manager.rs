@@ -11,7 +11,7 @@ use d7y_origin::Origin;
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::hosts::Issuing;
+use crate::issuing::Issuing;
 use crate::metrics::Metrics;
 use crate::rest::Logins;
 use crate::survey::{self, Survey};
@@ -81,7 +81,7 @@ impl Manager {
         loop {
             ticks.tick().await;
             // A start with a clock that was ahead has listed too few.
-            let _ = self.list_revoked().await;
+            let _ = self.issuing.list_revoked(&self.db).await;
             // Whoever asks for a view learns of the database's fault himself.
             if let Ok(schedulers) = self.alive(Kind::Scheduler).await {
                 self.survey.look(schedulers, self.clock.wall()).await;

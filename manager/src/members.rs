@@ -90,7 +90,7 @@ impl manager_server::Manager for Members {
             wire::Kind::Seed | wire::Kind::Unspecified => cluster.peer_settings(),
         };
         let config = config.into_iter().collect();
-        let bulletin = self.manager.bulletin(&asked.revoked_digest);
+        let bulletin = self.manager.issuing.bulletin(&asked.revoked_digest);
         Ok(Response::new(wire::Discovery {
             cluster: cluster.name,
             schedulers,

@@ -74,7 +74,7 @@ impl Access {
         matches!(self.known, Some(PullAccess::Password)).then(|| {
             let registry = &image.registry;
             format!(
-                "{registry} gives no tokens, and passwords do not leave the manager: on each seed peer, run \
+                "{registry} gives no tokens, and passwords do not leave the manager: on each seed peer and each chosen node, run \
                  `docker login {registry}`, or name a file with its credentials under origin.dockerConfig"
             )
         })

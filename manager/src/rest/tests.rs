@@ -39,7 +39,11 @@ impl Api {
         let (interval, refresh) = (Duration::from_secs(5), Duration::from_secs(30));
         let settings = Settings { interval, refresh, keep_for: Duration::from_secs(3600), keep_most: 100 };
         let manager = Manager {
-            issuing: crate::hosts::Issuing::new(Duration::from_secs(3600)),
+            issuing: crate::issuing::Issuing::new(
+                Duration::from_secs(3600),
+                Identity::unencrypted("manager"),
+                Clock::system(),
+            ),
             clock: Clock::system(),
             identity: Identity::unencrypted("manager"),
             db,

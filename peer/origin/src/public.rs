@@ -38,6 +38,8 @@ impl Origin {
         let retry =
             RetryConfig { attempts: NonZeroU32::MIN, max_retry_after: Duration::ZERO, ..self.retry.clone() };
         match (Self { retry, ..self.for_visitor(&blob.registry, None) }).gives_first_byte(blob).await {
+            // Also a token that is refused: so registries answer a stranger.
+            Err(OriginError::Unauthorized { .. }) => Ok(false),
             Err(error) if !error.is_transient() => Ok(false),
             known => known,
         }

@@ -52,7 +52,11 @@ fn cpu() -> io::Result<Duration> {
 async fn pair(identity: &Identity, listener: &TcpListener) -> io::Result<(Stream, Stream)> {
     let address = listener.local_addr()?;
     let accepting = async { identity.accept(listener.accept().await?.0).await };
-    let connecting = identity.connect(Component::Peer, || TcpStream::connect(address));
+    // As the daemons dial: else the first word waits 40 ms for the handshake's last acknowledgement.
+    let dial = async || {
+        TcpStream::connect(address).await.and_then(|socket| socket.set_nodelay(true).map(|()| socket))
+    };
+    let connecting = identity.connect(Component::Peer, dial);
     let (accepted, connected) = tokio::try_join!(accepting, connecting)?;
     Ok((accepted.0, connected))
 }

@@ -1,8 +1,8 @@
 //! What makes a host one of its cluster: one file, a line for each thing.
 
-use crate::host_key::{HostKey, PublicKey, bytes};
+use crate::host_key::{HostKey, PublicKey, SecretError, bytes};
 use crate::membership::Membership;
-use crate::secret::{ClusterSecret, SecretError};
+use crate::secret::ClusterSecret;
 
 /// Before the public key of those who make layer indexes.
 const INDEX_KEY: &str = "index-key ";

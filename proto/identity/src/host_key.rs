@@ -8,8 +8,6 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde::{Deserialize, Serialize};
 
-use crate::secret::SecretError;
-
 /// Before the 32 bytes of a private key in PKCS #8 (RFC 8410, section 7).
 const PKCS8: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
@@ -24,6 +22,10 @@ pub struct PublicKey(pub [u8; 32]);
 /// The private key of a host that has joined. It is made there and never leaves.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HostKey(pub(crate) [u8; 32]);
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a line is a secret of 64 hex digits, or index-key and a public key; `d7y cluster init` makes them")]
+pub struct SecretError;
 
 impl PublicKey {
     pub(crate) fn of_info(info: &[u8]) -> Option<Self> {

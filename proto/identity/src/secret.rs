@@ -9,7 +9,7 @@ use ring::hmac;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::component::Component;
-use crate::host_key::{HostKey, PublicKey, bytes};
+use crate::host_key::{HostKey, PublicKey, SecretError, bytes};
 
 /// What the authority's key is derived for: another use of the same secret takes another text.
 const AUTHORITY: &[u8] = b"d7y cluster authority 1";
@@ -19,10 +19,6 @@ const LAST_DATE: Duration = Duration::from_secs(253_402_300_799);
 /// What the authority of a cluster is made of: 32 bytes, written as 64 hex digits.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret([u8; 32]);
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a line is a secret of 64 hex digits, or index-key and a public key; `d7y cluster init` makes them")]
-pub struct SecretError;
 
 /// What a member shows of itself.
 pub(crate) struct Credentials {

@@ -51,8 +51,8 @@ fn kind(name: &str) -> Kind<'_> {
     if name.strip_suffix("::").is_some_and(|module| !module.is_empty() && module.chars().all(is_word)) {
         return Kind::Modules;
     }
-    // Tests are sentences; shorter names are keys, columns and programs.
-    let is_sentence = name.matches('_').count() >= 3;
+    // Tests are sentences; shorter names are keys, columns and programs, and metrics begin with d7y_.
+    let is_sentence = name.matches('_').count() >= 3 && !name.starts_with("d7y_");
     if is_sentence && name.chars().all(is_word) { Kind::Test } else { Kind::Other }
 }
 

@@ -82,7 +82,7 @@ pub const ROWS: &[Row] = &[
         bad: &[(
             "cluster.secret",
             Failed,
-            "d7y cluster init --file DIR/cluster.secret  # on the first host; copy it to the others",
+            "d7y cluster init --file DIR/cluster.secret  # on the first host; the others join, or get a copy",
         )],
     },
     Row {
