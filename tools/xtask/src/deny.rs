@@ -32,6 +32,19 @@ pub fn install() -> Result<()> {
 /// # Errors
 /// Something that `deny.toml` does not allow.
 pub fn check() -> Result<()> {
+    deny(&["bans", "licenses", "sources"])
+}
+
+/// `cargo xtask audit`. No part of `test`: it fetches the RustSec database, and fails on any day on which that has news.
+///
+/// # Errors
+/// The database is not reached, or has an advisory about a crate of `Cargo.lock`.
+pub fn audit() -> Result<()> {
+    install()?;
+    deny(&["advisories"])
+}
+
+fn deny(checks: &[&str]) -> Result<()> {
     let mut deny = Command::new(run::tools_dir().join("bin/cargo-deny"));
-    run::to_end(deny.args(["--locked", "check", "bans", "licenses", "sources"]).current_dir(run::workspace()))
+    run::to_end(deny.args(["--locked", "check"]).args(checks).current_dir(run::workspace()))
 }

@@ -39,7 +39,8 @@ cargo xtask COMMAND
       --fault F,...          instead of kill: stop, drip, partition, corrupt, lie, clock
       --seed S               repeat an earlier run's order and times
       --process NAME         this one alone
-  nightly                    what is too long for test: demo, chaos and fuzzing (root)
+  nightly                    what is too long for test: audit, demo, chaos and fuzzing (root)
+  audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
   tidy                       check what holds the house: crate directions, sizes, circles, promises, documents
@@ -66,6 +67,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(test::Plan::parse(rest)?),
         "nightly" => nightly::run(),
+        "audit" => deny::audit().map(|()| ExitCode::SUCCESS),
         "console" => console::build().map(|()| ExitCode::SUCCESS),
         "dist" => dist::run(rest).map(|()| ExitCode::SUCCESS),
         "tidy" => tidy::run(),

@@ -7,7 +7,8 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/testing.md has them.
-const STEPS: [&str; 5] = [
+const STEPS: [&str; 6] = [
+    "audit",
     "demo",
     "chaos --times 20",
     "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
