@@ -113,6 +113,15 @@ systemctl kill -s STOP $all
 for daemon in $all; do until_restarted "$daemon"; done
 systemctl is-active $all | sed 's/^/after it hung /'
 [ "$(fuse)" = "$before" ] && echo "the mount outlives daemons that hang"
+# The same machine as a second host, which has no secret; manager and scheduler have read theirs.
+token=$(/srv/d7y/d7y cluster join-token --role node --name second | grep -o 'd7yj_[^ ]*' | head -1)
+systemctl stop d7y-snapshotter d7y-peer
+rm -r /etc/d7y/{cluster.secret,index.key,peer.yaml} /run/systemd/system/d7y-{peer,snapshotter}.service.d
+/srv/d7y/d7y setup node --manager 127.0.0.1 --token "$token" --no-containerd >&2
+is_connected() (
+    exec 2>/dev/null 3<>/dev/tcp/127.0.0.1/4002 && printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3 && grep -q '^d7y_peer_scheduler_connected 1' <&3
+)
+for _ in $(seq 200); do is_connected && echo "a node with a token alone has its scheduler" && break; sleep 0.1; done
 journalctl --no-pager -u d7y-peer -u d7y-snapshotter -u d7y-scheduler -u d7y-manager >&2
 systemctl --force --force poweroff
 LOOK

@@ -57,6 +57,7 @@ fn the_units_start_survive_kills_and_let_the_mounts_be_seen() -> Result<()> {
             "the mount outlives a snapshotter that is refused and the peer",
             "a deleted cache can be made again",
             "the mount outlives daemons that hang",
+            "a node with a token alone has its scheduler",
         ];
         for fact in facts {
             ensure!(seen.contains(fact), "{fact:?} was not seen:\n{seen}{errors}");
