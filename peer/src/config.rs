@@ -188,12 +188,24 @@ impl Default for IndexTrustConfig {
     }
 }
 
-#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
+#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AccessConfig {
     /// The peers that this one gives private layers and blobs: those that have `proven` that they can read them at the registry, or all
     /// `members` of the cluster. Where only the seeds have a login, set `members` on all peers.
     pub private_content: PrivateContent,
+    /// The time for which new containers have a private layer of this node's cache after its registry has last let this node in. Half-way
+    /// through, the registry is asked again. Containers that run read on in any case.
+    pub proof_lifetime: HumanDuration,
+}
+
+impl Default for AccessConfig {
+    fn default() -> Self {
+        Self {
+            private_content: PrivateContent::Proven,
+            proof_lifetime: HumanDuration::from_secs(7 * 24 * 3600),
+        }
+    }
 }
 
 /// The peers that are given private content.
@@ -362,10 +374,8 @@ impl Validate for Config {
     fn validate(&self) -> Vec<Fault> {
         let mut faults = Vec::new();
         if self.standalone && !self.scheduler.address.is_empty() {
-            faults.push(Fault::new(
-                "standalone",
-                "a standalone peer has no scheduler; remove scheduler.address",
-            ));
+            let problem = "a standalone peer has no scheduler; remove scheduler.address";
+            faults.push(Fault::new("standalone", problem));
         }
         if self.standalone && self.manager.is_set() {
             faults.push(Fault::new("standalone", "a standalone peer has no manager; remove manager.address"));
@@ -377,6 +387,7 @@ impl Validate for Config {
         faults.extend(self.proxy.validate().into_iter().map(|fault| fault.within("proxy")));
         faults.extend(self.hub.validate().into_iter().map(|fault| fault.within("hub")));
         faults.extend(self.s3.validate().into_iter().map(|fault| fault.within("s3")));
+        faults.extend(self.access.validate().into_iter().map(|fault| fault.within("access")));
         faults.extend(self.rates.validate().into_iter().map(|fault| fault.within("rates")));
         let addresses = [
             ("scheduler.address", &self.scheduler.address),
@@ -430,6 +441,13 @@ impl Validate for Config {
                 .push(Fault::new("store.scrub.interval", "must be at least 1s; store.scrub.rate: 0 is off"));
         }
         faults
+    }
+}
+
+impl Validate for AccessConfig {
+    fn validate(&self) -> Vec<Fault> {
+        let fits = (1..=100 * 366 * 24 * 3600).contains(&self.proof_lifetime.get().as_secs());
+        Vec::from_iter((!fits).then(|| Fault::new("proofLifetime", "must be between 1s and 100years")))
     }
 }
 

@@ -160,6 +160,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     let preheater = Arc::new(Preheater::new(config.role, &engine));
     supervise(&tasks, "preheater", preheater.run(orders));
     supervise(&tasks, "inventory", engine.clone().keep_inventory());
+    supervise(&tasks, "proofs", engine.clone().keep_proofs());
     supervise(&tasks, "dedup", crate::care::dedup::run(engine.clone()));
     supervise(&tasks, "scrub", Scrubber::new(engine.clone(), running.scrub.subscribe()).run());
     supervise(&tasks, "written", written::watch(engine.clone()));
@@ -359,6 +360,7 @@ fn engine_config(config: &Config) -> EngineConfig {
         origin_fallback_after: config.fetch.origin_fallback_after.get(),
         zstd_level: config.fetch.zstd_level,
         private_content: config.access.private_content,
+        proof_lifetime: config.access.proof_lifetime.get(),
     }
 }
 

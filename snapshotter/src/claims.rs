@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use d7y_types::{Format, LayerRef, Sha256Digest};
 
 use crate::error::SnapshotError;
-use crate::keys::is_for_all_images;
+use crate::keys::{is_for_all_images, is_unpacking};
 use crate::layers::Mounted;
 use crate::meta::{Chained, RemoteLayer, Snapshot, visible};
 use crate::resolve::{Claimants, namespace_of};
@@ -31,8 +31,13 @@ impl Snapshotter {
         within: Duration,
     ) -> Result<Mounted, SnapshotError> {
         let deadline = Instant::now() + within;
-        let chain = self.settle(key, chain.to_vec(), deadline).await?;
+        // Its claims and its right were looked at when it was made.
+        let stands = self.store.get(key).is_ok_and(|row| self.place.upper(row.id).exists());
+        let chain = if stands { chain.to_vec() } else { self.settle(key, chain.to_vec(), deadline).await? };
         let mounted = self.mount_all(key, chain.clone(), deadline).await?;
+        if !stands && !is_unpacking(key) {
+            self.check_access(key, &chain, deadline).await?;
+        }
         let claims = visible(&chain).iter().filter_map(|row| Some((row.name.clone(), claim(row)?.clone())));
         let proven: Vec<_> = claims.filter(|(_, claim)| claim.layer.format.proves_diff_id()).collect();
         if !proven.is_empty() {
@@ -48,9 +53,7 @@ impl Snapshotter {
         mut chain: Chained,
         deadline: Instant,
     ) -> Result<Chained, SnapshotError> {
-        // Its claims were looked at when it was made.
-        let stands = self.store.get(key).is_ok_and(|row| self.place.upper(row.id).exists());
-        if stands || visible(&chain).iter().all(|row| claim(row).is_none()) {
+        if visible(&chain).iter().all(|row| claim(row).is_none()) {
             return Ok(chain);
         }
         let claimed: Vec<_> =
@@ -100,7 +103,7 @@ impl Snapshotter {
     }
 
     /// Those of each chain id in the snapshot's namespace; nothing where that cannot be found out.
-    async fn claimants(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<Claimants> {
+    pub(crate) async fn claimants(&self, key: &str, chain_ids: &[Sha256Digest]) -> Vec<Claimants> {
         let (Some(resolver), Some(namespace)) = (&self.resolver, namespace_of(key)) else {
             return Vec::new();
         };

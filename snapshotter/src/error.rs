@@ -45,6 +45,12 @@ pub enum SnapshotError {
         "no image has shown that it has layer {chain_id}; remove {image}, which claimed it first, and pull again"
     )]
     Unproven { chain_id: Sha256Digest, image: String },
+    #[error("no new container of the private image {image} starts: {why}")]
+    Denied { image: String, why: String },
+    #[error(
+        "the registry of the private image {0} has not said yet whether this node may read it; start the container again"
+    )]
+    AccessAsked(String),
     /// Why, as a sentence.
     #[error("d7y cannot mount this {0} image, and containerd cannot unpack one: {1}")]
     Foreign(Format, String),
@@ -86,7 +92,7 @@ impl SnapshotError {
     pub fn is_of_time(&self) -> bool {
         match self {
             Self::Layer(error) => error.is_of_time(),
-            Self::Unpacking(_) | Self::Proving(_) => true,
+            Self::Unpacking(_) | Self::Proving(_) | Self::AccessAsked(_) => true,
             _ => false,
         }
     }

@@ -2,10 +2,12 @@
 //!
 //! Image pull secrets and what the kubelet's credential providers give come with each pull, and containerd tells its snapshotters
 //! nothing of them. A kubelet that asks here (`imageServiceEndpoint`) lets this node's peer read private layers with the same
-//! login. All calls go on to containerd as they came, whatever they are.
+//! login. All calls go on to containerd as they came, whatever they are; an image whose start was denied is asked for under a name that
+//! no image has, so that the kubelet pulls it.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,9 +24,13 @@ use tonic::server::NamedService;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
+use crate::denied::Denied;
 use crate::resolve::containerd;
 
 const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
+const IMAGE_STATUS: &str = "/runtime.v1.ImageService/ImageStatus";
+/// RFC 2606, section 2.
+const NO_IMAGE: &str = "d7y.invalid/denied:latest";
 /// containerd's own limit of a message (`defaults.DefaultMaxRecvMsgSize`), in bytes.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The pull waits for the peer no longer than this: containerd does it all the same.
@@ -36,17 +42,18 @@ const PREFIX_BYTES: usize = 5;
 pub struct ImageService {
     containerd: Channel,
     peer: LocalClient,
+    denied: Arc<Denied>,
 }
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
-    pub fn new(socket: PathBuf, peer: LocalClient) -> Self {
-        Self { containerd: containerd(socket), peer }
+    pub fn new(socket: PathBuf, peer: LocalClient, denied: Arc<Denied>) -> Self {
+        Self { containerd: containerd(socket), peer, denied }
     }
 
     async fn pass_on(mut self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let request = match request.uri().path() {
-            PULL_IMAGE => self.note_login(request).await?,
+            PULL_IMAGE | IMAGE_STATUS => self.look_into(request).await?,
             _ => request,
         };
         let away = |error: tonic::transport::Error| {
@@ -55,18 +62,26 @@ impl ImageService {
         self.containerd.ready().await.map_err(away)?.call(request).await.map_err(away)
     }
 
-    async fn note_login(&self, request: Request<Body>) -> Result<Request<Body>, Status> {
+    async fn look_into(&self, request: Request<Body>) -> Result<Request<Body>, Status> {
         let (head, body) = request.into_parts();
         let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
-        let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
-        if let Some(login) = login_of(&body) {
-            let image = login.image.clone();
-            if let Err(error) = self.peer.put_login(login, PEER_DEADLINE).await {
-                let error = &error as &dyn std::error::Error;
-                tracing::warn!(image, error, "the peer does not learn how its registry is opened");
-            }
+        let mut body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
+        let image = || message_of::<ImageStatusRequest>(&body).and_then(|status| status.image);
+        if head.uri.path() == PULL_IMAGE {
+            self.note_login(&body).await;
+        } else if image().is_some_and(|spec| self.denied.take(&spec.image)) {
+            body = framed(&ImageStatusRequest { image: Some(ImageSpec { image: NO_IMAGE.into() }) });
         }
         Ok(Request::from_parts(head, Body::new(Full::new(body))))
+    }
+
+    async fn note_login(&self, pull: &Bytes) {
+        let Some(login) = login_of(pull) else { return };
+        let image = login.image.clone();
+        if let Err(error) = self.peer.put_login(login, PEER_DEADLINE).await {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(image, error, "the peer does not learn how its registry is opened");
+        }
     }
 }
 
@@ -99,6 +114,12 @@ struct PullImageRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
+struct ImageStatusRequest {
+    #[prost(message, optional, tag = "1")]
+    image: Option<ImageSpec>,
+}
+
+#[derive(Clone, PartialEq, Message)]
 struct ImageSpec {
     #[prost(string, tag = "1")]
     image: String,
@@ -125,10 +146,18 @@ impl std::fmt::Debug for AuthConfig {
     }
 }
 
-/// The login in a pull, if there is one; a compressed message is not looked into.
+/// A compressed message is not looked into.
+fn message_of<M: Message + Default>(body: &Bytes) -> Option<M> {
+    M::decode(body.get(PREFIX_BYTES..).filter(|_| body[0] == 0)?).ok()
+}
+
+fn framed(message: &impl Message) -> Bytes {
+    [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat().into()
+}
+
+/// The login in a pull, if there is one.
 fn login_of(body: &Bytes) -> Option<PutLogin> {
-    let message = body.get(PREFIX_BYTES..).filter(|_| body[0] == 0)?;
-    let PullImageRequest { image, auth } = PullImageRequest::decode(message).ok()?;
+    let PullImageRequest { image, auth } = message_of(body)?;
     let AuthConfig { username, password, auth, server_address, identity_token } = auth?;
     let login = PutLogin { image: image?.image, username, password, auth, server_address, identity_token };
     let is_empty = [&login.username, &login.auth, &login.identity_token].iter().all(|text| text.is_empty());

@@ -7,10 +7,12 @@
 //!
 //! All bytes come through the peer's local socket: the snapshotter never touches the network.
 
+mod access;
 mod announce;
 mod claims;
 pub mod config;
 mod daemon;
+mod denied;
 mod differ;
 mod error;
 #[cfg(feature = "fuzzing")]

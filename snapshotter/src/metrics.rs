@@ -24,6 +24,7 @@ pub struct Metrics {
     pub miss_seconds: Family<SourceLabels, Histogram>,
     pub mounted_layers: Gauge,
     pub stranded_starts: Counter,
+    pub denied_starts: Counter,
     pub unpacked_layers: Counter,
     pub mounts: Family<MountLabels, Counter>,
 }
@@ -146,6 +147,7 @@ impl Metrics {
             miss_seconds: Family::new_with_constructor(|| Histogram::new(MISS_BUCKETS)),
             mounted_layers: Gauge::default(),
             stranded_starts: Counter::default(),
+            denied_starts: Counter::default(),
             unpacked_layers: Counter::default(),
             mounts: Family::default(),
         }
@@ -164,6 +166,11 @@ impl Metrics {
             "stranded_starts",
             "Mounts that failed because a layer that containerd takes for unpacked is bad, or can neither be taken nor unpacked",
             self.stranded_starts.clone(),
+        );
+        registry.register(
+            "denied_starts",
+            "New containers of a private image that did not start because no proof stands that this node may read it",
+            self.denied_starts.clone(),
         );
         registry.register(
             "unpacked_layers",

@@ -16,6 +16,7 @@ use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use crate::announce::Announcer;
+use crate::denied::Denied;
 use crate::differ::{Differ, Unpackings};
 use crate::error::SnapshotError;
 use crate::id_maps::IdMaps;
@@ -61,6 +62,7 @@ pub struct Snapshotter {
     pub(crate) announcer: Announcer,
     pub(crate) pulls: Pulls,
     pub(crate) left: Arc<Left>,
+    pub(crate) denied: Arc<Denied>,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) metrics: Metrics,
     pub(crate) spans: Spans,

@@ -122,9 +122,10 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         let snapshotter = Arc::clone(&snapshotter);
         async move { snapshotter.sweep_idle().await }
     });
+    let denied = Arc::clone(&snapshotter.denied);
     serve_containerd(&tasks, listener, snapshotter);
     if let Some((listener, containerd)) = images {
-        serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer));
+        serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied));
     }
     Ok(())
 }
@@ -199,6 +200,7 @@ async fn take_over(
         announcer: Announcer::new(peer.clone()),
         pulls: Pulls::default(),
         left: Arc::default(),
+        denied: Arc::default(),
         recorder,
         metrics,
         spans,

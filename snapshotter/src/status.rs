@@ -26,7 +26,11 @@ fn code(error: &SnapshotError) -> Code {
         SnapshotError::Meta(error) => meta_code(error),
         SnapshotError::Layer(error) | SnapshotError::Stranded(error) => layer_code(error),
         SnapshotError::NotUnpacked { source, .. } => unpack_code(source),
-        SnapshotError::Unpacking(_) | SnapshotError::Proving(_) => Code::Unavailable,
+        SnapshotError::Unpacking(_) | SnapshotError::Proving(_) | SnapshotError::AccessAsked(_) => {
+            Code::Unavailable
+        }
+        // containerd 1.6 passes PermissionDenied on as Unknown.
+        SnapshotError::Denied { .. } => Code::FailedPrecondition,
         SnapshotError::IdMaps { .. } => Code::InvalidArgument,
         SnapshotError::NoIdMaps(_) | SnapshotError::Unproven { .. } | SnapshotError::Foreign(..) => {
             Code::FailedPrecondition

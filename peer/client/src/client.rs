@@ -159,6 +159,19 @@ impl LocalClient {
         }
     }
 
+    /// Ok when a new container may have these layers, by their own repositories or by those of its image (`registry/repository`).
+    pub async fn check_access(
+        &self,
+        layers: &[LayerRef],
+        repositories: &[String],
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        let (layers, repositories) = (layers.iter().map(layer_to_wire).collect(), repositories.to_vec());
+        let check = local::CheckAccess { layers, repositories, deadline_ms: millis(deadline) };
+        let kind = request::Kind::CheckAccess(check);
+        self.done(kind, deadline + ANSWER_GRACE).await
+    }
+
     /// Makes a range of the layer's device readable. Returns the range's bytes when the disk refused them, else none.
     pub async fn ensure_range(
         &self,

@@ -45,7 +45,11 @@ impl Origin {
         }
     }
 
-    async fn gives_first_byte(&self, blob: &LayerRef) -> Result<bool, OriginError> {
+    /// True when the registry gives this client a byte of the blob, and says that it has this length.
+    ///
+    /// # Errors
+    /// A refusal too.
+    pub async fn gives_first_byte(&self, blob: &LayerRef) -> Result<bool, OriginError> {
         let mut route = self.route(&blob.registry, &blob.repository, Capability::Pull).await?;
         let ask = ObjectAsk { object: Object::Blob(blob.digest), want: Want::Part(ByteRange::new(0, 1)) };
         let reply = loop {

@@ -35,16 +35,18 @@ pub struct Access {
     public: Answers<Result<bool, Moment>>,
     /// By table.
     indexed: Answers<Option<AccessKey>>,
+    /// The probes for proofs of access that are under way.
+    pub(super) probing: Answers<Result<(), OpenFailure>>,
     /// Small blobs, which lose their mark whenever they are at rest.
     small_public: Mutex<LruCache<PackId, ()>>,
 }
 
 impl Access {
     pub fn new(origin: Arc<Origin>, store: Arc<Store>, private_content: PrivateContent) -> Self {
-        let (probed, public, indexed) = Default::default();
+        let (probed, public, indexed, probing) = Default::default();
         let (asks_for_tickets, small_public) =
             (private_content == PrivateContent::Proven, LruCache::new(MAX_REMEMBERED).into());
-        Self { origin, store, asks_for_tickets, probed, public, indexed, small_public }
+        Self { origin, store, asks_for_tickets, probed, public, indexed, probing, small_public }
     }
 
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.

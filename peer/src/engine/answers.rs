@@ -28,6 +28,19 @@ impl<T> Answers<T> {
     pub fn forget(&self, id: blake3::Hash) {
         self.0.lock().pop(&id);
     }
+
+    /// The answer for all who ask at the same time; it is not kept.
+    pub async fn once_for_all<F: Future<Output = T>>(&self, id: blake3::Hash, ask: impl FnOnce() -> F) -> T
+    where
+        T: Clone,
+    {
+        let ask = || async {
+            let answer = ask().await;
+            self.forget(id);
+            answer
+        };
+        self.cell(id).get_or_init(ask).await.clone()
+    }
 }
 
 /// A task with the registry, repository and length by which it is named.

@@ -43,6 +43,7 @@ pub struct EngineConfig {
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
     pub private_content: PrivateContent,
+    pub proof_lifetime: Duration,
 }
 
 impl EngineConfig {
@@ -285,7 +286,11 @@ impl Engine {
     }
 
     /// Has the registry by whose name another peer asks for a layer show that it has it. Many who ask cost it one look.
-    fn have_it_shown(self: &Arc<Self>, content: &Content, asker: Asker) -> watch::Receiver<Progress> {
+    pub(super) fn have_it_shown(
+        self: &Arc<Self>,
+        content: &Content,
+        asker: Asker,
+    ) -> watch::Receiver<Progress> {
         let (progress, reporter) = self.shown.look(content);
         if let Some(reporter) = reporter {
             let (this, content, stopping) = (self.clone(), content.clone(), self.tasks.shutdown().stopping());

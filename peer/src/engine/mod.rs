@@ -29,6 +29,7 @@ mod names;
 mod obtain;
 pub mod openings;
 mod progress;
+pub mod proofs;
 pub mod rates;
 pub mod reader;
 mod recheck;

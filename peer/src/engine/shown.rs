@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::num::NonZeroUsize;
 
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode, OpenFailure, TaskId};
+use d7y_types::{Content, FailureCode, OpenFailure, TaskId, registry_host};
 use lru::LruCache;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -91,38 +91,10 @@ fn is_of_same_registry(one: &Content, other: &Content) -> bool {
         _ if !one.is_blob() && !other.is_blob() => true,
         // Their names come from clients, with the ports.
         true => one.host() == other.host(),
-        false => registry(one.host()) == registry(other.host()),
+        false => registry_host(one.host()) == registry_host(other.host()),
     }
 }
 
 fn claim(content: &Content) -> Claim {
-    (content.task(), registry(content.host()).to_owned())
-}
-
-/// Without its port: containerd does not keep that.
-fn registry(host: &str) -> &str {
-    match host.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() && (!name.contains(':') || name.ends_with(']')) => {
-            name
-        }
-        _ => host,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_registry_is_one_with_and_without_its_port() {
-        let table = [
-            ("registry.example:5000", "registry.example"),
-            ("registry.example", "registry.example"),
-            ("[2001:db8::1]:5000", "[2001:db8::1]"),
-            ("2001:db8::1", "2001:db8::1"),
-        ];
-        for (host, name) in table {
-            assert_eq!(registry(host), name);
-        }
-    }
+    (content.task(), registry_host(content.host()).to_owned())
 }

@@ -9,8 +9,8 @@ use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_proto::local::{
-    Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin, RangePresent,
-    ReadBlob, Reason, RecordTrace, Request, Source, Status, request, response,
+    CheckAccess, Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin,
+    RangePresent, ReadBlob, Reason, RecordTrace, Request, Source, Status, request, response,
 };
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
@@ -22,6 +22,7 @@ use crate::engine::fetch::{Brought, FetchError, Giver};
 use crate::engine::images::Images;
 use crate::engine::logins::Logins;
 use crate::engine::openings::{self, Asker, Open, Outcome, Supply};
+use crate::engine::proofs::Private;
 use crate::engine::reader::assemble;
 use crate::engine::traces::{Traces, chunks};
 use crate::front::blob;
@@ -32,6 +33,8 @@ use crate::front::{get, tasks};
 const MAX_RANGE_BYTES: u64 = 4 << 20;
 /// Layers of one image; containerd itself stops earlier.
 const MAX_IMAGE_LAYERS: usize = 1024;
+/// Repositories of one image: each may cost a request.
+const MAX_REPOSITORIES: usize = 16;
 /// The time that a trace waits for the layers' indexes before it is of no use.
 const TRACE_PATIENCE: Duration = Duration::from_secs(600);
 
@@ -55,6 +58,7 @@ impl Handler for LocalService {
         match request.kind {
             Some(request::Kind::OpenImage(image)) => self.open_image(image).await,
             Some(request::Kind::OpenLayer(open)) => self.open_layer(open).await,
+            Some(request::Kind::CheckAccess(check)) => self.check_access(check).await,
             Some(request::Kind::EnsureRange(range)) => self.ensure_range(range).await,
             Some(request::Kind::PutDescriptor(put)) => self.park(put.name, descriptor),
             Some(request::Kind::TakeDescriptor(take)) => self.unpark(&take.name),
@@ -108,9 +112,10 @@ impl LocalService {
         let Some(Ok(layer)) = open.layer.map(layer_from_wire) else {
             return Answer::failure(Reason::Invalid, "the layer reference is malformed");
         };
-        let layer = Content::Layer(layer);
+        let (layer, began) = (Content::Layer(layer), tokio::time::Instant::now());
         let deadline = Duration::from_millis(u64::from(open.deadline_ms));
-        let supply = Duration::from_millis(u64::from(open.supply_deadline_ms)).checked_sub(deadline);
+        let pull = Duration::from_millis(u64::from(open.supply_deadline_ms));
+        let supply = pull.checked_sub(deadline);
         let opened = async {
             loop {
                 let progress = match self.engine.open(&layer, Asker::Local).await? {
@@ -130,8 +135,14 @@ impl LocalService {
         match tokio::time::timeout(deadline, opened).await {
             Err(_) => self.not_yet(&layer, supply).await,
             Ok(Err(failure)) => refuse(&failure),
-            Ok(Ok(layer)) => {
-                let paths = layer.paths();
+            Ok(Ok(ready)) => {
+                if !pull.is_zero()
+                    && let Err(refusal) =
+                        admitted(self.engine.admit_layer(&ready, &layer), began + pull).await
+                {
+                    return refusal;
+                }
+                let paths = ready.paths();
                 let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
                 Answer::of(response::Kind::LayerOpened(LayerOpened {
                     index_path: text(paths.index),
@@ -139,6 +150,24 @@ impl LocalService {
                     bitmap_path: text(paths.device_bits),
                 }))
             }
+        }
+    }
+
+    async fn check_access(&self, check: CheckAccess) -> Answer {
+        let layers = check.layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire);
+        let Ok(layers) = layers.collect::<Result<Vec<_>, _>>() else {
+            return Answer::failure(Reason::Invalid, "a layer reference is malformed");
+        };
+        let names = layers.iter().map(|layer| names_of(layer, &check.repositories));
+        let private = self.engine.private_of(names.collect()).await;
+        let unanswered = || Answer::failure(Reason::Deadline, "the registry has not answered yet");
+        if check.deadline_ms == 0 && !private.iter().all(Private::stands) {
+            return unanswered();
+        }
+        let deadline = Duration::from_millis(u64::from(check.deadline_ms));
+        match tokio::time::timeout(deadline, self.engine.admit(private)).await {
+            Ok(admitted) => admitted.map_or_else(|failure| refuse(&failure), |()| done()),
+            Err(_) => unanswered(),
         }
     }
 
@@ -361,6 +390,32 @@ async fn replay(engine: Arc<Engine>, opens: Vec<Open>, trace: RecordTrace) -> an
     tokio::time::timeout(TRACE_PATIENCE, indexes).await?;
     engine.fetcher.prefetch(chunks(&trace, &lengths)).await;
     Ok(())
+}
+
+/// A layer in the repositories of its image, and in its own.
+fn names_of(layer: &LayerRef, repositories: &[String]) -> Vec<Content> {
+    let there = |(registry, repository): (&str, &str)| LayerRef {
+        registry: registry.to_owned(),
+        repository: repository.to_owned(),
+        ..layer.clone()
+    };
+    let others =
+        repositories.iter().take(MAX_REPOSITORIES).filter_map(|name| name.split_once('/')).map(there);
+    let others = others.filter(|other| other != layer && other.task() == layer.task());
+    others.chain([layer.clone()]).map(Content::Layer).collect()
+}
+
+/// A pull whose time runs out is refused: once containerd is told that a layer is here, it never downloads it.
+async fn admitted(
+    admitting: impl Future<Output = Result<(), OpenFailure>>,
+    deadline: tokio::time::Instant,
+) -> Result<(), Answer> {
+    match tokio::time::timeout_at(deadline, admitting).await {
+        Ok(admitted) => admitted.map_err(|failure| refuse(&failure)),
+        Err(_) => {
+            Err(Answer::failure(Reason::Unsupplied, "the registry has not said that this node may read it"))
+        }
+    }
 }
 
 fn given_by(last_from: Option<&Giver>) -> (Source, String) {

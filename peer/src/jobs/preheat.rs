@@ -217,6 +217,12 @@ impl Preheater {
             Open::Ready(ready) => ready,
             Open::Following(progress) => follow(progress, teller).await?,
         };
+        // While the job's token lasts: the node may have no login of its own.
+        if self.role == Role::Node
+            && let Err(failure) = self.engine.admit_layer(&ready, layer).await
+        {
+            tracing::warn!(layer = %layer.task(), error = failure.message, "a preheated layer is not for its image");
+        }
         self.complete(&ready, teller).await
     }
 

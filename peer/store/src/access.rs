@@ -1,12 +1,14 @@
-//! The key of a task's table, and the mark of a task that anybody may have (`docs/adr/0023`). The mark lies in the task's directory, and
-//! goes with it.
+//! The key of a task's table, the mark of a task that anybody may have (`docs/adr/0023`), and those of the repositories that have
+//! let this node read it (`docs/adr/0024`). Marks are empty files in the task's directory, and go with it.
 
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::SystemTime;
 
 use crate::error::StoreError;
 use crate::layer::{Layer, PUBLIC};
+use crate::staging::REFERENCE;
 use crate::store::Store;
 
 impl Store {
@@ -15,13 +17,24 @@ impl Store {
         if layer.public.swap(true, Ordering::Relaxed) || layer.is_small() {
             return Ok(());
         }
+        self.mark(layer, PUBLIC)
+    }
+
+    /// Notes that a repository has let this node read a layer just now. Not synced either.
+    pub fn mark_proven(&self, layer: &Arc<Layer>, repository: &str) -> Result<(), StoreError> {
+        self.mark(layer, &proof_of(repository))
+    }
+
+    fn mark(&self, layer: &Arc<Layer>, name: &str) -> Result<(), StoreError> {
         // After an eviction the directory may be that of another table.
         let _naming = self.naming.lock();
         if !self.holds(layer) {
             return Ok(());
         }
-        let path = layer.file(PUBLIC);
-        File::create(&path).map(drop).map_err(StoreError::io(path))
+        let path = layer.file(name);
+        File::create(&path)
+            .and_then(|mark| mark.set_modified(SystemTime::now()))
+            .map_err(StoreError::io(path))
     }
 }
 
@@ -34,4 +47,22 @@ impl Layer {
     pub fn is_public(&self) -> bool {
         self.public.load(Ordering::Relaxed)
     }
+
+    /// The time of the last [`Store::mark_proven`]. Blocks on the disk, as does the next.
+    pub fn proven_at(&self, repository: &str) -> Option<SystemTime> {
+        self.modified(&proof_of(repository))
+    }
+
+    /// The time at which its index came.
+    pub fn came_at(&self) -> Option<SystemTime> {
+        self.modified(REFERENCE)
+    }
+
+    fn modified(&self, name: &str) -> Option<SystemTime> {
+        self.file(name).metadata().and_then(|file| file.modified()).ok()
+    }
+}
+
+fn proof_of(repository: &str) -> String {
+    format!("proof.{}", blake3::hash(repository.as_bytes()))
 }

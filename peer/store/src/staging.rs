@@ -19,7 +19,7 @@ use crate::segment::SMALL_FILE_BYTES;
 
 /// The records of the proven pieces of a file.
 const PROVEN: &str = "proven";
-const REFERENCE: &str = "reference.json";
+pub(crate) const REFERENCE: &str = "reference.json";
 
 /// A task whose index is not known yet: pieces arrive in device order while somebody reads it.
 ///

@@ -270,6 +270,11 @@ impl Store {
         *self.pinned.lock() = digests.into_iter().collect();
     }
 
+    pub fn pinned(&self) -> Vec<Arc<Layer>> {
+        let pinned = self.pinned.lock().clone();
+        self.layers().into_iter().filter(|layer| pinned.contains(&layer.digest())).collect()
+    }
+
     /// Lets go of what is held in memory of layers that are not mounted and that nobody has used for a while.
     pub fn rest(&self, unused_for: Duration) {
         self.rest_small(unused_for);

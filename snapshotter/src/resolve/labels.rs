@@ -45,7 +45,7 @@ pub fn namespace_of(key: &str) -> Option<&str> {
 }
 
 /// Registry and repository of a reference, without tag and digest.
-pub(super) fn split_reference(reference: &str) -> Option<(&str, &str)> {
+pub fn split_reference(reference: &str) -> Option<(&str, &str)> {
     let (registry, path) = reference.split_once('/')?;
     let path = path.split_once('@').map_or(path, |(path, _)| path);
     let name_at = path.rfind('/').map_or(0, |at| at + 1);

@@ -15,5 +15,5 @@ pub use content::{BlobInfo, ContainerdContent, Content, ContentError};
 pub(crate) use content::{containerd, in_namespace};
 #[cfg(feature = "fuzzing")]
 pub use documents::exercise as exercise_document;
-pub use labels::{Hints, SNAPSHOT_REF, namespace_of};
+pub use labels::{Hints, SNAPSHOT_REF, namespace_of, split_reference};
 pub use resolver::{Claimants, Image, Resolver, Source, Unresolved};

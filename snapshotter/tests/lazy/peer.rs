@@ -68,6 +68,8 @@ pub enum Mood {
     Refuses(Reason),
     /// The same for those of one registry.
     RefusesOf(&'static str),
+    /// Has no proof of access, and gets one from this repository alone.
+    AdmitsOnly(&'static str),
     /// Opens layers, and can give nothing of them.
     Lacks(Reason),
 }
@@ -210,6 +212,18 @@ impl Kept {
     }
 }
 
+impl FakePeer {
+    fn check_access(&self, check: &d7y_proto::local::CheckAccess) -> Answer {
+        match *self.mood.lock() {
+            Mood::AdmitsOnly(_) if check.deadline_ms == 0 => Answer::failure(Reason::Deadline, "it is asked"),
+            Mood::AdmitsOnly(one) if !check.repositories.iter().any(|named| named == one) => {
+                Answer::failure(Reason::Unauthorized, "the registry of this test refuses")
+            }
+            _ => Answer::of(response::Kind::Done(d7y_proto::local::Done {})),
+        }
+    }
+}
+
 impl Handler for FakePeer {
     async fn handle(&self, request: Request, descriptor: Option<OwnedFd>) -> Answer {
         let done = || Answer::of(response::Kind::Done(Done {}));
@@ -268,6 +282,7 @@ impl Handler for FakePeer {
                 Answer { descriptor: Some(there.into_std().unwrap().into()), ..done() }
             }
             request::Kind::PutLogin(_) => done(),
+            request::Kind::CheckAccess(check) => self.check_access(&check),
             request::Kind::OfferStarts(_) => Answer::failure(Reason::Invalid, "this peer is too old"),
             request::Kind::GetFile(_)
             | request::Kind::ReadFile(_)

@@ -1,8 +1,10 @@
 //! Private images in Kubernetes: the login comes with the pull, and no configuration has it.
 
+use std::fs::File;
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Client, Cri, PAUSE};
 use d7y_bench::rig::cluster::{Cluster, Extra};
 use d7y_bench::rig::counter::{Answer, Rule};
@@ -16,6 +18,8 @@ use crate::stage::{UNLIMITED, push, start_with};
 const SECRET: (&str, &str) = ("robot", "hunter2");
 /// The same in an Authorization header (RFC 7617).
 const BASIC: &str = "Basic cm9ib3Q6aHVudGVyMg==";
+const NEXT_SECRET: (&str, &str) = ("robot", "hunter3");
+const NEXT_BASIC: &str = "Basic cm9ib3Q6aHVudGVyMw==";
 
 #[test]
 fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
@@ -24,7 +28,7 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
         let cluster = Cluster::start(lab, UNLIMITED)?;
         cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
         let wanted = push(&cluster, &data.image)?;
-        cluster.registry.counter.set_rule(Some(closed_without_login()));
+        cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
         let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         ensure!(Cri::default().pull(&node.node, &wanted).is_err(), "the registry lets everybody in");
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
@@ -38,9 +42,37 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
     })
 }
 
-fn closed_without_login() -> Rule {
-    Arc::new(|asked| {
-        let is_known = asked.headers.get(AUTHORIZATION).is_some_and(|value| value == BASIC);
+/// The kubelet pulls only what is not present, so the peer has the login of the first pull.
+#[test]
+fn after_a_login_has_ended_containers_run_on_and_new_ones_start_with_the_next_login() -> Result<()> {
+    on_containerd_2(|lab, containerd| {
+        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let wanted = push(&cluster, &data.image)?;
+        cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+        let cri = Cri { secret: Some(SECRET), if_not_present: true, ..Cri::default() };
+        let (running, _) = start_with(&cri, &node, &wanted, "first")?;
+
+        cluster.registry.counter.set_rule(Some(closed_without(NEXT_BASIC)));
+        let cri = Cri { secret: Some(NEXT_SECRET), ..cri };
+        start_with(&cri, &node, &wanted, "second")?;
+        for layer in std::fs::read_dir(node.peer.store().join("layers"))? {
+            File::open(layer?.path().join("reference.json"))?.set_modified(SystemTime::UNIX_EPOCH)?;
+        }
+        let denied = start_with(&cri, &node, &wanted, "third").err().context("it starts without a proof")?;
+        ensure!(format!("{denied:#}").contains("access.proofLifetime"), "{denied:#}");
+        ensure!(std::fs::read_dir(&running.rootfs)?.count() > 0, "the first container has lost its files");
+        let (_started, line) = start_with(&cri, &node, &wanted, "fourth")?;
+        ensure!(line == data.sum(), "the container read {line}");
+        Ok(())
+    })
+}
+
+fn closed_without(login: &'static str) -> Rule {
+    Arc::new(move |asked| {
+        let is_known = asked.headers.get(AUTHORIZATION).is_some_and(|value| value == login);
         match is_known || !asked.path.starts_with("/v2/app/") {
             true => Answer::Pass,
             false => {

@@ -64,6 +64,10 @@ async fn what_is_malformed_is_refused_as_invalid() {
         }),
         Kind::OpenLayer(OpenLayer::default()),
         Kind::OpenLayer(OpenLayer { layer: Some(Layer::default()), ..OpenLayer::default() }),
+        Kind::CheckAccess(d7y_proto::local::CheckAccess {
+            layers: vec![Layer::default()],
+            ..Default::default()
+        }),
         Kind::ReadBlob(ReadBlob::default()),
         Kind::RecordTrace(RecordTrace { manifest_digest: short.clone(), runs: Vec::new() }),
         // Taken in part, the list would have the layers of images dropped.

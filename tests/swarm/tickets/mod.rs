@@ -1,6 +1,7 @@
 //! The tenants' table of `docs/security.md`: alice's nodes have a login, and bob's has none.
 
 mod bob;
+mod cache;
 
 use std::path::PathBuf;
 

@@ -130,3 +130,32 @@ async fn cve_2026_24054_an_image_without_layers_is_an_empty_directory_of_its_own
         assert_eq!(fs::read_dir(setting.node.mount(name, &mounts)).unwrap().count(), 0);
     }
 }
+
+/// The image was promoted to another repository: containerd has its layers, and says nothing but at the manifest.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_container_needs_a_proof_of_any_repository_that_its_image_has_come_from() {
+    let setting = Setting::new("auto", &[]).await;
+    let layers = [build(&[file("a", noise(7, 100))])];
+    let (manifest, config) = documents(&layers.iter().collect::<Vec<_>>());
+    let config = setting.containerd.add_blob(&config, &[]).await.to_string();
+    let promoted = ("containerd.io/distribution.source.second.example", "prod/app");
+    setting
+        .containerd
+        .add_blob(&manifest, &[("containerd.io/gc.ref.content.config", &config), promoted])
+        .await;
+    let chain_ids = chain_ids(&layers.each_ref().map(|built| built.layer.diff_id));
+    layers.into_iter().for_each(|built| setting.peer.keep(built));
+    let top = setting.containerd.pull(&chain_ids).await;
+    setting.containerd.prepare("before", &top, &[]).await.unwrap();
+    setting.containerd.prepare("extract-1-abcd own", &top, &[]).await.unwrap();
+    setting.containerd.commit("extract-1-abcd own", "own").await.unwrap();
+
+    *setting.peer.mood.lock() = Mood::AdmitsOnly("nowhere.example/app");
+    for parent in [&top, "own"] {
+        let denied = setting.containerd.prepare("new", parent, &[]).await.unwrap_err();
+        assert_eq!(denied.code(), Code::FailedPrecondition, "{denied}");
+    }
+    setting.containerd.mounts("before").await.expect("one that exists");
+    *setting.peer.mood.lock() = Mood::AdmitsOnly("second.example/prod/app");
+    setting.containerd.prepare("new", &top, &[]).await.unwrap();
+}

@@ -24,7 +24,7 @@ use crate::rig::daemon::LOOK_AGAIN;
 use crate::rig::node::Node;
 use wire::{
     AuthConfig, Call, ContainerConfig, ContainerMetadata, CreateContainerRequest, IdMapping,
-    ImageFsInfoRequest, ImageSpec, LinuxContainerConfig, LinuxContainerSecurityContext,
+    ImageFsInfoRequest, ImageSpec, ImageStatusRequest, LinuxContainerConfig, LinuxContainerSecurityContext,
     LinuxPodSandboxConfig, LinuxSandboxSecurityContext, ListImagesRequest, Mount, NamespaceMode,
     NamespaceOption, PodSandboxConfig, PodSandboxMetadata, PullImageRequest, RemoveImageRequest,
     RemovePodSandboxRequest, RunPodSandboxRequest, StartContainerRequest, StatusRequest,
@@ -49,6 +49,8 @@ pub struct Cri {
     pub volume: Option<Wanted>,
     /// User and password of an image pull secret. The kubelet then asks d7y's image service.
     pub secret: Option<(&'static str, &'static str)>,
+    /// `imagePullPolicy: IfNotPresent`, and not `Always`.
+    pub if_not_present: bool,
 }
 
 /// Where a container has its image volume.
@@ -143,6 +145,11 @@ impl Cri {
         let auth =
             self.secret.map(|(user, word)| AuthConfig { username: user.into(), password: word.into() });
         let mut images = Runtime(Grpc::new(connect(&socket).await?.channel()));
+        if self.if_not_present
+            && images.call(ImageStatusRequest { image: Some(spec(image)) }).await?.image.is_some()
+        {
+            return Ok(());
+        }
         images.call(PullImageRequest { image: Some(spec(image)), auth }).await.map(drop)
     }
 

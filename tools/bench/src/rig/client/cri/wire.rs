@@ -276,6 +276,23 @@ pub struct RemoveImageRequest {
     pub image: Option<ImageSpec>,
 }
 
+#[derive(Clone, PartialEq, Message)]
+pub struct ImageStatusRequest {
+    #[prost(message, optional, tag = "1")]
+    pub image: Option<ImageSpec>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ImageStatusResponse {
+    #[prost(message, optional, tag = "1")]
+    pub image: Option<Image>,
+}
+
+impl Call for ImageStatusRequest {
+    type Answer = ImageStatusResponse;
+    const METHOD: &'static str = "/runtime.v1.ImageService/ImageStatus";
+}
+
 impl Call for RemoveImageRequest {
     type Answer = Empty;
     const METHOD: &'static str = "/runtime.v1.ImageService/RemoveImage";
