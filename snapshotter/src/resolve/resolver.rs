@@ -61,6 +61,15 @@ pub struct Source {
 }
 
 impl Source {
+    fn new((registry, repository): (&str, &str)) -> Self {
+        Self { registry: registry.to_owned(), repository: repository.to_owned() }
+    }
+
+    /// With or without a port.
+    fn is(&self, other: &Self) -> bool {
+        self.repository == other.repository && registry_host(&self.registry) == registry_host(&other.registry)
+    }
+
     /// The same layer, to be had here.
     pub fn of(&self, layer: &LayerRef) -> LayerRef {
         let Self { registry, repository } = self.clone();
@@ -212,12 +221,14 @@ impl Resolver {
         if hints.layer.is_some_and(|layer| layer != manifest.layers[position].digest) {
             return Ok(None);
         }
-        let sources = sources(blob, hints.reference.as_deref());
+        let noted = noted_sources(blob);
+        let reference = hints.reference.as_deref().filter(|reference| is_believed(reference, &noted));
+        let sources = sources(reference, noted);
         let source = sources.first().ok_or(Unresolved::NoSource)?;
         let layers = layers(manifest, &config.diff_ids, source);
         let Source { registry, repository } = source;
         let reference =
-            hints.reference.clone().unwrap_or_else(|| format!("{registry}/{repository}@{}", blob.digest));
+            reference.map_or_else(|| format!("{registry}/{repository}@{}", blob.digest), str::to_owned);
         Ok(Some(Image { manifest: blob.digest, reference, layers, sources, chain_ids }))
     }
 
@@ -260,27 +271,31 @@ fn layers(
     manifest.layers.iter().zip(diff_ids).map(layer).collect()
 }
 
-/// The reference's, where there is one, then what containerd noted at the manifest.
-fn sources(blob: &BlobInfo, reference: Option<&str>) -> Vec<Source> {
-    let source = |(registry, repository): (&str, &str)| Source {
-        registry: registry.to_owned(),
-        repository: repository.to_owned(),
-    };
+/// Where containerd has had the manifest from.
+fn noted_sources(blob: &BlobInfo) -> Vec<Source> {
     let noted = blob.labels.iter().filter_map(|(key, value)| Some((key.strip_prefix(SOURCE_LABEL)?, value)));
     let noted = noted.flat_map(|(registry, repositories)| {
         repositories.split(',').map(move |repository| (registry, repository))
     });
     let noted = noted.filter(|(registry, repository)| !registry.is_empty() && !repository.is_empty());
-    let mut noted: Vec<Source> = noted.map(source).collect();
+    let mut noted: Vec<Source> = noted.map(Source::new).collect();
     // Labels have no order; their repositories have.
     noted.sort_by(|one, other| one.registry.cmp(&other.registry));
-    let mut sources: Vec<Source> = reference.and_then(split_reference).map(source).into_iter().collect();
+    noted
+}
+
+/// containerd passes an image's own annotations on as labels. So the reference may be the image's word, and name somebody else's
+/// repository, which this node has a login for.
+fn is_believed(reference: &str, noted: &[Source]) -> bool {
+    let named = split_reference(reference).map(Source::new);
+    noted.is_empty() || named.is_some_and(|named| noted.iter().any(|source| source.is(&named)))
+}
+
+/// The reference's, where there is one, then what containerd noted at the manifest.
+fn sources(reference: Option<&str>, noted: Vec<Source>) -> Vec<Source> {
+    let mut sources = Vec::from_iter(reference.and_then(split_reference).map(Source::new));
     for other in noted {
-        let same = |known: &Source| {
-            known.repository == other.repository
-                && registry_host(&known.registry) == registry_host(&other.registry)
-        };
-        if !sources.iter().any(same) {
+        if !sources.iter().any(|known| known.is(&other)) {
             sources.push(other);
         }
     }

@@ -140,7 +140,8 @@ async fn the_hinted_then_the_likely_then_the_recent_image_is_taken() {
     let recent = fake.image(&["a", "recent"], 3, SOURCED);
     let resolver = Resolver::new(Arc::new(fake));
     let base = hints(&["a"]);
-    let hinted = Hints { manifest: Some(old), reference: Some("h.example/app:1".into()), ..base.clone() };
+    let hinted =
+        Hints { manifest: Some(old), reference: Some("r.example/other/app:1".into()), ..base.clone() };
     let mislead = Hints { manifest: Some(old), ..hints(&["a", "recent"]) };
     for (hints, likely, expected) in [
         (&hinted, Some(middle), old),
@@ -151,8 +152,24 @@ async fn the_hinted_then_the_likely_then_the_recent_image_is_taken() {
         assert_eq!(resolver.resolve("default", hints, likely).await.unwrap().manifest, expected);
     }
     let image = resolver.resolve("default", &hinted, None).await.unwrap();
-    assert_eq!(image.reference, "h.example/app:1");
-    assert_eq!(image.layers[0].as_ref().unwrap().registry, "h.example");
+    assert_eq!(image.reference, "r.example/other/app:1");
+    assert_eq!(image.layers[0].as_ref().unwrap().repository, "other/app");
+}
+
+#[tokio::test]
+async fn an_image_cannot_name_a_repository_that_it_has_not_come_from() {
+    let mut fake = Fake::default();
+    let bobs = fake.image(&["a"], 1, SOURCED);
+    fake.image(&["b"], 2, &SOURCED[..1]);
+    let resolver = Resolver::new(Arc::new(fake));
+    for alices in ["alice.example/team/app:1", "r.example:5000/alice/app:1"] {
+        let named = |layer| Hints { reference: Some(alices.into()), ..hints(&[layer]) };
+        let image = resolver.resolve("default", &named("a"), None).await.unwrap();
+        assert_eq!(image.reference, format!("r.example:5000/team/app@{bobs}"));
+        assert_eq!(image.sources.len(), 2);
+        let unnoted = resolver.resolve("default", &named("b"), None).await.unwrap();
+        assert_eq!(unnoted.reference, alices, "of a client that notes no source");
+    }
 }
 
 #[tokio::test]
