@@ -1,8 +1,8 @@
 //! Between the wire and the core: parsed once, here.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
+use d7y_identity::Caller;
 use d7y_proto::scheduler as wire;
 use d7y_scheduler_core::{Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo};
 use d7y_types::{AddressError, PeerId, PeerIdError, Role, Sha256Digest, advertised};
@@ -26,7 +26,8 @@ pub(crate) enum WireError {
     SecondAnnounce,
 }
 
-pub(crate) fn announce(announce: wire::Announce, remote: Option<IpAddr>) -> Result<PeerInfo, WireError> {
+pub(crate) fn announce(announce: wire::Announce, caller: &Caller) -> Result<PeerInfo, WireError> {
+    let remote = caller.address.map(|address| address.ip());
     let role = match announce.role() {
         wire::Role::Node => Role::Node,
         wire::Role::Seed => Role::Seed,
@@ -34,6 +35,7 @@ pub(crate) fn announce(announce: wire::Announce, remote: Option<IpAddr>) -> Resu
     };
     let id = PeerId::new(&announce.peer_id)?;
     Ok(PeerInfo {
+        is_certified: caller.name() == Some(id.as_str()),
         id,
         role,
         address: advertised(&announce.address, remote)?,
@@ -62,6 +64,9 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
             let grievance = match complaint.kind() {
                 wire::complaint::Kind::Unspecified => Grievance::GivesNothing,
                 wire::complaint::Kind::Denies => Grievance::Denies,
+                wire::complaint::Kind::Lacks => Grievance::Lacks,
+                wire::complaint::Kind::Disowns => Grievance::Disowns,
+                wire::complaint::Kind::Incomplete => Grievance::Incomplete,
                 wire::complaint::Kind::Lies => Grievance::Lies,
             };
             Event::Complained { peer, task, address: complaint.address, grievance }

@@ -1,8 +1,9 @@
 //! Ways into the parsers of what peers and managers send.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use d7y_identity::Caller;
 use d7y_proto::scheduler::{PeerMessage, PreheatRequest, peer_message};
 use d7y_types::PeerId;
 
@@ -12,7 +13,7 @@ use crate::preheats::{Preheats, Wanted};
 /// A message of a peer's session.
 pub fn peer_message(message: PeerMessage) {
     if let Some(peer_message::Message::Announce(announce)) = message.message {
-        let _ = convert::announce(announce, Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        let _ = convert::announce(announce, &Caller::unknown(Some((Ipv4Addr::LOCALHOST, 1).into())));
     } else if let Ok(peer) = PeerId::new("node") {
         let _ = convert::event(&peer, message);
     }

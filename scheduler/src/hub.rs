@@ -50,6 +50,7 @@ struct Session {
     outbox: Arc<Outbox>,
     incarnation: String,
     address: String,
+    is_certified: bool,
     observed: Observed,
 }
 
@@ -74,7 +75,7 @@ impl Hub {
 
     /// Announces a peer; an older session of the same peer ends. Another process under the same id is refused while
     /// the first one is there: the two would end each other's sessions for ever. One that has the first one's address is
-    /// the first one started again.
+    /// the first one started again. A name belongs to who has it in its certificate, before all who only say it.
     pub fn join(
         &self,
         info: PeerInfo,
@@ -83,8 +84,11 @@ impl Hub {
     ) -> Result<Member, SessionEnd> {
         let mut state = self.state.lock();
         let older = state.sessions.get(&info.id);
-        let other = |older: &&Session| older.incarnation != incarnation && older.address != info.address;
-        if let Some(first) = older.filter(other) {
+        let stays = |older: &&Session| match older.is_certified == info.is_certified {
+            true => older.incarnation != incarnation && older.address != info.address,
+            false => older.is_certified,
+        };
+        if let Some(first) = older.filter(stays) {
             return Err(SessionEnd::Taken { peer: info.id, address: first.address.clone() });
         }
         state.next_session += 1;
@@ -95,6 +99,7 @@ impl Hub {
             outbox: outbox.clone(),
             incarnation,
             address,
+            is_certified: info.is_certified,
             observed: Observed::default(),
         };
         if let Some(older) = state.sessions.insert(info.id.clone(), session) {

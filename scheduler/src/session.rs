@@ -110,8 +110,7 @@ impl Sessions {
             return Err(SessionEnd::NoAnnounce(ANNOUNCE_TIMEOUT));
         };
         let (version, incarnation) = (announce.version.clone(), announce.incarnation.clone());
-        let remote = arrival.caller.address.map(|address| address.ip());
-        let info = convert::announce(announce, remote)?;
+        let info = convert::announce(announce, &arrival.caller)?;
         let component = match info.role {
             Role::Node => Component::Peer,
             Role::Seed => Component::Seed,

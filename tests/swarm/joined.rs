@@ -24,6 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::SOON;
 use crate::layer::TestLayer;
+use crate::liars::{Session, announce};
 use crate::managed::{Daemon, any, at};
 use crate::rig::{Cluster, Peer, SEED_KEY, wait_for_metric_at};
 use crate::rights::{member, session};
@@ -360,6 +361,26 @@ async fn a_host_is_heard_under_its_own_name_alone() {
         assert_eq!(is_greeted(&seed, &me, name).await, is_heard);
         assert_eq!(is_believed(&site.identity("seed", &[Component::Peer]), &me, name).await, is_heard);
     }
+}
+
+/// Under the same address, the impostor ended the host's session; having come first, it kept the host out.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_only_says_the_name_of_a_joined_host_has_no_session_beside_it() {
+    let site = Site::new(HOUR, Duration::ZERO).await;
+    site.join("scheduler", "scheduler").await;
+    site.join("node", "node").await;
+    let scheduler = site.scheduler().await;
+    let open = async |host, address: &str| {
+        let me = site.identity(host, &[Component::Peer]);
+        let channel = to(scheduler.addresses[0], &me, Component::Scheduler).await;
+        let announce =
+            wire::Announce { incarnation: host.into(), ..announce("node", wire::Role::Node, address) };
+        Session::open(channel, announce).await
+    };
+    let _impostor = open("manager", "127.0.0.1:1").await.unwrap();
+    let _host = open("node", "127.0.0.1:2").await.unwrap();
+    let refusal = open("manager", "127.0.0.1:2").await.err().map(|status| status.code());
+    assert_eq!(refusal, Some(Code::AlreadyExists));
 }
 
 /// A Hello of the piece protocol under any name.

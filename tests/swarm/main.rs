@@ -13,6 +13,7 @@ mod handover;
 mod joined;
 mod keys;
 mod layer;
+mod liars;
 mod managed;
 mod mirror;
 mod moved;

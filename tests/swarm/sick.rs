@@ -203,8 +203,8 @@ async fn who_denies_what_it_said_that_it_has_is_left_for_who_has_it() {
 }
 
 /// A parent that is asked for a layer and sends chunks, for ever.
-struct Liar {
-    asked: AtomicUsize,
+pub struct Liar {
+    pub asked: AtomicUsize,
     lie: Lie,
     zeros: Arc<File>,
     /// There is never more.
@@ -212,7 +212,7 @@ struct Liar {
 }
 
 #[derive(Clone)]
-enum Lie {
+pub enum Lie {
     /// They are not what their records say.
     Rotten,
     /// They are, and it is always the first one.
@@ -277,7 +277,7 @@ impl Provider for Liar {
     }
 }
 
-async fn liar(lie: Lie) -> (SocketAddr, Arc<Liar>) {
+pub async fn liar(lie: Lie) -> (SocketAddr, Arc<Liar>) {
     let zeros = tempfile::tempfile().unwrap();
     zeros.set_len(4096).unwrap();
     let liar = Arc::new(Liar {

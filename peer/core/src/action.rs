@@ -33,6 +33,8 @@ pub enum Action {
     Blame(ParentId, Fault),
     /// Asks a parent what it holds of a task, now and from now on.
     Bind(ParentId, TaskId),
+    /// Asks that anew: what it has said since may not have come.
+    Rebind(ParentId, TaskId),
     Get(Request),
     /// Tells a parent to leave pieces that another one has brought.
     Cancel(ParentId, TaskId, Vec<u32>),
@@ -63,8 +65,14 @@ pub enum Action {
 /// The matter of an accusation, the lesser one first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Charge {
+    /// It has just said that it does not have the task.
+    Lacks,
     /// It keeps refusing the task's table.
     Denies,
+    /// It keeps saying that it does not have the task.
+    Disowns,
+    /// Its own map keeps lacking pieces, while the scheduler knows of somebody who has all.
+    Incomplete,
     /// It sent more corrupt bytes than a bad sector explains, or denied a piece that it had promised anew.
     Lies,
 }

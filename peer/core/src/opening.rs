@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use d7y_types::{FailureCode, Moment, OpenFailure, Role};
 
+use crate::action::Charge;
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
     DENIES_FOR, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT, RIDE_OUT_FIRST, RIDE_OUT_MOST, ROUND_FIRST,
@@ -96,6 +97,8 @@ struct Record {
     unreachable_since: Option<Moment>,
     /// The first time that it said that it cannot give the task.
     denied_at: Option<Moment>,
+    /// Since then it has said nothing but that it does not have the task.
+    lacks_since: Option<Moment>,
     /// The time at which it was reached, or last had a piece.
     advanced: Moment,
     lied: bool,
@@ -197,6 +200,8 @@ impl Opening {
 
     pub fn refused(&mut self, parent: &Parent, refusal: Refusal, now: Moment) {
         let record = self.record(parent);
+        let lacks = matches!(&refusal, Refusal::Failed(failure) if failure.code == FailureCode::NotHeld);
+        record.lacks_since = lacks.then(|| record.lacks_since.unwrap_or(now));
         let failure = match refusal {
             Refusal::Unreachable(failure) => {
                 record.unreachable_since.get_or_insert(now);
@@ -243,6 +248,11 @@ impl Opening {
         }
     }
 
+    /// The next step is by the plan of then, without a pause.
+    pub fn drop_round(&mut self) {
+        self.round = None;
+    }
+
     /// The lease has changed hands: its new holder is asked next, and has all of the patience. The former one has not failed.
     pub fn handed_over(&mut self, now: Moment) {
         (self.round, self.sick, self.last_sign) = (None, None, now);
@@ -286,9 +296,10 @@ impl Opening {
             // Only what this peer has read itself proves anything. Once: the others have tried again.
             FailureCode::BadReply | FailureCode::Misnamed => Step::Read { replies: 1, is_shared: false },
             FailureCode::NotTaken | FailureCode::NotFound => Step::GiveUp(verdict),
-            FailureCode::Internal | FailureCode::Unavailable | FailureCode::Changed => {
-                Step::Pause(doubling(&mut self.pause, ROUND_MOST))
-            }
+            FailureCode::Internal
+            | FailureCode::Unavailable
+            | FailureCode::Changed
+            | FailureCode::NotHeld => Step::Pause(doubling(&mut self.pause, ROUND_MOST)),
         }
     }
 
@@ -309,10 +320,18 @@ impl Opening {
         !parents.is_empty() && parents.iter().all(is_gone)
     }
 
-    /// True for a node that has refused the task long ago already. Not for a seed, which refuses on behalf of origins.
-    pub fn keeps_denying(&self, parent: &Parent, now: Moment) -> bool {
-        let since = self.parents.get(&parent.address).and_then(|record| record.denied_at);
-        !parent.seed && since.is_some_and(|since| now.since(since) >= DENIES_FOR)
+    /// The charge against a parent that says once more that it cannot give the task. A seed refuses on behalf of origins, but never for lack
+    /// of the task.
+    pub fn charge(&self, parent: &Parent, code: FailureCode, now: Moment) -> Option<Charge> {
+        let record = self.parents.get(&parent.address);
+        let is_long_ago = |since: Moment| now.since(since) >= DENIES_FOR;
+        let denies = !parent.seed && record.and_then(|record| record.denied_at).is_some_and(is_long_ago);
+        let lacks = match record.and_then(|record| record.lacks_since) {
+            _ if code != FailureCode::NotHeld => None,
+            Some(since) => is_long_ago(since).then_some(Charge::Disowns),
+            None => Some(Charge::Lacks),
+        };
+        lacks.max(denies.then_some(Charge::Denies))
     }
 
     pub fn has_lied(&self, parent: &Parent) -> bool {

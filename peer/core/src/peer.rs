@@ -69,6 +69,8 @@ struct Task {
     parents: Vec<Parent>,
     /// Links whose parents tell what they hold.
     bound: BTreeSet<ParentId>,
+    /// Those of them whose maps were asked for anew.
+    audits: BTreeMap<ParentId, parents::Audit>,
     spans: SpanTable,
 }
 
@@ -225,6 +227,8 @@ impl Core {
         if self.directory.assigned(id).is_some_and(|before| before.lease != plan.lease) {
             self.cases.ask_anew(id, self.now);
         }
+        let dropped = self.directory.assigned(id).into_iter().flat_map(|before| &before.ask);
+        let dropped: Vec<_> = dropped.filter(|parent| !named.contains(parent)).cloned().collect();
         if !self.directory.assign(id, plan) {
             return;
         }
@@ -235,6 +239,7 @@ impl Core {
         if is_new {
             self.end_pause(id);
             self.follow_handover(id);
+            self.leave_dropped(id, &dropped);
         }
         self.reconsider(id);
         self.go_on(id);

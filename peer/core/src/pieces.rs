@@ -42,7 +42,7 @@ pub(crate) struct Pieces {
     /// The number of times that a parent claimed a piece and did not deliver it.
     broken: HashMap<(ParentId, u32), u8>,
     /// Of how many pieces that was so, by parent.
-    denied: HashMap<ParentId, u32>,
+    pub denied: HashMap<ParentId, u32>,
     /// The pieces in state `Unheld`.
     pub unheld: Unheld,
     /// Of a seekable layer.

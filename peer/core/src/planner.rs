@@ -257,6 +257,10 @@ impl Planner {
         self.tasks.get(task).is_some_and(|task| task.is_disbelieved(parent, piece))
     }
 
+    pub fn has_broken_promise(&self, task: TaskId, parent: ParentId) -> bool {
+        self.tasks.get(task).is_some_and(|task| task.denied.contains_key(&parent))
+    }
+
     /// A piece could not be kept (disk full): it was delivered, but is absent again.
     pub fn dropped(&mut self, task: TaskId, piece: u32, now: Moment) {
         self.arrived(task, piece, now);

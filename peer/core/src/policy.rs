@@ -153,6 +153,8 @@ pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
 pub const SILENT_READER: Duration = Duration::from_secs(3);
 /// A node that is named for a task and refuses its table for this long is complained of: an honest one has told the scheduler by then.
 pub(crate) const DENIES_FOR: Duration = Duration::from_secs(3);
+/// A parent's map that takes longer to come says nothing against it: it may have the rest by now.
+pub(crate) const MAP_TAKES: Duration = Duration::from_millis(500);
 /// A parent that is at work for this long without a piece is given up: a queue of layers takes minutes, not hours.
 pub(crate) const WORKING_COUNTS: Duration = Duration::from_secs(600);
 /// The same of one that was named by the peer that reads the task: it is there for the pieces alone, and may have no room for them.

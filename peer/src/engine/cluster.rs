@@ -301,6 +301,9 @@ impl Said {
                     let kind = match charge {
                         None => Kind::Unspecified,
                         Some(Charge::Denies) => Kind::Denies,
+                        Some(Charge::Lacks) => Kind::Lacks,
+                        Some(Charge::Disowns) => Kind::Disowns,
+                        Some(Charge::Incomplete) => Kind::Incomplete,
                         Some(Charge::Lies) => Kind::Lies,
                     };
                     Message::Complaint(Complaint {

@@ -15,7 +15,7 @@ pub fn reason(failure: &OpenFailure) -> Reason {
         FailureCode::Misnamed => Reason::Misnamed,
         FailureCode::BadReply => Reason::BadReply,
         FailureCode::NotTaken => Reason::NotTaken,
-        FailureCode::Unavailable => Reason::Unavailable,
+        FailureCode::Unavailable | FailureCode::NotHeld => Reason::Unavailable,
     }
 }
 

@@ -402,6 +402,7 @@ impl From<OpenFailure> for Missing {
             FailureCode::Internal
             | FailureCode::Unavailable
             | FailureCode::Untrusted
+            | FailureCode::NotHeld
             | FailureCode::Changed => Lack::Passing,
         };
         Self { lack, why: failure.message }

@@ -72,7 +72,12 @@ impl Caller {
 
     /// True unless its certificate has another name.
     pub fn may_be_named(&self, name: &str) -> bool {
-        self.shown.as_ref().and_then(|shown| shown.name.as_ref()).is_none_or(|shown| shown == name)
+        self.name().is_none_or(|shown| shown == name)
+    }
+
+    /// The name in its certificate, where that has one.
+    pub fn name(&self) -> Option<&str> {
+        self.shown.as_ref()?.name.as_deref()
     }
 }
 

@@ -21,10 +21,12 @@ pub enum FailureCode {
     NotTaken = 8,
     /// The origin has another layer or file by now than the one whose pieces are known.
     Changed = 9,
+    /// The node that was asked neither has the task nor is opening it. Said for no other reason: it is held against its inventory.
+    NotHeld = 10,
 }
 
 impl FailureCode {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Internal,
         Self::Unauthorized,
         Self::NotFound,
@@ -34,6 +36,7 @@ impl FailureCode {
         Self::BadReply,
         Self::NotTaken,
         Self::Changed,
+        Self::NotHeld,
     ];
 
     /// What a newer peer says and this one does not know is `Internal`.

@@ -21,7 +21,13 @@ fn main() -> Result<(), PeerIdError> {
     let ids = ids.collect::<Result<Vec<_>, _>>()?;
     for (number, id) in ids.iter().enumerate() {
         let role = if number < SEEDS { Role::Seed } else { Role::Node };
-        let info = PeerInfo { id: id.clone(), role, address: format!("10.0.0.1:{number}"), host: None };
+        let info = PeerInfo {
+            id: id.clone(),
+            role,
+            address: format!("10.0.0.1:{number}"),
+            host: None,
+            is_certified: false,
+        };
         scheduler.apply(Event::PeerAnnounced(info), Duration::ZERO);
     }
     for number in 0..TASKS {

@@ -11,8 +11,10 @@ pub struct PeerInfo {
     pub role: Role,
     /// `host:port` of the piece protocol.
     pub address: String,
-    /// The other end of its session, as the scheduler sees it: the one thing here that is not the peer's own word.
+    /// The other end of its session, as the scheduler sees it.
     pub host: Option<IpAddr>,
+    /// Its certificate has the id. All else but the host is the peer's own word.
+    pub is_certified: bool,
 }
 
 /// What a peer says it has of a task.
@@ -36,6 +38,12 @@ pub enum Grievance {
     GivesNothing,
     /// It keeps refusing the task's index. No proof of a lie: a holder also refuses those whose registry does not show the layer.
     Denies,
+    /// It has just said that it does not have the task, as an honest peer does between an eviction and its next inventory.
+    Lacks,
+    /// It keeps saying so: a lie, if it upholds that it has or reads the task.
+    Disowns,
+    /// Its own map of the task keeps lacking pieces: a lie, if it upholds that it has all.
+    Incomplete,
     /// It sent what fails its digest, or denied a piece that it had promised anew.
     Lies,
 }

@@ -77,7 +77,14 @@ pub const QUARANTINES_OF_HOST: usize = 3;
 pub const MAX_QUARANTINES: usize = 256;
 /// The time for which a report of a lie waits for a second one: as long as its reporter leaves the liar alone, and so says no more.
 pub const REPORT_MEMORY: Duration = Duration::from_secs(600);
-/// Reports that wait for a second one; of more, the oldest goes.
+/// A claim that its peer has denied to a child is a lie when it still stands after this long. An honest peer withdraws it within 2 s, and
+/// one that cannot has lost its session in half of this time.
+pub const UPHELD_FOR: Duration = Duration::from_secs(30);
+/// A younger claim is not held against a denial: that may be of the time before it.
+pub const CLAIM_AGE: Duration = Duration::from_secs(2);
+/// Holders that have left a task, and of whose lies its openers are still heard.
+pub const MAX_FORMER_HOLDERS: usize = 32;
+/// Reports that wait for a second one; of more, the oldest goes. As many denials wait for their claims' ends.
 pub const MAX_REPORTS: usize = 1024;
 /// Those of one host.
 pub const MAX_REPORTS_OF_HOST: usize = 16;

@@ -1,4 +1,4 @@
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use d7y_types::rendezvous::NameHash;
@@ -6,7 +6,7 @@ use d7y_types::{PeerId, Role, Sha256Digest};
 
 use crate::MAX_PEERS;
 use crate::event::PeerInfo;
-use crate::quarantine::Quarantine;
+use crate::quarantine::{Claim, Quarantine, answers_for};
 use crate::sickness::Sickness;
 
 /// A connected peer's place; never names another peer, because the generation grows with every reuse.
@@ -27,7 +27,7 @@ pub(crate) struct Peer {
     /// Openers that have this peer as a parent now.
     pub links: u32,
     /// Tasks that the peer reported on.
-    pub known: BTreeSet<Sha256Digest>,
+    pub known: BTreeMap<Sha256Digest, Claim>,
     pub open: BTreeSet<Sha256Digest>,
     /// Tasks whose origin lease the peer holds.
     pub leases: BTreeSet<Sha256Digest>,
@@ -80,7 +80,7 @@ impl Peers {
             uploaded_bytes: 0,
             recent_upload_bytes: 0,
             links: 0,
-            known: BTreeSet::new(),
+            known: BTreeMap::new(),
             open: BTreeSet::new(),
             leases: BTreeSet::new(),
         });
@@ -117,6 +117,14 @@ impl Peers {
 
     pub fn is_quarantined(&self, slot: Slot) -> bool {
         self.quarantined.contains(&slot)
+    }
+
+    /// The sessions of a peer, of which it may have several.
+    pub fn sessions_of(&self, info: &PeerInfo) -> Vec<Slot> {
+        let is_its = |slot: &Slot| self.get(*slot).is_some_and(|peer| answers_for(&peer.info, info));
+        let mut slots: Vec<_> = self.by_id.values().copied().filter(is_its).collect();
+        slots.sort_unstable();
+        slots
     }
 
     pub fn seeds(&self) -> impl Iterator<Item = (Slot, &Peer)> {

@@ -56,6 +56,7 @@ mod tests {
                 role,
                 address: "h:1".into(),
                 host: None,
+                is_certified: false,
             });
         }
         let image = Sha256Digest([3; 32]);

@@ -6,11 +6,12 @@ use std::time::Duration;
 use d7y_types::{PeerId, Role, Sha256Digest};
 
 use crate::choice::{self, Choice, MAX_PARENTS};
-use crate::event::{Action, Assignment, Event, HoldState, Lease, PeerInfo, Refusal};
+use crate::event::{Action, Assignment, Event, Grievance, HoldState, Lease, PeerInfo, Refusal};
 use crate::handover::Offer;
 use crate::holders::Class;
 use crate::peers::{Peers, Slot};
 use crate::preheat::{self, PreheatScope};
+use crate::quarantine::Claim;
 use crate::sickness::Witness;
 use crate::task::{Moment, Task};
 use crate::traces::Traces;
@@ -55,6 +56,15 @@ pub struct Stats {
     pub decisions: u64,
 }
 
+/// An opener's word about the peer at some address.
+#[derive(Clone, Copy)]
+struct Complaint {
+    by: Slot,
+    task: Sha256Digest,
+    grievance: Grievance,
+    at: Duration,
+}
+
 impl Scheduler {
     pub fn new(settings: Settings) -> Self {
         Self {
@@ -86,11 +96,8 @@ impl Scheduler {
             Event::TaskClosed { peer, task } => self.close(&peer, task),
             Event::Inventory { peer, task, state } => return self.report(peer, task, state, now),
             Event::Complained { peer, task, address, grievance } => {
-                let parties = self.parties(&peer, task, &address);
-                return parties
-                    .and_then(|parties| self.complain(parties, grievance, now))
-                    .into_iter()
-                    .collect();
+                let Some(by) = self.peers.find(&peer) else { return Vec::new() };
+                return self.hear(Complaint { by, task, grievance, at: now }, &address);
             }
             Event::LeaseOffered { peer, task, drips } => return self.take_offer(&peer, task, drips, now),
             Event::TracePublished { peer, image, body } => {
@@ -165,8 +172,9 @@ impl Scheduler {
         for id in &peer.open {
             self.drop_opener(slot, id);
         }
-        for id in peer.known.iter().chain(&peer.open).chain(&peer.leases) {
+        for id in peer.known.keys().chain(&peer.open).chain(&peer.leases) {
             let Some(task) = self.tasks.get_mut(id) else { continue };
+            task.note_former(slot, &peer.info);
             let told = task.forget(slot) || peer.leases.contains(id);
             self.settle_task(*id, told);
         }
@@ -208,17 +216,24 @@ impl Scheduler {
         let Some(reporter) = self.peers.get_mut(slot) else { return Vec::new() };
         if state == HoldState::None {
             reporter.known.remove(&id);
-        } else if !reporter.known.contains(&id) {
+        } else if let Some(claim) = reporter.known.get_mut(&id) {
+            if claim.state != state {
+                *claim = Claim { state, since: now };
+            }
+        } else {
             if reporter.known.len() >= MAX_TASKS_PER_PEER {
                 return refuse(peer, Refusal::TasksOfPeer);
             }
             if !self.tasks.contains_key(&id) && self.tasks.len() >= MAX_TASKS {
                 return refuse(peer, Refusal::Tasks);
             }
-            reporter.known.insert(id);
+            reporter.known.insert(id, Claim { state, since: now });
             self.tasks.entry(id).or_default();
         }
         let Some(task) = self.tasks.get_mut(&id) else { return Vec::new() };
+        if matches!(state, HoldState::None | HoldState::Failed) {
+            task.note_former(slot, &reporter.info);
+        }
         let outdone =
             task.outdone_by(slot).filter(|_| matches!(state, HoldState::Partial | HoldState::Complete));
         let told = task.report(slot, state, &self.peers, now);
@@ -254,12 +269,12 @@ impl Scheduler {
 
     fn tick(&mut self, now: Duration) -> Vec<Action> {
         self.end_quarantines(now);
+        let mut actions = self.judge_claims(now);
         while let Some((_, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now) {
             self.deadlines.pop_first();
             let moved = self.renew_lease(id, now);
             self.settle_task(id, moved);
         }
-        let mut actions = Vec::new();
         let mut budget = MAX_PUSHES_PER_TICK;
         for _ in 0..self.changed.len() {
             let Some(id) = self.changed.pop_front() else { break };

@@ -1,16 +1,17 @@
 //! One task: who holds it, who wants it, and who holds its origin lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_types::{Role, Sha256Digest};
 
 use crate::choice::{Link, RELAYS};
-use crate::event::{HoldState, IndexState};
+use crate::event::{HoldState, IndexState, PeerInfo};
 use crate::handover::{Handover, Heir, Offer};
 use crate::holders::{Class, Holders};
 use crate::peers::{Peer, Peers, Slot};
-use crate::{FAILURE_MEMORY, LEASE_CLAIM, MAX_FAILED_PER_TASK, PASSED_OVER_FIRST};
+use crate::{FAILURE_MEMORY, LEASE_CLAIM, MAX_FAILED_PER_TASK, MAX_FORMER_HOLDERS, PASSED_OVER_FIRST};
 
 /// A peer that wants the task, and what it was told last.
 #[derive(Debug, Default)]
@@ -69,6 +70,8 @@ pub(crate) struct Task {
     pub openers: BTreeMap<Slot, Opener>,
     /// Openers that fetch from seeds what no opener has, and pass it on: at most [`RELAYS`].
     pub relays: Vec<Slot>,
+    /// Peers that openers may have been given, and are given no more, oldest first: a liar is not to leave before it is reported.
+    pub former_holders: VecDeque<Arc<PeerInfo>>,
     grant: Option<Grant>,
     handover: Option<Handover>,
     /// The last one of each peer, oldest first.
@@ -117,6 +120,17 @@ impl Task {
         true
     }
 
+    /// A peer is about to be a holder no more.
+    pub fn note_former(&mut self, slot: Slot, info: &Arc<PeerInfo>) {
+        if self.openers.is_empty() || self.class(slot).is_none() || self.former_holders.contains(info) {
+            return;
+        }
+        if self.former_holders.len() >= MAX_FORMER_HOLDERS {
+            self.former_holders.pop_front();
+        }
+        self.former_holders.push_back(info.clone());
+    }
+
     /// Sorts a peer anew whose quarantine has begun or ended.
     pub fn reconsider(&mut self, slot: Slot, peers: &Peers) {
         self.place(slot, self.class(slot), peers);
@@ -155,6 +169,8 @@ impl Task {
 
     /// True when openers should hear of it.
     pub fn forget(&mut self, slot: Slot) -> bool {
+        // In its next session it would be its own second witness.
+        self.complaints.retain(|complaint| complaint.by != slot);
         self.aside.retain(|(aside, _)| *aside != slot);
         self.failed.retain(|failure| failure.slot != slot);
         self.holders.set(slot, None) | self.suspects.set(slot, None)

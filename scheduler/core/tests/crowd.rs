@@ -38,6 +38,7 @@ impl Crowd {
             role,
             address: "a:1".to_owned(),
             host: None,
+            is_certified: false,
         }));
     }
 
@@ -171,7 +172,13 @@ fn what_a_peer_can_make_the_scheduler_remember_is_bounded_and_forgotten() {
 fn failures_are_forgotten_with_time_and_no_task_is_left() {
     let mut scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
     let peer = id("n1");
-    let info = PeerInfo { id: peer.clone(), role: Role::Node, address: "a:1".to_owned(), host: None };
+    let info = PeerInfo {
+        id: peer.clone(),
+        role: Role::Node,
+        address: "a:1".to_owned(),
+        host: None,
+        is_certified: false,
+    };
     scheduler.apply(Event::PeerAnnounced(info), Duration::ZERO);
     let failed = Event::Inventory { peer, task: task(0), state: HoldState::Failed };
     scheduler.apply(failed, Duration::ZERO);

@@ -34,8 +34,13 @@ impl Crowd {
     }
 
     fn join(&mut self, name: &str, role: Role) {
-        let info =
-            PeerInfo { id: PeerId::new(name).unwrap(), role, address: format!("{name}:4000"), host: None };
+        let info = PeerInfo {
+            id: PeerId::new(name).unwrap(),
+            role,
+            address: format!("{name}:4000"),
+            host: None,
+            is_certified: false,
+        };
         self.apply(Event::PeerAnnounced(info));
     }
 

@@ -60,7 +60,13 @@ impl Play {
 
     fn act(&mut self, name: &str, what: &str) {
         let peer = PeerId::new(name).unwrap();
-        let info = |role| PeerInfo { id: peer.clone(), role, address: format!("{name}:4000"), host: None };
+        let info = |role| PeerInfo {
+            id: peer.clone(),
+            role,
+            address: format!("{name}:4000"),
+            host: None,
+            is_certified: false,
+        };
         let inventory = |state| Event::Inventory { peer: peer.clone(), task: TASK, state };
         self.apply(match what {
             "seed" => Event::PeerAnnounced(info(Role::Seed)),

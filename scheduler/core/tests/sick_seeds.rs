@@ -43,6 +43,7 @@ impl Cluster {
             role,
             address: format!("{name}:4000"),
             host: None,
+            is_certified: false,
         }));
     }
 

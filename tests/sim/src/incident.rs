@@ -22,6 +22,8 @@ pub enum Condition {
     Withholding,
     /// It says what it has, and then that it does not have it.
     Denying,
+    /// It tells the scheduler that it has all, and who asks for the table that it has nothing.
+    Boasting,
     /// It hears others, and they do not hear it.
     CutOff,
     /// All that are so hear each other, and neither the scheduler nor anybody else: a network that has come apart.
@@ -30,7 +32,7 @@ pub enum Condition {
     Absent,
 }
 
-const WORDS: [(Condition, &str); 10] = [
+const WORDS: [(Condition, &str); 11] = [
     (Condition::Well, "recovers"),
     (Condition::Dead, "dies"),
     (Condition::Stopped, "stops"),
@@ -38,6 +40,7 @@ const WORDS: [(Condition, &str); 10] = [
     (Condition::Lying, "lies"),
     (Condition::Withholding, "withholds"),
     (Condition::Denying, "denies"),
+    (Condition::Boasting, "boasts"),
     (Condition::CutOff, "is cut off"),
     (Condition::Apart, "is apart"),
     (Condition::Absent, "is absent"),
@@ -58,6 +61,12 @@ pub struct Incident {
 impl Incident {
     pub fn of(at: Duration, peer: &str, condition: Condition) -> Self {
         Self { at, what: What::Becomes { peer: peer.to_owned(), condition } }
+    }
+
+    /// True when that peer begins to say what is not so.
+    pub fn is_lie_of(&self, name: &str) -> bool {
+        let lies = [Condition::Lying, Condition::Denying, Condition::Boasting];
+        matches!(&self.what, What::Becomes { peer, condition } if peer == name && lies.contains(condition))
     }
 
     /// One incident a line.

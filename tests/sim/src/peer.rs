@@ -164,7 +164,7 @@ impl Peer {
 
     pub fn hold_state(&self) -> HoldState {
         match &self.process.opening {
-            _ if self.complete_at.is_some() => HoldState::Complete,
+            _ if self.complete_at.is_some() || self.condition == Condition::Boasting => HoldState::Complete,
             _ if self.has_table => HoldState::Partial,
             Some(Opening { reads_origin: true, .. }) => HoldState::Ingesting,
             _ => HoldState::None,

@@ -81,6 +81,8 @@ pub struct Report {
     pub longest_read: Duration,
     /// Of pieces that came to a peer that had them.
     pub twice_bytes: u64,
+    /// Those that have begun.
+    pub quarantines: usize,
     pub events: u64,
     /// Of all events with their times.
     pub trace: u64,

@@ -14,7 +14,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use d7y_peer_core::{Bits, Policy};
-use d7y_scheduler_core::{self as core, PeerInfo, Scheduler, TICK};
+use d7y_scheduler_core::{self as core, PeerInfo, Scheduler, TICK, UPHELD_FOR};
 use d7y_types::{Moment, PeerId, Role, Sha256Digest};
 
 use crate::incident::{Condition, What};
@@ -54,6 +54,7 @@ struct Tally {
     longest_read: Duration,
     /// Pieces that were sent to a peer that had them.
     twice_bytes: u64,
+    quarantines: usize,
     events: u64,
     trace: DefaultHasher,
 }
@@ -78,13 +79,17 @@ struct Swarm {
 /// Distributes one task to all nodes.
 ///
 /// # Panics
-/// When a node never has all, or a core does what it never may: asks a parent for what that never had, lets a reader read a hole.
+/// When a node never has all, or a core does what it never may: asks a parent for what that never had, lets a reader read a hole,
+/// quarantines a peer that has never lied.
 pub fn run(settings: &Settings) -> Report {
     let mut swarm = Swarm::new(settings.clone());
     while swarm.unfinished + swarm.incidents_left > 0 {
         assert!(swarm.now.since_start() < LONGEST, "the swarm has come to a stand");
         swarm.step();
     }
+    // Claims that were denied are judged only now.
+    swarm.now += UPHELD_FOR;
+    swarm.tell_scheduler(core::Event::Tick);
     swarm.report()
 }
 
@@ -123,7 +128,13 @@ impl Swarm {
     fn add(&mut self, name: &str, role: Role) {
         let id = PeerId::new(name).expect("a name without spaces");
         let host = Some(std::net::Ipv6Addr::from(self.peers.len() as u128).into());
-        let info = PeerInfo { id: id.clone(), role, address: self.peers.len().to_string(), host };
+        let info = PeerInfo {
+            id: id.clone(),
+            role,
+            address: self.peers.len().to_string(),
+            host,
+            is_certified: true,
+        };
         let is_whole = role == Role::Seed && self.settings.is_seeded;
         let pieces = if is_whole { Bits::all(self.settings.pieces) } else { Bits::new(self.settings.pieces) };
         self.network.host(self.settings.rate_of(role));
@@ -237,6 +248,7 @@ impl Swarm {
             most_queued: self.tally.most_queued,
             longest_read: self.tally.longest_read,
             twice_bytes: self.tally.twice_bytes,
+            quarantines: self.tally.quarantines,
             events: self.tally.events,
             trace: self.tally.trace.finish(),
         }

@@ -51,6 +51,23 @@ fn each_illness_costs_no_more_than_its_time() {
     }
 }
 
+/// Each run asserts that no other peer ever is.
+#[test]
+fn liars_end_in_quarantine() {
+    let late: String =
+        (1..8).map(|node| format!("0 ms node-{node} is absent\n100 ms node-{node} recovers\n")).collect();
+    let incidents = Incident::script(&format!(
+        "0 ms seed-0 is absent\n50 ms node-0 boasts\n100 ms seed-0 recovers\n{late}"
+    ))
+    .unwrap();
+    let cold = Settings { is_seeded: false, incidents, ..Settings::gigabit(8) };
+    let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+    // One copy is its own.
+    assert_eq!((report.quarantines, report.origin_bytes), (1, report.task_bytes * 2), "{report:?}");
+    assert!(report.makespan < Duration::from_secs(6), "{report:?}");
+    assert_eq!(play("50 ms seed-0 lies").quarantines, 1);
+}
+
 /// The half without scheduler and seed.
 #[test]
 fn each_half_of_a_network_that_comes_apart_reads_the_origin_once() {

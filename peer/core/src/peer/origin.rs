@@ -180,6 +180,9 @@ impl Core {
     }
 
     pub(super) fn answered(&mut self, id: TaskId, peer: &Parent, answer: Consent) {
+        if answer != Consent::Silent {
+            self.audit(id, peer);
+        }
         let Some(Run { stage: Stage::Asking { peers, silent, .. }, others, .. }) = self.runs.get_mut(&id)
         else {
             return;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{Role, TaskId};
+use d7y_types::{Moment, Role, TaskId};
 
 use super::{Core, SpanTable};
 use crate::action::{Action, Charge, Fault};
@@ -12,7 +12,27 @@ use crate::event::LinkEvent;
 use crate::plan::Parent;
 use crate::planner::ParentId;
 use crate::planner::supplied::SpanAction;
+use crate::policy::{DENIES_FOR, MAP_TAKES};
 use crate::spans::Supplier;
+
+/// A look at the map of a node that may have told the scheduler that it has all of a task.
+#[derive(Debug, Default)]
+pub(super) struct Audit {
+    /// Until the map has come.
+    asked_at: Option<Moment>,
+    /// The first of the maps in a row that lacked pieces.
+    lacks_since: Option<Moment>,
+}
+
+impl Audit {
+    /// Takes a map; true when the node keeps lacking pieces.
+    fn fails(&mut self, map: Option<&Bits>, now: Moment) -> bool {
+        let is_fresh = self.asked_at.take().is_some_and(|asked| now.since(asked) <= MAP_TAKES);
+        let lacks = is_fresh && map.is_some_and(|map| map.count() < map.len());
+        self.lacks_since = lacks.then(|| self.lacks_since.unwrap_or(now));
+        self.lacks_since.is_some_and(|since| now.since(since) >= DENIES_FOR)
+    }
+}
 
 impl Core {
     /// Begins with the parents that are known; the scheduler's come when they come.
@@ -50,6 +70,9 @@ impl Core {
             LinkEvent::Holds(id, bits) => {
                 self.planner.announced(link);
                 let Some(task) = self.tasks.get_mut(&id) else { return };
+                if task.audits.get_mut(&link).is_some_and(|audit| audit.fails(bits.as_ref(), self.now)) {
+                    self.actions.push(Action::Accuse(id, self.connected[&link].clone(), Charge::Incomplete));
+                }
                 // It may know the task when it is asked again.
                 if bits.is_none() {
                     task.bound.remove(&link);
@@ -103,6 +126,17 @@ impl Core {
         }
     }
 
+    /// Pieces are with no parent, and this one is alive. Not for one that has broken a promise: its map would make that promise again.
+    pub(super) fn audit(&mut self, id: TaskId, parent: &Parent) {
+        let link = self.connected.iter().find(|(_, known)| *known == parent).map(|(link, _)| *link);
+        let (Some(link), Some(task)) = (link, self.tasks.get_mut(&id)) else { return };
+        let is_doubtful = !parent.seed && self.directory.is_held_by_somebody(id);
+        if is_doubtful && task.bound.contains(&link) && !self.planner.has_broken_promise(id, link) {
+            task.audits.entry(link).or_default().asked_at.get_or_insert(self.now);
+            self.actions.push(Action::Rebind(link, id));
+        }
+    }
+
     pub(super) fn kept_its_word(&mut self, link: ParentId) {
         self.links.kept_its_word(link);
         self.planner.doubt(link, self.links.is_doubted(link));
@@ -151,7 +185,10 @@ impl Core {
         }
         self.planner.remove_parent(link);
         self.links.ended(link, self.now);
-        self.tasks.values_mut().for_each(|task| _ = task.bound.remove(&link));
+        for task in self.tasks.values_mut() {
+            task.bound.remove(&link);
+            task.audits.remove(&link);
+        }
         self.actions.push(Action::Drop(link));
         self.is_to_rewire = true;
     }

@@ -1,6 +1,6 @@
 //! Tasks whose tables are here: the pieces that are wanted, their readers, and the pieces that come.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use d7y_types::{Lane, OpenFailure, Span, TaskId};
 
@@ -24,6 +24,7 @@ impl Core {
             named: None,
             parents,
             bound,
+            audits: BTreeMap::new(),
             spans: SpanTable::Absent,
         };
         self.tasks.entry(id).or_insert(task);

@@ -95,15 +95,15 @@ impl Core {
                 self.actions.push(Action::Opening(id, Order::Declined(words)));
             }
             (Headway::Refused(refusal), Stage::Asking(Asking { parent, .. })) => {
-                self.actions.extend(match refusal {
+                self.actions.extend(match &refusal {
                     Refusal::Lied(_) => Some(Action::Accuse(id, parent.clone(), Charge::Lies)),
-                    Refusal::Failed(_) if opening.keeps_denying(parent, now) => {
-                        Some(Action::Accuse(id, parent.clone(), Charge::Denies))
-                    }
+                    Refusal::Failed(failure) => opening
+                        .charge(parent, failure.code, now)
+                        .map(|charge| Action::Accuse(id, parent.clone(), charge)),
                     Refusal::Unreachable(_) | Refusal::Broken(_) => {
                         Some(Action::Complain(id, parent.clone()))
                     }
-                    Refusal::Failed(_) | Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
+                    Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
                 });
                 opening.refused(parent, refusal, now);
                 self.inquire_anew(id);
@@ -145,6 +145,18 @@ impl Core {
     pub(super) fn end_pause(&mut self, id: TaskId) {
         if let Some(Search { stage: Stage::Paused(until), .. }) = self.searches.get_mut(&id) {
             *until = self.now;
+        }
+    }
+
+    /// A parent that the scheduler names no more, and that has not greeted, is not waited for.
+    pub(super) fn leave_dropped(&mut self, id: TaskId, dropped: &[Parent]) {
+        if let Some(Search { opening, stage: Stage::Asking(asking), .. }) = self.searches.get_mut(&id)
+            && asking.look_at.is_none()
+            && dropped.contains(&asking.parent)
+            && !std::mem::replace(&mut asking.is_left, true)
+        {
+            opening.drop_round();
+            self.actions.push(Action::Opening(id, Order::Leave));
         }
     }
 

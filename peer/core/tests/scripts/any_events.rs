@@ -224,7 +224,7 @@ impl Run {
                 assert!(self.open_links.insert(link), "{link:?} is dialled twice");
             }
             Action::Drop(link) => drop(self.open_links.remove(&link)),
-            Action::Bind(link, _) => {
+            Action::Bind(link, _) | Action::Rebind(link, _) => {
                 assert!(self.open_links.contains(&link), "{link:?} is bound, and is none")
             }
             Action::Get(request) => {

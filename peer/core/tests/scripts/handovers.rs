@@ -166,3 +166,15 @@ fn a_file_that_can_be_resumed_is_given_up_only_for_a_drip_in_its_first_half() {
         ));
     }
 }
+
+/// The first node that left a silent seed dialled it again, before a second one had complained, and waited 3 s more.
+#[test]
+fn a_parent_that_is_still_dialled_is_left_when_the_scheduler_passes_it_over() {
+    let follows = "node\n0 ms scheduler names reader seed-0\n0 ms seed-0 says working\n0 ms me opens";
+    let moved = "2500 ms scheduler names reader seed-1";
+    play(&format!(
+        "{follows}\n1500 ms seed-0 is cut off\nby 2100 ms complains of seed-0\nby 2200 ms asks seed-0 for the table\n{moved}\nby 2510 ms asks seed-1 for the table"
+    ));
+    // It may be others alone that do not reach it.
+    play(&format!("{follows}\n{moved}\nuntil 9000 ms never leaves its parent"));
+}

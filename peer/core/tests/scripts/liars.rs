@@ -34,3 +34,55 @@ fn a_node_that_is_named_and_keeps_refusing_the_table_is_complained_of() {
     ));
     play(&format!("{}\nuntil 20000 ms never complains", refuses("seed-0")));
 }
+
+#[test]
+fn only_a_parent_that_keeps_saying_that_it_has_nothing_disowns_its_inventory() {
+    let opens =
+        |name, says| format!("node\n0 ms scheduler names {name}\n0 ms {name} says {says}\n0 ms me opens");
+    for name in ["node-1", "seed-0"] {
+        play(&format!(
+            "{}\nby 10 ms complains of {name} that it Lacks\nuntil 3000 ms never complains\nby 4100 ms complains of {name} that it Disowns",
+            opens(name, "nothing")
+        ));
+    }
+    let never = "until 9000 ms never complains of node-1 that it Disowns";
+    // Its registry is away, it is stopping, or the asker has no ticket.
+    for says in ["away", "401"] {
+        play(&format!("{}\n{never}", opens("node-1", says)));
+    }
+    // It has restarted in between.
+    play(&format!(
+        "{}\n2000 ms node-1 says away\n7000 ms node-1 says nothing\n{never}",
+        opens("node-1", "nothing")
+    ));
+}
+
+const LACKS_THE_END: &str =
+    "node\n0 ms node-1 has 0 to 8\n0 ms scheduler names node-1\n0 ms me has the table\n0 ms me reads 12";
+
+/// Nobody complained: its word kept the lease from being given, and each node read the origin for itself after 40 s.
+#[test]
+fn a_node_whose_own_map_keeps_lacking_what_somebody_is_said_to_have_is_complained_of() {
+    for answer in ["is done", "says away"] {
+        play(&format!(
+            "{LACKS_THE_END}\n0 ms node-1 {answer}\nuntil 4000 ms never complains\nby 5000 ms complains of node-1 that it Incomplete"
+        ));
+    }
+}
+
+#[test]
+fn a_map_that_is_late_or_of_no_such_table_or_was_never_said_to_be_whole_is_no_lie() {
+    for excuse in
+        ["node-1 drips", "node-1 has no table", "node-1 stops", "scheduler names node-1 lease seed-0"]
+    {
+        play(&format!("{LACKS_THE_END}\n500 ms {excuse}\nuntil 20000 ms never complains of node-1 that"));
+    }
+}
+
+/// Its map would promise the piece anew, and it would not be believed once it has mended it.
+#[test]
+fn a_node_with_one_rotten_piece_is_not_asked_for_its_map() {
+    play(&format!(
+        "{READS_ALL}\n0 ms node-1 rots at 3\nby 2000 ms asks node-1 to read\nuntil 9000 ms never asks node-1 for its map"
+    ));
+}

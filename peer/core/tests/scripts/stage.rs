@@ -360,6 +360,7 @@ fn failure(word: &str) -> OpenFailure {
         "404" => FailureCode::NotFound,
         "badly" => FailureCode::BadReply,
         "misnamed" => FailureCode::Misnamed,
+        "nothing" => FailureCode::NotHeld,
         "otherwise" => FailureCode::Changed,
         other => panic!("nobody answers {other:?}"),
     };

@@ -27,9 +27,10 @@ impl FetchLoop {
             Action::Dial(link, parent) => self.links.dial(link, parent),
             Action::Drop(link) => self.links.remove(link),
             Action::Blame(link, fault) => self.blame(link, fault),
-            Action::Bind(link, task) => self.send(link, task, |this, client, pack| {
-                client
-                    .bind_with(pack, this.entries.get(&task).map(|entry| AccessKey(entry.layer.table_key())))
+            Action::Bind(link, task) => self.send(link, task, Self::bind),
+            Action::Rebind(link, task) => self.send(link, task, |this, client, pack| {
+                client.unbind(pack);
+                this.bind(client, pack)
             }),
             Action::Get(Request { parent, task, lane, pieces }) => {
                 self.send(parent, task, |this, client, pack| match lane {
@@ -104,6 +105,10 @@ impl FetchLoop {
             }
             client.get_for(caller, pack, Lane::Demand, pieces)
         })
+    }
+
+    fn bind(&self, client: &Client, pack: PackId) -> bool {
+        client.bind_with(pack, self.entries.get(&pack.layer).map(|entry| AccessKey(entry.layer.table_key())))
     }
 
     fn release(&mut self, reader: ReaderId) {

@@ -58,19 +58,14 @@ impl Swarm {
             Action::Want(_) => self.want(peer, true),
             Action::Forget(_) => self.want(peer, false),
             Action::Complain(_, parent) => self.complain(peer, number_of(&parent), Grievance::GivesNothing),
-            Action::Accuse(_, parent, Charge::Denies) => {
-                self.complain(peer, number_of(&parent), Grievance::Denies)
-            }
-            Action::Accuse(_, parent, Charge::Lies) => {
-                self.complain(peer, number_of(&parent), Grievance::Lies)
-            }
+            Action::Accuse(_, parent, charge) => self.complain(peer, number_of(&parent), grievance(charge)),
             Action::Offer(_, offer) => self.offer(peer, offer),
             // A handshake, and a Hello each way.
             Action::Dial(id, parent) => {
                 self.to(peer, LATENCY * 4, Task::Dialled { id, parent: number_of(&parent), tries: 0 })
             }
             Action::Drop(id) => self.hang_up(peer, id),
-            Action::Bind(id, _) => self.say(peer, id, Wish::Bind),
+            Action::Bind(id, _) | Action::Rebind(id, _) => self.say(peer, id, Wish::Bind),
             Action::Get(request) => self.say(peer, request.parent, Wish::Get(request.pieces)),
             Action::Cancel(id, _, pieces) => self.say(peer, id, Wish::Cancel(pieces)),
             Action::Opening(_, order) => self.obey(peer, order),
@@ -113,4 +108,14 @@ pub(super) fn number_of(parent: &Parent) -> usize {
 
 pub(super) fn parent_of(peer: &PeerInfo) -> Parent {
     Parent { address: peer.address.as_str().into(), seed: peer.role == Role::Seed }
+}
+
+fn grievance(charge: Charge) -> Grievance {
+    match charge {
+        Charge::Lacks => Grievance::Lacks,
+        Charge::Denies => Grievance::Denies,
+        Charge::Disowns => Grievance::Disowns,
+        Charge::Incomplete => Grievance::Incomplete,
+        Charge::Lies => Grievance::Lies,
+    }
 }

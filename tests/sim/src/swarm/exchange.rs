@@ -61,7 +61,8 @@ impl Swarm {
         let parent = &mut self.peers[uplink.parent];
         let event = match (wish, parent.condition) {
             (Wish::Bind, _) => {
-                parent.process.followers.extend(parent.has_table.then_some((child, id)));
+                let is_new = parent.has_table && !parent.process.followers.contains(&(child, id));
+                parent.process.followers.extend(is_new.then_some((child, id)));
                 LinkEvent::Holds(TASK, parent.has_table.then(|| parent.pieces.clone()))
             }
             (Wish::Get(_), Condition::Withholding) => return,

@@ -50,6 +50,7 @@ impl Swarm {
                 self.expect_silence(number);
             }
             Condition::Dripping => self.network.set_up_rate(number, DRIP, self.now),
+            Condition::Boasting => self.say_state(number),
             Condition::Well | Condition::Lying | Condition::Withholding | Condition::Denying => {}
         }
         self.expect_parts();
@@ -109,7 +110,7 @@ impl Swarm {
         self.network.set_up_rate(number, rate, self.now);
         self.expect_parts();
         let peer = &mut self.peers[number];
-        let was_heard = peer.is_in_touch();
+        let (was_heard, has_boasted) = (peer.is_in_touch(), peer.condition == Condition::Boasting);
         (peer.condition, peer.condition_since) = (Condition::Well, self.now);
         let held_back = std::mem::take(&mut peer.held_back);
         held_back.into_iter().for_each(|task| self.hand(number, task));
@@ -117,6 +118,8 @@ impl Swarm {
             self.announce(number);
             self.spread_haves(number);
             self.tick(number);
+        } else if has_boasted {
+            self.say_state(number);
         }
     }
 }

@@ -53,6 +53,11 @@ impl Swarm {
 
     pub(super) fn open_for(&mut self, number: usize, asker: Asker) {
         let peer = &self.peers[number];
+        let lacks = peer.info.role == Role::Node && !peer.has_table && peer.process.opening.is_none();
+        if lacks || peer.condition == Condition::Boasting {
+            let not_held = |failure| Refusal::Failed(OpenFailure { code: FailureCode::NotHeld, ..failure });
+            return self.answer(asker, LATENCY, not_held);
+        }
         if peer.has_table {
             return self.give_table(number, asker);
         }

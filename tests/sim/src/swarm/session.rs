@@ -8,7 +8,7 @@ use d7y_types::PeerId;
 
 use super::actions::parent_of;
 use super::{Happening, LATENCY, Swarm, TASK};
-use crate::incident::Condition;
+use crate::incident::{Condition, Incident};
 use crate::task::Task;
 
 /// Between the end of a session and the next one.
@@ -20,6 +20,11 @@ impl Swarm {
     pub(super) fn tell_scheduler(&mut self, event: Event) {
         let now = self.now.since(self.scheduler_since);
         for action in self.scheduler.apply(event, now) {
+            if let Action::Quarantined { peer, .. } = &action {
+                let has_lied = |incident: &Incident| incident.is_lie_of(peer.as_str());
+                assert!(self.settings.incidents.iter().any(has_lied), "{peer} is honest, and in quarantine");
+                self.tally.quarantines += 1;
+            }
             if let Action::Assign { to, assignment } = action {
                 let (to, assigned) = (self.numbers[&to], TaskEvent::Assigned(plan_of(&assignment, &to)));
                 if self.peers[to].condition != Condition::Apart {

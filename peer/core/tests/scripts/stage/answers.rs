@@ -33,6 +33,10 @@ impl Stage {
                 self.say(format!("drops {name}"));
             }
             Action::Bind(link, _) => self.bind(link),
+            Action::Rebind(link, _) => {
+                self.say(format!("asks {} for its map", self.links[&link]));
+                self.bind(link);
+            }
             Action::Get(request) => {
                 request.pieces.into_iter().for_each(|piece| self.get(request.parent, piece))
             }
@@ -93,7 +97,12 @@ impl Stage {
         let name = self.links[&link].clone();
         if self.silence_of(&name).is_none() {
             let held = self.actor(&name).holds.clone().map(bits);
-            self.cue(SOON, Cue::Event(Event::Link(link, LinkEvent::Holds(TASK, held))));
+            let drips =
+                self.actor(&name).condition == Condition::Dripping && self.count(&["asks", &name]) > 0;
+            self.cue(
+                if drips { Duration::from_millis(900) } else { SOON },
+                Cue::Event(Event::Link(link, LinkEvent::Holds(TASK, held))),
+            );
         }
     }
 

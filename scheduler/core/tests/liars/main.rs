@@ -1,6 +1,9 @@
 //! Peers that lie, and peers that lie about them.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod claims;
+mod names;
+
 use std::collections::HashMap;
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -123,7 +126,7 @@ fn id(name: &str) -> PeerId {
 fn info(name: &str) -> PeerInfo {
     let role = if name == "seed" { Role::Seed } else { Role::Node };
     let host = Some(Ipv6Addr::from(u128::from(NameHash::of(name).raw())).into());
-    PeerInfo { id: id(name), role, address: format!("{name}:4000"), host }
+    PeerInfo { id: id(name), role, address: format!("{name}:4000"), host, is_certified: false }
 }
 
 fn on_host_of(other: &str, name: &str) -> PeerInfo {
@@ -340,4 +343,59 @@ fn a_peer_that_says_that_it_is_idle_gets_little_more_than_its_share_of_children(
         assert!(children * 2 <= share * 5, "{children} children, where {share} are its share");
         assert!(heard.iter().all(|told| told.matches(' ').count() == 12), "each has eleven others");
     }
+}
+
+/// Each of these made the report one about a peer that was not named.
+#[test]
+fn a_liar_does_not_leave_before_it_is_reported() {
+    let ways: [fn(&mut Cluster, TaskId); 3] = [
+        |cluster, task| cluster.hold("liar", task, HoldState::None),
+        |cluster, _| cluster.join(info("liar")),
+        |cluster, task| {
+            ["n0", "n1"]
+                .into_iter()
+                .for_each(|by| cluster.complain(by, "liar", task, Grievance::GivesNothing))
+        },
+    ];
+    for (number, leave) in ways.into_iter().enumerate() {
+        let mut cluster = Cluster::new(4);
+        let task = cluster.task(&[("liar", HoldState::Complete)]);
+        ["n0", "n1"].into_iter().for_each(|name| drop(cluster.open(name, task)));
+        leave(&mut cluster, task);
+        assert_eq!(cluster.heard("n0", task), "seed []");
+        ["n0", "n1"].into_iter().for_each(|by| cluster.complain(by, "liar", task, Grievance::Lies));
+        assert!(cluster.shuns("liar"), "way {number}");
+    }
+}
+
+/// The second session was not in quarantine, and reports of it were dropped because it was thought to be.
+#[test]
+fn a_liars_other_sessions_go_with_it() {
+    let mut cluster = Cluster::new(4);
+    cluster.join(PeerInfo { id: id("alias"), ..info("liar") });
+    cluster.catch("liar", &["n0", "n1"]);
+    assert!(cluster.shuns("alias"));
+}
+
+#[test]
+fn a_decoy_at_the_liars_address_does_not_take_the_blame_from_it() {
+    let mut cluster = Cluster::new(14);
+    cluster.join(PeerInfo { address: info("liar").address, ..info("decoy") });
+    let task = cluster.task(&[("decoy", HoldState::Complete), ("liar", HoldState::Complete)]);
+    ["n0", "n1"].into_iter().for_each(|name| drop(cluster.open(name, task)));
+    ["n0", "n1"].into_iter().for_each(|by| cluster.complain(by, "liar", task, Grievance::Lies));
+    assert!(cluster.shuns("liar"));
+}
+
+#[test]
+fn a_new_session_makes_no_second_witness_for_a_task() {
+    let mut cluster = Cluster::new(4);
+    let task = cluster.task(&[("n3", HoldState::Complete)]);
+    cluster.open("n2", task);
+    for _ in 0..2 {
+        cluster.join(info("liar"));
+        cluster.open("liar", task);
+        cluster.complain("liar", "n3", task, Grievance::GivesNothing);
+    }
+    assert_eq!(cluster.heard("n2", task), "Unneeded [n3]");
 }

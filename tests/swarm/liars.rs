@@ -1,0 +1,152 @@
+//! A liar with a session of its own, among real nodes (`docs/security.md`).
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use d7y_chassis::HumanDuration;
+use d7y_identity::{Component, Identity};
+use d7y_origin::testing::FakeRegistry;
+use d7y_peer::{Config, Role};
+use d7y_proto::scheduler::peer_message::Message;
+use d7y_proto::scheduler::scheduler_client::SchedulerClient;
+use d7y_proto::scheduler::{self as wire, PeerMessage, SchedulerMessage, scheduler_message};
+use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_types::{FailureCode, LayerRef, TaskId};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use crate::SOON;
+use crate::joined::to;
+use crate::layer::TestLayer;
+use crate::rig::{Cluster, in_cluster};
+use crate::scheduled::{Scheduler, any, join};
+use crate::sick::{Lie, liar};
+
+/// A session that says what the test likes, and heartbeats.
+pub struct Session {
+    say: mpsc::Sender<Message>,
+    heard: Streaming<SchedulerMessage>,
+}
+
+pub fn announce(name: &str, role: wire::Role, address: &str) -> wire::Announce {
+    wire::Announce { peer_id: name.into(), role: role.into(), address: address.into(), ..Default::default() }
+}
+
+impl Session {
+    pub async fn open(channel: Channel, announce: wire::Announce) -> Result<Self, Status> {
+        let (say, said) = mpsc::channel(4);
+        let beating =
+            ReceiverStream::new(said).timeout_repeating(tokio::time::interval(Duration::from_secs(1)));
+        let rest = beating.map(|said| said.unwrap_or_else(|_| Message::Heartbeat(Default::default())));
+        let all = tokio_stream::once(Message::Announce(announce)).chain(rest);
+        let all = all.map(|message| PeerMessage { message: Some(message) });
+        let mut heard = SchedulerClient::new(channel).session(all).await?.into_inner();
+        heard.message().await?;
+        Ok(Self { say, heard })
+    }
+
+    /// The scheduler has heard it when this returns.
+    async fn claim(&mut self, task: TaskId) {
+        let (task, state) = (task.0.to_vec(), wire::inventory::State::Complete.into());
+        self.say.send(Message::Inventory(wire::Inventory { task: task.clone(), state })).await.unwrap();
+        self.say.send(Message::GetTrace(wire::GetTrace { image: task })).await.unwrap();
+        let answer = self.heard.message().await.unwrap().unwrap().message;
+        assert!(matches!(answer, Some(scheduler_message::Message::Trace(_))), "{answer:?}");
+    }
+}
+
+/// An address whose connections come to `to` from 127.0.0.`host`.
+async fn from_host(host: u8, to: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind(any()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind((Ipv4Addr::new(127, 0, 0, host), 0).into()).unwrap();
+            let mut far = socket.connect(to).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    address
+}
+
+fn member(name: &str) -> Identity {
+    Identity::open(&in_cluster(), name, &[Component::Peer, Component::Seed], any().ip()).unwrap()
+}
+
+/// It poses as a seed, and so is the first that a node asks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
+    let (registry, cluster, scheduler) =
+        (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
+    let (address, liar) = liar(Lie::Rotten).await;
+    let channel = to(scheduler.address, &member("liar"), Component::Scheduler).await;
+    let mut session =
+        Session::open(channel, announce("liar", wire::Role::Seed, &address.to_string())).await.unwrap();
+    let asked = || liar.asked.load(Ordering::Relaxed);
+    let mut nodes = Vec::new();
+    for (number, host, quarantines) in [(1, 2, 0.0), (2, 2, 0.0), (3, 3, 1.0)] {
+        let way = from_host(host, scheduler.address).await;
+        let node = join(&cluster, way, &format!("node-{number}"), Role::Node).await;
+        let layer = TestLayer::random(number, 10_000);
+        let reference = layer.push(&registry);
+        session.claim(reference.task()).await;
+        node.assert_reads(&reference, &layer).await;
+        assert_eq!((asked(), scheduler.metric("quarantines_total").await), (number as usize, quarantines));
+        nodes.push(node);
+    }
+    let layer = TestLayer::random(4, 10_000);
+    let reference = layer.push(&registry);
+    nodes[0].assert_reads(&reference, &layer).await;
+    session.claim(reference.task()).await;
+    join(&cluster, scheduler.address, "next", Role::Node).await.assert_reads(&reference, &layer).await;
+    assert_eq!(asked(), 3);
+}
+
+/// The node waited for four times its patience. The forger is a real node's piece protocol, and the test's word to the scheduler.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forged_completion_is_found_out_by_the_forgers_own_map() {
+    let (registry, cluster, scheduler) =
+        (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
+    let layer = TestLayer::random(20, 50_000);
+    let reference = layer.push(&registry);
+    let patient = |config: &mut Config| {
+        (config.fetch.background, config.fetch.origin_fallback_after) =
+            (false, HumanDuration::from_secs(600));
+    };
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    seed.client.open_layer(&reference, SOON).await.unwrap();
+    let forger = cluster.start_with("forger", &[&seed], patient).await;
+    forger.client.open_layer(&reference, SOON).await.unwrap();
+    seed.crash().await;
+    let channel = to(scheduler.address, &member("forger"), Component::Scheduler).await;
+    let announce = announce("forger", wire::Role::Node, &forger.running.transfer.to_string());
+    let mut session = Session::open(channel, announce).await.unwrap();
+    session.claim(reference.task()).await;
+    join(&cluster, scheduler.address, "node", Role::Node).await.assert_reads(&reference, &layer).await;
+}
+
+/// The answer that is held against its inventory.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_says_that_it_lacks_a_layer_only_where_it_does() {
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
+    let (held, other) = (TestLayer::random(1, 10_000), TestLayer::random(2, 10_000));
+    let node = cluster.start("node", Role::Node, &[]).await;
+    node.assert_reads(&held.push(&registry), &held).await;
+    let elsewhere = LayerRef { registry: "127.0.0.2:1".into(), ..held.push(&registry) };
+    for (reference, lacks) in [(other.push(&registry), true), (elsewhere, false)] {
+        let (address, open) = (node.running.transfer.to_string(), Open::new(reference));
+        let mut stream = OpenStream::connect(&*address, &member("asker"), &open, SOON).await.unwrap();
+        let code = loop {
+            if let Opened::Failed { code, .. } = stream.next(SOON).await.unwrap() {
+                break code;
+            }
+        };
+        assert_eq!(code == FailureCode::NotHeld, lacks, "{code:?}");
+    }
+}
