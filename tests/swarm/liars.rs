@@ -108,6 +108,26 @@ async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
     assert_eq!(asked(), 3);
 }
 
+/// Who runs pods on two nodes can give any layer a size that is too small.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parent_that_has_more_than_an_image_says_is_not_accused() {
+    let (registry, cluster, scheduler) =
+        (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
+    let (address, parent) = liar(Lie::Endless).await;
+    let channel = to(scheduler.address, &member("seed"), Component::Scheduler).await;
+    let announce = announce("seed", wire::Role::Seed, &address.to_string());
+    let mut session = Session::open(channel, announce).await.unwrap();
+    for host in [2, 3] {
+        let way = from_host(host, scheduler.address).await;
+        let node = join(&cluster, way, &format!("node-{host}"), Role::Node).await;
+        let layer = TestLayer::random(host.into(), 10_000);
+        let reference = layer.push(&registry);
+        session.claim(reference.task()).await;
+        node.assert_reads(&reference, &layer).await;
+    }
+    assert_eq!((parent.asked.load(Ordering::Relaxed), scheduler.metric("quarantines_total").await), (2, 0.0));
+}
+
 /// The node waited for four times its patience. The forger is a real node's piece protocol, and the test's word to the scheduler.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_completion_is_found_out_by_the_forgers_own_map() {

@@ -55,6 +55,8 @@ pub enum Refusal {
     Failed(OpenFailure),
     /// It sent what is not what it should be.
     Lied(OpenFailure),
+    /// It sent what does not fit the task's name or this peer's version. That may be the fault of either, so it is not accused.
+    Unfit(OpenFailure),
     /// This peer could not keep what it sent: no fault of the parent's.
     Unkept(OpenFailure),
     /// This one is being sent the same, and passes it on.
@@ -221,7 +223,7 @@ impl Opening {
                 record.gave_up |= std::mem::take(&mut record.works);
                 failure
             }
-            Refusal::Lied(failure) => {
+            Refusal::Lied(failure) | Refusal::Unfit(failure) => {
                 record.lied = true;
                 failure
             }

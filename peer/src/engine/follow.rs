@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::Identity;
-use d7y_image::TrustError;
+use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{LONGEST_CHAIN, SILENT_READER};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
@@ -388,6 +388,9 @@ impl Upstream {
             let index = this.trust.open(&content, &sealed, &room).map_err(|error| match error {
                 TrustError::UnknownKey => {
                     Refusal::Failed(OpenFailure::new(FailureCode::Untrusted, chain(&error)))
+                }
+                TrustError::Index(IndexError::Magic | IndexError::Limit(_)) => {
+                    Refusal::Unfit(OpenFailure::internal(&error))
                 }
                 _ => Refusal::Lied(OpenFailure::internal(&error)),
             })?;

@@ -94,7 +94,8 @@ impl Staged {
             return Err(lie("a parent sent a piece of a file that is longer than any"));
         }
         if self.is_beyond_end(&chunk) {
-            return Err(lie("a parent sent more of a task than its size allows for"));
+            let problem = "a parent sent more of a task than its size allows for";
+            return Err(Refusal::Unfit(OpenFailure::new(FailureCode::Internal, problem)));
         }
         (self.next, self.previous) = (number + 1, Some(chunk));
         let (store, staging) = (self.taking.then(|| self.store.clone()), self.staging.clone());

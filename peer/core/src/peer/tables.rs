@@ -103,7 +103,7 @@ impl Core {
                     Refusal::Unreachable(_) | Refusal::Broken(_) => {
                         Some(Action::Complain(id, parent.clone()))
                     }
-                    Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
+                    Refusal::Unfit(_) | Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
                 });
                 opening.refused(parent, refusal, now);
                 self.inquire_anew(id);
