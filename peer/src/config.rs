@@ -1,6 +1,8 @@
+mod mirror;
 mod proxy;
 mod s3;
 
+pub use mirror::{MirrorConfig, OfflineConfig};
 pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
 
@@ -143,17 +145,6 @@ pub struct ObservabilityConfig {
     pub listen: Vec<SocketAddr>,
 }
 
-/// A mirror of all registries for programs of this node that pull whole images.
-#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct MirrorConfig {
-    /// Where Docker, Podman, CRI-O, buildkit and containerd find it, such as `127.0.0.1:4001`; null for nowhere. Clients get what their own
-    /// login opens.
-    pub listen: Option<SocketAddr>,
-    /// The registry that is meant where a client names none, as Docker does.
-    pub default_registry: String,
-}
-
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SchedulerConfig {
@@ -293,12 +284,6 @@ impl Default for TransferConfig {
     }
 }
 
-impl Default for MirrorConfig {
-    fn default() -> Self {
-        Self { listen: None, default_registry: "docker.io".to_owned() }
-    }
-}
-
 impl Default for ObservabilityConfig {
     fn default() -> Self {
         Self { listen: vec![(Ipv4Addr::UNSPECIFIED, 4002).into(), (Ipv4Addr::UNSPECIFIED, 4003).into()] }
@@ -406,10 +391,7 @@ impl Validate for Config {
             );
             faults.push(Fault::new("transfer.advertise", problem));
         }
-        if !d7y_origin::is_registry(&self.mirror.default_registry) {
-            let problem = "is host or host:port, without scheme, login and path";
-            faults.push(Fault::new("mirror.defaultRegistry", problem));
-        }
+        faults.extend(self.mirror.validate());
         let key = self.index_trust.signing_key.expose();
         if !key.is_empty() && IndexSigner::from_hex(key).is_err() {
             faults.push(Fault::new(

@@ -98,7 +98,7 @@ async fn blobs_come_once_from_their_registry_and_in_parts_where_that_is_asked() 
         manifest.head
     );
     assert_eq!(node.ask("GET", "/v2/", &[]).await.status(), 200);
-    assert_eq!(node.ask("POST", "/v2/team/app/blobs/uploads/", &[]).await.status(), 404);
+    assert_eq!(node.ask("POST", "/v2/team/app/blobs/uploads/", &[]).await.status(), 405);
     let missing = path(&LayerRef { digest: d7y_types::Sha256Digest([9; 32]), ..blob });
     assert_eq!(node.ask("GET", &missing, &[]).await.status(), 404);
 }
@@ -140,6 +140,18 @@ async fn clients_get_what_their_own_login_opens() {
         assert_eq!(node.ask("GET", &path(&blob), &[]).await.status(), 401, "though it is here");
         assert!(blob_requests(&registry) > requests, "the registry has said so");
     }
+}
+
+/// As Podman shows it. This node has no login of its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clients_password_opens_a_registry_that_wants_tokens() {
+    let access = Access::Token { login: Login::Password("robot", "hunter2"), uses: 1000 };
+    let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
+    let blob = registry.add_blob("team/app", content(300_000));
+    let cluster = Cluster::new();
+    let node = cluster.start_with("node", &[], mirrored(&registry)).await;
+    let known = node.ask("GET", &path(&blob), &[LOGIN]).await;
+    assert!(known.status() == 200 && known.body == content(300_000), "{}", known.head);
 }
 
 /// As Docker and containerd get one, for the challenge that the mirror passes on.

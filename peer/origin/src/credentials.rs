@@ -59,6 +59,18 @@ pub enum Login {
     Authorization(String),
 }
 
+impl Login {
+    /// The login in a client's `Authorization`. A password (RFC 7617) is taken out of it, so that a token service can be shown it.
+    pub fn shown(authorization: &str) -> Self {
+        let password = || {
+            let pair = String::from_utf8(BASE64.decode(authorization.strip_prefix("Basic ")?).ok()?).ok()?;
+            let (user, password) = pair.split_once(':')?;
+            Some(Self::Password { user: user.to_owned(), password: password.to_owned() })
+        };
+        password().unwrap_or_else(|| Self::Authorization(authorization.to_owned()))
+    }
+}
+
 impl From<Login> for Credentials {
     fn from(login: Login) -> Self {
         match login {

@@ -14,7 +14,6 @@ use futures_util::stream::BoxStream;
 use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use http_body_util::BodyExt;
-use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
@@ -28,13 +27,10 @@ use crate::file::{FileAccess, is_of_version, marks_of, start_of};
 use crate::origin::Origin;
 use crate::proxy::{Proxies, ProxyConnector};
 use crate::tls::Trust;
-use crate::transport::{AGENT, connector, pool, unreachable_host};
+use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 
 /// Read ahead of a client, for each connection; the head of an answer has to fit.
 const BUFFER_BYTES: usize = 128 << 10;
-
-/// The body of a request or an answer that is passed on while it comes.
-pub type StreamedBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A client of any HTTP origin, with the proxies and certificate authorities that the configuration names.
 #[derive(Debug)]

@@ -8,7 +8,7 @@
 //! `blob` resumes what broke off, `answer` is the table of what each answer calls for, `pace` is how fast a
 //! host is, and `patience` says when to stop trying. `grant` is what is
 //! passed on to others instead of a credential. [`image`] lists the layers of an image. `file` reads any other URL,
-//! `hub` finds those of models, and `forward` sends what other programs ask.
+//! `hub` finds those of models, `forward` sends what other programs ask, and `passing` and `push` what they ask of registries.
 //!
 //! Credentials go to the registry that they belong to and to the token service that it names, never to where it
 //! redirects. Bytes are given out unverified: their digest is for the reader to check.
@@ -40,6 +40,7 @@ mod patience;
 mod ping;
 mod proxy;
 mod public;
+mod push;
 mod refusal;
 mod registry;
 mod route;
@@ -57,7 +58,7 @@ pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, Wait};
 pub use fetch::PassthroughRequest;
 pub use file::{FileAccess, FileStream, HeaderError, file_url, version_of};
-pub use forward::{Forwarder, StreamedBody};
+pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
@@ -66,6 +67,8 @@ pub use origin::Origin;
 pub use pace::READ_DEADLINE;
 pub use passing::PassedOn;
 pub use ping::{Place, Pong, Way};
+pub use push::{Push, Pushed};
 pub use registry::is_registry;
 pub use stats::{HostStats, OriginStats};
 pub use tls::CaFileError;
+pub use transport::StreamedBody;

@@ -268,7 +268,7 @@ impl Origin {
     pub fn lend(&self, registry: &str, repository: &str, authorization: &str) {
         match PullToken::new(authorization, LENT_FOR) {
             Some(token) => self.grant(registry, repository, token),
-            None => self.log_in(registry, repository, Login::Authorization(authorization.to_owned())),
+            None => self.log_in(registry, repository, Login::shown(authorization)),
         }
     }
 

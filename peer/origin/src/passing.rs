@@ -1,11 +1,14 @@
 //! Questions of clients that are not about blobs, passed on to their registry: manifests, tags, referrers.
 
+use std::num::NonZeroU32;
+
 use http::{HeaderMap, StatusCode};
 
 use crate::answer::Speaker;
 use crate::challenge::Challenge;
+use crate::config::RetryConfig;
 use crate::credentials::Login;
-use crate::error::OriginError;
+use crate::error::{Detail, OriginError};
 use crate::fetch::{Fetcher, Object, ObjectAsk, PassthroughRequest, Want};
 use crate::origin::Origin;
 use crate::patience::Patience;
@@ -14,6 +17,8 @@ use crate::transport::Reply;
 
 /// A manifest may have 4 MiB (distribution specification, "Pushing Manifests"); lists of tags and referrers come in pages.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
+/// One broken connection does not mean that a registry is away.
+const HURRIED_ATTEMPTS: NonZeroU32 = NonZeroU32::new(2).expect("not zero");
 
 /// The registry's response, which may be a refusal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +36,13 @@ impl Origin {
         Self { fetcher: Fetcher { transport, tokens }.into(), ..self.clone() }
     }
 
+    /// The same origin for somebody who has another answer at hand: it asks once more at most.
+    #[must_use]
+    pub fn hurried(self) -> Self {
+        let attempts = self.retry.attempts.min(HURRIED_ATTEMPTS);
+        Self { retry: RetryConfig { attempts, ..self.retry.clone() }, ..self }
+    }
+
     /// Asks the registry as a client has asked.
     ///
     /// # Errors
@@ -44,7 +56,13 @@ impl Origin {
         let mut route = self.route(registry, repository, Object::Passed(question).capability()).await?;
         loop {
             let (endpoint, patience) = route.next().await?;
+            let host = endpoint.name.clone();
             match self.fetcher.pass_on(Target { endpoint, repository }, question, patience).await {
+                // It says nothing of the registry.
+                Ok(PassedOn { status, .. }) if status.is_server_error() && route.is_at_mirror() => {
+                    let (speaker, detail) = (Speaker::Registry, Detail::default());
+                    route.after(OriginError::Refused { host, speaker, status, retry_after: None, detail })?;
+                }
                 Ok(passed) => return Ok(passed),
                 Err(error) => route.after(error)?,
             }

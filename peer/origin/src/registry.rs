@@ -49,17 +49,21 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Mirrors of several registries tell them apart by the `ns` parameter (containerd, docs/hosts.md).
     pub fn url(&self, repository: &str, object: Object<'_>) -> Url {
-        let mut url = self.base.clone();
-        url.set_path(&match object {
-            Object::Blob(digest) => format!("{}/{repository}/blobs/{digest}", self.prefix),
-            Object::Manifest(name) => format!("{}/{repository}/manifests/{name}", self.prefix),
-            Object::Passed(question) => format!("{}/{repository}/{}", self.prefix, question.path),
-        });
-        if let Object::Passed(question) = object {
-            url.set_query(question.query.as_deref());
+        match object {
+            Object::Blob(digest) => self.url_below(&format!("{repository}/blobs/{digest}"), None),
+            Object::Manifest(name) => self.url_below(&format!("{repository}/manifests/{name}"), None),
+            Object::Passed(question) => {
+                self.url_below(&format!("{repository}/{}", question.path), question.query.as_deref())
+            }
         }
+    }
+
+    /// Of a path below `/v2/`. Mirrors of several registries tell them apart by the `ns` parameter (containerd, docs/hosts.md).
+    pub fn url_below(&self, path: &str, query: Option<&str>) -> Url {
+        let mut url = self.base.clone();
+        url.set_path(&format!("{}/{path}", self.prefix));
+        url.set_query(query);
         if let Some(registry) = &self.mirror_of {
             url.query_pairs_mut().append_pair("ns", registry);
         }

@@ -64,6 +64,11 @@ impl Route {
         Self { again, least_unreached: FEW, ..self.registry_only() }
     }
 
+    /// True when the endpoint that was asked last is not the registry itself.
+    pub fn is_at_mirror(&self) -> bool {
+        self.at < self.registry()
+    }
+
     fn registry(&self) -> usize {
         self.endpoints.len() - 1
     }
@@ -90,7 +95,7 @@ impl Route {
     pub fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
         let was_worthwhile = self.patience.take_worth();
         let endpoint = self.endpoints[self.at].name.as_str();
-        if self.at < self.registry() {
+        if self.is_at_mirror() {
             let is_passing = error.is_transient();
             // Nobody else gives anything.
             if is_passing && was_worthwhile && self.unreached > 0 {

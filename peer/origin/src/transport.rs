@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -34,7 +35,10 @@ const UNSAID_PAUSE: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
 
-pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, Full<Bytes>>;
+/// The body of a request or an answer that is passed on while it comes.
+pub type StreamedBody = UnsyncBoxBody<Bytes, io::Error>;
+
+pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, StreamedBody>;
 type Unsent = hyper_util::client::legacy::Error;
 
 /// HTTP/1.1 only: each blob has a TCP connection and a window of its own, dropping it cancels it, and the limit of
@@ -161,7 +165,7 @@ impl Transport {
     }
 
     /// A proxy of plain requests reads its own authorization from each of them; that of a tunnel is read once.
-    fn request(&self, ask: &Ask<'_>) -> Result<Request<Full<Bytes>>, OriginError> {
+    pub fn request(&self, ask: &Ask<'_>) -> Result<Request<StreamedBody>, OriginError> {
         let proxy = self.proxies.to_url(ask.url).filter(|_| ask.url.scheme() == "http");
         request(ask, proxy.and_then(|proxy| proxy.authorization.clone()))
     }
@@ -319,10 +323,11 @@ impl Body {
     }
 }
 
-fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<Full<Bytes>>, OriginError> {
+fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<StreamedBody>, OriginError> {
     let bad_name = || OriginError::Name(host_and_port(ask.url));
     let uri: Uri = ask.url.as_str().parse().map_err(|_| bad_name())?;
-    let mut request = Request::new(Full::new(ask.body.clone()));
+    let mut request =
+        Request::new(Full::new(ask.body.clone()).map_err(|never| match never {}).boxed_unsync());
     *request.method_mut() = ask.method.clone();
     *request.uri_mut() = uri;
     *request.headers_mut() = ask.headers.clone();

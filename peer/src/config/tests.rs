@@ -53,6 +53,11 @@ fn each_limit_holds_from_its_first_wrong_value_and_names_its_key() {
         (json!({"mirror": {"defaultRegistry": "Registry.example:5000"}}), ""),
         (json!({"mirror": {"defaultRegistry": "https://registry.example"}}), "mirror.defaultRegistry"),
         (json!({"mirror": {"defaultRegistry": ""}}), "mirror.defaultRegistry"),
+        (json!({"mirror": {"pushTo": ["a.example:5000"], "offline": {"publicFor": "0s"}}}), ""),
+        (
+            json!({"mirror": {"pushTo": ["*"], "offline": {"after": "0s"}}}),
+            "mirror.pushTo mirror.offline.after",
+        ),
         (json!({"s3": {"listen": "127.0.0.1:4001"}}), "s3.keys s3.stores"),
     ] {
         assert_eq!(faults(&config), expected, "{config}");

@@ -105,6 +105,7 @@ pub struct Metrics {
     pub hedged_chunks: Counter,
     pub hedged_downloads: Counter,
     pub proxied_requests: Family<ByWay, Counter>,
+    pub offline_answers: Counter,
     pub reused_bytes: Counter,
     pub damaged_chunks: Counter,
     pub scrubbed_bytes: Counter,
@@ -210,6 +211,11 @@ impl Metrics {
             "proxied_requests",
             "Requests to the proxy and the hub's endpoint, by what became of them",
             &self.proxied_requests,
+        );
+        registry.register(
+            "offline_answers",
+            "Requests for manifests and blobs that the mirror answered by what it had kept, because their registry was away",
+            self.offline_answers.clone(),
         );
         registry.register(
             "hedged_downloads",

@@ -148,7 +148,7 @@ impl Doors {
                 s3.answer(request).await
             }
             Self { mirror: Some(mirror), hub, .. } if is_of_registry || hub.is_none() => {
-                mirror.answer(&request).await
+                mirror.answer(request).await
             }
             Self { hub: Some(hub), .. } => hub.answer(request, visit).await,
             _ => not_here(

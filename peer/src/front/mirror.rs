@@ -1,153 +1,212 @@
 //! A mirror of all registries for programs of this node that pull whole images: Docker, Podman, CRI-O, buildkit, and containerd with
-//! another snapshotter (OCI distribution specification 1.1, "Pull").
+//! another snapshotter (OCI distribution specification 1.1).
 //!
 //! Blobs come through the swarm, once per cluster from their registry. All else is asked of the registry, with the client's own
-//! login or none: a client gets what the registry gives it, and nothing by what this peer is logged in with. Clients go to the
-//! registry themselves when this fails.
+//! login or none: a client gets what the registry gives it, and nothing by what this peer is logged in with. While the registry is away,
+//! the clients that it had admitted are given the manifests that it gave last. Clients go to the registry themselves when this fails.
 
 use std::sync::Arc;
 
-use d7y_origin::{PassedOn, PassthroughRequest};
+use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
 use d7y_types::{Content, FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER,
-    WWW_AUTHENTICATE,
+    ACCEPT, AGE, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER,
+    WARNING, WWW_AUTHENTICATE,
 };
+use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use self::admission::{Admissions, Client};
-use self::paths::{MirrorPath, parse};
+use self::manifests::{Manifest, Manifests};
+use self::paths::{MirrorPath, MirrorRequest};
 use crate::config::MirrorConfig;
 use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, of_origin};
+use crate::engine::failure::of_origin;
 use crate::engine::reader;
 use crate::front::web::{self, WebAnswer, value, whole};
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
-/// The headers of a registry's answer that are passed on to the client.
+/// The headers of a registry's answer that are passed on to the client as they are.
 const PASSED: [HeaderName; 7] = [
     CONTENT_TYPE,
     CONTENT_DIGEST,
     http::header::ETAG,
-    http::header::LINK,
     RETRY_AFTER,
+    WARNING,
     WWW_AUTHENTICATE,
     HeaderName::from_static("oci-filters-applied"),
 ];
 
 pub struct Mirror {
     engine: Arc<Engine>,
+    origin: Origin,
     config: MirrorConfig,
     admissions: Admissions,
+    manifests: Manifests,
+}
+
+/// The outcome of a question to a registry.
+enum Heard<T> {
+    Answer(PassedOn),
+    /// The registry is away, and this was kept for the client.
+    Kept(T),
 }
 
 impl Mirror {
     pub fn new(engine: Arc<Engine>, config: MirrorConfig) -> Self {
-        Self { engine, config, admissions: Admissions::new() }
+        let origin = &engine.origin_reads.origin;
+        // Clients choose the host: those of other machines are not led to what only this one reaches.
+        let is_local = config.listen.is_some_and(|address| address.ip().is_loopback());
+        let origin = if is_local { Origin::clone(origin) } else { origin.for_strangers() };
+        Self { engine, origin, config, admissions: Admissions::new(), manifests: Manifests::new() }
     }
 
-    pub async fn answer(&self, request: &Request<Incoming>) -> WebAnswer {
-        let Some((client, asked)) = self.parse(request) else {
-            return refuse(
-                StatusCode::NOT_FOUND,
-                "NAME_UNKNOWN",
-                "it is not a path of a registry (distribution specification)",
-            );
+    pub async fn answer(&self, request: Request<Incoming>) -> WebAnswer {
+        let login = web::text(request.headers(), AUTHORIZATION);
+        let Some(asked) = MirrorRequest::parse(request.uri(), login, &self.config.default_registry) else {
+            let problem = "it is not a path of a registry (distribution specification)";
+            return refuse(StatusCode::NOT_FOUND, "NAME_UNKNOWN", problem);
         };
-        if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return refuse(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "UNSUPPORTED",
-                "push to the registry itself: this is a mirror",
-            );
-        }
-        let answered = match asked {
-            MirrorPath::Base => Ok(whole(StatusCode::OK, HeaderMap::new(), "{}")),
-            MirrorPath::Blob(digest) => self.blob(&client, digest, request).await,
-            MirrorPath::Other(path) => {
-                self.pass(&client, path, request).await.map_err(|failure| refuse_for(&failure))
+        let answered = match (&asked.what, request.method().as_str()) {
+            (MirrorPath::Upload(_), "GET" | "POST" | "PATCH" | "PUT" | "DELETE")
+            | (MirrorPath::Manifest(_), "PUT" | "DELETE")
+            | (MirrorPath::Blob(_), "DELETE") => Ok(self.push(&asked, request).await),
+            (MirrorPath::Base, "GET" | "HEAD") => {
+                // Podman and skopeo show a password only where this answer has asked for one (RFC 9110, section 11.6.1).
+                let offer = HeaderMap::from_iter([(WWW_AUTHENTICATE, value("Basic realm=\"d7y\""))]);
+                Ok(whole(StatusCode::OK, offer, "{}"))
+            }
+            (MirrorPath::Blob(digest), "GET" | "HEAD") => {
+                self.blob(&asked.client, *digest, &request.into_parts().0).await
+            }
+            (MirrorPath::Manifest(name), "GET" | "HEAD") => {
+                self.manifest(&asked, name, &request.into_parts().0).await
+            }
+            (MirrorPath::List(_), "GET" | "HEAD") => self.list(&asked, &request.into_parts().0).await,
+            _ => {
+                Err(refuse(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "no registry has this method here"))
             }
         };
         answered.unwrap_or_else(|refusal| refusal)
     }
 
-    fn parse(&self, request: &Request<Incoming>) -> Option<(Client, MirrorPath)> {
-        let query = request.uri().query().unwrap_or_default();
-        let named =
-            url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "ns").map(|(_, name)| name);
-        let (registry, repository, asked) =
-            parse(request.uri().path(), named.as_deref(), &self.config.default_registry)?;
-        let authorization = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let authorization = authorization.map(str::to_owned);
-        Some((Client { registry, repository, authorization }, asked))
+    async fn list(&self, asked: &MirrorRequest<'_>, request: &Parts) -> Result<WebAnswer, WebAnswer> {
+        let MirrorRequest { client, .. } = asked;
+        let (origin, question) = (client.origin(&self.origin), question(asked, request));
+        let passed = origin.pass_on(&client.registry, &client.repository, &question).await;
+        Ok(pass_back(passed.map_err(|error| refuse_for(&error))?, asked, request))
     }
 
-    async fn pass(
+    async fn manifest(
+        &self,
+        asked: &MirrorRequest<'_>,
+        name: &str,
+        request: &Parts,
+    ) -> Result<WebAnswer, WebAnswer> {
+        let client = &asked.client;
+        let kept = || self.manifests.find(client, name, &request.method, &request.headers);
+        let passed = match self.ask(client, &question(asked, request), kept).await? {
+            Heard::Answer(passed) => passed,
+            Heard::Kept(manifest) => {
+                manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
+                return Ok(stale(manifest));
+            }
+        };
+        if passed.status.is_success() {
+            self.admit(client, request);
+            self.admissions.note_sizes(client, &passed.body);
+            self.manifests.keep(client, name, &request.method, &passed);
+        } else if passed.status != StatusCode::UNAUTHORIZED && !is_away(passed.status) {
+            // Not for a 401: every pull of a private image begins with one.
+            self.manifests.forget(client, name);
+        }
+        Ok(pass_back(passed, asked, request))
+    }
+
+    /// The login of an admitted client is lent to seeds, which are to have no token that may write.
+    fn admit(&self, client: &Client, request: &Parts) {
+        if client.authorization.is_none() || !self.may_precede_push(client, request) {
+            self.admissions.admit(client, &self.origin);
+        }
+    }
+
+    /// A client that is about to push asks by HEAD what is there, and has to hear the registry's own answer.
+    fn may_precede_push(&self, client: &Client, request: &Parts) -> bool {
+        request.method == Method::HEAD && self.takes_pushes(client)
+    }
+
+    /// Asks the registry. Where it is away, `kept` stands in for a client that it had admitted. The error is the refusal to send.
+    async fn ask<T>(
         &self,
         client: &Client,
-        path: String,
-        request: &Request<Incoming>,
-    ) -> Result<WebAnswer, OpenFailure> {
-        let is_manifest = path.starts_with("manifests/");
-        let question = PassthroughRequest {
-            path,
-            query: request.uri().query().and_then(without_registry),
-            accept: request.headers().get_all(ACCEPT).iter().cloned().collect(),
-            head: request.method() == Method::HEAD,
+        question: &PassthroughRequest,
+        kept: impl Fn() -> Option<T>,
+    ) -> Result<Heard<T>, WebAnswer> {
+        let (Client { registry, repository, .. }, offline) = (client, &self.config.offline);
+        let stand_in = || match kept()? {
+            kept if self.admissions.holds_offline(client, offline) => Some(Ok(kept)),
+            _ => self.admissions.challenge(client).map(Err),
         };
-        let origin = &self.engine.origin_reads.origin;
-        let passed = client.origin(origin).pass_on(&client.registry, &client.repository, &question).await;
-        let PassedOn { status, headers, body } = passed.map_err(|error| of_origin(&error))?;
-        if status.is_success() && is_manifest {
-            self.admissions.admit(client, origin);
-            self.admissions.note_sizes(client, &body);
+        let origin = client.origin(&self.origin);
+        let mut heard = None;
+        if stand_in().is_some() {
+            let origin = origin.clone().hurried();
+            let asking = origin.pass_on(registry, repository, question);
+            heard = tokio::time::timeout(offline.after.into(), Box::pin(asking)).await.ok();
+            let is_gone = heard.as_ref().is_none_or(|heard| {
+                heard.as_ref().map_or_else(OriginError::is_transient, |passed| is_away(passed.status))
+            });
+            // Looked up again: the registry may have refused the client meanwhile.
+            if is_gone && let Some(stand_in) = stand_in() {
+                let kept = stand_in.map_err(ask_for_login)?;
+                self.engine.metrics.offline_answers.inc();
+                return Ok(Heard::Kept(kept));
+            }
         }
-        let mut kept = HeaderMap::new();
-        for name in PASSED {
-            kept.extend(headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+        let passed = match heard {
+            Some(heard) => heard,
+            None => origin.pass_on(registry, repository, question).await,
+        };
+        let passed = passed.map_err(|error| refuse_for(&error))?;
+        if matches!(passed.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            self.admissions.refuse(client, passed.headers.get(WWW_AUTHENTICATE));
         }
-        if question.head {
-            kept.extend(headers.get(CONTENT_LENGTH).map(|length| (CONTENT_LENGTH, length.clone())));
-        }
-        Ok(whole(status, kept, body))
+        Ok(Heard::Answer(passed))
     }
 
     /// The length of a blob that the registry gives to this client; otherwise the refusal to send to the client.
-    async fn size(&self, client: &Client, digest: Sha256Digest) -> Result<u64, WebAnswer> {
-        if let Some(size) = self.admissions.size(client, digest) {
+    async fn size(&self, client: &Client, digest: Sha256Digest, request: &Parts) -> Result<u64, WebAnswer> {
+        let known = self.admissions.size(client, digest);
+        if let Some(size) = known.filter(|_| !self.may_precede_push(client, request)) {
             return Ok(size);
         }
-        let question = PassthroughRequest {
-            path: format!("blobs/{digest}"),
-            query: None,
-            accept: Vec::new(),
-            head: true,
-        };
-        let origin = &self.engine.origin_reads.origin;
-        let asked = client.origin(origin).pass_on(&client.registry, &client.repository, &question).await;
-        let PassedOn { status, headers, .. } = asked.map_err(|error| refuse_for(&of_origin(&error)))?;
-        let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        let path = MirrorPath::Blob(digest).path();
+        let question = PassthroughRequest { path, query: None, accept: Vec::new(), head: true };
+        let PassedOn { status, headers, .. } =
+            match self.ask(client, &question, || self.admissions.noted_size(client, digest)).await? {
+                Heard::Answer(passed) => passed,
+                Heard::Kept(size) => return Ok(size),
+            };
+        let length = web::text(&headers, CONTENT_LENGTH).and_then(|length| length.parse().ok());
         // Of a redirect to a storage that is the length of its own body.
-        let size = length.filter(|_| status.is_success());
-        match size {
+        match length.filter(|_| status.is_success()) {
             Some(size) if self.admissions.note_size(client, digest, size) => {
-                self.admissions.admit(client, origin);
+                self.admit(client, request);
                 Ok(size)
             }
-            _ if status.is_success() || status.is_redirection() => {
+            _ if status.is_success() || status.is_redirection() => known.ok_or_else(|| {
                 let problem = "nothing says how long this blob is; ask for its manifest here first";
-                Err(refuse(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", problem))
-            }
+                refuse(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", problem)
+            }),
             _ => {
+                if status == StatusCode::NOT_FOUND {
+                    self.admissions.forget_size(client, digest);
+                }
                 let problem = format!("{} answers {status} for this blob", client.registry);
                 let mut refusal = refuse(status, code_of(status), &problem);
-                for name in [WWW_AUTHENTICATE, RETRY_AFTER] {
-                    refusal
-                        .headers_mut()
-                        .extend(headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
-                }
+                refusal.headers_mut().extend(only(&headers, [WWW_AUTHENTICATE, RETRY_AFTER]));
                 Err(refusal)
             }
         }
@@ -157,17 +216,17 @@ impl Mirror {
         &self,
         client: &Client,
         digest: Sha256Digest,
-        request: &Request<Incoming>,
+        request: &Parts,
     ) -> Result<WebAnswer, WebAnswer> {
-        let size = self.size(client, digest).await?;
+        let size = self.size(client, digest, request).await?;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(CONTENT_DIGEST, value(digest));
         // Only a GET has ranges (RFC 9110, section 14.2).
-        if request.method() == Method::HEAD {
+        if request.method == Method::HEAD {
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
-        let (head, range) = web::ranged(request.headers(), headers, size);
+        let (head, range) = web::ranged(&request.headers, headers, size);
         let blob = LayerRef {
             registry: client.registry.clone(),
             repository: client.repository.clone(),
@@ -188,6 +247,54 @@ impl Mirror {
     }
 }
 
+fn question(asked: &MirrorRequest<'_>, request: &Parts) -> PassthroughRequest {
+    PassthroughRequest {
+        path: asked.what.path(),
+        query: asked.query.clone(),
+        accept: request.headers.get_all(ACCEPT).iter().cloned().collect(),
+        head: request.method == Method::HEAD,
+    }
+}
+
+fn pass_back(passed: PassedOn, asked: &MirrorRequest<'_>, request: &Parts) -> WebAnswer {
+    let length = (request.method == Method::HEAD).then_some(CONTENT_LENGTH);
+    let mut headers = only(&passed.headers, PASSED.into_iter().chain(length));
+    let links = passed.headers.get_all(LINK).into_iter();
+    headers.extend(links.filter_map(|link| Some((LINK, asked.link(link.to_str().ok()?).parse().ok()?))));
+    whole(passed.status, headers, passed.body)
+}
+
+fn only(headers: &HeaderMap, names: impl IntoIterator<Item = HeaderName>) -> HeaderMap {
+    let named =
+        |name: HeaderName| headers.get_all(&name).into_iter().map(move |value| (name.clone(), value.clone()));
+    names.into_iter().flat_map(named).collect()
+}
+
+/// True for a status that says nothing of the content or of the client's rights.
+fn is_away(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+}
+
+/// Marked for programs (RFC 9211) and for people (distribution specification, "Warnings").
+fn stale(manifest: Manifest) -> WebAnswer {
+    let headers = [
+        (CONTENT_TYPE, value(manifest.media_type)),
+        (CONTENT_DIGEST, value(manifest.digest)),
+        (CONTENT_LENGTH, manifest.length.into()),
+        (AGE, manifest.given.elapsed().as_secs().into()),
+        (HeaderName::from_static("cache-status"), value("d7y; hit; detail=offline")),
+        (WARNING, value("299 - \"d7y: the registry is away; this is its last answer\"")),
+    ];
+    whole(StatusCode::OK, HeaderMap::from_iter(headers), manifest.body.unwrap_or_default())
+}
+
+fn ask_for_login(challenge: HeaderValue) -> WebAnswer {
+    let problem = "the registry is away; it has asked for a login before";
+    let mut refusal = refuse(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", problem);
+    refusal.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+    refusal
+}
+
 /// As the distribution specification has errors ("Error codes").
 fn refuse(status: StatusCode, code: &str, message: &str) -> WebAnswer {
     let text = serde_json::json!({ "errors": [{ "code": code, "message": message }] }).to_string();
@@ -195,14 +302,11 @@ fn refuse(status: StatusCode, code: &str, message: &str) -> WebAnswer {
     whole(status, headers, text)
 }
 
-/// A query without containerd's `ns`, which is for mirrors.
-fn without_registry(query: &str) -> Option<String> {
-    let rest: Vec<_> = query.split('&').filter(|pair| !pair.starts_with("ns=")).collect();
-    Some(rest.join("&")).filter(|rest| !rest.is_empty())
-}
-
-fn refuse_for(failure: &OpenFailure) -> WebAnswer {
+fn refuse_for(error: &OriginError) -> WebAnswer {
+    let failure = of_origin(error);
     let status = match failure.code {
+        // No login would help.
+        _ if matches!(error, OriginError::Address { .. }) => StatusCode::FORBIDDEN,
         FailureCode::Unauthorized => StatusCode::UNAUTHORIZED,
         FailureCode::NotFound => StatusCode::NOT_FOUND,
         _ => StatusCode::BAD_GATEWAY,
@@ -221,12 +325,17 @@ fn code_of(status: StatusCode) -> &'static str {
 }
 
 mod admission;
+mod manifests;
 mod paths;
+mod push;
 
-/// For `crate::fuzzing`: a path and a `Range`.
+/// For `crate::fuzzing`: a path, and a `Range` or `Link`.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn exercise(path: &str, range: &str) {
-    let _ = parse(path, None, "docker.io");
+    let _ = paths::parse(path, None, "docker.io");
+    if let Some(asked) = path.parse().ok().and_then(|uri| MirrorRequest::parse(&uri, None, "docker.io")) {
+        asked.link(range);
+    }
     for size in [0, 1, 100, u64::MAX] {
         assert!(
             web::part_of(range, size).is_none_or(|part| part.length > 0 && part.length <= size - part.offset)

@@ -1,12 +1,15 @@
 //! The doors for other programs: with those programs as clients and nginx as the origin (`site`), or with both scripted (`scripted`).
 
+mod clients;
 mod endpoint;
 mod get;
 mod hostile;
 mod hub;
 mod local;
+mod offline;
 mod passing;
 mod proxy;
+mod push;
 mod registry;
 mod s3;
 mod scripted;

@@ -19,12 +19,12 @@ async fn mirror(registry: &Scripted) -> Door {
     Door::open_with(sections, |config| config.origin.retry = impatient).await
 }
 
-fn digest(blob: &str) -> String {
+pub fn digest(blob: &str) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(blob)))
 }
 
 /// The status, and the code of the error.
-fn refusal(answer: &Message) -> String {
+pub fn refusal(answer: &Message) -> String {
     format!("{} {}", answer.status(), answer.json()["errors"][0]["code"].as_str().unwrap())
 }
 
@@ -86,6 +86,41 @@ async fn a_registry_is_named_in_any_encoding_and_does_not_hear_its_name() {
     ] {
         assert_eq!(door.ask(&format!("GET /v2/app/tags/list?{query}")).await.status(), 200, "{query}");
         assert_eq!(named.asked()[0].target(), format!("/v2/app/tags/list{onward}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_page_of_tags_and_referrers_is_of_the_registry_that_was_named() {
+    let registry = Scripted::start(|request| {
+        let next = format!("http://{}{}?last=a", request.header("host").unwrap(), request.path());
+        Message::new(&format!("200\nLink: <{next}>; rel=\"next\""), request.target())
+    });
+    let registry = registry.await;
+    let (door, at) =
+        (Door::open(json!({"mirror": {"defaultRegistry": "127.0.0.1:1"}})).await, registry.address);
+    for list in ["tags/list".to_owned(), format!("referrers/{}", digest("a"))] {
+        for first in [format!("/v2/{at}/app/{list}"), format!("/v2/app/{list}?ns={at}")] {
+            let page = door.ask(&format!("GET {first}")).await;
+            let next = page.header("link").unwrap().strip_suffix(">; rel=\"next\"").unwrap();
+            assert_eq!(
+                door.ask(&format!("GET {}", &next[1..])).await.text(),
+                format!("/v2/app/{list}?last=a")
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_other_machines_reach_leads_to_no_port_of_this_one() {
+    let registry = Scripted::start(|_| Message::new("200", "{}")).await;
+    let door = Door::open_with(json!({"mirror": {}}), |config| {
+        config.mirror.listen = Some(([0, 0, 0, 0], 0).into());
+        config.origin.registries.clear();
+    });
+    let door = door.await;
+    for path in ["manifests/1".to_owned(), "tags/list".to_owned(), format!("blobs/{}", digest("{}"))] {
+        let answer = door.ask(&format!("GET /v2/app/{path}?ns={}", registry.address)).await;
+        assert_eq!((&*refusal(&answer), &*registry.methods()), ("403 DENIED", ""));
     }
 }
 

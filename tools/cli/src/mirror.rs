@@ -179,9 +179,11 @@ impl Client {
             }
             Self::Podman => {
                 let of = |registry: &String| {
+                    // An image name has no colon there, and Podman refuses to pull by one that has.
+                    let in_path = registry.replace(':', ".port");
                     format!(
                         "\n[[registry]]\nprefix = \"{registry}\"\nlocation = \"{registry}\"\n\n[[registry.mirror]]\n\
-                         location = \"{}/{registry}\"\ninsecure = true\n",
+                         location = \"{}/{in_path}\"\ninsecure = true\n",
                         args.at
                     )
                 };

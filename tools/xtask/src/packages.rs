@@ -34,8 +34,12 @@ pub const RIG: &[&str] = &[
     "xfsprogs",
 ];
 
-/// An origin and clients for the tests of the proxy.
-pub const WEB: &[&str] = &["aria2", "curl", "nginx", "openssl", "python3-venv", "util-linux", "wget"];
+/// Origins and clients for the tests of the proxy and the mirror.
+pub const WEB: &[&str] =
+    &["aria2", "curl", "docker-registry", "nginx", "openssl", "python3-venv", "skopeo", "util-linux", "wget"];
+
+/// Clients that the tests run only as root.
+pub const AS_ROOT: &[&str] = &["podman"];
 
 /// Installs those that are missing, after naming them.
 ///

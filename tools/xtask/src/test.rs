@@ -154,7 +154,7 @@ fn prepare(scope: Scope) -> Result<()> {
             "the end-to-end tests make namespaces and mounts and need root; without root: cargo xtask test --unprivileged"
         );
     }
-    packages::ensure(packages::RIG)
+    packages::ensure(&[packages::RIG, packages::AS_ROOT].concat())
 }
 
 /// Programs that only tests need. Their downloads leave the processor to the build, and the build's last crates leave a core to them.

@@ -1,20 +1,28 @@
 //! The clients that registries have admitted, by repository.
+//!
+//! One rule holds for blobs and manifests: a client is let in here for some time after the registry has let in the same credentials, and
+//! not once it has refused them. That time is short while the registry can be asked, and longer while it is away.
 
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use d7y_origin::{Login, Origin};
 use d7y_types::Sha256Digest;
+use http::HeaderValue;
 use lru::LruCache;
 use parking_lot::Mutex;
 use rand::RngExt;
 use serde::Deserialize;
 
-/// For how long a client that the registry has let into a repository is let in here.
+use crate::config::OfflineConfig;
+
+/// For how long a client that the registry has let into a repository is given blobs without asking it again.
 const ADMITTED_FOR: Duration = Duration::from_secs(300);
 const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// No blob is longer: what a registry says is no reason to reckon with more.
 const MAX_BLOB_BYTES: u64 = 1 << 40;
+/// Docker Hub's and the clouds' are below 300 bytes.
+const MAX_CHALLENGE_BYTES: usize = 1024;
 
 /// A client's credentials and the repository that it asks for.
 pub struct Client {
@@ -29,13 +37,19 @@ pub struct Admissions {
     admitted: Mutex<LruCache<[u8; 32], Instant>>,
     /// Of blobs, as manifests of their repository say.
     sizes: Mutex<LruCache<(String, String, Sha256Digest), u64>>,
+    /// The way in that the registry last told a client without a login, by that client's key.
+    challenges: Mutex<LruCache<[u8; 32], HeaderValue>>,
     salt: [u8; 32],
 }
 
 impl Client {
     /// With his own login, or none.
     pub fn origin(&self, origin: &Origin) -> Origin {
-        origin.for_visitor(&self.registry, self.authorization.clone().map(Login::Authorization))
+        origin.for_visitor(&self.registry, self.authorization.as_deref().map(Login::shown))
+    }
+
+    fn without_login(&self) -> Self {
+        Self { registry: self.registry.clone(), repository: self.repository.clone(), authorization: None }
     }
 }
 
@@ -43,7 +57,12 @@ impl Admissions {
     pub fn new() -> Self {
         let (admitted, sizes) =
             (Mutex::new(LruCache::new(MAX_REMEMBERED)), Mutex::new(LruCache::new(MAX_REMEMBERED)));
-        Self { admitted, sizes, salt: rand::rng().random() }
+        Self {
+            admitted,
+            sizes,
+            challenges: Mutex::new(LruCache::new(MAX_REMEMBERED)),
+            salt: rand::rng().random(),
+        }
     }
 
     fn key(&self, client: &Client) -> [u8; 32] {
@@ -64,12 +83,45 @@ impl Admissions {
         origin.lend(&client.registry, &client.repository, header);
     }
 
+    /// The registry has answered the client 401 or 403.
+    pub fn refuse(&self, client: &Client, challenge: Option<&HeaderValue>) {
+        self.admitted.lock().pop(&self.key(client));
+        let challenge =
+            challenge.filter(|text| client.authorization.is_none() && text.len() <= MAX_CHALLENGE_BYTES);
+        // A copy: the header holds on to the buffer of its connection.
+        if let Some(Ok(challenge)) = challenge.map(|text| HeaderValue::from_bytes(text.as_bytes())) {
+            self.challenges.lock().put(self.key(client), challenge);
+        }
+    }
+
+    /// The `WWW-Authenticate` for a client without a login: containerd shows its own only when it is asked for it.
+    pub fn challenge(&self, client: &Client) -> Option<HeaderValue> {
+        self.challenges.lock().get(&self.key(client)).cloned()
+    }
+
+    fn is_admitted(&self, client: &Client, within: Duration) -> bool {
+        self.admitted.lock().get(&self.key(client)).is_some_and(|since| since.elapsed() < within)
+    }
+
+    /// True when the client may have what is kept of its repository, should the registry be away.
+    pub fn holds_offline(&self, client: &Client, offline: &OfflineConfig) -> bool {
+        self.is_admitted(&client.without_login(), offline.public_for.into())
+            || (client.authorization.is_some() && self.is_admitted(client, offline.private_for.into()))
+    }
+
     /// The length of a blob of which the registry need not be asked.
     pub fn size(&self, client: &Client, digest: Sha256Digest) -> Option<u64> {
-        let since = self.admitted.lock().get(&self.key(client)).copied()?;
-        let place = (client.registry.clone(), client.repository.clone(), digest);
-        let size = self.sizes.lock().get(&place).copied();
-        size.filter(|_| since.elapsed() < ADMITTED_FOR)
+        self.noted_size(client, digest).filter(|_| self.is_admitted(client, ADMITTED_FOR))
+    }
+
+    /// The same, whether or not the client may have it.
+    pub fn noted_size(&self, client: &Client, digest: Sha256Digest) -> Option<u64> {
+        self.sizes.lock().get(&(client.registry.clone(), client.repository.clone(), digest)).copied()
+    }
+
+    /// The repository has the blob no more.
+    pub fn forget_size(&self, client: &Client, digest: Sha256Digest) {
+        self.sizes.lock().pop(&(client.registry.clone(), client.repository.clone(), digest));
     }
 
     /// False where no blob has such a length.

@@ -1,0 +1,183 @@
+//! Pulls through the mirror while the registry is away, and its token service with it.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use d7y_origin::RegistryConfig;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::registry::digest;
+use super::scripted::{Door, Message, Scripted};
+use crate::mirror::LOGIN;
+
+const TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const OTHER_LOGIN: &str = "Authorization: Basic bm86Ym9keQ==";
+
+fn manifest() -> String {
+    json!({"config": {"digest": digest("config"), "size": 6}}).to_string()
+}
+
+/// A mirror before a registry with one image in each repository. `private` asks for a password, and `public` for anybody's token.
+struct Scene {
+    door: Door,
+    registry: Option<Scripted>,
+    /// The head of all answers, where there is one.
+    mood: Arc<Mutex<&'static str>>,
+}
+
+impl Scene {
+    async fn new(offline: Value) -> Self {
+        let mood = Arc::new(Mutex::new(""));
+        let now = mood.clone();
+        let registry = Scripted::start(move |request| match *now.lock() {
+            "" => answer(request),
+            head => Message::new(head, ""),
+        });
+        let registry = registry.await;
+        let mirror = json!({"defaultRegistry": registry.address, "offline": offline});
+        let door = Door::open_with(json!({"mirror": mirror}), |config| {
+            config.origin.retry.attempts = NonZeroU32::MIN
+        });
+        Self { door: door.await, registry: Some(registry), mood }
+    }
+
+    /// The outcomes of containerd's requests: the tag, the manifest by its digest, the blob.
+    async fn pull(&self, repository: &str, login: &str) -> String {
+        let mut outcomes = Vec::new();
+        for (method, path, body) in [
+            ("HEAD", "manifests/1".to_owned(), String::new()),
+            ("GET", format!("manifests/{}", digest(&manifest())), manifest()),
+            ("GET", format!("blobs/{}", digest("config")), "config".to_owned()),
+        ] {
+            let answer =
+                self.door.ask(&format!("{method} /v2/{repository}/{path}\nAccept: {TYPE}\n{login}")).await;
+            assert!(answer.status() != 200 || answer.text() == body, "{path}: {}", answer.text());
+            outcomes.push(answer.outcome());
+        }
+        outcomes.join(", ")
+    }
+}
+
+fn answer(request: &Message) -> Message {
+    let (path, login) = (request.path(), request.header("authorization"));
+    let realm = format!("http://{}/token", request.header("host").unwrap());
+    match path.split('/').nth(2) {
+        None => Message::new("200", json!({"token": "anybody"}).to_string()),
+        Some("public") if login.is_none() => {
+            Message::new(&format!("401\nWWW-Authenticate: Bearer realm=\"{realm}\""), "")
+        }
+        Some("private") if !login.is_some_and(|login| LOGIN.ends_with(login)) => {
+            Message::new("401\nWWW-Authenticate: Basic realm=\"r\"", "")
+        }
+        _ if path.contains("/blobs/") => request.file("", b"config"),
+        _ => {
+            let head = format!("200\nContent-Type: {TYPE}\nDocker-Content-Digest: {}", digest(&manifest()));
+            Message::new(&head, manifest())
+        }
+    }
+}
+
+const FRESH: &str = "200, 200, 200";
+const KEPT: &str = "200 offline, 200 offline, 200";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_public_image_is_given_to_anybody_and_marked() {
+    let mut scene = Scene::new(json!({})).await;
+    assert_eq!(scene.pull("public", "").await, FRESH);
+    for mood in ["500", "503", "no HTTP"] {
+        *scene.mood.lock() = mood;
+        assert_eq!(scene.pull("public", "").await, KEPT, "{mood}");
+    }
+    *scene.mood.lock() = "";
+    assert_eq!(scene.pull("public", "").await, FRESH);
+    scene.registry = None;
+    // The blob too has the registry asked first: this login has never been admitted.
+    assert_eq!(scene.pull("public", OTHER_LOGIN).await, KEPT);
+    assert_eq!(scene.door.peer.metric("d7y_peer_offline_answers_total").await, 9.0);
+    assert_eq!(scene.pull("other", "").await, "502, 502, 502");
+    let tag = scene.door.ask("GET /v2/public/manifests/1").await;
+    let headers = ["content-type", "docker-content-digest"].map(|name| tag.header(name).unwrap());
+    assert_eq!((tag.text(), headers), (manifest(), [TYPE, &digest(&manifest())]));
+    assert!(tag.header("warning").unwrap().starts_with("299 - ") && tag.header("age").is_some());
+    for request in ["manifests/2", "manifests/1\nAccept: a/b", "tags/list"] {
+        assert_eq!(scene.door.ask(&format!("GET /v2/public/{request}")).await.status(), 502, "{request}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_image_is_given_for_the_login_that_the_registry_admitted() {
+    let scene = Scene::new(json!({})).await;
+    assert_eq!(scene.pull("private", LOGIN).await, FRESH);
+    for stranger in ["", OTHER_LOGIN] {
+        assert_eq!(scene.pull("private", stranger).await, "401, 401, 401");
+    }
+    *scene.mood.lock() = "503";
+    assert_eq!(scene.pull("private", LOGIN).await, KEPT);
+    assert_eq!(scene.pull("private", OTHER_LOGIN).await, "503, 503, 503");
+    assert_eq!(scene.pull("private", "").await, "401, 401, 401");
+    let first = scene.door.ask("HEAD /v2/private/manifests/1").await;
+    assert_eq!(first.header("www-authenticate"), Some("Basic realm=\"r\""));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_admission_ends_after_its_time() {
+    // A blob needs no question for five minutes.
+    let (ended, never) = ("503, 503, 200", "0s");
+    for (offline, expected) in
+        [(json!({"publicFor": never}), [ended, KEPT]), (json!({"privateFor": never}), [KEPT, ended])]
+    {
+        let scene = Scene::new(offline).await;
+        assert_eq!([scene.pull("open", "").await, scene.pull("private", LOGIN).await], [FRESH; 2]);
+        *scene.mood.lock() = "503";
+        assert_eq!([scene.pull("open", "").await, scene.pull("private", LOGIN).await], expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_is_passed_on_and_holds_when_the_registry_has_gone() {
+    let scene = Scene::new(json!({})).await;
+    for (repository, login) in [("open", ""), ("private", LOGIN)] {
+        let nothing = "503, 503, 503";
+        for (status, then) in [("401", nothing), ("403", nothing), ("404", "503, 200 offline, 200")] {
+            *scene.mood.lock() = "";
+            assert_eq!(scene.pull(repository, login).await, FRESH);
+            *scene.mood.lock() = status;
+            let refused = scene.door.ask(&format!("GET /v2/{repository}/manifests/1\n{login}")).await;
+            assert_eq!(refused.outcome(), status);
+            *scene.mood.lock() = "503";
+            assert_eq!(scene.pull(repository, login).await, then, "{repository} after {status}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_registry_is_not_waited_for() {
+    let mut scene = Scene::new(json!({"after": "1s"})).await;
+    assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200");
+    let address = scene.registry.take().unwrap().address;
+    // The port is free once the task that listened there has been dropped.
+    let taking = tokio::time::timeout(crate::SOON, async {
+        loop {
+            match std::net::TcpListener::bind(address) {
+                Ok(listener) => break listener,
+                Err(_) => tokio::task::yield_now().await,
+            }
+        }
+    });
+    let _silent = taking.await.unwrap();
+    assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200 offline");
+}
+
+/// Or the last answer would be given for a tag that the registry has moved.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_is_not_away_because_a_mirror_before_it_fails() {
+    let (before, registry) =
+        (Scripted::start(|_| Message::new("503", "")).await, Scripted::start(answer).await);
+    let mirrors = vec![before.address.to_string()];
+    let entry = RegistryConfig { mirrors, ..RegistryConfig::new(registry.address.to_string()) };
+    let sections = json!({"mirror": {"defaultRegistry": registry.address}});
+    let door = Door::open_with(sections, |config| config.origin.registries.push(entry)).await;
+    assert_eq!(door.ask("GET /v2/open/manifests/1").await.outcome(), "200");
+    assert_eq!([before.methods(), registry.methods()], ["GET", "GET"]);
+}
