@@ -106,6 +106,7 @@ pub async fn start(config: Config, tasks: &Tasks) -> anyhow::Result<Running> {
 
 /// [`start`] by another clock.
 pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Result<Running> {
+    d7y_chassis::raise_descriptor_limit();
     obstacle::writable_directory(&config.directory, DIRECTORY)?;
     // First of all, as its ports are this manager's too: "runs already" says more than "port taken".
     let lock = obstacle::lock(&config.directory, DIRECTORY)?;
@@ -119,6 +120,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     let identity =
         Identity::open(&config.cluster, DAEMON.name.as_str(), &[Component::Manager], config.grpc.listen.ip())
             .map_err(Obstacle::configured)?;
+    identity.register(&mut registry);
     let web = secrets::web(&config, &identity)?;
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {

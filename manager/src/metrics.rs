@@ -1,5 +1,6 @@
 use d7y_chassis::metrics::{Described, Labels, Registry, registry};
 use d7y_chassis::spans::SpanCounts;
+use d7y_identity::Identity;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -102,5 +103,6 @@ pub fn described() -> Vec<Described> {
     let mut registry = registry(DAEMON.name, DAEMON.version);
     Metrics::register(&mut registry);
     SpanCounts::register(&mut registry);
+    Identity::unencrypted("").register(&mut registry);
     registry.described().to_vec()
 }

@@ -17,7 +17,6 @@ use d7y_manager_client::Discovered;
 use d7y_origin::Origin;
 use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions};
 use d7y_transfer::ServerLimits;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
@@ -105,16 +104,15 @@ impl Running {
 
 /// Binds every socket, then spawns the peer's tasks.
 pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
-    raise_descriptor_limit();
+    d7y_chassis::raise_descriptor_limit();
     let Sockets { transfer, local, observability, doors } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
     let identity = identity(&config)?;
     let peer_id = identity.name().clone();
-    let (registry, peer_metrics, spans) = observed(&config, &peer_id, &tasks)?;
+    let (registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
     let (health, store) = (Health::new(), open_store(&config).await?);
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
-    peer_metrics.plaintext.set(identity.is_open().into());
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
     supervise(&tasks, "cluster secret", identity.clone().watch());
     let (cluster, control) = Control::set_up(&config, &identity, address, &peer_metrics);
@@ -203,23 +201,15 @@ fn uploads(peer_id: &Arc<str>, engine: &Arc<Engine>, spans: &Spans) -> Uploads {
 /// The peer's observability: the metrics registry, its own metrics, and the exporter of spans.
 fn observed(
     config: &Config,
-    peer_id: &str,
+    identity: &Identity,
     tasks: &Tasks,
 ) -> anyhow::Result<(metrics::Registry, Arc<Metrics>, Spans)> {
     let mut registry = metrics::registry(DAEMON.name, DAEMON.version);
     let peer_metrics = Arc::new(Metrics::register(&mut registry));
     let counts = SpanCounts::register(&mut registry);
-    let spans = Spans::start(&config.tracing, &DAEMON, peer_id, counts, tasks)?;
+    identity.register(&mut registry);
+    let spans = Spans::start(&config.tracing, &DAEMON, identity.name(), counts, tasks)?;
     Ok((registry, peer_metrics, spans))
-}
-
-/// Four descriptors for each layer in the store: the usual soft limit of 1,024 ends at some 250 layers.
-fn raise_descriptor_limit() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files stays low: only some hundred layers can be kept");
-    }
 }
 
 struct Sockets {

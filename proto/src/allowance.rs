@@ -1,10 +1,9 @@
-//! The memory that the gRPC messages of one address may take.
+//! The memory that the gRPC messages of one host may take.
 //!
 //! A message is kept until it is whole, and a stream keeps the buffer of its longest one until it ends, in both directions. So
-//! each call counts with its longest message, from the moment at which that says its length.
+//! each call counts with its longest message, from the moment at which that says its length, until the last byte of its answer has left.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -21,9 +20,9 @@ use tonic::server::NamedService;
 
 /// The window of HTTP/2 for one stream: so much waits beside the allowance while a request is not read yet.
 pub const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-/// Of one address: twice the longest message that any port takes.
-const ADDRESS_BYTES: usize = 64 << 20;
-/// What a call counts at least, for its buffers and its task: 2,048 calls of one address.
+/// Of one address, and of one name: twice the longest message that any port takes.
+const HOST_BYTES: usize = 64 << 20;
+/// What a call counts at least, for its buffers and its task: 2,048 calls of one host.
 const CALL_BYTES: usize = 32 << 10;
 /// A flag and a length of four bytes (gRPC over HTTP/2, "Length-Prefixed-Message").
 const PREFIX_BYTES: usize = 5;
@@ -51,7 +50,7 @@ pub struct Counted<S> {
 
 impl Default for Allowance {
     fn default() -> Self {
-        Self(Quotas::new(ADDRESS_BYTES))
+        Self(Quotas::new(HOST_BYTES))
     }
 }
 
@@ -80,26 +79,42 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let caller = request.extensions().get::<Caller>();
-        let remote = caller.and_then(|caller| caller.address);
-        let address = remote.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |remote| remote.ip());
-        let Some(quota) = self.quotas.take(address, CALL_BYTES) else {
+        let party = caller.unwrap_or(&Caller::unknown(None)).party();
+        let Some(quota) = self.quotas.take(&party, CALL_BYTES) else {
             return Box::pin(async { Ok(used_up().into_http()) });
         };
-        let (quota, long) = (Arc::new(Mutex::new(quota)), self.long);
-        let lacks = match long {
-            Long::RequestsOf(needed) if !caller.is_some_and(|caller| caller.may_act_as(needed)) => {
-                Some(needed)
+        let quota = Arc::new(Mutex::new(quota));
+        let (of_request, of_answer) = match self.long {
+            Long::Sessions => (Rule::Counts, Rule::Counts),
+            Long::RequestsOf(needed) if caller.is_some_and(|caller| caller.may_act_as(needed)) => {
+                (Rule::Counts, Rule::Free)
             }
-            _ => None,
+            Long::RequestsOf(needed) => (Rule::ShortUnless(needed), Rule::Counts),
         };
-        let answer = self.inner.call(request.map(|body| Messages::counted(body, quota.clone(), lacks)));
-        Box::pin(async move {
-            let answer = answer.await?;
-            Ok(match long {
-                Long::Sessions => answer.map(|body| Messages::counted(body, quota, None)),
-                Long::RequestsOf(_) => answer,
-            })
-        })
+        let answer = self.inner.call(request.map(|body| Messages::counted(body, quota.clone(), of_request)));
+        Box::pin(async move { Ok(answer.await?.map(|body| Messages::counted(body, quota, of_answer))) })
+    }
+}
+
+/// The meaning of a message's length.
+#[derive(Clone, Copy)]
+enum Rule {
+    Counts,
+    /// Its sender would have to be this for a long one, and is not.
+    ShortUnless(Component),
+    /// An answer to who is trusted with long ones.
+    Free,
+}
+
+/// Bytes of a call. HTTP/2 keeps those that a client does not take for longer than their body.
+struct Held {
+    data: Bytes,
+    _quota: Arc<Mutex<Quota>>,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
     }
 }
 
@@ -107,23 +122,23 @@ where
 struct Messages {
     body: Body,
     quota: Arc<Mutex<Quota>>,
-    /// What its sender would have to be for a long message, and is not.
-    lacks: Option<Component>,
+    rule: Rule,
     lengths: Lengths,
 }
 
 impl Messages {
-    fn counted(body: Body, quota: Arc<Mutex<Quota>>, lacks: Option<Component>) -> Body {
-        Body::new(Self { body, quota, lacks, lengths: Lengths::default() })
+    fn counted(body: Body, quota: Arc<Mutex<Quota>>, rule: Rule) -> Body {
+        Body::new(Self { body, quota, rule, lengths: Lengths::default() })
     }
 
     fn admit(&mut self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Status> {
         let longest = frame.data_ref().map_or(0, |data| self.lengths.longest_in(data));
-        match self.lacks {
-            Some(component) if longest > CALL_BYTES => Err(component.denied()),
-            _ if self.quota.lock().grow_to(longest) => Ok(frame),
-            _ => Err(used_up()),
+        match self.rule {
+            Rule::ShortUnless(component) if longest > CALL_BYTES => return Err(component.denied()),
+            Rule::Counts if !self.quota.lock().grow_to(longest) => return Err(used_up()),
+            _ => {}
         }
+        Ok(frame.map_data(|data| Bytes::from_owner(Held { data, _quota: self.quota.clone() })))
     }
 }
 
@@ -177,7 +192,7 @@ impl Lengths {
 }
 
 fn used_up() -> Status {
-    Status::resource_exhausted("the calls of this address hold too much memory; end some first")
+    Status::resource_exhausted("the calls of this host hold too much memory; end some first")
 }
 
 #[cfg(test)]
@@ -231,14 +246,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_question_counts_until_the_last_byte_of_its_answer_is_taken() {
+        let mut service =
+            Allowance(Quotas::new(CALL_BYTES)).count(Answers(0), Long::RequestsOf(Component::Manager));
+        let mut ask = async || {
+            let answer = service.call(Request::new(Body::empty())).await.unwrap();
+            Status::from_header_map(answer.headers()).is_none().then(|| answer.into_body())
+        };
+        let mut unread = ask().await.unwrap();
+        assert!(ask().await.is_none());
+        let unsent = unread.frame().await.unwrap().unwrap();
+        drop(unread);
+        assert!(ask().await.is_none());
+        drop(unsent);
+        assert!(ask().await.is_some());
+    }
+
+    #[tokio::test]
     async fn sessions_count_with_their_longest_answer_until_they_end() {
         let allowance = Allowance::default();
-        let long = session(&allowance, 1, ADDRESS_BYTES - CALL_BYTES).await.unwrap();
+        let long = session(&allowance, 1, HOST_BYTES - CALL_BYTES).await.unwrap();
         assert_eq!(session(&allowance, 1, CALL_BYTES + 1).await.err(), Some(Code::ResourceExhausted));
         let _short = session(&allowance, 1, 0).await.unwrap();
         assert_eq!(session(&allowance, 1, 0).await.err(), Some(Code::ResourceExhausted));
-        assert!(session(&allowance, 2, ADDRESS_BYTES).await.is_ok(), "another address has its own");
+        assert!(session(&allowance, 2, HOST_BYTES).await.is_ok(), "another address has its own");
         drop(long);
-        assert!(session(&allowance, 1, ADDRESS_BYTES - CALL_BYTES).await.is_ok());
+        assert!(session(&allowance, 1, HOST_BYTES - CALL_BYTES).await.is_ok());
     }
 }

@@ -4,16 +4,11 @@
 //! all of it but the last byte, on as many streams as it likes, and leave it at that. Streams are let through at once:
 //! what they say is the business of whoever reads them.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use d7y_identity::Caller;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use d7y_identity::{Caller, Quotas};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -24,9 +19,9 @@ use tonic::server::NamedService;
 #[derive(Debug, Clone, Copy)]
 pub struct GateLimits {
     pub at_once: usize,
-    /// Of one address, so that it keeps no other out.
+    /// Of one address, and of one name, so that it keeps no other out.
     pub at_once_per_address: usize,
-    /// Waiting or read, of one address; further ones are refused.
+    /// Waiting or read, of the same; further ones are refused.
     pub known_per_address: usize,
     pub time: Duration,
 }
@@ -35,26 +30,15 @@ pub struct GateLimits {
 #[derive(Debug, Clone)]
 pub struct Gated<S> {
     inner: S,
-    gate: Arc<Gate>,
-}
-
-#[derive(Debug)]
-struct Gate {
-    limits: GateLimits,
-    all: Semaphore,
-    by_address: Mutex<HashMap<IpAddr, Visitor>>,
-}
-
-#[derive(Debug)]
-struct Visitor {
-    turns: Arc<Semaphore>,
-    known: usize,
+    known: Quotas,
+    turns: Quotas,
+    time: Duration,
 }
 
 impl<S> Gated<S> {
     pub fn new(inner: S, limits: GateLimits) -> Self {
-        let gate = Gate { limits, all: Semaphore::new(limits.at_once), by_address: Mutex::default() };
-        Self { inner, gate: Arc::new(gate) }
+        let turns = Quotas::new(limits.at_once_per_address).of_all(limits.at_once);
+        Self { inner, known: Quotas::new(limits.known_per_address), turns, time: limits.time }
     }
 }
 
@@ -78,56 +62,21 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
-        let gate = self.gate.clone();
+        let party = request.extensions().get::<Caller>().unwrap_or(&Caller::unknown(None)).party();
+        let (known, turns, time) = (self.known.take(&party, 1), self.turns.share(&party), self.time);
         Box::pin(async move {
-            let remote = request.extensions().get::<Caller>().and_then(|caller| caller.address);
-            let address =
-                remote.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |remote| remote.ip().to_canonical());
-            let Some(visit) = Visit::new(&gate, address) else {
-                let problem = "too many requests of this address are unfinished; end some first";
+            let Some(_known) = known else {
+                let problem = "too many requests of this host are unfinished; end some first";
                 return Ok(Status::resource_exhausted(problem).into_http());
             };
-            let answered = tokio::time::timeout(gate.limits.time, async {
-                let _own = visit.turns.acquire().await;
-                let _turn = gate.all.acquire().await;
+            let answered = tokio::time::timeout(time, async {
+                let _turn = turns.wait_for(1).await;
                 inner.call(request).await
             });
             answered.await.unwrap_or_else(|_| {
                 Ok(Status::deadline_exceeded("the request did not come whole in time").into_http())
             })
         })
-    }
-}
-
-/// A request that is waiting or read.
-struct Visit<'a> {
-    gate: &'a Gate,
-    address: IpAddr,
-    turns: Arc<Semaphore>,
-}
-
-impl<'a> Visit<'a> {
-    fn new(gate: &'a Gate, address: IpAddr) -> Option<Self> {
-        let mut visitors = gate.by_address.lock();
-        let turns = || Arc::new(Semaphore::new(gate.limits.at_once_per_address));
-        let visitor = visitors.entry(address).or_insert_with(|| Visitor { turns: turns(), known: 0 });
-        if visitor.known >= gate.limits.known_per_address {
-            return None;
-        }
-        visitor.known += 1;
-        Some(Self { gate, address, turns: visitor.turns.clone() })
-    }
-}
-
-impl Drop for Visit<'_> {
-    fn drop(&mut self) {
-        let mut visitors = self.gate.by_address.lock();
-        if let Some(visitor) = visitors.get_mut(&self.address) {
-            visitor.known -= 1;
-            if visitor.known == 0 {
-                visitors.remove(&self.address);
-            }
-        }
     }
 }
 
@@ -206,6 +155,5 @@ mod tests {
         }
         assert!(began.elapsed() <= LIMITS.time);
         assert_eq!(ask(&gated, 1, true).await, Code::Ok, "and so has this one again");
-        assert!(gated.gate.by_address.lock().is_empty());
     }
 }

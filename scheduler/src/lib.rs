@@ -88,18 +88,20 @@ async fn run_with(
     tasks: &Tasks,
     reloads: Option<Reloads<Config>>,
 ) -> anyhow::Result<Addresses> {
+    d7y_chassis::raise_descriptor_limit();
     let (server, server_address) = open(config.server.listen, "server.listen").await?;
     let (metrics_listener, metrics_address) = open(config.metrics.listen, "metrics.listen").await?;
     let mut registry = d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version);
     let metrics = metrics::Metrics::register(&mut registry);
     let counts = SpanCounts::register(&mut registry);
+    let identity = manager::identity(&config)?;
+    identity.register(&mut registry);
     let spans = Spans::start(&config.tracing, &DAEMON, &server_address.to_string(), counts, tasks)?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], Arc::new(registry), Health::new());
 
     let hub = Arc::new(Hub::new(config.settle.get(), metrics));
     let sessions = Sessions::new(hub.clone(), tasks.clone(), config.heartbeat.interval.get());
     let service = SchedulerServer::new(sessions).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let identity = manager::identity(&config)?;
     let incoming = d7y_identity::incoming(server, identity.clone());
     let closing = tasks.shutdown().closing();
     let (allowance, of_manager) = (Allowance::default(), Long::RequestsOf(Component::Manager));

@@ -2,6 +2,7 @@ use std::sync::atomic::Ordering;
 
 use d7y_chassis::metrics::{Described, Labels, Registry, registry};
 use d7y_chassis::spans::SpanCounts;
+use d7y_identity::Identity;
 use d7y_scheduler_core::Stats;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -112,5 +113,6 @@ pub fn described() -> Vec<Described> {
     let mut registry = registry(DAEMON.name, DAEMON.version);
     Metrics::register(&mut registry);
     SpanCounts::register(&mut registry);
+    Identity::unencrypted("").register(&mut registry);
     registry.described().to_vec()
 }

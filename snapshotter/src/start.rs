@@ -18,7 +18,6 @@ use d7y_fuse::{Session, inherited};
 use d7y_peer_client::{LinkState, LocalClient};
 use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
 use d7y_types::Ids;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
 use tokio_stream::wrappers::UnixListenerStream;
@@ -61,7 +60,7 @@ const SESSION_STOP: Duration = Duration::from_secs(2);
 
 /// Takes over what an earlier snapshotter left, binds every socket, then spawns the snapshotter's tasks.
 pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
-    raise_descriptor_limit();
+    d7y_chassis::raise_descriptor_limit();
     let listener = listen::bind_unix(&config.socket, "socket")?;
     let images = match &config.containerd.socket {
         Some(containerd) => {
@@ -128,15 +127,6 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied));
     }
     Ok(())
-}
-
-/// Two descriptors for each layer in use: the usual soft limit of 1,024 ends at some 500 layers.
-fn raise_descriptor_limit() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files stays low: only some hundred layers can be used at once");
-    }
 }
 
 /// Where it is told what the snapshotter does, and what makes it the only one.

@@ -2,14 +2,19 @@
 
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::task::Poll;
 
+use d7y_bench::rig::hostile;
 use d7y_identity::{ClusterConfig, Component, Identity, channel};
+use d7y_origin::testing::FakeRegistry;
+use d7y_peer_client::LocalClient;
 use d7y_proto::manager::DiscoverRequest;
 use d7y_proto::manager::manager_client::ManagerClient;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{Announce, PeerMessage, Role, peer_message};
+use d7y_transfer::{Open, OpenStream, Opened};
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt, stream};
 use http_body::Frame;
@@ -28,19 +33,26 @@ use tonic::{Code, Status};
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER};
 use crate::obstacles::free_address;
 use crate::running::{PATIENCE, Running};
+use crate::sick::layer::TestLayer;
 
-const SECRET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/swarm/cluster.secret");
+pub const SECRET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/swarm/cluster.secret");
 const CONNECTIONS: usize = 5000;
 /// Fewer than a listener's backlog.
 const CONNECTIONS_AT_ONCE: usize = 100;
 /// The longest that the scheduler takes.
-const MESSAGE_BYTES: usize = 4 << 20;
+pub const MESSAGE_BYTES: usize = 4 << 20;
+/// For a peer that reads layers at a registry of the test for anybody.
+pub const SEED: [&str; 3] = [
+    "role=seed",
+    r#"indexTrust.signingKey="1111111111111111111111111111111111111111111111111111111111111111""#,
+    r#"origin.registries=[{host: "127.0.0.1"}]"#,
+];
 
 /// A gRPC port: the daemon, its field in the log, what it is, and the call that every member may make.
 type Grpc = (&'static Daemon, &'static str, Component, &'static str);
-const OF_SCHEDULER: Grpc =
+pub const OF_SCHEDULER: Grpc =
     (&SCHEDULER, "server=", Component::Scheduler, "/d7y.scheduler.v1.Scheduler/Session");
-const OF_MANAGER: Grpc = (&MANAGER, "grpc=", Component::Manager, "/d7y.manager.v1.Manager/KeepAlive");
+pub const OF_MANAGER: Grpc = (&MANAGER, "grpc=", Component::Manager, "/d7y.manager.v1.Manager/KeepAlive");
 
 #[derive(Debug, Clone, Copy)]
 enum Speaks {
@@ -49,27 +61,35 @@ enum Speaks {
     Http,
 }
 
-struct Victim {
-    running: Running,
+pub struct Victim {
+    pub running: Running,
     metrics: SocketAddr,
     idle_kib: u64,
-    _place: TempDir,
+    place: TempDir,
 }
 
 impl Victim {
     /// It also speaks unencrypted, so that a flood needs no handshakes.
     fn start(daemon: &Daemon) -> Self {
+        Self::with(daemon, &["cluster.plaintext=true"])
+    }
+
+    /// It starts with the usual soft limit of open files.
+    pub fn with(daemon: &Daemon, settings: &[&str]) -> Self {
         let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
         let (place, metrics, (key, value)) =
             (tempfile::tempdir().unwrap(), free_address(), daemon.listens.last().unwrap());
         let (listen, secret) =
             (format!("{key}={}", value.replace("ADDRESS", &metrics)), format!("cluster.secretFile={SECRET}"));
-        let running =
-            Running::start(daemon.command(place.path(), &[&listen, &secret, "cluster.plaintext=true"]));
+        let own = daemon.command(place.path(), &[&[&*listen, &secret], settings].concat());
+        let mut limited = Command::new("prlimit");
+        limited.arg("--nofile=1024:").arg(own.get_program()).args(own.get_args());
+        limited.env_clear().stdout(Stdio::null()).stderr(Stdio::piped());
+        let running = Running::start(limited);
         // The peak so far is forgotten (proc_pid_clear_refs(5)): the manager has hashed a password.
         std::fs::write(format!("/proc/{}/clear_refs", running.id()), "5").unwrap();
-        Self { idle_kib: peak_kib(&running), running, metrics: metrics.parse().unwrap(), _place: place }
+        Self { idle_kib: peak_kib(&running), running, metrics: metrics.parse().unwrap(), place }
     }
 
     fn assert_grew_less(&self, most_mib: u64, by: &str) {
@@ -106,6 +126,52 @@ async fn connections_that_never_finish_their_preface_are_few_and_end() {
     for mut stream in last.into_iter().map(|stream| TcpStream::from_std(stream).unwrap()) {
         let _ =
             tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.expect("it is closed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn five_thousand_requests_that_never_end_keep_nobody_from_a_peer() {
+    let victim = Victim::start(&PEER);
+    flood(victim.running.address("transfer="), &hostile::unfinished("slow"), Speaks::Pieces, 1024).await;
+    victim.assert_grew_less(96, "slow senders");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thousand_readers_of_one_address_that_take_nothing_cost_bounded_memory() {
+    let (registry, victim) = (
+        FakeRegistry::start().await,
+        Victim::with(&PEER, &[&SEED[..], &["cluster.plaintext=true"]].concat()),
+    );
+    let (layer, port) = (TestLayer::noise(8, 64 << 10).push(&registry), victim.running.address("transfer="));
+    let opened =
+        LocalClient::new(victim.place.path().join("socket/peer.sock")).open_layer(&layer, PATIENCE).await;
+    let says = hostile::greedy("slow", &std::fs::read(opened.unwrap().index_path).unwrap()).unwrap();
+    let (honest, open, mut held) = (from_another_address(port).await, Open::new(layer), Vec::new());
+    for _ in 0..10 {
+        for _ in 0..CONNECTIONS_AT_ONCE {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.set_recv_buffer_size(4096).unwrap();
+            let mut stream = socket.connect(port).await.unwrap();
+            stream.write_all(&says).await.unwrap();
+            held.push(stream);
+        }
+        let mut opening = OpenStream::connect(honest, &NODE, &open, PATIENCE).await.unwrap();
+        while !matches!(opening.next(PATIENCE).await.unwrap(), Opened::Index(_)) {}
+    }
+    // The first one is sent frames, not refusals: those of all its chunks would be 64 KiB.
+    tokio::time::timeout(PATIENCE, held[0].read_exact(&mut vec![0; 128 << 10])).await.unwrap().unwrap();
+    victim.assert_grew_less(192, "slow readers");
+}
+
+#[test]
+fn every_daemon_says_in_its_metrics_whether_it_speaks_plaintext() {
+    for daemon in [&PEER, &SCHEDULER, &MANAGER] {
+        for (setting, expected) in [("cluster.plaintext=true", 1), ("cluster.plaintext=false", 0)] {
+            let victim = Victim::with(daemon, &[setting]);
+            let said = d7y_bench::rig::http::get(victim.metrics, "/metrics").unwrap();
+            let sample = format!("\n{}_plaintext {expected}\n", daemon.program.replace('-', "_"));
+            assert!(said.contains(&sample), "{sample:?} is not in {said}");
+        }
     }
 }
 
@@ -211,13 +277,13 @@ fn frame(kind_and_flags: [u8; 2], stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Its prefix, and then parts of 64 KiB.
-fn message(bytes: usize, pattern: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
+pub fn message(bytes: usize, pattern: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
     let prefix = [&[0][..], &u32::try_from(bytes).unwrap().to_be_bytes()].concat();
     let part = Bytes::from(pattern.repeat((1 << 16) / pattern.len()));
     std::iter::once(prefix.into()).chain(std::iter::repeat_n(part, bytes >> 16))
 }
 
-async fn call(
+pub async fn call(
     mut channel: Channel,
     path: &str,
     body: impl Stream<Item = Bytes> + Send + 'static,
@@ -239,7 +305,7 @@ static NODE: LazyLock<Identity> = LazyLock::new(|| {
     Identity::open(&config, "node", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap()
 });
 
-async fn connect(port: SocketAddr, me: &Identity, to: Component) -> Channel {
+pub async fn connect(port: SocketAddr, me: &Identity, to: Component) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{port}")).unwrap().timeout(PATIENCE);
     channel(&endpoint, me, to).await.unwrap()
 }
@@ -274,12 +340,17 @@ async fn is_served(port: SocketAddr, speaks: Speaks) {
 
 /// An address whose connections reach the port from 127.0.0.2.
 async fn from_another_address(port: SocketAddr) -> SocketAddr {
+    from_address(2, port).await
+}
+
+/// The same from 127.0.0.`last`.
+pub async fn from_address(last: u8, port: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
             let socket = TcpSocket::new_v4().unwrap();
-            socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+            socket.bind(([127, 0, 0, last], 0).into()).unwrap();
             let mut far = socket.connect(port).await.unwrap();
             near.set_nodelay(true).and(far.set_nodelay(true)).unwrap();
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });

@@ -13,6 +13,7 @@ mod names;
 mod obstacles;
 mod running;
 mod secrets;
+mod shares;
 mod sick;
 mod signals;
 mod unreachable;

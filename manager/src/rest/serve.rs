@@ -1,6 +1,5 @@
 //! The REST server's connections: how many, how long, and for how long they may say nothing.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::response::{IntoResponse, Response};
+use d7y_chassis::quotas::Quotas;
 use d7y_chassis::{OnEnd, Tasks};
 use d7y_identity::{Stream, Web};
 use http::{Request, StatusCode};
@@ -17,9 +17,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tower::ServiceExt;
 
 use super::error::ApiError;
@@ -73,14 +72,7 @@ impl Door {
 /// Accepts until the daemon closes; connections end with the request that they are at.
 pub(crate) async fn serve(listener: TcpListener, router: Router, door: Door, limits: Limits, tasks: Tasks) {
     let closing = tasks.shutdown().closing();
-    let server = Arc::new(Server {
-        router,
-        door,
-        limits,
-        tasks: tasks.clone(),
-        slots: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-        by_address: Mutex::default(),
-    });
+    let server = Arc::new(Server { router, door, limits, tasks: tasks.clone() });
     closing.run_until_cancelled(server.accept(&listener)).await;
 }
 
@@ -89,40 +81,23 @@ struct Server {
     door: Door,
     limits: Limits,
     tasks: Tasks,
-    slots: Arc<Semaphore>,
-    by_address: Mutex<HashMap<IpAddr, usize>>,
-}
-
-/// A place among the connections.
-struct Place {
-    server: Arc<Server>,
-    address: IpAddr,
-    _slot: OwnedSemaphorePermit,
 }
 
 impl Server {
     async fn accept(self: &Arc<Self>, listener: &TcpListener) {
-        while let Ok(slot) = self.slots.clone().acquire_owned().await {
+        let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let places = Quotas::new(MAX_CONNECTIONS_PER_ADDRESS).of_all(MAX_CONNECTIONS);
+        while let Ok(slot) = slots.clone().acquire_owned().await {
             let (stream, remote) = d7y_chassis::listen::accept(listener).await;
-            let Some(place) = self.place(remote.ip().to_canonical(), slot) else { continue };
+            let Some(place) = places.take(&remote.ip().into(), 1) else { continue };
             let server = self.clone();
             let guard = self.tasks.shutdown().drain_guard();
             self.tasks.spawn("rest connection", OnEnd::Expected, async move {
                 server.connection(stream, remote).await;
-                drop((place, guard));
+                drop((place, slot, guard));
                 Ok::<_, Infallible>(())
             });
         }
-    }
-
-    fn place(self: &Arc<Self>, address: IpAddr, slot: OwnedSemaphorePermit) -> Option<Place> {
-        let mut by_address = self.by_address.lock();
-        let open = by_address.entry(address).or_default();
-        if *open >= MAX_CONNECTIONS_PER_ADDRESS {
-            return None;
-        }
-        *open += 1;
-        Some(Place { server: self.clone(), address, _slot: slot })
     }
 
     async fn connection(&self, socket: TcpStream, remote: SocketAddr) {
@@ -182,18 +157,6 @@ fn speak_https() -> Response {
     let problem = "speak HTTPS here (https://...): what you sent could be read on its way. Behind a proxy that speaks TLS set rest.plaintext: \
                    true";
     ApiError::new(StatusCode::BAD_REQUEST, problem).into_response()
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut by_address = self.server.by_address.lock();
-        if let Some(open) = by_address.get_mut(&self.address) {
-            *open -= 1;
-            if *open == 0 {
-                by_address.remove(&self.address);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use d7y_chassis::metrics::{Described, Labels, Registry, registry};
 use d7y_chassis::spans::SpanCounts;
+use d7y_identity::Identity;
 use d7y_origin::{HostStats, OriginStats};
 use d7y_store::Usage;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
@@ -123,7 +124,6 @@ pub struct Metrics {
     pub store_limit_bytes: Gauge<u64, AtomicU64>,
     pub connected_parents: Gauge,
     pub scheduler_connected: Gauge,
-    pub plaintext: Gauge,
     pub parked_descriptors: Gauge,
     pub store_bytes: Gauge<u64, AtomicU64>,
     /// The same by layer, for `d7y status`.
@@ -190,11 +190,6 @@ impl Metrics {
             "scheduler_connected",
             "1 while the scheduler session is up",
             m.scheduler_connected.clone(),
-        );
-        registry.register(
-            "plaintext",
-            "1 when it has started to speak unencrypted with anybody",
-            m.plaintext.clone(),
         );
         registry.register(
             "parked_descriptors",
@@ -322,5 +317,6 @@ pub fn described() -> Vec<Described> {
     let mut registry = registry(DAEMON.name, DAEMON.version);
     Metrics::register(&mut registry);
     SpanCounts::register(&mut registry);
+    Identity::unencrypted("").register(&mut registry);
     registry.described().to_vec()
 }

@@ -36,7 +36,6 @@ mod recheck;
 mod reporter;
 mod reread;
 pub mod seeds;
-mod shares;
 mod shown;
 mod slots;
 mod small;

@@ -4,14 +4,14 @@
 //! All of them watch its progress; peers are also given the chunks that are staged meanwhile (cut-through). A failed
 //! opening is remembered for a moment, so that a crowd of askers costs the origin one refusal and not one each.
 //!
-//! An opening that another peer has begun counts against that peer's address until it ends, also while nobody follows it any more.
+//! An opening that another peer has begun counts against that peer's address and certified name until it ends, also while nobody follows it any more.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use d7y_chassis::quotas::{Party, Quota, Quotas};
 use d7y_peer_core::{Signs, Word, policy};
 use d7y_types::FailureCode;
 use d7y_types::{Content, Sha256Digest};
@@ -22,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 use crate::engine::failure::OpenFailure;
 pub use crate::engine::progress::{Outcome, Progress, Provenance, Supply, Taken, WORKING_EVERY};
 pub use crate::engine::reporter::Reporter;
-use crate::engine::shares::{Share, Shares};
 use crate::engine::shown;
 
 /// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
@@ -50,8 +49,8 @@ struct Registered {
     wanted_here: Arc<AtomicBool>,
     /// Until when its failure stands.
     failed_until: Option<Instant>,
-    /// Of the address that asked for it first, while it runs.
-    share: Option<Share>,
+    /// Of the host that asked for it first, while it runs.
+    share: Option<Quota>,
 }
 
 impl Registered {
@@ -80,12 +79,13 @@ fn source(content: &Content) -> (&str, &str) {
 
 pub struct Openings {
     table: Mutex<Table>,
-    shares: Shares,
+    shares: Quotas,
 }
 
 impl Default for Openings {
     fn default() -> Self {
-        Self { table: Mutex::default(), shares: Shares::new(MAX_OPENINGS) }
+        let each = MAX_OPENINGS / (policy::FREE_FOR_EACH_HELD + 1);
+        Self { table: Mutex::default(), shares: Quotas::new(each).of_all(MAX_OPENINGS) }
     }
 }
 
@@ -174,13 +174,13 @@ impl Openings {
         Ok(Join::Lead(progress, reporter))
     }
 
-    /// The right to begin one more opening; nothing when the address has begun its share.
-    pub fn share_of(&self, address: IpAddr) -> Option<Share> {
-        self.shares.take(address)
+    /// The right to begin one more opening; nothing when the host has begun its share.
+    pub fn share_of(&self, party: &Party) -> Option<Quota> {
+        self.shares.take(party, 1)
     }
 
     /// Keeps the share until the opening ends. It is free again at once where none runs, or another peer has paid for it.
-    pub fn charge(&self, task: Sha256Digest, share: Share) {
+    pub fn charge(&self, task: Sha256Digest, share: Quota) {
         let mut openings = self.table.lock();
         if let Some(opening) =
             openings.by_task.get_mut(&task).filter(|opening| opening.failed_until.is_none())
@@ -353,8 +353,8 @@ mod tests {
 
     #[test]
     fn a_share_is_held_once_until_its_opening_ends_and_a_failure_until_its_time() {
-        let openings = Openings { shares: Shares::new(2), ..Openings::default() };
-        let [first, second] = [1, 2].map(|host| IpAddr::from([10, 0, 0, host]));
+        let openings = Openings { shares: Quotas::new(1), ..Openings::default() };
+        let [first, second] = &[1, 2].map(|host| Party { address: [10, 0, 0, host].into(), name: None });
         let one = layer(1, "a");
         let reporter = lead(&openings, &one);
         for address in [first, second] {

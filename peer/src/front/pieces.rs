@@ -1,11 +1,11 @@
 //! The piece protocol's front: this peer as others see it.
 
 use std::collections::HashSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_store::{FrameLocation, Layer, Staging};
@@ -56,7 +56,7 @@ impl Provider for Uploads {
             }
             let plea = Plea { asker: asker.peer_id.clone(), first: open.first_wanted() };
             let pass = Pass::new(&engine, &open, asker.channel);
-            let last = match open_within_share(&engine, &open.content, asker.address).await {
+            let last = match open_within_share(&engine, &open.content, &asker.party).await {
                 Ok(openings::Open::Ready(ready)) => match open.purpose {
                     Purpose::Index => {
                         Follower::new(&open, asker.peer_id, pass, &send, closing).give(ready).await
@@ -158,20 +158,20 @@ impl Provider for Uploads {
     }
 }
 
-/// An address that has begun its share of openings still gets what is here or on its way.
+/// A host that has begun its share of openings still gets what is here or on its way.
 async fn open_within_share(
     engine: &Arc<Engine>,
     content: &Content,
-    address: IpAddr,
+    party: &Party,
 ) -> Result<openings::Open, OpenFailure> {
     // It would need no ticket, and count as the place of the blob that it resembles.
     if !content.is_blob() && !content.repository().is_empty() {
         return Err(OpenFailure::new(FailureCode::NotFound, "it is not the name of a blob"));
     }
     let task = content.task();
-    let share = engine.openings.share_of(address);
+    let share = engine.openings.share_of(party);
     if share.is_none() && !engine.openings.is_running(task) && !engine.store.has(task) {
-        let problem = "this peer opens too many layers for the asker's address already; try again";
+        let problem = "this peer opens too many layers for the asker's host already; try again";
         return Err(OpenFailure::new(FailureCode::Unavailable, problem));
     }
     let opened = engine.open(content, Asker::Peer).await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_identity::{Party, Quota, Quotas, Share};
 use d7y_types::Lane;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -24,6 +25,26 @@ const QUEUE_FRAMES: usize = 4096;
 const QUEUE_BYTES: usize = 1 << 20;
 /// Frames are read from disk in batches of about this size, between which a higher lane may overtake.
 const BATCH_BYTES: usize = 256 << 10;
+/// The queues of all connections of one host: a quarter of a million frames, or the parts of 32 indexes.
+const HOST_QUEUE_BYTES: usize = 32 << 20;
+/// Their batches: 256 at once, or 64 pieces of a large file. A host that takes nothing keeps only itself waiting.
+const HOST_BATCH_BYTES: usize = 64 << 20;
+
+/// The memory of a server's answers, by host. Two accounts: full queues must leave room for the batches that empty them.
+#[derive(Clone)]
+pub(crate) struct Memory {
+    queues: Quotas,
+    batches: Quotas,
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self { queues: Quotas::new(HOST_QUEUE_BYTES), batches: Quotas::new(HOST_BATCH_BYTES) }
+    }
+}
+
+/// With its share of [`HOST_QUEUE_BYTES`].
+type Queued = (Outgoing, Quota);
 
 enum Outgoing {
     /// In memory, with its share of [`QUEUE_BYTES`].
@@ -49,29 +70,32 @@ pub(crate) struct Stored {
 
 #[derive(Clone)]
 pub(crate) struct Lanes {
-    queues: [mpsc::Sender<Outgoing>; Lane::COUNT],
+    queues: [mpsc::Sender<Queued>; Lane::COUNT],
+    of_host: Share,
     memory: Arc<Semaphore>,
     pub cancelled: Cancelled,
     pub credit: Credit,
 }
 
 pub(crate) struct LaneReceivers {
-    queues: [mpsc::Receiver<Outgoing>; Lane::COUNT],
+    queues: [mpsc::Receiver<Queued>; Lane::COUNT],
+    batches: Share,
     cancelled: Cancelled,
     credit: Credit,
 }
 
-pub(crate) fn lanes() -> (Lanes, LaneReceivers) {
+pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) {
     let [one, two, three, four] = Lane::ALL.map(|_| mpsc::channel(QUEUE_FRAMES));
     let queues = [one.0, two.0, three.0, four.0];
     let memory = Arc::new(Semaphore::new(QUEUE_BYTES));
     let (cancelled, credit) = (Cancelled::default(), Credit::default());
     let receivers = LaneReceivers {
         queues: [one.1, two.1, three.1, four.1],
+        batches: of_hosts.batches.share(party),
         cancelled: cancelled.clone(),
         credit: credit.clone(),
     };
-    (Lanes { queues, memory, cancelled, credit }, receivers)
+    (Lanes { queues, of_host: of_hosts.queues.share(party), memory, cancelled, credit }, receivers)
 }
 
 impl Lanes {
@@ -79,30 +103,35 @@ impl Lanes {
     pub async fn send(&self, lane: Lane, header: Header, payload: &[u8]) -> bool {
         let share = (HEADER_BYTES + payload.len()).min(QUEUE_BYTES) as u32;
         let share = self.memory.clone().acquire_many_owned(share).await.expect("never closed");
-        self.queue(lane, Outgoing::Ready { bytes: frame(header, payload), _share: share }).await
+        self.queue(lane, payload.len(), || Outgoing::Ready { bytes: frame(header, payload), _share: share })
+            .await
     }
 
     /// Queues what lies in a file; it is read when its turn comes. Waits and returns as [`Self::send`].
     pub async fn send_stored(&self, lane: Lane, stored: Stored) -> bool {
-        self.queue(lane, Outgoing::Stored(stored)).await
+        self.queue(lane, stored.prefix.len(), || Outgoing::Stored(stored)).await
     }
 
     /// Lets go of `under_way` when all that is queued by now has been handed to the socket.
     pub async fn mark(&self, under_way: &UnderWay) {
         for lane in Lane::ALL {
             // A connection that is gone holds nothing up.
-            self.queue(lane, Outgoing::Mark(under_way.clone())).await;
+            self.queue(lane, 0, || Outgoing::Mark(under_way.clone())).await;
         }
     }
 
-    async fn queue(&self, lane: Lane, outgoing: Outgoing) -> bool {
-        self.queues[lane as usize].send(outgoing).await.is_ok()
+    /// Makes it only when there is room for it and for the `bytes` that it points to.
+    async fn queue(&self, lane: Lane, bytes: usize, outgoing: impl FnOnce() -> Outgoing) -> bool {
+        let Ok(place) = self.queues[lane as usize].reserve().await else { return false };
+        let quota = self.of_host.wait_for(size_of::<Queued>() + bytes).await;
+        place.send((outgoing(), quota));
+        true
     }
 }
 
 impl LaneReceivers {
     /// The first frame of the highest lane that has one, and that lane.
-    async fn next(&mut self) -> Option<(usize, Outgoing)> {
+    async fn next(&mut self) -> Option<(usize, Queued)> {
         let [demand, prefetch, preheat, background] = &mut self.queues;
         tokio::select! {
             biased;
@@ -115,7 +144,7 @@ impl LaneReceivers {
     }
 
     /// The first frame of this lane or a higher one.
-    fn try_next(&mut self, lowest: usize) -> Option<Outgoing> {
+    fn try_next(&mut self, lowest: usize) -> Option<Queued> {
         self.queues[..=lowest].iter_mut().find_map(|lane| lane.try_recv().ok())
     }
 }
@@ -129,15 +158,16 @@ pub(crate) async fn write_lanes(
     upload: Throttle,
 ) -> Result<(), WireError> {
     while let Some((lane, first)) = lanes.next().await {
-        let mut bytes = first.size();
+        let mut bytes = first.0.size();
         let mut batch = vec![first];
         // A demand does not wait for the disk to give what others asked for.
         while bytes < BATCH_BYTES {
             let Some(more) = lanes.try_next(lane) else { break };
-            bytes += more.size();
+            bytes += more.0.size();
             batch.push(more);
         }
-        let stored = batch.iter().any(|outgoing| matches!(outgoing, Outgoing::Stored(_)));
+        let _room = lanes.batches.wait_for(bytes).await;
+        let stored = batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_)));
         let filled = match stored {
             false => fill(batch, bytes, &lanes.cancelled),
             true => {
@@ -200,10 +230,10 @@ struct Filled {
 
 /// A frame that the disk no longer gives is answered as missing: the receiver asks another peer. So is one that the receiver
 /// does not want any more.
-fn fill(batch: Vec<Outgoing>, bytes: usize, cancelled: &Cancelled) -> Filled {
+fn fill(batch: Vec<Queued>, bytes: usize, cancelled: &Cancelled) -> Filled {
     let (servings, marks, refunds) = (Vec::new(), Vec::new(), Vec::new());
     let mut filled = Filled { buffer: Buffer::new(bytes), end: 0, stored_bytes: 0, servings, marks, refunds };
-    for outgoing in batch {
+    for (outgoing, _quota) in batch {
         match outgoing {
             Outgoing::Mark(mark) => filled.marks.push(mark),
             Outgoing::Ready { bytes, .. } => filled.append(&bytes),

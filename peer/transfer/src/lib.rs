@@ -57,7 +57,8 @@
 //! file always 64 MiB. One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!
 //! Memory: a server holds at most 1 MiB of answers and one batch of frames per connection, and stops reading requests
-//! when more would come; a client that takes no byte for [`ServerLimits::stall`] is cut off. A client accepts only
+//! when more would come, or when all connections of that host hold 32 MiB of answers and 64 MiB of batches;
+//! a client that takes no byte for [`ServerLimits::stall`] is cut off. A client accepts only
 //! chunks that it asked for.
 //!
 //! A server that stops ([`Stop`]) accepts no connection, goes on with those that it has until all that was asked for before
@@ -81,7 +82,6 @@ mod request;
 mod server;
 mod serving;
 mod silence;
-mod slots;
 mod throttle;
 mod ticket;
 mod wire;

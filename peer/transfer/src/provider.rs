@@ -1,10 +1,10 @@
 //! The content behind a server.
 
 use std::fs::File;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use d7y_identity::Party;
 use d7y_types::{FailureCode, Lane, PackId};
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{broadcast, mpsc};
@@ -132,7 +132,7 @@ pub struct Asker {
     /// As it says.
     pub peer_id: Arc<str>,
     /// As it is seen: the one to hold limits against.
-    pub address: IpAddr,
+    pub party: Party,
     /// The connection that its ticket has to be made for.
     pub channel: Channel,
 }

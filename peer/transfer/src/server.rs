@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_identity::{Component, Identity};
+use d7y_identity::{Component, Identity, Party, Quota, Quotas};
 use d7y_types::{Caller, Lane, PackId, advertised};
 use tokio::io::BufReader;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
@@ -14,11 +14,10 @@ use crate::codec::{Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_f
 use crate::connection::{Undecided, read_hello, send_hello};
 use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
-use crate::lanes::{Lanes, Stored, lanes, write_lanes};
+use crate::lanes::{Lanes, Memory, Stored, lanes, write_lanes};
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
-use crate::slots::Slots;
 use crate::throttle::Throttle;
 use crate::ticket::{Channel, Ticket};
 use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter};
@@ -38,7 +37,7 @@ pub struct Stop {
 pub struct ServerLimits {
     /// Connections served at once; more are closed at accept.
     pub connections: usize,
-    /// The same of one address: behind it may be a whole rack, and one that is hostile leaves room for the others.
+    /// The same of one address, and of one certified name: behind an address may be a whole rack, and one that is hostile leaves room for the others.
     pub of_one_address: usize,
     /// A client that has greeted and asks for nothing for this long is cut off.
     pub first_request: Duration,
@@ -78,7 +77,8 @@ pub async fn serve<P: Provider>(
 ) {
     let (mut listener, mut connections) = (listener.into(), JoinSet::new());
     let closing = stop.closing.clone();
-    let server = Server { identity, provider, limits, stop };
+    let places = Quotas::new(limits.of_one_address).of_all(limits.connections);
+    let server = Server { identity, provider, limits, places, memory: Memory::default(), stop };
     closing.run_until_cancelled(server.accept(&mut listener, &mut connections)).await;
     drop((listener, server));
     while let Some(ended) = connections.join_next().await {
@@ -97,32 +97,33 @@ struct Server<P> {
     identity: Identity,
     provider: Arc<P>,
     limits: ServerLimits,
+    places: Quotas,
+    memory: Memory,
     stop: Stop,
 }
 
 impl<P> Clone for Server<P> {
     fn clone(&self) -> Self {
         let (identity, provider) = (self.identity.clone(), self.provider.clone());
-        Self { identity, provider, limits: self.limits.clone(), stop: self.stop.clone() }
+        let (places, memory) = (self.places.clone(), self.memory.clone());
+        Self { identity, provider, limits: self.limits.clone(), places, memory, stop: self.stop.clone() }
     }
 }
 
 impl<P: Provider> Server<P> {
     async fn accept(&self, listener: &mut Listener, connections: &mut JoinSet<()>) {
-        let mut slots = Slots::new(self.limits.connections, self.limits.of_one_address);
         loop {
             tokio::select! {
                 Some(ended) = connections.join_next() => note(ended),
                 accepted = listener.accept() => match accepted {
                     Ok((accepted, address)) => {
-                        let Some(slot) = slots.take(address) else {
+                        let Some(place) = self.places.take(&address.into(), 1) else {
                             tracing::debug!(%address, "too many peer connections; one more is refused");
                             continue;
                         };
                         let server = self.clone();
                         connections.spawn(async move {
-                            let _slot = slot;
-                            if let Err(error) = server.serve_connection(accepted, address).await {
+                            if let Err(error) = server.serve_connection(accepted, address, place).await {
                                 let error = &error as &dyn std::error::Error;
                                 tracing::debug!(%address, error, "a peer's connection ended");
                             }
@@ -137,24 +138,24 @@ impl<P: Provider> Server<P> {
         }
     }
 
-    async fn serve_connection(self, accepted: Accepted, seen: IpAddr) -> Result<(), WireError> {
+    async fn serve_connection(self, accepted: Accepted, seen: IpAddr, place: Quota) -> Result<(), WireError> {
         let undecided = match &accepted {
             Accepted::Tcp(socket) => Some(Undecided::new(socket)?),
             Accepted::Wire(_) => None,
         };
         // Who has said nothing yet has asked for nothing.
-        let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted));
+        let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted, seen, place));
         let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
-        let Greeted { mut reader, writer, hello, channel } =
+        let (Greeted { mut reader, writer, hello, channel }, party, _place) =
             greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
-        let Self { provider, limits, stop: Stop { closing, stopping, under_way }, .. } = self;
-        let (lanes, receivers) = lanes();
+        let Self { provider, limits, memory, stop: Stop { closing, stopping, under_way }, .. } = self;
+        let (lanes, receivers) = lanes(&memory, &party);
         let mut sending =
             std::pin::pin!(write_lanes(receivers, writer, provider.clone(), limits.stall, limits.upload));
         let connection = Connection {
             provider,
             asker: hello.name(),
-            seen,
+            party,
             channel,
             undecided,
             lanes,
@@ -183,7 +184,12 @@ impl<P: Provider> Server<P> {
         tokio::time::timeout(LAST_CALL, last_call).await.unwrap_or(Err(WireError::Stalled))
     }
 
-    async fn greet(&self, accepted: Accepted) -> Result<Greeted, WireError> {
+    async fn greet(
+        &self,
+        accepted: Accepted,
+        address: IpAddr,
+        place: Quota,
+    ) -> Result<(Greeted, Party, Quota), WireError> {
         let wire: Box<dyn Wire> = match accepted {
             Accepted::Tcp(socket) => match self.identity.accept(socket).await? {
                 (stream, caller) if caller.may_act_as(Component::Peer) => Box::new(stream),
@@ -192,6 +198,11 @@ impl<P: Provider> Server<P> {
             Accepted::Wire(wire) => wire,
         };
         let (exporter, certified) = (exporter(&*wire)?, certified_name(&*wire));
+        let party = Party { address, name: certified.as_deref().map(Arc::from) };
+        // It may have a name now.
+        drop(place);
+        let place =
+            self.places.take(&party, 1).ok_or(WireError::Protocol("too many connections of one host"))?;
         let (reader, mut writer) = tokio::io::split(wire);
         let mut reader = BufReader::new(reader);
         let hello = read_hello(&mut reader).await?;
@@ -200,7 +211,7 @@ impl<P: Provider> Server<P> {
         send_hello(&mut writer, &self.provider.peer_id(), self.provider.asks_for_tickets()).await?;
         hello.check_version()?;
         let channel = exporter.between(&hello.name(), &self.provider.peer_id());
-        Ok(Greeted { reader, writer, hello, channel })
+        Ok((Greeted { reader, writer, hello, channel }, party, place))
     }
 }
 
@@ -208,8 +219,7 @@ struct Connection<P> {
     provider: Arc<P>,
     /// The client's peer id, as it says.
     asker: Arc<str>,
-    /// The address that it comes from.
-    seen: IpAddr,
+    party: Party,
     channel: Channel,
     undecided: Option<Undecided>,
     lanes: Lanes,
@@ -250,9 +260,13 @@ impl<P: Provider> Connection<P> {
                     return Err(WireError::Protocol("an open on a fetching connection"));
                 }
                 Request::Open(mut open) => {
-                    open.relay = open.relay.and_then(|relay| advertised(&relay, Some(self.seen)).ok());
-                    let asker =
-                        Asker { peer_id: self.asker.clone(), address: self.seen, channel: self.channel };
+                    open.relay =
+                        open.relay.and_then(|relay| advertised(&relay, Some(self.party.address)).ok());
+                    let asker = Asker {
+                        peer_id: self.asker.clone(),
+                        party: self.party.clone(),
+                        channel: self.channel,
+                    };
                     let feed = self.provider.open(*open, asker);
                     return self.open(feed, reader).await;
                 }

@@ -4,10 +4,20 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 /// What one piece of work opens at a time.
 const ENOUGH: usize = 8;
 /// Always there, and no disk stands behind it.
 const NOTHING: &str = "/dev/null";
+
+/// To what the process may have. The usual soft limit of 1,024 is the connections of one address, or some 250 layers.
+pub fn raise_descriptor_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "the limit of open files stays low: it is enough for some hundred layers or connections");
+    }
+}
 
 /// Why the process is not healthy, when its descriptors are used up.
 pub(crate) fn check() -> Result<(), String> {

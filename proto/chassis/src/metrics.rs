@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,8 +18,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
@@ -32,6 +33,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::daemon::DaemonName;
 use crate::descriptors::{self, Spare};
 use crate::listen::ACCEPT_RETRY;
+use crate::quotas::Quotas;
 use crate::shutdown::Shutdown;
 use crate::tasks::{OnEnd, Tasks};
 use crate::telemetry;
@@ -151,6 +153,25 @@ impl Registry {
     }
 }
 
+/// A gauge of 0 or 1 that is looked up at each scrape.
+pub struct Flag<F>(pub F);
+
+impl<F: Fn() -> bool> EncodeMetric for Flag<F> {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        encoder.encode_gauge(&i64::from(self.0()))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
+    }
+}
+
+impl<F> Debug for Flag<F> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Flag")
+    }
+}
+
 /// As they are encoded.
 fn labels<S: Labels>() -> Vec<DescribedLabel> {
     let family = Family::<S, Gauge>::default();
@@ -241,7 +262,7 @@ impl Server {
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let (mut spare, closed) = (Spare::new(), Arc::new(Notify::new()));
-        let mut visitors: Vec<Weak<IpAddr>> = Vec::new();
+        let places = Quotas::new(MAX_CONNECTIONS_PER_ADDRESS).of_all(MAX_CONNECTIONS);
         while let Ok(slot) = slots.clone().acquire_owned().await {
             // Its place may be free only once the connection that took it is closed.
             let accepted = loop {
@@ -268,18 +289,12 @@ impl Server {
                     continue;
                 }
             };
-            visitors.retain(|visitor| visitor.strong_count() > 0);
-            let visitor = Arc::new(remote.ip());
-            let same = visitors.iter().filter_map(Weak::upgrade).filter(|other| *other == visitor);
-            if same.count() >= MAX_CONNECTIONS_PER_ADDRESS {
-                continue;
-            }
-            visitors.push(Arc::downgrade(&visitor));
+            let Some(place) = places.take(&remote.ip().into(), 1) else { continue };
             let (server, stopping, closed) = (self.clone(), self.shutdown.stopping(), closed.clone());
             self.tasks.spawn("metrics connection", OnEnd::Expected, async move {
                 let serving = tokio::time::timeout(CONNECTION_TIMEOUT, server.connection(stream, remote));
                 stopping.run_until_cancelled(serving).await;
-                drop((slot, visitor));
+                drop((place, slot));
                 closed.notify_one();
                 Ok::<_, Infallible>(())
             });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use d7y_chassis::quotas::{Quota, Quotas};
 use futures_util::{Stream as Incoming, StreamExt, stream};
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -21,7 +22,6 @@ use tower::{Service, service_fn};
 use crate::component::Component;
 use crate::identity::{Caller, Identity};
 use crate::join::Registrar;
-use crate::quotas::{Quota, Quotas};
 use crate::stream::Stream;
 
 /// How long somebody who connects may take to show who it is.
@@ -30,8 +30,8 @@ const HANDSHAKE: Duration = Duration::from_secs(5);
 const HANDSHAKES: usize = 4096;
 /// Of one address; further ones are closed at once. Anybody can begin one, and an honest one takes milliseconds.
 const HANDSHAKES_PER_ADDRESS: usize = 128;
-/// Behind one address may be a whole rack; a daemon needs one or two.
-const CONNECTIONS_PER_ADDRESS: usize = 1024;
+/// Of one address, and of one name. Behind an address may be a whole rack; a daemon needs one or two.
+const CONNECTIONS_PER_HOST: usize = 1024;
 /// RFC 9113, 3.4. Before it no ping of HTTP/2 finds out that a client is silent.
 const PREFACE_BYTES: usize = 24;
 /// What waits before the next accept when descriptors or memory ran out: others have to give them back.
@@ -80,11 +80,13 @@ pub fn incoming_with_door(
     identity: Identity,
     registrar: Option<Arc<dyn Registrar>>,
 ) -> impl Incoming<Item = io::Result<Accepted>> {
-    let quotas = [HANDSHAKES_PER_ADDRESS, CONNECTIONS_PER_ADDRESS].map(Quotas::new);
+    let places = Quotas::new(CONNECTIONS_PER_HOST);
+    let quotas = [Quotas::new(HANDSHAKES_PER_ADDRESS).of_all(HANDSHAKES), places.clone()];
     let sockets = stream::unfold((listener, quotas), |(listener, quotas)| async {
         loop {
             match listener.accept().await {
-                Ok((socket, from)) => match quotas.each_ref().map(|quotas| quotas.take(from.ip(), 1)) {
+                Ok((socket, from)) => match quotas.each_ref().map(|quotas| quotas.take(&from.ip().into(), 1))
+                {
                     [Some(turn), Some(place)] => return Some(((socket, turn, place), (listener, quotas))),
                     _ => tracing::debug!(%from, "too many connections of this address; one more is refused"),
                 },
@@ -111,11 +113,15 @@ pub fn incoming_with_door(
             accepted.map(|accepted| (accepted, place))
         }
     });
-    greeted.buffer_unordered(HANDSHAKES).filter_map(async |accepted| {
-        let (accepted, place) = accepted.ok()?;
-        let (stream, caller) = accepted?;
-        let preface = Some((PREFACE_BYTES, Box::pin(tokio::time::sleep(HANDSHAKE))));
-        Some(Ok(Accepted { stream, caller, preface, _place: place }))
+    greeted.buffer_unordered(HANDSHAKES).filter_map(move |accepted| {
+        std::future::ready(accepted.ok().and_then(|(accepted, place)| {
+            let (stream, caller) = accepted?;
+            // It may have a name now.
+            drop(place);
+            let place = places.take(&caller.party(), 1)?;
+            let preface = Some((PREFACE_BYTES, Box::pin(tokio::time::sleep(HANDSHAKE))));
+            Some(Ok(Accepted { stream, caller, preface, _place: place }))
+        }))
     })
 }
 

@@ -2,11 +2,13 @@ mod issued;
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use d7y_chassis::metrics::{Flag, Registry};
+use d7y_chassis::quotas::Party;
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -58,6 +60,12 @@ impl Caller {
     /// Who has shown nothing.
     pub fn unknown(address: Option<SocketAddr>) -> Self {
         Self { address, shown: None }
+    }
+
+    /// The host that its limits are held against. Who has the cluster's secret shows no name, and could show any.
+    pub fn party(&self) -> Party {
+        let address = self.address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
+        Party { address, name: self.shown.as_ref().and_then(|shown| shown.name.as_deref()).map(Arc::from) }
     }
 
     /// Whether it may do what only such a component does. Where plaintext is allowed, who speaks it may do all.
@@ -133,6 +141,12 @@ impl Identity {
     /// Whether anybody may speak with this daemon.
     pub fn is_open(&self) -> bool {
         self.0.config.plaintext || self.0.keys.read().is_none()
+    }
+
+    /// Has the daemon's metrics say [`Self::is_open`], as it is at each scrape.
+    pub fn register(&self, registry: &mut Registry) {
+        let (this, help) = (self.clone(), "1 while it speaks unencrypted with anybody who reaches its port");
+        registry.register("plaintext", help, Flag(move || this.is_open()));
     }
 
     /// What [`crate::Web`] shows where it has no certificate of its own.

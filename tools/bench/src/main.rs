@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{cold_start, files, idle, miss, models, proxy, sick, spread, warm, warm_start};
+use d7y_bench::bench::{cold_start, files, flood, idle, miss, models, proxy, sick, spread, warm, warm_start};
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo};
 
@@ -15,6 +15,7 @@ enum Command {
     Chaos(chaos::Options),
     ColdStart(cold_start::Options),
     Files(files::Options),
+    Flood(flood::Options),
     Idle(idle::Options),
     Miss(miss::Options),
     Models(models::Options),
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
         Command::Chaos(options) => chaos::run(&options),
         Command::ColdStart(options) => cold_start::run(&options),
         Command::Files(options) => files::run(&options),
+        Command::Flood(options) => flood::run(&options),
         Command::Idle(options) => idle::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),

@@ -43,8 +43,11 @@ async fn an_opening_yields_chunks_in_order_and_then_the_index(over: Over) {
         Opened::Index(index) => assert_eq!(index, sealed),
         other => panic!("{other:?}"),
     }
-    let (open, Asker { peer_id, address, .. }) = fake.opened.borrow().clone().unwrap();
-    assert_eq!((open, &*peer_id, address), (reference(), "node-1", std::net::Ipv4Addr::LOCALHOST.into()));
+    let (open, Asker { peer_id, party, .. }) = fake.opened.borrow().clone().unwrap();
+    assert_eq!(
+        (open, &*peer_id, party.address),
+        (reference(), "node-1", std::net::Ipv4Addr::LOCALHOST.into())
+    );
     assert_eq!(&**stream.peer_id(), "seed-1");
 }
 

@@ -155,6 +155,17 @@ fn who_can_be_reached_from_elsewhere_needs_a_secret() {
     assert!(!open(false, ANYWHERE).unwrap().is_open());
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_metrics_say_plaintext_until_a_secret_is_taken_over() {
+    let Host { identity, directory } = host(&[], false);
+    let mut registry = d7y_chassis::metrics::registry(d7y_chassis::DaemonName::new("d7y-peer"), "1");
+    identity.register(&mut registry);
+    assert!(registry.text().unwrap().contains("d7y_peer_plaintext 1\n"));
+    write(&directory.path().join("cluster.secret"), &[1]);
+    tokio::time::timeout(std::time::Duration::from_secs(60), identity.watch()).await.unwrap_err();
+    assert!(registry.text().unwrap().contains("d7y_peer_plaintext 0\n"));
+}
+
 /// A certificate of an authority that is not ours, as cert-manager lays it into a pod.
 fn issued(
     authority: &Issuer<'_, KeyPair>,

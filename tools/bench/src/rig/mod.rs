@@ -15,6 +15,7 @@ pub mod counter;
 pub mod daemon;
 pub mod group;
 pub mod host;
+pub mod hostile;
 pub mod http;
 pub mod image;
 pub mod interrupt;

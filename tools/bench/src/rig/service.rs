@@ -132,7 +132,7 @@ pub(super) fn host_key(host: &Host) -> PathBuf {
     host.dir.join("cluster.secret")
 }
 
-pub(super) fn cluster_secret(lab: &Lab) -> PathBuf {
+pub(crate) fn cluster_secret(lab: &Lab) -> PathBuf {
     lab.dir().join("cluster.secret")
 }
 

@@ -59,7 +59,7 @@ const USES: &[(&str, &[&str])] = &[
             "types",
         ],
     ),
-    ("tools/bench", &["image", "peer-client", "proto", "types"]),
+    ("tools/bench", &["identity", "image", "peer-client", "proto", "transfer", "types"]),
     ("tools/xtask", &["skip"]),
     ("tests", &["bench"]),
     ("tests/sim", &["peer-core", "scheduler-core", "types"]),

@@ -7,7 +7,7 @@ mod container;
 mod illness;
 mod report;
 mod site;
-mod stock;
+pub(super) mod stock;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -54,7 +54,7 @@ impl Stock {
 }
 
 impl Stocked {
-    fn make(lab: &Lab, files: Files) -> Result<Self> {
+    pub fn make(lab: &Lab, files: Files) -> Result<Self> {
         let tag = format!("v{}", files.series);
         let contents: Vec<_> = (0..files.count).map(|number| files.content(number)).collect();
         let mut trees = Vec::new();

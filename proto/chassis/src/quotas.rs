@@ -1,0 +1,234 @@
+//! The part of something scarce that one host may have: connections, openings, turns or bytes.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// What a home or a machine is given of IPv6.
+const V6_NETWORK_BITS: u32 = 64;
+
+/// The limits of all parties. Clones are the same accounts.
+#[derive(Debug, Clone)]
+pub struct Quotas {
+    each: usize,
+    all: Option<usize>,
+    accounts: Arc<Accounts>,
+}
+
+/// A host that limits are held against.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Party {
+    pub address: IpAddr,
+    /// Only one that it has proven. It has one share then from however many addresses, and none in common with its IPv6 network.
+    pub name: Option<Arc<str>>,
+}
+
+/// The accounts of one party: that of its address, of its name, and of all.
+#[derive(Debug, Clone)]
+pub struct Share(Arc<[Arc<Account>]>);
+
+/// Given back when it is dropped.
+#[derive(Debug)]
+pub struct Quota {
+    of: Share,
+    amount: usize,
+}
+
+type Accounts = Mutex<HashMap<Key, Weak<Account>>>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Key {
+    Address(IpAddr),
+    Name(Arc<str>),
+    All,
+}
+
+/// Lasts as long as a [`Share`] has it.
+#[derive(Debug)]
+struct Account {
+    key: Key,
+    most: usize,
+    free: Semaphore,
+    among: Weak<Accounts>,
+}
+
+impl Quotas {
+    /// So much for each party, and no limit for all.
+    pub fn new(each: usize) -> Self {
+        Self { each, all: None, accounts: Arc::default() }
+    }
+
+    /// So much for all together. A party that [takes](Self::take) has its share only of what the others leave: so it takes dozens,
+    /// not a few, to keep the next one out.
+    #[must_use]
+    pub fn of_all(self, all: usize) -> Self {
+        Self { all: Some(all), ..self }
+    }
+
+    /// None when the party would have more than it may.
+    pub fn take(&self, party: &Party, amount: usize) -> Option<Quota> {
+        let mut quota = Quota { of: self.share(party), amount: 0 };
+        (quota.of.is_below_its_part() && quota.grow_to(amount)).then_some(quota)
+    }
+
+    pub fn share(&self, party: &Party) -> Share {
+        let address =
+            if party.name.is_some() { party.address.to_canonical() } else { network(party.address) };
+        let own = [Some(Key::Address(address)), party.name.clone().map(Key::Name)];
+        let own = own.into_iter().flatten().map(|key| (key, self.each));
+        Share(
+            own.chain(self.all.map(|all| (Key::All, all)))
+                .map(|(key, most)| self.account(key, most))
+                .collect(),
+        )
+    }
+
+    fn account(&self, key: Key, most: usize) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        accounts.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let (free, among) = (Semaphore::new(most), Arc::downgrade(&self.accounts));
+            let account = Arc::new(Account { key: key.clone(), most, free, among });
+            accounts.insert(key, Arc::downgrade(&account));
+            account
+        })
+    }
+}
+
+impl From<IpAddr> for Party {
+    fn from(address: IpAddr) -> Self {
+        Self { address, name: None }
+    }
+}
+
+impl Share {
+    /// In the order of asking; for no more than all that the party may have. May be cancelled.
+    pub async fn wait_for(&self, amount: usize) -> Quota {
+        let most = self.0.iter().map(|account| account.most).fold(amount, usize::min);
+        let amount = u32::try_from(most).unwrap_or(u32::MAX);
+        // All wait for their accounts in the same order, and so nobody for each other.
+        let mut permits = Vec::with_capacity(self.0.len());
+        for account in self.0.iter() {
+            permits.push(account.free.acquire_many(amount).await.expect("it is never closed"));
+        }
+        permits.into_iter().for_each(SemaphorePermit::forget);
+        Quota { of: self.clone(), amount: amount as usize }
+    }
+
+    fn is_below_its_part(&self) -> bool {
+        let Some((all, own)) = self.0.split_last().filter(|(last, _)| last.key == Key::All) else {
+            return true;
+        };
+        own.iter().all(|own| {
+            let taken = own.most - own.free.available_permits();
+            let left_by_others = all.free.available_permits() + taken;
+            taken.saturating_mul(all.most) < left_by_others.saturating_mul(own.most)
+        })
+    }
+}
+
+impl Quota {
+    /// False, and as it was, when its party would have more than it may. It never shrinks.
+    pub fn grow_to(&mut self, amount: usize) -> bool {
+        if amount <= self.amount {
+            return true;
+        }
+        let Ok(more) = u32::try_from(amount - self.amount) else { return false };
+        let permits = self.of.0.iter().map(|account| account.free.try_acquire_many(more));
+        let Ok(permits) = permits.collect::<Result<Vec<_>, _>>() else { return false };
+        permits.into_iter().for_each(SemaphorePermit::forget);
+        self.amount = amount;
+        true
+    }
+}
+
+impl Drop for Quota {
+    fn drop(&mut self) {
+        self.of.0.iter().for_each(|account| account.free.add_permits(self.amount));
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let Some(accounts) = self.among.upgrade() else { return };
+        let mut accounts = accounts.lock();
+        // Its party may have a new one by now.
+        if accounts.get(&self.key).is_some_and(|account| account.strong_count() == 0) {
+            accounts.remove(&self.key);
+        }
+    }
+}
+
+/// The addresses that count as one: an IPv4 address however it is written, and a /64 of IPv6.
+pub fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(v6) => {
+            Ipv6Addr::from_bits(v6.to_bits() & u128::MAX << (u128::BITS - V6_NETWORK_BITS)).into()
+        }
+        v4 @ IpAddr::V4(_) => v4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// `ADDRESS` or `ADDRESS NAME`.
+    fn party(text: &str) -> Party {
+        let mut words = text.split(' ');
+        Party { address: words.next().unwrap().parse().unwrap(), name: words.next().map(Arc::from) }
+    }
+
+    #[test]
+    fn one_host_has_one_share() {
+        for (first, second, are_one) in [
+            ("192.0.2.1", "192.0.2.2", false),
+            ("192.0.2.1", "::ffff:192.0.2.1", true),
+            ("::ffff:192.0.2.1", "::ffff:192.0.2.2", false),
+            ("2001:db8::1", "2001:db8::ffff:0:0:2", true),
+            ("2001:db8::1", "2001:db8:0:1::1", false),
+            ("192.0.2.1 a", "192.0.2.2 a", true),
+            ("192.0.2.1 a", "192.0.2.2 b", false),
+            ("192.0.2.1 a", "::ffff:192.0.2.1 b", true),
+            ("192.0.2.1 a", "192.0.2.1", true),
+            ("2001:db8::1 a", "2001:db8::2 b", false),
+        ] {
+            let quotas = Quotas::new(1);
+            let held = quotas.take(&party(first), 1).unwrap();
+            assert_eq!(quotas.take(&party(second), 1).is_none(), are_one, "{first}, {second}");
+            drop(held);
+            assert!(quotas.take(&party(second), 1).is_some(), "{second}");
+            assert!(quotas.accounts.lock().is_empty(), "who has nothing takes no memory");
+        }
+    }
+
+    #[test]
+    fn addresses_that_take_all_they_can_leave_room_for_the_next() {
+        let quotas = Quotas::new(512).of_all(4096);
+        let take_all = |host| {
+            let party = party(&format!("10.0.0.{host}"));
+            std::iter::from_fn(|| quotas.take(&party, 1)).collect::<Vec<_>>()
+        };
+        let taken: Vec<_> = (0..=16).map(take_all).collect();
+        assert_eq!([0, 1, 16].map(|host| taken[host].len()), [512, 448, 61]);
+        drop(taken);
+        assert_eq!(take_all(0).len(), 512);
+    }
+
+    #[test]
+    fn a_refusal_and_a_wait_that_is_given_up_keep_nothing() {
+        let (quotas, elsewhere) = (Quotas::new(4), party("192.0.2.2 a"));
+        let mut held = quotas.take(&party("192.0.2.1 a"), 2).unwrap();
+        assert!(!held.grow_to(5) && !held.grow_to(usize::MAX) && held.grow_to(3));
+        let share = quotas.share(&elsewhere);
+        assert!(quotas.take(&elsewhere, 2).is_none() && share.wait_for(2).now_or_never().is_none());
+        let mut waiting = Box::pin(share.wait_for(usize::MAX));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(held);
+        assert_eq!(waiting.now_or_never().unwrap().amount, 4);
+    }
+}
