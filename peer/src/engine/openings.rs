@@ -354,7 +354,7 @@ mod tests {
     #[test]
     fn a_share_is_held_once_until_its_opening_ends_and_a_failure_until_its_time() {
         let openings = Openings { shares: Quotas::new(1), ..Openings::default() };
-        let [first, second] = &[1, 2].map(|host| Party { address: [10, 0, 0, host].into(), name: None });
+        let [first, second] = &[1, 2].map(|host| Party::from(std::net::IpAddr::from([10, 0, 0, host])));
         let one = layer(1, "a");
         let reporter = lead(&openings, &one);
         for address in [first, second] {

@@ -1,6 +1,5 @@
 //! The byte streams that the protocol runs over: TCP, with TLS where the cluster has a secret, or any other within one process.
 
-use std::any::Any;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,9 +21,28 @@ const BACKLOG: usize = 128;
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
 /// A reliable stream of bytes in both directions.
-pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + Any {}
+pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {
+    /// Its TLS, to which tickets and the other side's name are bound.
+    fn tls(&self) -> Option<&Stream>;
+}
 
-impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin + 'static> Wire for T {}
+impl Wire for Stream {
+    fn tls(&self) -> Option<&Stream> {
+        matches!(self, Self::Tls(_)).then_some(self)
+    }
+}
+
+impl Wire for TcpStream {
+    fn tls(&self) -> Option<&Stream> {
+        None
+    }
+}
+
+impl Wire for DuplexStream {
+    fn tls(&self) -> Option<&Stream> {
+        None
+    }
+}
 
 pub(crate) type Reader = BufReader<ReadHalf<Box<dyn Wire>>>;
 pub(crate) type Writer = WriteHalf<Box<dyn Wire>>;
@@ -38,7 +56,7 @@ pub(crate) struct Greeted {
 }
 
 pub(crate) fn exporter(wire: &dyn Wire) -> io::Result<Exporter> {
-    match encrypted(wire) {
+    match wire.tls() {
         Some(stream) => stream.export(EXPORTER_LABEL).map(Exporter).ok_or(io::ErrorKind::NotConnected.into()),
         None => Ok(Exporter([0; 32])),
     }
@@ -46,11 +64,7 @@ pub(crate) fn exporter(wire: &dyn Wire) -> io::Result<Exporter> {
 
 /// The only peer id that the other side may say, where its certificate has a name.
 pub(crate) fn certified_name(wire: &dyn Wire) -> Option<String> {
-    encrypted(wire)?.name()
-}
-
-fn encrypted(wire: &dyn Wire) -> Option<&Stream> {
-    (wire as &dyn Any).downcast_ref().filter(|stream| matches!(stream, Stream::Tls(_)))
+    wire.tls()?.name()
 }
 
 /// A wire that is being laid.

@@ -22,8 +22,10 @@ pub struct Quotas {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Party {
     pub address: IpAddr,
-    /// Only one that it has proven. It has one share then from however many addresses, and none in common with its IPv6 network.
+    /// Only one that it has proven. It has one share then from however many addresses.
     pub name: Option<Arc<str>>,
+    /// A stranger has one share with his IPv6 network; of members a whole cluster may be in one.
+    pub is_member: bool,
 }
 
 /// The accounts of one party: that of its address, of its name, and of all.
@@ -75,8 +77,7 @@ impl Quotas {
     }
 
     pub fn share(&self, party: &Party) -> Share {
-        let address =
-            if party.name.is_some() { party.address.to_canonical() } else { network(party.address) };
+        let address = if party.is_member { party.address.to_canonical() } else { network(party.address) };
         let own = [Some(Key::Address(address)), party.name.clone().map(Key::Name)];
         let own = own.into_iter().flatten().map(|key| (key, self.each));
         Share(
@@ -99,7 +100,7 @@ impl Quotas {
 
 impl From<IpAddr> for Party {
     fn from(address: IpAddr) -> Self {
-        Self { address, name: None }
+        Self { address, name: None, is_member: false }
     }
 }
 
@@ -177,10 +178,11 @@ mod tests {
 
     use super::*;
 
-    /// `ADDRESS` or `ADDRESS NAME`.
+    /// `ADDRESS` of a stranger, `ADDRESS -` of a member, or `ADDRESS NAME`.
     fn party(text: &str) -> Party {
         let mut words = text.split(' ');
-        Party { address: words.next().unwrap().parse().unwrap(), name: words.next().map(Arc::from) }
+        let (address, name) = (words.next().unwrap().parse().unwrap(), words.next());
+        Party { address, name: name.filter(|name| *name != "-").map(Arc::from), is_member: name.is_some() }
     }
 
     #[test]
@@ -196,6 +198,7 @@ mod tests {
             ("192.0.2.1 a", "::ffff:192.0.2.1 b", true),
             ("192.0.2.1 a", "192.0.2.1", true),
             ("2001:db8::1 a", "2001:db8::2 b", false),
+            ("2001:db8::1 -", "2001:db8::2 -", false),
         ] {
             let quotas = Quotas::new(1);
             let held = quotas.take(&party(first), 1).unwrap();

@@ -28,7 +28,7 @@ pub struct Host {
 }
 
 /// What the seeds of a cluster sign layer indexes with: an Ed25519 seed (RFC 8032, 5.1.5), written as 64 hex digits.
-pub struct IndexKey([u8; 32]);
+pub struct IndexKey(HostKey);
 
 impl ClusterFile {
     pub fn parse(text: &str) -> Result<Self, SecretError> {
@@ -74,21 +74,21 @@ impl ClusterFile {
 
 impl IndexKey {
     pub fn generate() -> Self {
-        Self(rand::random())
+        Self(HostKey::generate())
     }
 
     pub fn parse(text: &str) -> Result<Self, SecretError> {
-        bytes(text).map(Self)
+        HostKey::parse(text).map(Self)
     }
 
     /// For the file that it is kept in.
     pub fn expose(&self) -> String {
-        hex::encode(self.0)
+        self.0.expose()
     }
 
     /// The line by which the hosts of a cluster know it.
     pub fn line(&self) -> String {
-        format!("{INDEX_KEY}{}", HostKey(self.0).public())
+        format!("{INDEX_KEY}{}", self.0.public())
     }
 }
 

@@ -9,7 +9,7 @@ use d7y_transfer::{
     AccessKey, Address, Asker, Channel, Feed, Holding, Open, OpenStream, Opened, Opening, Provider, Region,
     Served, ServerLimits, Stop, Ticket,
 };
-use d7y_types::{FailureCode, PackId, TableHash};
+use d7y_types::{FailureCode, PackId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -127,9 +127,7 @@ impl Provider for Ear {
 
 /// As every Bind names it.
 pub fn pack_of(sealed: &[u8]) -> PackId {
-    let index = LayerIndex::decode(sealed).unwrap();
-    let records: Vec<u8> = index.chunks.iter().flat_map(|chunk| chunk.encode()).collect();
-    PackId { layer: index.layer, table: TableHash(blake3::hash(&records).into()) }
+    d7y_bench::rig::hostile::pack_of(&LayerIndex::decode(sealed).unwrap())
 }
 
 /// The key of a layer's blob of which these are the parts.

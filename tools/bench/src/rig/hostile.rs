@@ -3,6 +3,7 @@
 use anyhow::Result;
 use d7y_image::LayerIndex;
 use d7y_transfer::MAX_REQUEST_BYTES;
+use d7y_types::{PackId, TableHash};
 
 const HELLO: u8 = 1;
 const BIND: u8 = 3;
@@ -25,11 +26,17 @@ pub fn unfinished(name: &str) -> Vec<u8> {
 /// It is no index.
 pub fn greedy(name: &str, sealed: &[u8]) -> Result<Vec<u8>> {
     let index = LayerIndex::decode(sealed)?;
-    let records: Vec<u8> = index.chunks.iter().flat_map(d7y_image::Chunk::encode).collect();
-    let pack = [index.layer.0, blake3::hash(&records).into()].concat();
+    let PackId { layer, table } = pack_of(&index);
+    let pack = [layer.0, table.0].concat();
     let numbers = (0..u32::try_from(index.chunks.len())?).cycle().flat_map(u32::to_le_bytes);
     let numbers: Vec<u8> = numbers.take(MAX_REQUEST_BYTES as usize).collect();
     Ok([bound(name, &pack), header(GET, 0, numbers.len()), numbers].concat())
+}
+
+/// The name under which the chunks of an index are asked for.
+pub fn pack_of(index: &LayerIndex) -> PackId {
+    let records: Vec<u8> = index.chunks.iter().flat_map(d7y_image::Chunk::encode).collect();
+    PackId { layer: index.layer, table: TableHash(blake3::hash(&records).into()) }
 }
 
 fn bound(name: &str, pack: &[u8]) -> Vec<u8> {
