@@ -9,9 +9,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_types::{FailureCode, Moment, OpenFailure, Role};
+use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
 
-use crate::action::Charge;
+use crate::action::{Action, Charge};
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
     DENIES_FOR, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT, RIDE_OUT_FIRST, RIDE_OUT_MOST, ROUND_FIRST,
@@ -55,7 +55,7 @@ pub enum Refusal {
     Failed(OpenFailure),
     /// It sent what is not what it should be.
     Lied(OpenFailure),
-    /// It sent what does not fit the task's name or this peer's version. That may be the fault of either, so it is not accused.
+    /// It sent what does not fit the task's name or this peer's version. That may be the fault of either, so it is called no liar.
     Unfit(OpenFailure),
     /// This peer could not keep what it sent: no fault of the parent's.
     Unkept(OpenFailure),
@@ -104,6 +104,8 @@ struct Record {
     /// The time at which it was reached, or last had a piece.
     advanced: Moment,
     lied: bool,
+    /// It is not asked again; so is a liar.
+    is_unfit: bool,
     /// The number of pieces that had come when it last named another peer.
     named_at: Option<u64>,
     /// Another one has named it, so that it passes on what it is sent.
@@ -155,7 +157,7 @@ impl Opening {
             if self.is_to_read(plan, now) {
                 return Step::Read { replies: REPLIES, is_shared: false };
             }
-            let honest = plan.ask.iter().filter(|parent| !self.has_lied(parent));
+            let honest = plan.ask.iter().filter(|parent| !self.is_unfit(parent));
             let verdict = OpenFailure::new(FailureCode::Unavailable, "no peer has the layer");
             self.round = Some(Round { left: honest.cloned().collect(), verdict });
         }
@@ -223,8 +225,12 @@ impl Opening {
                 record.gave_up |= std::mem::take(&mut record.works);
                 failure
             }
-            Refusal::Lied(failure) | Refusal::Unfit(failure) => {
-                record.lied = true;
+            Refusal::Lied(failure) => {
+                (record.lied, record.is_unfit) = (true, true);
+                failure
+            }
+            Refusal::Unfit(failure) => {
+                record.is_unfit = true;
                 failure
             }
             Refusal::Elsewhere(relay) => return self.named(parent, relay),
@@ -336,8 +342,17 @@ impl Opening {
         lacks.max(denies.then_some(Charge::Denies))
     }
 
-    pub fn has_lied(&self, parent: &Parent) -> bool {
-        self.parents.get(&parent.address).is_some_and(|record| record.lied)
+    /// The word to the scheduler about a parent that is not asked again.
+    pub(crate) fn complaint(&self, task: TaskId, parent: &Parent) -> Option<Action> {
+        let record = self.parents.get(&parent.address).filter(|record| record.is_unfit)?;
+        Some(match record.lied {
+            true => Action::Accuse(task, parent.clone(), Charge::Lies),
+            false => Action::Complain(task, parent.clone()),
+        })
+    }
+
+    fn is_unfit(&self, parent: &Parent) -> bool {
+        self.parents.get(&parent.address).is_some_and(|record| record.is_unfit)
     }
 
     fn record(&mut self, parent: &Parent) -> &mut Record {

@@ -100,10 +100,10 @@ impl Core {
                     Refusal::Failed(failure) => opening
                         .charge(parent, failure.code, now)
                         .map(|charge| Action::Accuse(id, parent.clone(), charge)),
-                    Refusal::Unreachable(_) | Refusal::Broken(_) => {
+                    Refusal::Unreachable(_) | Refusal::Broken(_) | Refusal::Unfit(_) => {
                         Some(Action::Complain(id, parent.clone()))
                     }
-                    Refusal::Unfit(_) | Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
+                    Refusal::Unkept(_) | Refusal::Elsewhere(_) => None,
                 });
                 opening.refused(parent, refusal, now);
                 self.inquire_anew(id);
@@ -129,11 +129,8 @@ impl Core {
                 {
                     let step = search.opening.next(&plan, self.now);
                     // The scheduler believes only complaints of those whom it has named, which it may not have by the first one.
-                    let liars = plan
-                        .ask
-                        .iter()
-                        .filter(|parent| matches!(step, Step::Pause(_)) && search.opening.has_lied(parent));
-                    self.actions.extend(liars.map(|liar| Action::Accuse(id, liar.clone(), Charge::Lies)));
+                    let again = plan.ask.iter().filter(|_| matches!(step, Step::Pause(_)));
+                    self.actions.extend(again.filter_map(|parent| search.opening.complaint(id, parent)));
                     self.take_step(id, step, &plan);
                 }
             }
