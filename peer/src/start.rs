@@ -179,8 +179,10 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
 fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
     let origin =
         Origin::new(config.origins()).map_err(|error| ConfigError::Faults(origin_faults(&error.0)))?;
-    // What a seed reads, others have named.
-    Ok(if config.role == Role::Seed && is_reachable(config) { origin.for_strangers() } else { origin })
+    // What a seed reads, others have named; so have the clients of a mirror that other machines reach.
+    let has_open_mirror = config.mirror.listen.is_some_and(|address| !address.ip().is_loopback());
+    let reads_for_others = has_open_mirror || (config.role == Role::Seed && is_reachable(config));
+    Ok(if reads_for_others { origin.for_strangers() } else { origin })
 }
 
 fn is_reachable(config: &Config) -> bool {

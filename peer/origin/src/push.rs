@@ -64,6 +64,12 @@ impl Origin {
     ) -> Result<Pushed, OriginError> {
         let mut route = self.route(registry, repository, Capability::Resolve).await?.registry_only();
         let (endpoint, patience) = route.next().await?;
+        // For a read a name without a port may mean any port that is configured.
+        if let Some(port) = endpoint.base.port()
+            && endpoint.name.eq_ignore_ascii_case(&format!("{registry}:{port}"))
+        {
+            return Err(OriginError::Name(format!("{registry} without its port")));
+        }
         let Push { method, path, query, mounts_from, mut headers, body } = push;
         let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         if let Some(login @ Login::Password { .. }) = shown.map(Login::shown) {

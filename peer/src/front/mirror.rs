@@ -41,7 +41,7 @@ const PASSED: [HeaderName; 7] = [
 
 pub struct Mirror {
     engine: Arc<Engine>,
-    origin: Origin,
+    origin: Arc<Origin>,
     config: MirrorConfig,
     admissions: Admissions,
     manifests: Manifests,
@@ -56,10 +56,7 @@ enum Heard<T> {
 
 impl Mirror {
     pub fn new(engine: Arc<Engine>, config: MirrorConfig) -> Self {
-        let origin = &engine.origin_reads.origin;
-        // Clients choose the host: those of other machines are not led to what only this one reaches.
-        let is_local = config.listen.is_some_and(|address| address.ip().is_loopback());
-        let origin = if is_local { Origin::clone(origin) } else { origin.for_strangers() };
+        let origin = engine.origin_reads.origin.clone();
         Self { engine, origin, config, admissions: Admissions::new(), manifests: Manifests::new() }
     }
 
@@ -115,20 +112,26 @@ impl Mirror {
             }
         };
         if passed.status.is_success() {
-            self.admit(client, request);
+            self.admit(client);
             self.admissions.note_sizes(client, &passed.body);
             self.manifests.keep(client, name, &request.method, &passed);
-        } else if passed.status != StatusCode::UNAUTHORIZED && !is_away(passed.status) {
-            // Not for a 401: every pull of a private image begins with one.
+        } else if passed.status == StatusCode::NOT_FOUND
+            && self.admissions.holds_offline(client, &self.config.offline)
+            && self.manifests.find(client, name, &Method::HEAD, &request.headers).is_some()
+        {
+            // Any other refusal may be of this client's login or `Accept` alone.
             self.manifests.forget(client, name);
         }
         Ok(pass_back(passed, asked, request))
     }
 
-    /// The login of an admitted client is lent to seeds, which are to have no token that may write.
-    fn admit(&self, client: &Client, request: &Parts) {
-        if client.authorization.is_none() || !self.may_precede_push(client, request) {
-            self.admissions.admit(client, &self.origin);
+    /// The login of an admitted client opens the blobs that he is about to ask for. Seeds are brought tokens, and are to have
+    /// none that may write: for a password they get one that only reads.
+    fn admit(&self, client: &Client) {
+        self.admissions.admit(client);
+        let may_write = |login: &&String| self.takes_pushes(client) && !login.starts_with("Basic ");
+        if let Some(login) = client.authorization.as_ref().filter(|login| !may_write(login)) {
+            self.origin.lend(&client.registry, &client.repository, login);
         }
     }
 
@@ -155,9 +158,12 @@ impl Mirror {
             let origin = origin.clone().hurried();
             let asking = origin.pass_on(registry, repository, question);
             heard = tokio::time::timeout(offline.after.into(), Box::pin(asking)).await.ok();
-            let is_gone = heard.as_ref().is_none_or(|heard| {
-                heard.as_ref().map_or_else(OriginError::is_transient, |passed| is_away(passed.status))
-            });
+            // A 429 is passed on: the client's own login may have a higher limit.
+            let is_gone = match &heard {
+                None => true,
+                Some(Ok(passed)) => passed.status.is_server_error(),
+                Some(Err(error)) => error.is_transient() && !matches!(error, OriginError::RateLimited { .. }),
+            };
             // Looked up again: the registry may have refused the client meanwhile.
             if is_gone && let Some(stand_in) = stand_in() {
                 let kept = stand_in.map_err(ask_for_login)?;
@@ -193,7 +199,7 @@ impl Mirror {
         // Of a redirect to a storage that is the length of its own body.
         match length.filter(|_| status.is_success()) {
             Some(size) if self.admissions.note_size(client, digest, size) => {
-                self.admit(client, request);
+                self.admit(client);
                 Ok(size)
             }
             _ if status.is_success() || status.is_redirection() => known.ok_or_else(|| {
@@ -268,11 +274,6 @@ fn only(headers: &HeaderMap, names: impl IntoIterator<Item = HeaderName>) -> Hea
     let named =
         |name: HeaderName| headers.get_all(&name).into_iter().map(move |value| (name.clone(), value.clone()));
     names.into_iter().flat_map(named).collect()
-}
-
-/// True for a status that says nothing of the content or of the client's rights.
-fn is_away(status: StatusCode) -> bool {
-    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
 }
 
 /// Marked for programs (RFC 9211) and for people (distribution specification, "Warnings").

@@ -152,6 +152,31 @@ async fn a_refusal_is_passed_on_and_holds_when_the_registry_has_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_a_login_has_brought_is_not_for_anybody() {
+    let scene = Scene::new(json!({})).await;
+    assert_eq!([scene.pull("open", "").await, scene.pull("open", LOGIN).await], [FRESH; 2]);
+    *scene.mood.lock() = "503";
+    assert_eq!([scene.pull("open", "").await, scene.pull("open", LOGIN).await], ["503, 503, 503", KEPT]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stranger_takes_nothing_away_and_a_limit_is_no_absence() {
+    let scene = Scene::new(json!({})).await;
+    assert_eq!(scene.pull("private", LOGIN).await, FRESH);
+    for status in ["400", "403", "404"] {
+        *scene.mood.lock() = status;
+        assert_eq!(
+            scene.door.ask(&format!("GET /v2/private/manifests/1\n{OTHER_LOGIN}")).await.outcome(),
+            status
+        );
+    }
+    *scene.mood.lock() = "503";
+    assert_eq!(scene.pull("private", LOGIN).await, KEPT);
+    *scene.mood.lock() = "429";
+    assert_eq!(scene.door.ask(&format!("GET /v2/private/manifests/1\n{LOGIN}")).await.outcome(), "429");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_silent_registry_is_not_waited_for() {
     let mut scene = Scene::new(json!({"after": "1s"})).await;
     assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200");

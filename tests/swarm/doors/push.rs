@@ -142,18 +142,38 @@ async fn a_client_that_may_push_hears_of_the_registry_whether_a_blob_is_there() 
     assert_eq!(door.ask(&format!("HEAD /v2/{at}/app/blobs/{}", digest("a"))).await.status(), 404);
 }
 
-/// With the admission its token would be lent to seeds.
+/// Seeds would be brought it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_has_only_asked_what_is_there_is_not_admitted() {
-    let registry = Scripted::start(|request| request.file("", b"a")).await;
+async fn a_token_that_may_write_is_not_borrowed() {
+    let registry = Scripted::start(|request| match request.header("authorization") {
+        Some(_) => request.file("", b"a"),
+        None => {
+            let realm = format!("http://{}/token", request.header("host").unwrap());
+            Message::new(&format!("401\nWWW-Authenticate: Bearer realm=\"{realm}\""), "")
+        }
+    });
+    let registry = registry.await;
     let (door, at) = (mirror(&registry).await, registry.address);
-    let blob = format!("/v2/{at}/app/blobs/{}", digest("a"));
-    assert_eq!(door.ask(&format!("GET {blob}")).await.text(), "a");
-    registry.asked();
-    for (method, asked) in [("HEAD", "HEAD"), ("GET", "HEAD"), ("GET", "")] {
-        assert_eq!(door.ask(&format!("{method} {blob}\nAuthorization: Bearer t")).await.status(), 200);
-        assert_eq!(registry.methods(), asked);
+    for (method, status) in [("HEAD", 200), ("GET", 502)] {
+        let request = format!("{method} /v2/{at}/app/blobs/{}\nAuthorization: Bearer t", digest("a"));
+        assert_eq!(door.ask(&request).await.status(), status);
     }
+    assert!(
+        registry
+            .asked()
+            .iter()
+            .all(|asked| asked.method() == "HEAD" || asked.header("authorization").is_none())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_port_is_guessed_for_a_push() {
+    let registry = Scripted::start(|_| Message::new("202", "")).await;
+    let entry = d7y_origin::RegistryConfig::new(registry.address.to_string());
+    let sections = json!({"mirror": {"pushTo": ["127.0.0.1"]}});
+    let door = Door::open_with(sections, |config| config.origin.registries = vec![entry]).await;
+    let answer = door.ask(&format!("POST /v2/127.0.0.1/app/blobs/uploads/\n{LOGIN}")).await;
+    assert_eq!((answer.status(), &*registry.methods()), (404, ""));
 }
 
 /// A client in the middle of a body of a TiB, and the registry's end of it.

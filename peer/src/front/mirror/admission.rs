@@ -75,12 +75,12 @@ impl Admissions {
         hash.finalize().into()
     }
 
-    /// The registry has given the client something of the repository. What opens it for him opens it for the blobs that he is about to
-    /// ask for.
-    pub fn admit(&self, client: &Client, origin: &Origin) {
-        self.admitted.lock().put(self.key(client), Instant::now());
-        let Some(header) = &client.authorization else { return };
-        origin.lend(&client.registry, &client.repository, header);
+    /// The registry has given the client something of the repository. What it gives for a login may be of a repository that is public no more.
+    pub fn admit(&self, client: &Client) {
+        let (anybody, own) = (self.key(&client.without_login()), self.key(client));
+        let mut admitted = self.admitted.lock();
+        admitted.pop(&anybody);
+        admitted.put(own, Instant::now());
     }
 
     /// The registry has answered the client 401 or 403.
@@ -166,18 +166,15 @@ mod tests {
             authorization: login.map(str::to_owned),
         };
         let (admissions, digest) = (Admissions::new(), Sha256Digest([1; 32]));
-        let config =
-            d7y_origin::OriginConfig { docker_config: Some("/nonexistent".into()), ..Default::default() };
-        let origin = Origin::new(config).unwrap();
         let known = client("app", Some("Bearer a"));
-        admissions.admit(&known, &origin);
+        admissions.admit(&known);
         assert!(admissions.note_size(&known, digest, 9) && !admissions.note_size(&known, digest, u64::MAX));
         assert_eq!(admissions.size(&known, digest), Some(9));
         for other in [client("app", None), client("app", Some("Bearer b")), client("other", Some("Bearer a"))]
         {
             assert_eq!(admissions.size(&other, digest), None);
         }
-        admissions.admit(&client("other", None), &origin);
+        admissions.admit(&client("other", None));
         assert_eq!(admissions.size(&client("other", None), digest), None, "it has no such blob");
     }
 }

@@ -147,7 +147,9 @@ fn with_port(registry: &str) -> String {
 }
 
 fn without_registry(query: &str) -> Option<String> {
-    let rest: Vec<_> = query.split('&').filter(|pair| !pair.starts_with("ns=")).collect();
+    let names_it = |pair: &str| form_urlencoded::parse(pair.as_bytes()).any(|(key, _)| key == "ns");
+    // Older servers in Go end a pair at a semicolon too.
+    let rest: Vec<_> = query.split('&').filter(|pair| !pair.split(';').any(names_it)).collect();
     Some(rest.join("&")).filter(|rest| !rest.is_empty())
 }
 
@@ -235,6 +237,14 @@ mod tests {
                 MirrorRequest::parse(&asked.parse().unwrap(), None, "default").unwrap().link(link),
                 expected
             );
+        }
+    }
+
+    /// A mirror behind this one would take the first.
+    #[test]
+    fn no_spelling_of_a_second_registry_is_passed_on() {
+        for query in ["ns=a&n%73=b&n=1", "n=1&ns", "x=1;ns=b&n=1"] {
+            assert_eq!(without_registry(query).as_deref(), Some("n=1"), "{query}");
         }
     }
 
