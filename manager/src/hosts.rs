@@ -228,7 +228,7 @@ impl hosts_server::Hosts for Hosts {
         match was_there.map_err(|error| internal(&error))? {
             true => Ok(Response::new(wire::Done {})),
             false => Err(Status::not_found(
-                "there is none, or it is revoked already: `d7y cluster hosts` lists them. A host that has the cluster's secret is kept \
+                "there is no such host or token, or it is revoked already: `d7y cluster hosts` lists them. A host that has the cluster's secret is kept \
                  out by changing that",
             )),
         }

@@ -5,11 +5,10 @@
 //! to the first try of another one, and not to where its user has logged in before: guessing shuts nobody out. Pure:
 //! time comes in.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use d7y_chassis::quotas::network;
 use lru::LruCache;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -29,6 +28,8 @@ const REMEMBERED: usize = 4096;
 /// Lines in the log about failed logins in [`LINES_EVERY`]; a crowd of addresses shall not fill the disk.
 const MOST_LINES: u32 = 20;
 const LINES_EVERY: Duration = Duration::from_secs(60);
+/// What a home or a machine is given of IPv6.
+const V6_NETWORK_BITS: u32 = 64;
 
 /// Where a try comes from and who it says to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -78,10 +79,17 @@ pub(crate) struct Throttle {
 
 impl Try {
     pub fn new(source: IpAddr, name: &str) -> Self {
+        let source = match source.to_canonical() {
+            IpAddr::V6(address) => {
+                let mask = u128::MAX << (u128::BITS - V6_NETWORK_BITS);
+                IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & mask))
+            }
+            v4 @ IpAddr::V4(_) => v4,
+        };
         let hash = Sha256::digest(name.as_bytes());
         let mut name = [0; 16];
         name.copy_from_slice(&hash[..16]);
-        Self { source: network(source), name }
+        Self { source, name }
     }
 }
 

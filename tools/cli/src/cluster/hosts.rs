@@ -118,7 +118,7 @@ impl Manager {
         let asking = async {
             let channel = d7y_manager_client::connect(&manager, &me)
                 .await
-                .map_err(|why| anyhow!("{manager}: {why}"))?;
+                .map_err(|why| anyhow!("{manager} (--manager names another): {why}"))?;
             let answer =
                 call(&mut HostsClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)).await;
             answer.map(Response::into_inner).map_err(|status| match status.code() {

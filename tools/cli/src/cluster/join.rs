@@ -1,10 +1,11 @@
 //! `d7y cluster join`: this host gets a key and a certificate of its own.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use d7y_chassis::durable::{self, Readers};
 use d7y_identity::{ClusterConfig, HostKey, JoinError, JoinToken};
 
@@ -66,13 +67,25 @@ pub fn join(manager: &str, token: &str, name: Option<&str>, file: &Path) -> Resu
         // It may be a revoked one.
         fs::remove_file(&pending)?;
     }
-    let joined = joined?;
+    let joined = joined.map_err(|error| explained(error, &manager))?;
     durable::replace(file, joined.expose().as_bytes(), Readers::None)
         .with_context(|| format!("cannot write {}", file.display()))?;
     fs::remove_file(&pending)?;
     let name = joined.host.as_ref().map_or("", |host| &host.membership.name);
     eprintln!("This host has joined as {name}; its key is in {}.", file.display());
     Ok(())
+}
+
+/// A token names its cluster. The advice that daemons get, to share the secret, is none for a host that joins.
+fn explained(error: JoinError, manager: &str) -> anyhow::Error {
+    let JoinError::Unreachable(_, cause) = &error else { return error.into() };
+    match cause.kind() {
+        ErrorKind::PermissionDenied => anyhow!(
+            "what answers at {manager} is not the manager that has made this token: check both, and this host's clock"
+        ),
+        _ => anyhow::Error::new(error)
+            .context(format!("hosts join at the manager's gRPC, usually port {MANAGER_PORT}")),
+    }
 }
 
 fn pending_key(path: &Path) -> Result<HostKey> {

@@ -52,11 +52,9 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
     };
     match timeout(PATIENCE, identity.renew(&manager.address)).await {
         Ok(Ok(_)) => Check::ok(NAME, format!("joined as {name}; the manager renews its certificate")),
-        Ok(Err(refused @ JoinError::Refused(_))) => Check::warning(
-            NAME,
-            format!("the certificate of {name} {left}, and {refused}"),
-            join_again(settings),
-        ),
+        Ok(Err(refused @ JoinError::Refused(_))) => {
+            Check::warning(NAME, format!("{refused}; the certificate of {name} {left}"), join_again(settings))
+        }
         Ok(Err(JoinError::Unreachable(_, error))) if error.kind() == std::io::ErrorKind::PermissionDenied => {
             Check::warning(
                 NAME,
@@ -73,7 +71,7 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
     }
 }
 
-fn join_again(settings: &Settings) -> Mend {
+pub fn join_again(settings: &Settings) -> Mend {
     let manager = &settings.peer.manager.address;
     Mend::run(format!(
         "d7y cluster join --replace {manager} TOKEN  # of `d7y cluster join-token` on the manager's host"

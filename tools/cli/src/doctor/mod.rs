@@ -105,8 +105,12 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     checks.extend(storage::check(&settings, machine));
     checks.extend(daemons::check(&settings).await);
     let (identity, secret) = cluster::check(&settings, machine.now()).await;
+    let is_shut_out = secret.mend == Some(cluster::join_again(&settings));
     checks.push(secret);
-    checks.extend(network::check(&settings, &identity).await);
+    // The others would cut it off, and be blamed for that.
+    if !is_shut_out {
+        checks.extend(network::check(&settings, &identity).await);
+    }
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);
     checks
 }

@@ -40,6 +40,10 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
     let mistyped = join(&manager, &[&token[..60]]);
     assert_fails(&mistyped, "96 hex digits");
     assert!(!mistyped.stderr.contains(&token[..60]));
+    assert_fails(
+        &join(&manager, &[&of_another_cluster(&token)]),
+        "is not the manager that has made this token",
+    );
     assert_fails(&join("127.0.0.1:1", &[]), "cannot ask the manager");
     let pending = std::fs::read_to_string(at("node/cluster.joining")).unwrap();
     assert_eq!(join(&manager, &[]).code, Some(0));
@@ -64,11 +68,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
         "manager: {{address: \"{manager}\"}}\ncluster: {{secretFile: {own}}}\nstore: {{directory: {}}}\n",
         at("store")
     );
-    std::fs::write(at("peer.yaml"), text).unwrap();
-    let doctor = || {
-        let said = d7y(["doctor", "--peer", &at("peer.yaml"), "--containerd", "/no/such/containerd"]).stdout;
-        said.lines().find(|line| line.contains(" cluster.secret ")).unwrap().to_owned()
-    };
+    let doctor = || about_the_secret(&at("peer.yaml"), &text);
     let listed = || with(&secret, &["hosts"]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(doctor().starts_with("ok") && doctor().contains("joined as node-1"), "{}", doctor());
     assert!(listed().contains("node-1 node valid") && listed().contains("1 node any 2"), "{}", listed());
@@ -85,4 +85,16 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
             && !listed.contains("USES"),
         "{listed}"
     );
+}
+
+/// The doctor's line; no other one blames the manager, which runs.
+fn about_the_secret(peer: &str, config: &str) -> String {
+    std::fs::write(peer, config).unwrap();
+    let said = d7y(["doctor", "--peer", peer, "--containerd", "/no/such/containerd"]).stdout;
+    assert!(!said.contains("systemctl start d7y-manager"), "{said}");
+    said.lines().find(|line| line.contains(" cluster.secret ")).unwrap().to_owned()
+}
+
+fn of_another_cluster(token: &str) -> String {
+    format!("{}{}{}", &token[..5], u8::from(&token[5..6] == "0"), token[6..].trim())
 }
