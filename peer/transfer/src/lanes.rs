@@ -27,24 +27,30 @@ const QUEUE_BYTES: usize = 1 << 20;
 const BATCH_BYTES: usize = 256 << 10;
 /// The queues of all connections of one host: a quarter of a million frames, or the parts of 32 indexes.
 const HOST_QUEUE_BYTES: usize = 32 << 20;
-/// Their batches: 256 at once, or 64 pieces of a large file. A host that takes nothing keeps only itself waiting.
+/// Their batches: 256 at once, or 64 pieces of a large file; as many again in the demand lane.
 const HOST_BATCH_BYTES: usize = 64 << 20;
+/// Signs of life and the like wait for no other connection of their address, which may be another node's: frames and batches of up to
+/// this length, while their lane has fewer than [`FREE_FRAMES`].
+const FREE_BYTES: usize = 1 << 10;
+const FREE_FRAMES: usize = 16;
 
-/// The memory of a server's answers, by host. Two accounts: full queues must leave room for the batches that empty them.
+/// The memory of a server's answers, by host. Accounts of their own: full queues must leave room for the batches that empty them.
 #[derive(Clone)]
 pub(crate) struct Memory {
     queues: Quotas,
     batches: Quotas,
+    demanded: Quotas,
 }
 
 impl Default for Memory {
     fn default() -> Self {
-        Self { queues: Quotas::new(HOST_QUEUE_BYTES), batches: Quotas::new(HOST_BATCH_BYTES) }
+        let [batches, demanded] = [HOST_BATCH_BYTES; 2].map(Quotas::new);
+        Self { queues: Quotas::new(HOST_QUEUE_BYTES), batches, demanded }
     }
 }
 
 /// With its share of [`HOST_QUEUE_BYTES`].
-type Queued = (Outgoing, Quota);
+type Queued = (Outgoing, Option<Quota>);
 
 enum Outgoing {
     /// In memory, with its share of [`QUEUE_BYTES`].
@@ -80,6 +86,7 @@ pub(crate) struct Lanes {
 pub(crate) struct LaneReceivers {
     queues: [mpsc::Receiver<Queued>; Lane::COUNT],
     batches: Share,
+    demanded: Share,
     cancelled: Cancelled,
     credit: Credit,
 }
@@ -92,6 +99,7 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
     let receivers = LaneReceivers {
         queues: [one.1, two.1, three.1, four.1],
         batches: of_hosts.batches.share(party),
+        demanded: of_hosts.demanded.share(party),
         cancelled: cancelled.clone(),
         credit: credit.clone(),
     };
@@ -122,8 +130,12 @@ impl Lanes {
 
     /// Makes it only when there is room for it and for the `bytes` that it points to.
     async fn queue(&self, lane: Lane, bytes: usize, outgoing: impl FnOnce() -> Outgoing) -> bool {
-        let Ok(place) = self.queues[lane as usize].reserve().await else { return false };
-        let quota = self.of_host.wait_for(size_of::<Queued>() + bytes).await;
+        let queue = &self.queues[lane as usize];
+        let Ok(place) = queue.reserve().await else { return false };
+        let quota = match bytes <= FREE_BYTES && QUEUE_FRAMES - queue.capacity() <= FREE_FRAMES {
+            true => None,
+            false => Some(self.of_host.wait_for(size_of::<Queued>() + bytes).await),
+        };
         place.send((outgoing(), quota));
         true
     }
@@ -166,7 +178,8 @@ pub(crate) async fn write_lanes(
             bytes += more.0.size();
             batch.push(more);
         }
-        let _room = lanes.batches.wait_for(bytes).await;
+        let share = if lane == Lane::Demand as usize { &lanes.demanded } else { &lanes.batches };
+        let _room = if bytes > FREE_BYTES { Some(share.wait_for(bytes).await) } else { None };
         let stored = batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_)));
         let filled = match stored {
             false => fill(batch, bytes, &lanes.cancelled),
@@ -280,5 +293,27 @@ impl Filled {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_few_short_frames_wait_for_no_neighbour_that_has_used_up_the_address() {
+        let (memory, party) = (Memory::default(), Party::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
+        let _neighbours = memory.queues.take(&party, HOST_QUEUE_BYTES).unwrap();
+        let (lanes, _receivers) = lanes(&memory, &party);
+        let is_queued = |bytes| {
+            let (header, payload) = (Header::new(Kind::Have, 0, 0, bytes), vec![0; bytes]);
+            let sending = std::pin::pin!(lanes.send(Lane::Demand, header, &payload));
+            sending.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        assert!(!is_queued(FREE_BYTES + 1));
+        assert_eq!((0..100).take_while(|_| is_queued(FREE_BYTES)).count(), FREE_FRAMES);
     }
 }

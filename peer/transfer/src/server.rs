@@ -198,7 +198,7 @@ impl<P: Provider> Server<P> {
             Accepted::Wire(wire) => wire,
         };
         let (exporter, certified) = (exporter(&*wire)?, certified_name(&*wire));
-        let party = Party { address, name: certified.as_deref().map(Arc::from), is_member: true };
+        let party = Party { address, name: certified.as_deref().map(Arc::from) };
         // It may have a name now.
         drop(place);
         let place =

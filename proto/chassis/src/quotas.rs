@@ -1,14 +1,11 @@
 //! The part of something scarce that one host may have: connections, openings, turns or bytes.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-
-/// What a home or a machine is given of IPv6.
-const V6_NETWORK_BITS: u32 = 64;
 
 /// The limits of all parties. Clones are the same accounts.
 #[derive(Debug, Clone)]
@@ -24,8 +21,6 @@ pub struct Party {
     pub address: IpAddr,
     /// Only one that it has proven. It has one share then from however many addresses.
     pub name: Option<Arc<str>>,
-    /// A stranger has one share with his IPv6 network; of members a whole cluster may be in one.
-    pub is_member: bool,
 }
 
 /// The accounts of one party: that of its address, of its name, and of all.
@@ -77,7 +72,7 @@ impl Quotas {
     }
 
     pub fn share(&self, party: &Party) -> Share {
-        let address = if party.is_member { party.address.to_canonical() } else { network(party.address) };
+        let address = party.address.to_canonical();
         let own = [Some(Key::Address(address)), party.name.clone().map(Key::Name)];
         let own = own.into_iter().flatten().map(|key| (key, self.each));
         Share(
@@ -100,7 +95,7 @@ impl Quotas {
 
 impl From<IpAddr> for Party {
     fn from(address: IpAddr) -> Self {
-        Self { address, name: None, is_member: false }
+        Self { address, name: None }
     }
 }
 
@@ -162,27 +157,16 @@ impl Drop for Account {
     }
 }
 
-/// The addresses that count as one: an IPv4 address however it is written, and a /64 of IPv6.
-pub fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(v6) => {
-            Ipv6Addr::from_bits(v6.to_bits() & u128::MAX << (u128::BITS - V6_NETWORK_BITS)).into()
-        }
-        v4 @ IpAddr::V4(_) => v4,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
 
     use super::*;
 
-    /// `ADDRESS` of a stranger, `ADDRESS -` of a member, or `ADDRESS NAME`.
+    /// `ADDRESS` or `ADDRESS NAME`.
     fn party(text: &str) -> Party {
         let mut words = text.split(' ');
-        let (address, name) = (words.next().unwrap().parse().unwrap(), words.next());
-        Party { address, name: name.filter(|name| *name != "-").map(Arc::from), is_member: name.is_some() }
+        Party { address: words.next().unwrap().parse().unwrap(), name: words.next().map(Arc::from) }
     }
 
     #[test]
@@ -191,14 +175,12 @@ mod tests {
             ("192.0.2.1", "192.0.2.2", false),
             ("192.0.2.1", "::ffff:192.0.2.1", true),
             ("::ffff:192.0.2.1", "::ffff:192.0.2.2", false),
-            ("2001:db8::1", "2001:db8::ffff:0:0:2", true),
-            ("2001:db8::1", "2001:db8:0:1::1", false),
+            // A whole cluster may be in one /64, and one of its pods is not to use up the share of all.
+            ("2001:db8::1", "2001:db8::2", false),
             ("192.0.2.1 a", "192.0.2.2 a", true),
             ("192.0.2.1 a", "192.0.2.2 b", false),
             ("192.0.2.1 a", "::ffff:192.0.2.1 b", true),
             ("192.0.2.1 a", "192.0.2.1", true),
-            ("2001:db8::1 a", "2001:db8::2 b", false),
-            ("2001:db8::1 -", "2001:db8::2 -", false),
         ] {
             let quotas = Quotas::new(1);
             let held = quotas.take(&party(first), 1).unwrap();

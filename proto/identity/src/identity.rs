@@ -65,8 +65,7 @@ impl Caller {
     /// The host that its limits are held against. Who has the cluster's secret shows no name, and could show any.
     pub fn party(&self) -> Party {
         let address = self.address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
-        let is_member = self.shown.as_ref().is_none_or(|shown| !shown.components.is_empty());
-        Party { address, name: self.name().map(Arc::from), is_member }
+        Party { address, name: self.name().map(Arc::from) }
     }
 
     /// Whether it may do what only such a component does. Where plaintext is allowed, who speaks it may do all.
