@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use d7y_chassis::config::{ApplicationConfig, OriginBudgetConfig, check_value};
 use d7y_chassis::{ByteSize, HumanDuration, LogConfig, Validate};
 use serde_json::Value;
 
@@ -23,8 +24,11 @@ const PEER: &[Setting] = &[
     ("store.limit", store_limit),
     ("store.scrub.rate", scrub_rate),
     ("store.scrub.interval", scrub_interval),
+    ("shedding.delay", duration),
+    ("applications", check_value::<Vec<ApplicationConfig>>),
 ];
-const SCHEDULER: &[Setting] = &[("log.level", log_level)];
+const SCHEDULER: &[Setting] =
+    &[("log.level", log_level), ("originBudgets", check_value::<Vec<OriginBudgetConfig>>)];
 
 /// Whose configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +68,7 @@ pub(crate) fn parse(
             Value::Null => None,
             Value::String(text) => Some(text.clone()),
             Value::Number(number) => Some(number.to_string()),
+            Value::Array(_) => Some(value.to_string()),
             _ => return Err(format!("{key} is text, a number, or null to leave it to each host")),
         };
         if let Some(value) = &value {
@@ -104,6 +109,10 @@ fn scrub_rate(text: &str) -> Result<(), String> {
     text.parse::<ByteSize>().map(drop)
 }
 
+fn duration(text: &str) -> Result<(), String> {
+    text.parse::<HumanDuration>().map(drop)
+}
+
 fn scrub_interval(text: &str) -> Result<(), String> {
     let interval: HumanDuration = text.parse()?;
     match interval.get() < LEAST_SCRUB_INTERVAL {
@@ -138,6 +147,22 @@ mod tests {
                 json!({ "store.directory": "/" }),
                 Err("what can is log.level, rates.backToSource, rates.download, rates.upload, store.limit"),
             ),
+            (Of::Peer, json!({ "applications": "[{name: a, quota: 1GiB, priority: low}]" }), Ok(1)),
+            (Of::Peer, json!({ "applications": [{"name": "a", "rate": "1KiB"}] }), Err("[0].rate: must be")),
+            (Of::Peer, json!({ "applications": [{"name": "a"}, {"name": "a"}] }), Err("twice")),
+            (Of::Peer, json!({ "applications": [{"name": "a", "priority": "top"}] }), Err("`low`")),
+            (Of::Peer, json!({ "applications": [{"rate": 0}] }), Err("name: is empty")),
+            (Of::Peer, json!({ "applications": "[{" }), Err("is no YAML")),
+            (
+                Of::Scheduler,
+                json!({ "originBudgets": [{"host": "A.example:5000", "connections": 2}] }),
+                Ok(1),
+            ),
+            (Of::Scheduler, json!({ "originBudgets": [{"host": "a.example"}, {"host": "[::1]"}] }), Ok(1)),
+            (Of::Scheduler, json!({ "originBudgets": [{"host": "https://a.example"}] }), Err("not a host")),
+            (Of::Scheduler, json!({ "originBudgets": [{"host": "a.example:443"}] }), Err("not a host")),
+            (Of::Scheduler, json!({ "originBudgets": [{"connections": 1}] }), Err("not a host")),
+            (Of::Scheduler, json!({ "originBudgets": [{"host": "a", "requests": 1}] }), Err("unknown field")),
             (Of::Scheduler, json!({ "log.level": "warn" }), Ok(1)),
             (Of::Scheduler, json!({ "store.limit": "1GiB" }), Err("what can is log.level")),
         ];

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use d7y_chassis::TracingConfig;
-use d7y_chassis::config::{ByteSize, Fault, HumanDuration, Secret, Validate};
+use d7y_chassis::config::{ApplicationConfig, ByteSize, Fault, HumanDuration, Secret, Validate};
 use d7y_chassis::daemon::DaemonConfig;
 use d7y_chassis::shutdown::ShutdownConfig;
 use d7y_chassis::telemetry::LogConfig;
@@ -76,6 +76,23 @@ pub struct Config {
     pub access: AccessConfig,
     pub fetch: FetchConfig,
     pub rates: RatesConfig,
+    /// Rates, quotas and priorities of files by the application that asks for them. Its name is its own word: these keep neighbours apart, not
+    /// enemies.
+    pub applications: Vec<ApplicationConfig>,
+    pub shedding: SheddingConfig,
+}
+
+#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct SheddingConfig {
+    /// While the peer's timers fire later than this, such as 50ms, it begins no new files of low priority, and then none of normal; 0s for never.
+    pub delay: HumanDuration,
+}
+
+impl Default for SheddingConfig {
+    fn default() -> Self {
+        Self { delay: HumanDuration::from_secs(0) }
+    }
 }
 
 /// Most bytes per second of this peer, over all layers and files: 0 for no limit, else at least 1MiB. They act as a slower link does, on the reads of
@@ -314,6 +331,8 @@ impl DaemonConfig for Config {
             "store.limit",
             "store.scrub.rate",
             "store.scrub.interval",
+            "shedding.delay",
+            "applications",
         ]
     }
 
@@ -374,6 +393,7 @@ impl Validate for Config {
         faults.extend(self.s3.validate().into_iter().map(|fault| fault.within("s3")));
         faults.extend(self.access.validate().into_iter().map(|fault| fault.within("access")));
         faults.extend(self.rates.validate().into_iter().map(|fault| fault.within("rates")));
+        faults.extend(self.applications.validate());
         let addresses = [
             ("scheduler.address", &self.scheduler.address),
             ("transfer.advertise", &self.transfer.advertise),

@@ -19,6 +19,7 @@ mod front;
 pub mod fuzzing;
 mod jobs;
 mod program;
+mod reloadable;
 mod start;
 #[cfg(test)]
 mod testing;

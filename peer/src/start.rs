@@ -21,17 +21,16 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
-use crate::care::written;
+use crate::care::{load, written};
 use crate::cluster::Observed;
 use crate::cluster::control::Control;
-use crate::config::{Config, FileTrust, IndexTrustConfig, RatesConfig, Role, ScrubConfig, origin_faults};
+use crate::config::{Config, FileTrust, IndexTrustConfig, Role, origin_faults};
 use crate::daemon::DAEMON;
 use crate::engine::entry::{Engine, EngineConfig, EngineParts};
 use crate::engine::failure::chain;
 use crate::engine::images::Images;
 use crate::engine::logins::Logins;
 use crate::engine::metrics::Metrics;
-use crate::engine::rates::Rates;
 use crate::engine::seeds::SeedBook;
 use crate::engine::traces::Traces;
 use crate::engine::trust::{Trust, TrustConfig, TrustSetupError};
@@ -41,6 +40,7 @@ use crate::front::local::LocalService;
 use crate::front::pieces::{Promised, Uploads};
 use crate::front::status;
 use crate::jobs::preheat::Preheater;
+use crate::reloadable::Reloadable;
 
 /// The configuration key of the store's place.
 const STORE: &str = "store.directory";
@@ -61,12 +61,9 @@ pub struct Running {
     pub s3: Option<SocketAddr>,
     /// The key that this peer signs its indexes with, in hex: what others put under indexTrust.publicKeys.
     pub public_key: String,
-    store: Arc<Store>,
-    rates: Arc<Rates>,
-    scrub: watch::Sender<ScrubConfig>,
+    reloadable: Reloadable,
     discovered: Option<watch::Receiver<Discovered>>,
     seeds: Arc<SeedBook>,
-    is_node: bool,
 }
 
 impl Running {
@@ -81,20 +78,11 @@ impl Running {
             let settings = d7y_manager_client::settings(discovered, reloads.manager());
             supervise(tasks, "managed settings", settings);
         }
-        let (store, scrub, is_node) = (self.store.clone(), self.scrub.clone(), self.is_node);
-        let rates = self.rates.clone();
+        let reloadable = self.reloadable.clone();
         supervise(tasks, "reloads", async move {
             while reloads.changed().await.is_ok() {
-                let Config { store: read, rates: wanted, .. } = Config::clone(&reloads.borrow_and_update());
-                set_rates(&rates, &wanted);
-                let (limited, asked) = (store.clone(), read.clone());
-                // The file system may take its time to say how large it is.
-                let set = tokio::task::spawn_blocking(move || {
-                    limited.set_limit(asked.limit_bytes());
-                    limited.spare_images(is_node && asked.spares_images());
-                });
-                let _ = set.await;
-                scrub.send_if_modified(|now| std::mem::replace(now, read.scrub.clone()) != read.scrub);
+                let config = reloads.borrow_and_update().clone();
+                reloadable.take_over(&config).await;
             }
             // The sender lives as long as the process.
             std::future::pending().await
@@ -116,23 +104,8 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
     supervise(&tasks, "cluster secret", identity.clone().watch());
     let (cluster, control) = Control::set_up(&config, &identity, address, &peer_metrics);
-    let running = Running {
-        transfer: address,
-        observability: addresses,
-        mirror: doors.bound(config.mirror.listen),
-        proxy: doors.bound(config.proxy.listen),
-        hub: doors.bound(config.hub.listen),
-        s3: doors.bound(config.s3.listen),
-        public_key: trust.public_key_hex(),
-        store: store.clone(),
-        rates: Arc::default(),
-        scrub: watch::Sender::new(config.store.scrub.clone()),
-        discovered: control.discovered(),
-        seeds: control.seeds.clone(),
-        is_node: config.role == Role::Node,
-    };
-    set_rates(&running.rates, &config.rates);
-    tracing::info!(peer = %peer_id, transfer = %running.transfer, public_key = running.public_key, "peer starts");
+    let public_key = trust.public_key_hex();
+    tracing::info!(peer = %peer_id, transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
     let (engine, fetch_loop) = Engine::new(EngineParts {
@@ -144,9 +117,23 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
         cluster: cluster.clone(),
         seeds: control.seeds.clone(),
         metrics: peer_metrics.clone(),
-        rates: running.rates.clone(),
+        rates: Arc::default(),
         tasks: tasks.clone(),
     });
+    let reloadable = Reloadable::new(&engine, &config);
+    let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
+    let running = Running {
+        transfer: address,
+        observability: addresses,
+        mirror: doors.bound(config.mirror.listen),
+        proxy: doors.bound(config.proxy.listen),
+        hub: doors.bound(config.hub.listen),
+        s3: doors.bound(config.s3.listen),
+        public_key,
+        reloadable,
+        discovered: control.discovered(),
+        seeds: control.seeds.clone(),
+    };
     let doors = doors.open(&config, &engine)?;
     let views = status::views(&config, &peer_id, &engine);
     // Before anything is counted towards the limit: what images have is not.
@@ -160,7 +147,8 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     supervise(&tasks, "inventory", engine.clone().keep_inventory());
     supervise(&tasks, "proofs", engine.clone().keep_proofs());
     supervise(&tasks, "dedup", crate::care::dedup::run(engine.clone()));
-    supervise(&tasks, "scrub", Scrubber::new(engine.clone(), running.scrub.subscribe()).run());
+    supervise(&tasks, "scrub", Scrubber::new(engine.clone(), scrub).run());
+    supervise(&tasks, "load", load::watch(engine.clone(), shedding));
     supervise(&tasks, "written", written::watch(engine.clone()));
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, uploads(&peer_id, &engine, &spans));
@@ -187,12 +175,6 @@ fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
 
 fn is_reachable(config: &Config) -> bool {
     !config.transfer.listen.ip().is_loopback()
-}
-
-fn set_rates(rates: &Rates, config: &RatesConfig) {
-    rates.upload.set(config.upload.as_u64());
-    rates.download.set(config.download.as_u64());
-    rates.back_to_source.set(config.back_to_source.as_u64());
 }
 
 fn uploads(peer_id: &Arc<str>, engine: &Arc<Engine>, spans: &Spans) -> Uploads {
@@ -364,7 +346,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
     loop {
         tokio::time::sleep(STORE_WATCH).await;
         metrics.kept(&store.usage());
-        metrics.asked_of_origins(&origin.stats());
+        metrics.asked_of_origins(&origin.stats(), origin.budgets().waited());
         lost = look_at_directories(&store, &health, lost).await;
         let refused = metrics.store_full.get();
         // A disk that takes nothing is another matter than one without room.

@@ -2,6 +2,7 @@
 #![allow(clippy::too_many_lines, reason = "generated code")]
 
 pub mod allowance;
+mod budget;
 mod convert;
 pub mod gate;
 mod masked;

@@ -1,6 +1,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use d7y_chassis::config::OriginBudgetConfig;
 use d7y_chassis::{DaemonConfig, Fault, HumanDuration, LogConfig, ShutdownConfig, TracingConfig, Validate};
 use d7y_identity::ClusterConfig;
 use d7y_manager_client::ManagerConfig;
@@ -32,6 +33,9 @@ pub struct Config {
     /// How long after the start no node is told to read from an origin itself, so that seeds and holders can
     /// announce themselves again.
     pub settle: HumanDuration,
+    /// The most that all peers of this scheduler together ask of an origin host. They wait for their turn; a host that is not listed has no
+    /// budget, and none has one while the scheduler is away.
+    pub origin_budgets: Vec<OriginBudgetConfig>,
     pub log: LogConfig,
     pub tracing: TracingConfig,
     pub shutdown: ShutdownConfig,
@@ -68,6 +72,7 @@ impl Default for Config {
             name: String::new(),
             advertise: String::new(),
             settle: HumanDuration::from_secs(3),
+            origin_budgets: Vec::new(),
             log: LogConfig::default(),
             tracing: TracingConfig::default(),
             shutdown: ShutdownConfig::default(),
@@ -86,6 +91,7 @@ impl Validate for Config {
         let mut faults: Vec<_> = self.log.validate().into_iter().map(|fault| fault.within("log")).collect();
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
         faults.extend(self.manager.validate().into_iter().map(|fault| fault.within("manager")));
+        faults.extend(self.origin_budgets.validate());
         let (least, most) = HEARTBEAT_LIMITS;
         if !(least..=most).contains(&self.heartbeat.interval.get()) {
             faults.push(Fault::new("heartbeat.interval", format!("must be from {least:?} to {most:?}")));
@@ -112,5 +118,9 @@ impl DaemonConfig for Config {
 
     fn shutdown(&self) -> &ShutdownConfig {
         &self.shutdown
+    }
+
+    fn reloadable() -> Vec<&'static str> {
+        vec!["log.level", "originBudgets"]
     }
 }

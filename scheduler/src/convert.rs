@@ -5,7 +5,7 @@ use std::sync::Arc;
 use d7y_identity::Caller;
 use d7y_proto::scheduler as wire;
 use d7y_scheduler_core::{Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo};
-use d7y_types::{AddressError, PeerId, PeerIdError, Role, Sha256Digest, advertised};
+use d7y_types::{AddressError, Expenses, OriginBudget, PeerId, PeerIdError, Role, Sha256Digest, advertised};
 
 use crate::grant::Grant;
 
@@ -48,8 +48,10 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
     use wire::peer_message::Message;
     let peer = peer.clone();
     Ok(Some(match message.message {
-        // What peers say of preheats, and for people, is not the core's.
-        None | Some(Message::PreheatProgress(_) | Message::Report(_)) => return Ok(None),
+        // What peers say of preheats and budgets, and for people, is not the core's.
+        None | Some(Message::PreheatProgress(_) | Message::BudgetDemand(_) | Message::Report(_)) => {
+            return Ok(None);
+        }
         Some(Message::Announce(_)) => return Err(WireError::SecondAnnounce),
         Some(Message::Open(open)) => Event::TaskOpened { peer, task: digest("OpenTask.task", &open.task)? },
         Some(Message::Close(close)) => {
@@ -105,6 +107,16 @@ fn hold_state(state: i32) -> Result<HoldState, WireError> {
 
 pub(crate) fn welcome(heartbeat_interval_ms: u32) -> wire::SchedulerMessage {
     outgoing(wire::scheduler_message::Message::Welcome(wire::Welcome { heartbeat_interval_ms }))
+}
+
+pub(crate) fn budgets(budgets: &[OriginBudget]) -> wire::SchedulerMessage {
+    let budgets = budgets.iter().map(Into::into).collect();
+    outgoing(wire::scheduler_message::Message::Budgets(wire::OriginBudgets { budgets }))
+}
+
+pub(crate) fn budget_grant(host: &str, total: Expenses) -> wire::SchedulerMessage {
+    let grant = wire::BudgetGrant { host: host.to_owned(), total: Some(total.into()) };
+    outgoing(wire::scheduler_message::Message::BudgetGrant(grant))
 }
 
 pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use d7y_proto::observe;
 use d7y_proto::scheduler as wire;
-use d7y_scheduler_core::{Action, Event, PeerInfo, Refusal, Scheduler, Settings};
-use d7y_types::{PeerId, Role, Sha256Digest};
+use d7y_scheduler_core::{Action, Budgets, Event, Granted, PeerInfo, Refusal, Scheduler, Settings};
+use d7y_types::{OriginBudget, PeerId, Role, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -36,6 +36,7 @@ pub(crate) struct Hub {
 struct State {
     core: Scheduler,
     preheats: Preheats,
+    budgets: Budgets,
     /// Grows when somebody comes or goes.
     crowd: u64,
     sessions: HashMap<PeerId, Session>,
@@ -66,9 +67,17 @@ impl Hub {
     pub fn new(settle: Duration, metrics: Metrics) -> Self {
         let core = Scheduler::new(Settings { settle });
         let preheats = Preheats::default();
-        let (of_nodes, of_seeds) = Default::default();
-        let state =
-            State { core, preheats, crowd: 0, sessions: HashMap::new(), next_session: 0, of_nodes, of_seeds };
+        let (budgets, of_nodes, of_seeds) = Default::default();
+        let state = State {
+            core,
+            preheats,
+            budgets,
+            crowd: 0,
+            sessions: HashMap::new(),
+            next_session: 0,
+            of_nodes,
+            of_seeds,
+        };
         let incarnation = format!("{:016x}", rand::random::<u64>());
         Self { state: Mutex::new(state), started: Instant::now(), settle, incarnation, metrics }
     }
@@ -108,6 +117,11 @@ impl Hub {
         let seed = info.role == Role::Seed;
         self.carry_out(&mut state, Event::PeerAnnounced(info));
         state.crowd += 1;
+        state.budgets.gone(&member.peer);
+        let budgets = state.budgets.limits();
+        if !budgets.is_empty() {
+            outbox.push(Outgoing::Budgets(budgets));
+        }
         for grant in state.preheats.grants_for(&member.peer, seed) {
             outbox.push(Outgoing::Grant(grant));
         }
@@ -132,6 +146,7 @@ impl Hub {
             self.carry_out(&mut state, Event::PeerGone { peer: member.peer.clone() });
             state.crowd += 1;
             state.preheats.gone(&member.peer);
+            state.budgets.gone(&member.peer);
         }
     }
 
@@ -141,7 +156,35 @@ impl Hub {
         for (job, peers) in state.preheats.expire(self.started.elapsed()) {
             state.tell_end(&job, peers);
         }
+        let grants = state.budgets.tick(self.started.elapsed());
+        state.tell_budget_grants(grants);
         self.metrics.show(&state.core.stats());
+        self.metrics.show_budgets(&state.budgets);
+    }
+
+    /// Replaces the budgets at origins, and tells all peers if they are others.
+    pub fn set_budgets(&self, budgets: Vec<OriginBudget>) {
+        let mut state = self.state.lock();
+        let before = state.budgets.limits();
+        state.budgets.set(budgets);
+        let budgets = state.budgets.limits();
+        if budgets != before {
+            self.metrics.forget_budgets();
+            self.metrics.show_budgets(&state.budgets);
+            state
+                .sessions
+                .values()
+                .for_each(|session| session.outbox.push(Outgoing::Budgets(budgets.clone())));
+        }
+    }
+
+    /// Takes in what a member waits for at an origin, unless it has a newer session.
+    pub fn budget_demand(&self, member: &Member, said: &wire::BudgetDemand) {
+        let mut state = self.state.lock();
+        if state.is_current(member) {
+            let grants = state.budgets.demand(&member.peer, &said.host, said.into(), self.started.elapsed());
+            state.tell_budget_grants(grants);
+        }
     }
 
     /// Takes in what a member says of a preheat, unless it has a newer session.
@@ -281,6 +324,14 @@ impl Hub {
 }
 
 impl State {
+    fn tell_budget_grants(&self, grants: Vec<Granted>) {
+        for Granted { to, host, total } in grants {
+            if let Some(session) = self.sessions.get(&to) {
+                session.outbox.push(Outgoing::BudgetGrant { host, total });
+            }
+        }
+    }
+
     fn tell_end(&self, job: &str, peers: Vec<PeerId>) {
         for session in peers.iter().filter_map(|peer| self.sessions.get(peer)) {
             session.outbox.push(Outgoing::EndPreheat { job: job.to_owned() });

@@ -82,7 +82,7 @@ pub async fn run(config: Config, tasks: &Tasks) -> anyhow::Result<Addresses> {
     run_with(config, tasks, None).await
 }
 
-/// The same; with `reloads` it takes over what can be set while it runs, when the manager says so.
+/// The same; with `reloads` it takes over what can be set while it runs.
 async fn run_with(
     config: Config,
     tasks: &Tasks,
@@ -100,6 +100,7 @@ async fn run_with(
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], Arc::new(registry), Health::new());
 
     let hub = Arc::new(Hub::new(config.settle.get(), metrics));
+    hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
     let sessions = Sessions::new(hub.clone(), tasks.clone(), config.heartbeat.interval.get());
     let service = SchedulerServer::new(sessions).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let incoming = d7y_identity::incoming(server, identity.clone());
@@ -120,8 +121,13 @@ async fn run_with(
         .serve_with_incoming_shutdown(incoming, closing.clone().cancelled_owned());
     tasks.spawn("session acceptor", OnEnd::Fatal, tasks.shutdown().under_way(serving));
     manager::keep_alive(&config, identity.clone(), server_address, &hub, tasks);
-    if let Some((discovered, reloads)) = manager::discover(&config, identity.clone(), tasks).zip(reloads) {
+    if let Some((discovered, reloads)) =
+        manager::discover(&config, identity.clone(), tasks).zip(reloads.as_ref())
+    {
         manager::follow(discovered, tasks, reloads);
+    }
+    if let Some(reloads) = reloads {
+        take_over(reloads, hub.clone(), tasks);
     }
     let watching = closing.clone();
     tasks.spawn("cluster secret", OnEnd::Fatal, async move {
@@ -134,6 +140,17 @@ async fn run_with(
     });
     tracing::info!(server = %server_address, metrics = %metrics_address, "listening");
     Ok(Addresses { server: server_address, metrics: metrics_address })
+}
+
+/// Takes the budgets over whenever the configuration is read again.
+fn take_over(mut reloads: Reloads<Config>, hub: Arc<Hub>, tasks: &Tasks) {
+    let closing = tasks.shutdown().closing();
+    tasks.spawn("reloads", OnEnd::Expected, async move {
+        while let Some(Ok(())) = closing.run_until_cancelled(reloads.changed()).await {
+            hub.set_budgets(reloads.borrow_and_update().origin_budgets.iter().map(Into::into).collect());
+        }
+        Ok::<_, Infallible>(())
+    });
 }
 
 async fn open(

@@ -89,12 +89,10 @@ pub(crate) fn discover(
 }
 
 /// Has the manager's settings taken over.
-pub(crate) fn follow(discovered: watch::Receiver<Discovered>, tasks: &Tasks, reloads: Reloads<Config>) {
+pub(crate) fn follow(discovered: watch::Receiver<Discovered>, tasks: &Tasks, reloads: &Reloads<Config>) {
     let following = d7y_manager_client::settings(discovered, reloads.manager());
     let closing = tasks.shutdown().closing();
     tasks.spawn("managed settings", OnEnd::Fatal, async move {
-        // Nothing reads what was reloaded but the log.
-        let _reloads = reloads;
         closing.run_until_cancelled(following).await;
         Ok::<_, Infallible>(())
     });

@@ -3,7 +3,7 @@ use std::sync::atomic::Ordering;
 use d7y_chassis::metrics::{Described, Labels, Registry, registry};
 use d7y_chassis::spans::SpanCounts;
 use d7y_identity::Identity;
-use d7y_scheduler_core::Stats;
+use d7y_scheduler_core::{Budgets, Stats};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -21,6 +21,19 @@ struct RoleLabel {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ReasonLabel {
     reason: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct HostLabel {
+    host: String,
+}
+
+impl Labels for HostLabel {
+    const ARE_ALL: bool = false;
+
+    fn sets() -> Vec<Self> {
+        vec![Self { host: "registry.example".to_owned() }]
+    }
 }
 
 impl Labels for RoleLabel {
@@ -48,6 +61,8 @@ pub(crate) struct Metrics {
     assignments: Counter,
     traces_sent: Counter,
     sessions_ended: Family<ReasonLabel, Counter>,
+    budget_waiting_peers: Family<HostLabel, Gauge>,
+    budget_connections: Family<HostLabel, Gauge>,
     pub refusals: Counter,
     pub messages: Counter,
 }
@@ -74,6 +89,17 @@ impl Metrics {
         registry.register("assignments_sent", "Assignments queued for peers", metrics.assignments.clone());
         registry.register("traces_sent", "Answers to GetTrace", metrics.traces_sent.clone());
         registry.register_family("sessions_ended", "Sessions that ended", &metrics.sessions_ended);
+        let (waiting, connections) = (&metrics.budget_waiting_peers, &metrics.budget_connections);
+        registry.register_family(
+            "budget_waiting_peers",
+            "Peers that wait for the budget at an origin",
+            waiting,
+        );
+        registry.register_family(
+            "budget_connections",
+            "Downloads from an origin that has a budget",
+            connections,
+        );
         registry.register("refusals", "Events refused for a limit", metrics.refusals.clone());
         registry.register("messages_received", "Messages from peers", metrics.messages.clone());
         metrics
@@ -91,12 +117,29 @@ impl Metrics {
         self.decisions.inner().store(stats.decisions, Ordering::Relaxed);
     }
 
+    pub fn show_budgets(&self, budgets: &Budgets) {
+        for (budget, used) in budgets.all() {
+            let host = HostLabel { host: budget.host.clone() };
+            self.budget_waiting_peers
+                .get_or_create(&host)
+                .set(used.waiting_peers.try_into().unwrap_or(i64::MAX));
+            self.budget_connections.get_or_create(&host).set(used.connections.try_into().unwrap_or(i64::MAX));
+        }
+    }
+
+    pub fn forget_budgets(&self) {
+        self.budget_waiting_peers.clear();
+        self.budget_connections.clear();
+    }
+
     pub fn count(&self, message: &Outgoing) {
         match message {
             Outgoing::Assignment(_) => self.assignments.inc(),
             Outgoing::Trace { .. } => self.traces_sent.inc(),
             Outgoing::Welcome { .. }
             | Outgoing::Inspect
+            | Outgoing::Budgets(_)
+            | Outgoing::BudgetGrant { .. }
             | Outgoing::Grant(_)
             | Outgoing::Preheat(_)
             | Outgoing::EndPreheat { .. } => 0,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_proto::scheduler::{Preheat, SchedulerMessage};
 use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER};
-use d7y_types::Sha256Digest;
+use d7y_types::{Expenses, OriginBudget, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -29,6 +29,8 @@ pub(crate) enum Outgoing {
     Preheat(Arc<Preheat>),
     EndPreheat { job: String },
     Inspect,
+    Budgets(Arc<[OriginBudget]>),
+    BudgetGrant { host: String, total: Expenses },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -40,6 +42,8 @@ enum Key {
     Grant(String, String),
     Job(String),
     Inspect,
+    Budgets,
+    Host(String),
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +73,8 @@ impl Outgoing {
         match self {
             Self::Welcome { .. } => Key::Welcome,
             Self::Inspect => Key::Inspect,
+            Self::Budgets(_) => Key::Budgets,
+            Self::BudgetGrant { host, .. } => Key::Host(host.clone()),
             Self::Assignment(assignment) => Key::Task(assignment.task),
             Self::Trace { image, .. } => Key::Image(*image),
             Self::Grant(grant) => {
@@ -87,6 +93,8 @@ impl Outgoing {
             Self::Trace { image, body } => convert::trace(image, body),
             Self::Grant(grant) => convert::grant(grant),
             Self::Inspect => convert::inspect(),
+            Self::Budgets(budgets) => convert::budgets(budgets),
+            Self::BudgetGrant { host, total } => convert::budget_grant(host, *total),
             Self::Preheat(order) => convert::preheat(order),
             Self::EndPreheat { job } => convert::end_preheat(job),
         }

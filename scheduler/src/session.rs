@@ -158,6 +158,7 @@ impl Sessions {
             match message.message {
                 Some(Message::Report(report)) => self.hub.report(member, &report.into()),
                 Some(Message::PreheatProgress(said)) => self.hub.preheat_progress(member, said),
+                Some(Message::BudgetDemand(said)) => self.hub.budget_demand(member, &said),
                 message => match convert::event(&member.peer, PeerMessage { message }) {
                     Ok(Some(event)) => self.hub.apply(member, event),
                     Ok(None) => {}

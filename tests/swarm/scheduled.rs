@@ -31,11 +31,16 @@ pub struct Scheduler {
 
 impl Scheduler {
     pub async fn start(listen: SocketAddr) -> Self {
+        Self::start_with(listen, |_| {}).await
+    }
+
+    pub async fn start_with(listen: SocketAddr, change: impl FnOnce(&mut d7y_scheduler::Config)) -> Self {
         let mut config = d7y_scheduler::Config::default();
         config.server.listen = listen;
         config.metrics.listen = (Ipv4Addr::LOCALHOST, 0).into();
         config.settle = HumanDuration::from_millis(0);
         config.cluster = in_cluster();
+        change(&mut config);
         let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
         let runtime = runtime();
         let starting = runtime.spawn(async move { d7y_scheduler::run(config, &tasks).await });

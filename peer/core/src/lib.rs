@@ -18,6 +18,7 @@
 //! - [`Attempts`]: the patience of a preheat with a task that does not come.
 //! - [`Relay`]: the line of those who follow a task while it is still being read.
 //! - [`Delivery`], [`Detours`]: the parts of a download, and the reads of a mounted file, that go to the origin.
+//! - [`Shedder`]: the files that are not begun under load.
 
 mod action;
 mod back_to_source;
@@ -42,6 +43,7 @@ mod preheat;
 mod readers;
 mod relay;
 mod seeds;
+mod shedding;
 mod spans;
 mod supply;
 mod tasks;
@@ -64,5 +66,6 @@ pub use preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};
 pub use readers::ReaderId;
 pub use relay::{Newcomer, Relay};
 pub use seeds::{Seed, Seeds};
+pub use shedding::Shedder;
 pub use spans::Supplier;
 pub use supply::{Followers, Signs, Word};

@@ -428,3 +428,10 @@ pub const FREE_FOR_EACH_HELD: usize = 7;
 
 /// Nodes that are asked to read an origin when there is no scheduler. Those beyond a split of the network cost a time-out each.
 pub(crate) const NODES_ASKED: usize = 4;
+
+/// The pause between two looks at the load.
+pub const LOAD_LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Looks that are judged together: a second's, so that no single pause of the machine counts.
+pub(crate) const LOOKS_OF_ROUND: u32 = 10;
+/// Calm rounds before one priority less is shed: its files come back all at once.
+pub(crate) const CALM_ROUNDS: u32 = 5;

@@ -174,6 +174,8 @@ impl OriginError {
 pub enum Wait {
     /// A free connection slot of our own.
     Queue,
+    /// A turn in the cluster's budget at the host.
+    Budget,
     /// The head of a response.
     Response,
     /// The same, for much longer than the host takes as a rule.
@@ -192,6 +194,7 @@ impl Wait {
     fn remedy(self) -> &'static str {
         match self {
             Self::Queue => "raise origin.timeouts.queue",
+            Self::Budget => "raise the scheduler's originBudgets, or origin.timeouts.queue",
             Self::Response | Self::Token => "raise origin.timeouts.response",
             Self::Body => "raise origin.timeouts.idle",
             Self::Progress => "raise origin.timeouts.noProgress",
@@ -205,6 +208,7 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Queue => "a free connection",
+            Self::Budget => "a turn in the cluster's budget",
             Self::Response | Self::Head => "a response",
             Self::Body => "the next bytes",
             Self::Token => "a token",

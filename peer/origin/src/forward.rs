@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_types::{ByteRange, FileRef};
+use d7y_types::{ByteRange, Expense, FileRef};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, RANGE, USER_AGENT};
@@ -21,6 +21,7 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use crate::addresses::{Reach, refused};
+use crate::budget::{BudgetTurn, BudgetTurns};
 use crate::config::{ConfigError, ConfigFault, Timeouts};
 use crate::error::{OriginError, Wait};
 use crate::file::{FileAccess, is_of_version, marks_of, start_of};
@@ -40,6 +41,8 @@ pub struct Forwarder {
     with_own_ca: HashMap<String, Clients>,
     connector: ProxyConnector,
     timeouts: Timeouts,
+    /// For the requests that are this peer's own.
+    budgets: Arc<BudgetTurns>,
 }
 
 #[derive(Debug)]
@@ -80,7 +83,8 @@ impl Origin {
             with_own_ca.insert(host, Clients::new(trust, &connector)?);
         }
         let default = Clients::new(system, &connector)?;
-        Ok(Forwarder { default, with_own_ca, connector, timeouts: self.config.timeouts.clone() })
+        let (timeouts, budgets) = (self.config.timeouts.clone(), self.budgets().clone());
+        Ok(Forwarder { default, with_own_ca, connector, timeouts, budgets })
     }
 }
 
@@ -128,16 +132,30 @@ impl Forwarder {
         &self,
         method: Method,
         url: &str,
-        mut headers: HeaderMap,
+        headers: HeaderMap,
     ) -> Result<Response<Incoming>, OriginError> {
+        Ok(self.ask_in_turn(method, url, headers).await?.0)
+    }
+
+    async fn ask_in_turn(
+        &self,
+        method: Method,
+        url: &str,
+        mut headers: HeaderMap,
+    ) -> Result<(Response<Incoming>, Option<BudgetTurn>), OriginError> {
         let bad = |_| OriginError::Url(url.split('?').next().unwrap_or_default().chars().take(256).collect());
         let uri: Uri = url.parse().map_err(bad)?;
-        let late = OriginError::Timeout { host: host_of(&uri), wait: Wait::Response };
+        let host = host_of(&uri);
+        let late = |wait| OriginError::Timeout { host: host.clone(), wait };
+        let turn =
+            tokio::time::timeout(self.timeouts.queue, self.budgets.turn(&host, Expense::Request)).await;
+        let turn = turn.map_err(|_| late(Wait::Budget))?;
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let mut request = Request::new(StreamedBody::default());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
-        tokio::time::timeout(self.timeouts.response, self.send(request)).await.unwrap_or(Err(late))
+        let answer = tokio::time::timeout(self.timeouts.response, self.send(request)).await;
+        Ok((answer.map_err(|_| late(Wait::Response))??, turn))
     }
 
     /// One answer that holds a range of this version of a file: bytes, each with its place, for an origin may send more.
@@ -156,7 +174,8 @@ impl Forwarder {
             let part = format!("bytes={}-{}", range.offset, range.end().saturating_sub(1));
             headers.insert(RANGE, part.parse().expect("digits fit in a header"));
         }
-        let answer = self.ask(Method::GET, &file.url, headers).await.map_err(io::Error::other)?;
+        let (answer, turn) =
+            self.ask_in_turn(Method::GET, &file.url, headers).await.map_err(io::Error::other)?;
         let (status, headers) = (answer.status(), answer.headers());
         if !status.is_success() {
             return Err(io::Error::other(format!("the origin answers {status}")));
@@ -166,7 +185,7 @@ impl Forwarder {
                 if start <= range.offset && is_of_version(&marks_of(status, headers), &file.version) =>
             {
                 let end = file.version.bytes.filter(|_| start < range.offset).unwrap_or(range.end());
-                Ok(placed(answer.into_body(), start..end, self.timeouts.idle))
+                Ok(placed(answer.into_body(), start..end, self.timeouts.idle, turn))
             }
             _ => Err(io::Error::other("the origin has another file by now")),
         }
@@ -189,17 +208,26 @@ impl Forwarder {
     }
 }
 
-fn placed(body: Incoming, bytes: Range<u64>, idle: Duration) -> BoxStream<'static, io::Result<(u64, Bytes)>> {
+fn placed(
+    body: Incoming,
+    bytes: Range<u64>,
+    idle: Duration,
+    turn: Option<BudgetTurn>,
+) -> BoxStream<'static, io::Result<(u64, Bytes)>> {
     let parts = futures_util::stream::try_unfold(
-        (body.into_data_stream(), bytes),
-        move |(mut body, bytes)| async move {
+        (body.into_data_stream(), bytes, turn),
+        move |(mut body, bytes, turn)| async move {
             if bytes.is_empty() {
                 return Ok(None);
             }
+            if let Some(turn) = &turn {
+                turn.until_paid().await;
+            }
             let part = tokio::time::timeout(idle, body.next()).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
             let part = part.map_err(io::Error::other)?;
+            turn.iter().for_each(|turn| turn.received(part.len()));
             let rest = bytes.start.saturating_add(part.len() as u64)..bytes.end;
-            Ok(Some(((bytes.start, part), (body, rest))))
+            Ok(Some(((bytes.start, part), (body, rest, turn))))
         },
     );
     parts.boxed()

@@ -3,7 +3,7 @@
 //! [`Origin`] opens a blob as a [`BlobStream`]. Behind it, one file per stage of a request: `registry` says whom to ask,
 //! with what `certs` finds in containerd's certs.d, as `certs_directory` keeps it,
 //! `fetch` sends the request with the redirects, `challenge` and `token` answer a 401, `credentials` and `helper` find
-//! the password for that, `transport` is HTTP and TLS with limits and counters, `proxy` the way
+//! the password for that, `transport` is HTTP and TLS with limits and counters, `budget` the cluster's limits, `proxy` the way
 //! through a proxy, `refusal` explains an error status,
 //! `blob` resumes what broke off, `answer` is the table of what each answer calls for, `pace` is how fast a
 //! host is, and `patience` says when to stop trying. `grant` is what is
@@ -16,6 +16,7 @@
 mod addresses;
 mod answer;
 mod blob;
+mod budget;
 mod certs;
 mod certs_directory;
 mod challenge;
@@ -53,6 +54,7 @@ mod transport;
 
 pub use answer::{Answer, Row, Speaker, TABLE, Verdict};
 pub use blob::BlobStream;
+pub use budget::BudgetTurns;
 pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryConfig, Scheme, Timeouts};
 pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, Wait};

@@ -6,6 +6,7 @@ use http::StatusCode;
 
 use crate::addresses::Reach;
 use crate::blob::{BlobStream, content_range};
+use crate::budget::BudgetTurns;
 use crate::certs::Capability;
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::credentials::{CredentialStore, Environment, Login, default_docker_config};
@@ -45,7 +46,7 @@ impl Origin {
     /// # Errors
     /// All faults of the configuration together.
     pub fn new(config: OriginConfig) -> Result<Self, ConfigError> {
-        Self::within(Reach::Anybody, config, &own_variable)
+        Self::in_environment(config, &own_variable)
     }
 
     /// As the process would read that has this environment: proxies, and where credentials are.
@@ -53,7 +54,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::within(Reach::Anybody, config, variable)
+        Self::within(Reach::Anybody, config, variable, Arc::default())
     }
 
     /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless
@@ -62,10 +63,15 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn guarded(config: OriginConfig) -> Result<Self, ConfigError> {
-        Self::within(Reach::guarded(config.hosts()), config, &own_variable)
+        Self::within(Reach::guarded(config.hosts()), config, &own_variable, Arc::default())
     }
 
-    fn within(reach: Reach, config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
+    fn within(
+        reach: Reach,
+        config: OriginConfig,
+        variable: Environment<'_>,
+        budgets: Arc<BudgetTurns>,
+    ) -> Result<Self, ConfigError> {
         let faults = config.faults();
         if !faults.is_empty() {
             return Err(ConfigError(faults));
@@ -80,6 +86,7 @@ impl Origin {
         let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
         let transport = Arc::new(Transport {
             hosts: Hosts::new(slots),
+            budgets,
             timeouts: config.timeouts,
             proxies,
             max_retry_after: config.retry.max_retry_after,
@@ -104,9 +111,20 @@ impl Origin {
         Self { is_for_strangers: true, ..self.clone() }
     }
 
+    /// The cluster's budgets, which all that this origin asks by itself keeps to.
+    pub fn budgets(&self) -> &Arc<BudgetTurns> {
+        &self.fetcher.transport.budgets
+    }
+
     pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
         let make = || {
-            Self::within(Reach::elsewhere(self.config.hosts()), (*self.config).clone(), &own_variable).ok()
+            Self::within(
+                Reach::elsewhere(self.config.hosts()),
+                (*self.config).clone(),
+                &own_variable,
+                self.budgets().clone(),
+            )
+            .ok()
         };
         let gone = || OriginError::Url("a certificate file under origin.registries is gone".into());
         self.proxied.get_or_init(make).as_ref().ok_or_else(gone)

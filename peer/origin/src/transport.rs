@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_types::Expense;
 use http::header::{ACCEPT_ENCODING, HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::addresses::{self, Connector, Tcp};
+use crate::budget::{BudgetTurn, BudgetTurns};
 use crate::config::Timeouts;
 use crate::error::{Cause, Detail, OriginError, Wait};
 use crate::patience::{Patience, Stopwatch};
@@ -66,6 +68,7 @@ pub(crate) fn pool() -> Builder {
 #[derive(Debug)]
 pub(crate) struct Transport {
     pub hosts: Hosts,
+    pub budgets: Arc<BudgetTurns>,
     pub timeouts: Timeouts,
     pub proxies: Arc<Proxies>,
     /// The longest that a host may keep us away.
@@ -110,6 +113,9 @@ impl Transport {
         let name = host_and_port(ask.url);
         let host = self.hosts.get(&name);
         let slot = self.slot(&host, &ask, patience).await?;
+        let expense = if ask.lane == Lane::Bulk { Expense::Download } else { Expense::Request };
+        let turn = timeout(self.timeouts.queue, self.budgets.turn(&name, expense)).await;
+        let turn = turn.map_err(|_| OriginError::Timeout { host: name.clone(), wait: Wait::Budget })?;
         host.requests.fetch_add(1, Ordering::Relaxed);
         let response =
             self.head(&host, &ask, patience).await?.map_err(|error| unreachable_host(&name, error))?;
@@ -126,6 +132,7 @@ impl Transport {
             idle,
             waited: Duration::ZERO,
             window: SpeedWindow::default(),
+            turn,
             _slot: slot,
         };
         Ok(Reply { host: name, status: head.status, headers: head.headers, body })
@@ -217,6 +224,7 @@ pub(crate) struct Body {
     /// For the next bytes, so far.
     waited: Duration,
     window: SpeedWindow,
+    turn: Option<BudgetTurn>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -237,6 +245,9 @@ pub(crate) enum BodyFault {
 impl Body {
     /// The next bytes, never empty; none at the end.
     pub async fn chunk(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
+        if let Some(turn) = &self.turn {
+            turn.until_paid().await;
+        }
         loop {
             let left = self.idle.saturating_sub(self.waited);
             let look = patience.pace_window().map(|window| window.saturating_sub(self.window.waited));
@@ -265,6 +276,7 @@ impl Body {
             {
                 self.host.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
                 self.window.bytes += data.len() as u64;
+                self.turn.iter().for_each(|turn| turn.received(data.len()));
                 return Ok(Some(data));
             }
         }

@@ -1,5 +1,6 @@
 //! Unprompted upkeep of the store: damage is found and mended.
 
 pub mod dedup;
+pub mod load;
 pub mod scrub;
 pub mod written;

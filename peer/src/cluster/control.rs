@@ -114,7 +114,7 @@ impl Control {
         let (send_orders, orders) = mpsc::channel(ORDER_QUEUE);
         if is_scheduled {
             let (cluster, closing) = (self.cluster.clone(), tasks.shutdown().closing());
-            let fetcher = observed.engine.fetcher.clone();
+            let engine = observed.engine.clone();
             let session = Session {
                 identity: self.identity,
                 cluster: self.cluster,
@@ -130,7 +130,8 @@ impl Control {
                 closing.run_until_cancelled(session.run()).await;
                 // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.
                 cluster.end_session();
-                fetcher.feed(Event::Session(SessionState::Left)).await;
+                engine.origin_reads.origin.budgets().lift();
+                engine.fetcher.feed(Event::Session(SessionState::Left)).await;
             });
         }
         orders

@@ -9,11 +9,13 @@ use std::time::Duration;
 use d7y_chassis::Backoff;
 use d7y_identity::{Component, Identity};
 use d7y_manager_client::Discovered;
+use d7y_origin::BudgetTurns;
 use d7y_peer_core::{Event, Lease, Parent, Plan, SessionState, TaskEvent};
 use d7y_proto::scheduler::Assignment;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{
-    Announce, EndPreheat, PeerMessage, Preheat, PullGrant, SchedulerMessage, peer_message, scheduler_message,
+    Announce, BudgetDemand, EndPreheat, PeerMessage, Preheat, PullGrant, SchedulerMessage, peer_message,
+    scheduler_message,
 };
 use d7y_types::Sha256Digest;
 use prost::Message;
@@ -87,6 +89,7 @@ impl Session {
             let began = Instant::now();
             let ended = self.speak(&scheduler).await;
             let was_heard = self.cluster.end_session();
+            self.budgets().lift();
             self.tell(Event::Session(SessionState::Ended)).await;
             match ended {
                 Ok(()) => {}
@@ -162,8 +165,16 @@ impl Session {
                 tokio::time::sleep(REPORT_PAUSE).await;
             }
         };
+        let demanding = async {
+            loop {
+                let (host, demand) = self.budgets().next_demand().await;
+                let demand = peer_message::Message::BudgetDemand(BudgetDemand::at(host, demand));
+                let _ = send.send(message(demand)).await;
+            }
+        };
         tokio::select! {
             () = saying => Ok(()),
+            () = demanding => Ok(()),
             () = reporting => Ok(()),
             ended = self.listen(&mut inbound) => ended,
         }
@@ -218,12 +229,22 @@ impl Session {
                     self.cluster.hear_trace(image, trace.body);
                 }
             }
+            Some(scheduler_message::Message::Budgets(said)) => {
+                self.budgets().set(said.budgets.into_iter().map(Into::into).collect());
+            }
+            Some(scheduler_message::Message::BudgetGrant(grant)) => {
+                self.budgets().grant(&grant.host, grant.total.unwrap_or_default().into());
+            }
             Some(scheduler_message::Message::Inspect(_)) => self.inspected.notify_one(),
             Some(scheduler_message::Message::Grant(grant)) => self.order(Order::Grant(grant)).await,
             Some(scheduler_message::Message::Preheat(order)) => self.order(Order::Preheat(order)).await,
             Some(scheduler_message::Message::EndPreheat(end)) => self.order(Order::End(end)).await,
             _ => {}
         }
+    }
+
+    fn budgets(&self) -> &BudgetTurns {
+        self.observed.engine.origin_reads.origin.budgets()
     }
 
     async fn tell(&self, event: Event) {

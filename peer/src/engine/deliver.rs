@@ -41,7 +41,7 @@ pub struct Deliveries {
 /// The reasons for which the swarm is not asked at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unshared {
-    /// For the store.
+    /// For the store, or for its application's quota.
     TooLarge,
     /// A few bytes of a large file that nobody here has asked for.
     Glance,
@@ -74,11 +74,14 @@ impl Deliveries {
             self.expect_all(file.task());
         }
         let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
+        let task = file.task();
+        self.engine.rates.charge(&file.clone().into());
         let mut download = Download {
             all: self.clone(),
+            task,
             delivery: Delivery::new(range, self.patience, clock::now()),
             swarm: stream::pending().boxed(),
-            is_alive: self.engine.signs_of(file.task()),
+            is_alive: self.engine.signs_of(task),
             has_begun: false,
             origin: None,
             origin_bytes: 0,
@@ -91,9 +94,7 @@ impl Deliveries {
             None => download.ask_swarm(),
         }
         let silent_since = self.silent.lock().peek(download.file.host()).copied();
-        if silent_since.is_some_and(|since| since.elapsed() < DELIVERY_FAULT_STANDS)
-            && !self.is_here(download.file.task())
-        {
+        if silent_since.is_some_and(|since| since.elapsed() < DELIVERY_FAULT_STANDS) && !self.is_here(task) {
             download.delivery.stalled(Stall::Silent);
         }
         stream::try_unfold(download, async |mut it| Ok(it.next().await?.map(|bytes| (bytes, it)))).boxed()
@@ -108,7 +109,7 @@ impl Deliveries {
         let Engine { store, openings, .. } = &*self.engine;
         match file.version.bytes? {
             _ if store.layer(file.task()).is_some() || openings.running(file.task()).is_some() => None,
-            size if size > store.usage().limit_bytes => Some(Unshared::TooLarge),
+            size if size > store.limit_for(&file.application) => Some(Unshared::TooLarge),
             size => (size > FAR_AHEAD_BYTES && range.length < GLANCE_BYTES).then_some(Unshared::Glance),
         }
     }
@@ -127,6 +128,7 @@ impl Deliveries {
 struct Download {
     all: Arc<Deliveries>,
     file: FileRef,
+    task: TaskId,
     access: FileAccess,
     delivery: Delivery,
     swarm: BoxStream<'static, Result<Part, OpenFailure>>,
@@ -168,7 +170,11 @@ impl Download {
                 }
             };
             if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
-                self.all.engine.rates.back_to_source.pay(bytes.len()).await;
+                let rates = &self.all.engine.rates;
+                rates.back_to_source.pay(bytes.len()).await;
+                if let Some(rate) = rates.of_application(self.task) {
+                    rate.pay(bytes.len()).await;
+                }
             }
             if let Some(bytes) = self.apply(event).filter(|bytes| !bytes.is_empty()) {
                 return self.check(bytes).await.map(Some);
@@ -188,7 +194,7 @@ impl Download {
                 return Some(new);
             }
             Stir::Swarm(Some(Ok(Part::FarAhead)))
-                if self.has_begun || self.all.wanted_whole.lock().get(&self.file.task()).is_some() => {}
+                if self.has_begun || self.all.wanted_whole.lock().get(&self.task).is_some() => {}
             Stir::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => self.delivery.stalled(Stall::Silent),
             Stir::Swarm(ended) => {
                 let error = ended.and_then(Result::err).map(|failure| failure.message);
@@ -254,16 +260,16 @@ impl Download {
             return Ok(bytes);
         }
         if self.file.digest.is_some_and(|wanted| wanted.0 == hash.finish().as_ref()) {
-            self.all.spoiled.lock().pop(&self.file.task());
+            self.all.spoiled.lock().pop(&self.task);
             return Ok(bytes);
         }
         tracing::error!(
             url = self.file.without_query(),
             "a file has another digest than its origin says; it is cut off"
         );
-        self.all.spoiled.lock().put(self.file.task(), ());
+        self.all.spoiled.lock().put(self.task, ());
         let store = self.all.engine.store.clone();
-        if let Some(bad) = store.layer(self.file.task()).filter(|_| self.origin_bytes == 0) {
+        if let Some(bad) = store.layer(self.task).filter(|_| self.origin_bytes == 0) {
             let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&bad)).await;
         }
         Err(io::Error::new(io::ErrorKind::InvalidData, "the file has another digest than its origin says"))

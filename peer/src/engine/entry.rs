@@ -11,7 +11,7 @@ use d7y_peer_core::{Headway, Policy, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
 use d7y_types::FailureCode;
-use d7y_types::{Content, Role, Sha256Digest};
+use d7y_types::{Content, FileRef, Priority, Role, Sha256Digest};
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::PrivateContent;
@@ -28,6 +28,7 @@ use crate::engine::haves::Haves;
 use crate::engine::metrics::{Metrics, opened};
 use crate::engine::names::Names;
 use crate::engine::openings::{Asker, Join, Open, Openings, Outcome, Progress, Reporter};
+use crate::engine::priorities::Priorities;
 use crate::engine::rates::Rates;
 use crate::engine::recheck::Rechecker;
 use crate::engine::seeds::SeedBook;
@@ -75,6 +76,7 @@ pub struct Engine {
     pub access: Arc<Access>,
     pub engaged: Arc<Engaged>,
     pub rates: Arc<Rates>,
+    pub priorities: Priorities,
 }
 
 /// The parts that [`Engine::new`] puts together.
@@ -142,7 +144,7 @@ impl Engine {
             turn: Arc::new(Semaphore::new(1)),
         };
         let dedup = Dedup::new(store.clone(), config.background);
-        let this = Self {
+        let this = Arc::new(Self {
             config,
             store,
             openings: Openings::default(),
@@ -161,8 +163,8 @@ impl Engine {
             access,
             engaged,
             rates,
-        };
-        let this = Arc::new(this);
+            priorities: Priorities::default(),
+        });
         (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
     }
 
@@ -181,6 +183,13 @@ impl Engine {
         Some(known).filter(|_| !deleted.unwrap_or(false))
     }
 
+    /// True while a file of this priority is not begun. One that is here, or under way, is never shed.
+    pub fn sheds(&self, file: &FileRef, priority: Priority) -> bool {
+        priority < *self.priorities.least.borrow()
+            && !self.store.has(file.task())
+            && !self.openings.is_running(file.task())
+    }
+
     /// Opens a file that somebody on this node may read with these headers.
     pub async fn open_file(
         self: &Arc<Self>,
@@ -188,6 +197,7 @@ impl Engine {
         access: FileAccess,
     ) -> Result<Open, OpenFailure> {
         self.names.note(file, Some(access));
+        self.rates.charge(file);
         self.open(file, Asker::Command).await
     }
 
@@ -251,6 +261,8 @@ impl Engine {
         // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
         // peers that wait for each other read nothing.
         self.cluster.announce(task, State::None);
+        self.rates.charge(&content);
+        self.make_room_in_quota(&content).await;
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
             () = reporter.given_up() => {
@@ -283,6 +295,20 @@ impl Engine {
         };
         self.upstream.tell(task, Headway::Ended).await;
         self.openings.end(task, &reporter, outcome);
+    }
+
+    async fn make_room_in_quota(&self, content: &Content) {
+        if self.store.quota_of(content.application()).is_none() {
+            return;
+        }
+        let (store, content) = (self.store.clone(), content.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.make_room_in_quota(&content)).await
+        {
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "no file of an application can be evicted"
+            );
+        }
     }
 
     /// Has the registry by whose name another peer asks for a layer show that it has it. Many who ask cost it one look.

@@ -1,4 +1,5 @@
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use d7y_chassis::metrics::{Described, Labels, Registry, registry};
 use d7y_chassis::spans::SpanCounts;
@@ -120,6 +121,8 @@ pub struct Metrics {
     pub refused_tickets: Counter,
     pub origin_requests: Family<ByHost, Counter>,
     pub origin_bytes: Family<ByHost, Counter>,
+    pub origin_budget_wait: Counter<f64, AtomicU64>,
+    pub shed_priorities: Gauge,
     pub waiting_reads: Gauge,
     pub store_limit_bytes: Gauge<u64, AtomicU64>,
     pub connected_parents: Gauge,
@@ -218,6 +221,16 @@ impl Metrics {
             self.hedged_downloads.clone(),
         );
         registry.register(
+            "origin_budget_wait_seconds",
+            "Time that requests to origins have waited for the scheduler's originBudgets, added up",
+            self.origin_budget_wait.clone(),
+        );
+        registry.register(
+            "shed_priorities",
+            "Priorities of which no new file is begun, for shedding.delay: 0, 1 for low, 2 for normal too",
+            self.shed_priorities.clone(),
+        );
+        registry.register(
             "origin_refills",
             "Layers read again from the origin for want of parents",
             self.origin_refills.clone(),
@@ -280,7 +293,8 @@ impl Metrics {
         self.damaged_chunks.inner().store(usage.damaged_chunks, Ordering::Relaxed);
     }
 
-    pub fn asked_of_origins(&self, stats: &OriginStats) {
+    pub fn asked_of_origins(&self, stats: &OriginStats, budget_wait: Duration) {
+        self.origin_budget_wait.inner().store(budget_wait.as_secs_f64().to_bits(), Ordering::Relaxed);
         for HostStats { host, requests, bytes } in &stats.hosts {
             let by = ByHost { host: host.clone() };
             self.origin_requests.get_or_create(&by).inner().store(*requests, Ordering::Relaxed);

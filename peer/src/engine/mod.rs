@@ -28,6 +28,7 @@ pub mod metrics;
 mod names;
 mod obtain;
 pub mod openings;
+pub mod priorities;
 mod progress;
 pub mod proofs;
 pub mod rates;

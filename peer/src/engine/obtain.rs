@@ -181,7 +181,11 @@ impl Engine {
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let headway = tokio::select! {
-                _ = every.tick() => Headway::Intake(reporter.meter.intake(content)),
+                _ = every.tick() => {
+                    let mut intake = reporter.meter.intake(content);
+                    intake.waits_for_origin &= !self.origin_reads.origin.budgets().holds_back();
+                    Headway::Intake(intake)
+                }
                 () = reporter.meter.next_bad_reply() => Headway::BadReply,
             };
             self.upstream.tell(content.task(), headway).await;

@@ -92,8 +92,7 @@ pub async fn find(
         match reader.state.clone() {
             State::Closed => reader.open().await?,
             State::Known { task, .. } => {
-                let uncached =
-                    reader.engine.make_readable(&task, range, None).await.map_err(unavailable)?.uncached;
+                let uncached = reader.bring(&task, range).await?;
                 let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
                 if pieces.all(|number| task.readable().get(number)) {
                     return Ok(Found::In(task.device_file().clone()));
@@ -217,7 +216,8 @@ impl Reader {
         let wanted = task.chunks_in(self.up_to(u64::MAX)).map_err(|error| OpenFailure::internal(&error))?;
         let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
         // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
-        if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES {
+        let has_rate = || self.engine.rates.of_application(task.digest()).is_some();
+        if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES && !has_rate() {
             self.engine.engage(&task).await;
             self.engine.fetcher.complete(task.clone(), missing).await;
         }
@@ -277,13 +277,27 @@ impl Reader {
         // In use: others are evicted first.
         self.engine.store.layer(task.digest());
         let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
-        let uncached = self.engine.make_readable(&task, window, None).await.map_err(unavailable)?.uncached;
+        let uncached = self.bring(&task, window).await?;
         let part = if uncached.is_empty() && self.wide.is_none() {
             self.up_to(PART_BYTES.min(window.length))
         } else {
             window
         };
         self.fill(part, move |buffer| assemble_into(&task, part.offset, &uncached, buffer)).await
+    }
+
+    /// Makes a range readable, no faster than the file's application may receive.
+    async fn bring(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
+        if let Some(rate) = self.engine.rates.of_application(task.digest()) {
+            let table = self.engine.wake(task).await.map_err(unavailable)?;
+            let numbers = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+            let missing = numbers.filter(|number| !task.readable().get(*number));
+            match missing.map(|number| table[number as usize].frame_bytes as usize).sum() {
+                0 => {}
+                bytes => rate.pay(bytes).await,
+            }
+        }
+        Ok(self.engine.make_readable(task, range, None).await.map_err(unavailable)?.uncached)
     }
 
     /// The next bytes, so many at most.

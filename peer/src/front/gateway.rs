@@ -6,11 +6,11 @@ use std::io;
 use std::sync::Arc;
 
 use d7y_origin::{FileAccess, Forwarder, OriginError};
-use d7y_types::{ByteRange, FileRef, TaskId};
+use d7y_types::{ByteRange, FileRef, Priority, TaskId};
 use futures_util::StreamExt;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
-    TRANSFER_ENCODING, UPGRADE, VIA,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
+    RETRY_AFTER, TE, TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
@@ -22,11 +22,13 @@ use tokio::sync::Semaphore;
 
 use crate::engine::deliver::{Deliveries, Unshared};
 use crate::engine::entry::Engine;
-use crate::engine::metrics::{ByWay, Metrics, Way};
+use crate::engine::metrics::{ByWay, Way};
 use crate::front::web::{self, Visit, WebAnswer};
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
 const MAX_DOWNLOADS: usize = 1024;
+/// The pause that is asked of a client whose file is shed: no priority comes back sooner.
+const SHED_SECONDS: u32 = 5;
 /// Of a tunnel, each way: one TLS record and a part of the next.
 const TUNNEL_BYTES: usize = 32 << 10;
 /// RFC 9110, section 7.6.1.
@@ -58,13 +60,22 @@ pub struct Offer {
     pub access: FileAccess,
     /// Of the answer.
     pub headers: HeaderMap,
+    /// As the client asks.
+    pub priority: Priority,
+}
+
+impl Offer {
+    /// For a client that can name no priority.
+    pub fn new(file: FileRef, access: FileAccess, headers: HeaderMap) -> Self {
+        Self { file, access, headers, priority: Priority::Normal }
+    }
 }
 
 pub struct Gateway {
     pub forwarder: Arc<Forwarder>,
     deliveries: Arc<Deliveries>,
     downloads: Arc<Semaphore>,
-    metrics: Arc<Metrics>,
+    engine: Arc<Engine>,
     /// This process in `Via`, by which a request is known that comes back.
     via: String,
 }
@@ -76,7 +87,7 @@ impl Gateway {
             deliveries: Deliveries::new(engine.clone(), forwarder.clone()),
             forwarder,
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
-            metrics: engine.metrics.clone(),
+            engine: engine.clone(),
             via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
         }
     }
@@ -84,7 +95,14 @@ impl Gateway {
     /// Answers a GET that has these headers.
     pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<WebAnswer, Bypass> {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
-        let Offer { file, access, mut headers } = offer;
+        let Offer { file, access, mut headers, priority } = offer;
+        if self.engine.sheds(&file, self.engine.priorities.of(&file, priority)) {
+            let problem =
+                "this node is short of processor, and begins no file of this priority (shedding.delay)";
+            let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, problem);
+            refusal.headers_mut().insert(RETRY_AFTER, SHED_SECONDS.into());
+            return Ok(refusal);
+        }
         let (task, size) = (file.task(), file.version.bytes.ok_or(Bypass("no-length"))?);
         let is_here = self.deliveries.is_here(task);
         headers.insert("x-dragonfly-task-id", web::value(task.to_hex()));
@@ -198,7 +216,7 @@ impl Gateway {
     }
 
     pub fn count(&self, way: Way) {
-        self.metrics.proxied_requests.get_or_create(&ByWay { way }).inc();
+        self.engine.metrics.proxied_requests.get_or_create(&ByWay { way }).inc();
     }
 
     fn ended(&self, mut answer: WebAnswer, way: Way, status: &str) -> WebAnswer {

@@ -12,10 +12,12 @@ use std::time::{Duration, SystemTime};
 use d7y_image::Chunk;
 use d7y_origin::{FileAccess, OriginError, file_url};
 use d7y_peer_client::Answer;
-use d7y_proto::local::{FileBytes, FileProgress, GetFile, Priority, ReadFile, Reason, response};
+use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
-use d7y_types::{ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Sha256Digest, TaskId};
+use d7y_types::{
+    ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Priority, Sha256Digest, TaskId,
+};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use lru::LruCache;
@@ -32,7 +34,8 @@ const READ_BYTES: usize = 1 << 20;
 /// As many as fit into an answer.
 const MAX_HASHES: usize = 400_000;
 const MAX_CHECKS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
-const NO_ROOM: &str = "this peer's store has no room for the file; raise store.limit";
+const NO_ROOM: &str =
+    "this peer's store has no room for the file; raise store.limit, or its application's quota";
 
 /// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
 pub struct Checks(Mutex<LruCache<PackId, Check>>);
@@ -66,7 +69,7 @@ impl Checks {
 
 pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answer {
     let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
-    let (rate, lane) = (NonZeroU64::new(wanted.rate), lane(wanted.priority()));
+    let (rate, asked) = (NonZeroU64::new(wanted.rate), priority(wanted.priority()));
     let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
     let (file, access, stale) = match resolve(engine, wanted).await {
@@ -80,9 +83,10 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
     if only_here && !is_here {
         return Answer::failure(Reason::NotFound, "the file is not on this node");
     }
+    let priority = engine.priorities.of(&file, asked);
     let content = Content::File(file);
     engine.rates.set(content.task(), rate);
-    let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, lane)).await {
+    let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, priority)).await {
         Ok(Ok(task)) => Some(task),
         Ok(Err(failure)) => return refuse(&failure),
         Err(_) => None,
@@ -172,7 +176,8 @@ pub async fn read(
 }
 
 fn is_too_large(engine: &Engine, file: &FileRef) -> bool {
-    file.version.bytes > Some(engine.store.usage().limit_bytes) && engine.store.layer(file.task()).is_none()
+    file.version.bytes > Some(engine.store.limit_for(&file.application))
+        && engine.store.layer(file.task()).is_none()
 }
 
 /// The file with its version, and whether that is what the origin had when it could be reached last.
@@ -221,6 +226,14 @@ async fn resolve(engine: &Engine, wanted: GetFile) -> Result<(FileRef, FileAcces
     }
 }
 
+fn priority(asked: local::Priority) -> Priority {
+    match asked {
+        local::Priority::High => Priority::High,
+        local::Priority::Normal => Priority::Normal,
+        local::Priority::Low => Priority::Low,
+    }
+}
+
 fn lane(priority: Priority) -> Lane {
     match priority {
         Priority::High => Lane::Prefetch,
@@ -265,10 +278,14 @@ async fn whole(
     checks: &Checks,
     file: &Content,
     access: FileAccess,
-    lane: Lane,
+    priority: Priority,
 ) -> Result<Arc<Layer>, OpenFailure> {
+    if matches!(file, Content::File(file) if engine.sheds(file, priority)) {
+        // The sender lives as long as the engine.
+        let _ = engine.priorities.least.subscribe().wait_for(|least| priority >= *least).await;
+    }
     let task = engine.open_file(file, access).await?.ready().await?;
-    let brought = engine.make_whole(&task, lane).await;
+    let brought = engine.make_whole(&task, lane(priority)).await;
     let brought = brought.map_err(|error| OpenFailure::new(FailureCode::Unavailable, error.to_string()))?;
     if !brought.uncached.is_empty() {
         return Err(OpenFailure::new(FailureCode::Unavailable, NO_ROOM));

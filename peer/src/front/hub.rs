@@ -141,7 +141,7 @@ impl HubEndpoint {
             headers.extend(by_xet);
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
-        self.gateway.give(request.headers(), Offer { file, access, headers }).await
+        self.gateway.give(request.headers(), Offer::new(file, access, headers)).await
     }
 
     async fn resolve(

@@ -218,7 +218,7 @@ impl S3Gateway {
             ignored_parameters: FileRef::ignorable(&url, &[]),
             ..FileRef::new(url, version)
         };
-        Ok(Offer { file, access: FileAccess::default(), headers })
+        Ok(Offer::new(file, FileAccess::default(), headers))
     }
 
     /// Nothing where it fails: the object then comes when it is read.

@@ -70,6 +70,8 @@ pub struct Store {
     free: FreeSpace,
     pub(crate) short: Short,
     pinned: Mutex<HashSet<Sha256Digest>>,
+    /// In bytes, by application.
+    quotas: Mutex<HashMap<String, u64>>,
     clock: AtomicU64,
     evicted_layers: AtomicU64,
     lacked_room: AtomicU64,
@@ -122,6 +124,7 @@ impl Store {
             free: FreeSpace::default(),
             short: Short::default(),
             pinned: Mutex::default(),
+            quotas: Mutex::default(),
             clock: AtomicU64::new(1),
             evicted_layers: AtomicU64::new(0),
             lacked_room: AtomicU64::new(0),
@@ -406,5 +409,6 @@ impl Store {
 mod commit;
 mod evict;
 mod images;
+mod quotas;
 pub(crate) mod scratch;
 pub(crate) mod small;

@@ -116,6 +116,14 @@ impl Content {
         matches!(self, Self::File(_))
     }
 
+    /// The application that has asked for it; empty where none is named, as for all layers.
+    pub fn application(&self) -> &str {
+        match self {
+            Self::Layer(_) => "",
+            Self::File(file) => &file.application,
+        }
+    }
+
     /// True when a registry has it, under its digest.
     pub fn is_blob(&self) -> bool {
         match self {

@@ -1,6 +1,7 @@
 //! Ids, digests and ranges that every part of d7y shares. No I/O, no clock.
 
 mod address;
+mod budget;
 mod content;
 mod digest;
 mod failure;
@@ -10,11 +11,13 @@ mod layer;
 mod moment;
 mod pack;
 mod peer;
+mod priority;
 mod range;
 pub mod rendezvous;
 mod request;
 
 pub use address::{AddressError, advertised, is_address};
+pub use budget::{BudgetDemand, Expense, Expenses, OriginBudget};
 pub use content::{Content, FileRef, FileVersion, TaskId};
 pub use digest::{ChunkHash, DigestError, Sha256Digest};
 pub use failure::{FailureCode, OpenFailure, chain};
@@ -24,6 +27,7 @@ pub use layer::{LayerRef, registry_host};
 pub use moment::Moment;
 pub use pack::{PackId, TableHash};
 pub use peer::{PeerId, PeerIdError, Role};
+pub use priority::Priority;
 pub use range::{ByteRange, Span};
 pub use request::{Caller, Ids, RequestId, SpanId};
 

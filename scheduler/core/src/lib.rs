@@ -13,7 +13,9 @@
 //! - A peer that two hosts have caught lying is in *quarantine* for a while: it gets no lease, and is a parent only where nobody else has the task
 //!   whole ([`quarantine`]).
 //! - The answer to an opened task is immediate. Later changes go to all openers at the next tick.
+//! - The cluster's *budget* at an origin host is shared in turns, by [`Budgets`] beside the [`Scheduler`].
 
+mod budgets;
 pub mod choice;
 mod event;
 mod handover;
@@ -26,6 +28,7 @@ mod sickness;
 mod task;
 mod traces;
 
+pub use budgets::{BudgetUse, Budgets, Granted};
 pub use event::{Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Refusal};
 pub use preheat::PreheatScope;
 pub use scheduler::{Scheduler, Settings, Stats};

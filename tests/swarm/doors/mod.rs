@@ -13,4 +13,5 @@ mod push;
 mod registry;
 mod s3;
 mod scripted;
+mod shares;
 pub mod site;

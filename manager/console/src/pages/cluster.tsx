@@ -58,6 +58,9 @@ const HINTS: Record<string, string> = {
   "rates.download": perSecond,
   "rates.upload": perSecond,
   "store.scrub.rate": perSecond,
+  "shedding.delay": t("Such as {0}", "50ms"),
+  applications: t("Such as {0}", "[{name: training, rate: 100MiB, quota: 50GiB, priority: low}]"),
+  originBudgets: t("Such as {0}", "[{host: registry.example, requestsPerSecond: 50, connections: 16}]"),
   "store.limit": t("Such as {0}", "200GiB"),
   "store.scrub.interval": t("Such as {0}", "24h"),
 };

@@ -53,5 +53,5 @@ async fn offer(hub: &Hub, storage: Url, title: String) -> Option<Offer> {
         (ETAG, tag.clone()),
         (HeaderName::from_static("x-linked-etag"), tag),
     ];
-    Some(Offer { file, access: FileAccess::of_stranger(), headers: HeaderMap::from_iter(headers) })
+    Some(Offer::new(file, FileAccess::of_stranger(), HeaderMap::from_iter(headers)))
 }

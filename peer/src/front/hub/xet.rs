@@ -144,7 +144,7 @@ impl HubEndpoint {
             return Err(NO_RANGE);
         }
         let wanted = HeaderMap::from_iter([(RANGE, web::value(wanted))]);
-        let plain = self.gateway.give(&wanted, Offer { file, access, headers: HeaderMap::new() }).await;
+        let plain = self.gateway.give(&wanted, Offer::new(file, access, HeaderMap::new())).await;
         let plain = plain.ok().filter(|plain| plain.status() == StatusCode::PARTIAL_CONTENT);
         let plain =
             plain.ok_or((StatusCode::SERVICE_UNAVAILABLE, "neither the swarm nor the hub gives the file"))?;

@@ -1,6 +1,6 @@
 //! The operator's word on a request, and the client's in `X-Dragonfly-*` headers.
 
-use d7y_types::{FileRef, FileVersion};
+use d7y_types::{FileRef, FileVersion, Priority};
 use http::{HeaderMap, Method, Uri};
 use percent_encoding::percent_decode_str;
 use regex::RegexSet;
@@ -26,6 +26,7 @@ pub struct Target {
 pub struct Shared {
     pub file: FileRef,
     pub is_immutable: bool,
+    pub priority: Priority,
 }
 
 pub struct Rules {
@@ -160,13 +161,16 @@ impl Rules {
         // Peers ask for a URL as it is spelt after parsing, which to its origin may be another one.
         let is_odd = target.uri != *file.url
             || file.url.len() + file.tag.len() + file.application.len() > MAX_NAME_BYTES;
+        // Of Dragonfly's levels 6 is the default, and 0 leaves it to the application.
+        let priority =
+            if ["1", "2", "3"].contains(&said("priority")) { Priority::Low } else { Priority::Normal };
         let shared = match (rule, said("use-p2p").to_ascii_lowercase().as_str()) {
             _ if method != Method::GET => Err("method"),
             (Some(rule), _) if rule.direct => Err("direct"),
             (_, "false") => Err("direct"),
             (None, wish) if wish != "true" => Err("no-rule"),
             _ if is_odd => Err("odd-url"),
-            _ => Ok(Shared { file, is_immutable: rule.is_some_and(|rule| rule.immutable) }),
+            _ => Ok(Shared { file, is_immutable: rule.is_some_and(|rule| rule.immutable), priority }),
         };
         (target, shared.map_err(Bypass))
     }

@@ -91,13 +91,13 @@ impl Store {
         *self.short.spared.lock() = used_within;
     }
 
-    /// Gives idle layers back to a disk that others fill. To be called from time to time; without an idle layer there is
+    /// Gives idle layers back to a disk that others fill, and those beyond a quota. To be called from time to time; without an idle layer there is
     /// nothing to be done here, and nothing is said.
     pub fn relieve_disk(&self) {
         self.unfinished.drop_old();
         let directory = &self.options.directory;
         let relieved = self.evict_until(None, || self.free.is_short(directory, 0).then_some(Shortage::Disk));
-        match relieved {
+        match self.keep_to_quotas().and(relieved) {
             Ok(()) | Err(StoreError::Full(_)) => {}
             Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "no layer can be evicted"),
         }
@@ -161,8 +161,20 @@ impl Store {
 
     /// Drops the layer that was used longest ago, of those that nobody needs, and says what that gives. `evicting` is held.
     fn evict_one(&self, user: Option<Sha256Digest>, which: Idle) -> Result<Option<u64>, StoreError> {
+        self.evict(|layers| self.oldest(layers, user, which))
+    }
+
+    /// Drops the layer that is chosen, and says what that gives. `evicting` is held.
+    pub(super) fn evict(
+        &self,
+        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
+    ) -> Result<Option<u64>, StoreError> {
         let _naming = self.naming.lock();
-        let Some(oldest) = self.take_oldest(user, which) else { return Ok(None) };
+        let mut layers = self.layers.lock();
+        let Some(oldest) = choose(&layers).and_then(|chosen| layers.remove(&chosen.digest())) else {
+            return Ok(None);
+        };
+        drop(layers);
         // Until it is deleted it takes room.
         let bytes = oldest.kept_bytes();
         self.leaving_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -174,12 +186,6 @@ impl Store {
         self.free.freed(bytes);
         tracing::info!(layer = %oldest.digest(), bytes, "a layer that nobody uses makes room");
         Ok(Some(bytes))
-    }
-
-    fn take_oldest(&self, user: Option<Sha256Digest>, which: Idle) -> Option<Arc<Layer>> {
-        let mut layers = self.layers.lock();
-        let oldest = self.oldest(&layers, user, which)?;
-        layers.remove(&oldest.digest())
     }
 
     fn oldest(

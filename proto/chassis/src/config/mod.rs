@@ -10,6 +10,7 @@ mod overlay;
 mod print;
 mod reference;
 mod reload;
+mod shares;
 mod spelling;
 mod tree;
 mod values;
@@ -27,6 +28,7 @@ pub use managed::Managed;
 pub use overlay::Origins;
 pub use reference::reference;
 pub(crate) use reload::{Changes, Flat, flat};
+pub use shares::{ApplicationConfig, OriginBudgetConfig};
 pub use values::{ByteSize, HumanDuration, Secret};
 
 use crate::daemon::{DaemonConfig, DaemonName};
@@ -62,6 +64,17 @@ impl<T: Serialize> Loaded<T> {
     pub fn to_yaml(&self) -> Result<String, serde_json::Error> {
         print::annotated(&self.config, &self.origins)
     }
+}
+
+/// Checks the value of one key, written as on the command line.
+///
+/// # Errors
+/// Its first fault, in one sentence.
+pub fn check_value<T: DeserializeOwned + Validate>(text: &str) -> Result<(), String> {
+    let read = serde_saphyr::from_str_with_options(text, yaml_options());
+    let value = read.map_err(|_| "is no YAML; write a list as [{key: value, key: value}]".to_owned())?;
+    let value: T = serde_json::from_value(value).map_err(|error| error.to_string())?;
+    value.validate().first().map_or(Ok(()), |fault| Err(fault.to_string()))
 }
 
 /// Reads, merges and validates a daemon's configuration.

@@ -1,0 +1,46 @@
+//! The watch over this process's share of the processor, by which files are shed.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use d7y_peer_core::Shedder;
+use d7y_peer_core::policy::LOAD_LOOK_EVERY;
+use d7y_types::Priority;
+use tokio::sync::watch;
+
+use crate::engine::entry::Engine;
+
+/// Follows `shedding.delay`; while that is 0 nothing wakes up.
+pub async fn watch(engine: Arc<Engine>, mut delay: watch::Receiver<Duration>) {
+    loop {
+        let limit = *delay.borrow_and_update();
+        begin_from(&engine, Priority::Low);
+        tokio::select! {
+            never = look(&engine, Shedder::new(limit)), if !limit.is_zero() => match never {},
+            Ok(()) = delay.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+async fn look(engine: &Engine, mut shedder: Shedder) -> std::convert::Infallible {
+    loop {
+        let due = Instant::now() + LOAD_LOOK_EVERY;
+        tokio::time::sleep_until(due.into()).await;
+        begin_from(engine, shedder.look(due.elapsed()));
+    }
+}
+
+fn begin_from(engine: &Engine, least: Priority) {
+    if !engine.priorities.least.send_if_modified(|now| std::mem::replace(now, least) != least) {
+        return;
+    }
+    engine.metrics.shed_priorities.set(least as i64);
+    match least {
+        Priority::Low => tracing::info!("files of any priority are begun again"),
+        _ => tracing::warn!(
+            ?least,
+            "timers are later than shedding.delay: new files of lower priority are not begun"
+        ),
+    }
+}

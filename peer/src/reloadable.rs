@@ -1,0 +1,61 @@
+//! The keys of the configuration that a running peer takes over, and where each goes.
+
+use std::num::NonZeroU64;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::config::{Config, ScrubConfig};
+use crate::engine::entry::Engine;
+
+#[derive(Debug, Clone)]
+pub struct Reloadable {
+    /// Whoever has started a peer does not keep it alive by that.
+    engine: Weak<Engine>,
+    pub scrub: watch::Sender<ScrubConfig>,
+    pub shedding: watch::Sender<Duration>,
+}
+
+impl Reloadable {
+    /// The store has been opened with its limit.
+    pub fn new(engine: &Arc<Engine>, config: &Config) -> Self {
+        set_shares(engine, config);
+        Self {
+            engine: Arc::downgrade(engine),
+            scrub: watch::Sender::new(config.store.scrub.clone()),
+            shedding: watch::Sender::new(config.shedding.delay.get()),
+        }
+    }
+
+    pub async fn take_over(&self, config: &Config) {
+        let Some(engine) = self.engine.upgrade() else { return };
+        set_shares(&engine, config);
+        let asked = config.store.clone();
+        // The file system may take its time to say how large it is.
+        let set = tokio::task::spawn_blocking(move || {
+            engine.store.set_limit(asked.limit_bytes());
+            engine.store.spare_images(!engine.config.seed && asked.spares_images());
+        });
+        let _ = set.await;
+        send_if_other(&self.scrub, config.store.scrub.clone());
+        send_if_other(&self.shedding, config.shedding.delay.get());
+    }
+}
+
+fn set_shares(engine: &Engine, config: &Config) {
+    let Engine { rates, store, priorities, .. } = engine;
+    rates.upload.set(config.rates.upload.as_u64());
+    rates.download.set(config.rates.download.as_u64());
+    rates.back_to_source.set(config.rates.back_to_source.as_u64());
+    let all = || config.applications.iter();
+    rates.set_applications(
+        all().filter_map(|one| Some((one.name.clone(), NonZeroU64::new(one.rate.as_u64())?))),
+    );
+    store.set_quotas(all().map(|one| (one.name.clone(), one.quota.as_u64())).filter(|(_, quota)| *quota > 0));
+    priorities.set(all().map(|one| (one.name.clone(), one.priority)));
+}
+
+fn send_if_other<T: PartialEq>(to: &watch::Sender<T>, new: T) {
+    to.send_if_modified(|now| std::mem::replace(now, new) != *now);
+}

@@ -1,0 +1,193 @@
+//! Limits that several share: the cluster's budget at an origin, and the rates, quotas and priorities of applications.
+//!
+//! Times are checked from below only: a busy machine cannot make a limit look broken.
+
+use std::time::{Duration, Instant};
+
+use d7y_chassis::ByteSize;
+use d7y_peer::{Config, Role};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::site::Site;
+use crate::files::content;
+use crate::rig::Peer;
+use crate::scheduled::{Scheduler, any};
+
+const MIB: usize = 1 << 20;
+
+async fn scheduler_with(site: &Site, mut budget: Value) -> Scheduler {
+    budget["host"] = json!(site.http);
+    Scheduler::start_with(any(), |config| {
+        config.origin_budgets = vec![serde_json::from_value(budget).unwrap()]
+    })
+    .await
+}
+
+async fn member(site: &Site, scheduler: &Scheduler, name: &str, role: Role) -> Peer {
+    let scheduled = |config: &mut Config| {
+        (config.role, config.standalone) = (role, false);
+        config.scheduler.address = scheduler.address.to_string();
+    };
+    let peer = site.peer(name, &[], scheduled).await;
+    peer.wait_for_scheduler().await;
+    peer
+}
+
+fn applications(list: Value) -> impl Fn(&mut Config) {
+    move |config| config.applications = serde_json::from_value(list.clone()).unwrap()
+}
+
+/// Files of which none has a piece of another.
+fn serve_distinct(site: &Site, names: impl IntoIterator<Item = String>, bytes: usize) {
+    for (number, name) in (1..).zip(names) {
+        site.serve(&name, content(bytes).into_iter().map(|byte| byte ^ number).collect());
+    }
+}
+
+async fn timed<T>(work: impl Future<Output = T>) -> Duration {
+    let began = Instant::now();
+    work.await;
+    began.elapsed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_together_ask_an_origin_no_more_often_than_its_budget_says() {
+    let site = Site::start().await;
+    let scheduler = scheduler_with(&site, json!({"requestsPerSecond": 20})).await;
+    let names = ["a", "b", "c"];
+    let nodes = join_all(names.map(|name| member(&site, &scheduler, name, Role::Node))).await;
+    serve_distinct(&site, names.iter().flat_map(|name| (0..10).map(move |n| format!("{name}/{n}.bin"))), 100);
+    let get = |name| {
+        format!(
+            "seq -f $HTTP/{name}/%g.bin 0 9 | d7y get --peer {name}.yaml -i - -o {name}.out; diff -r {name}.out www/{name}"
+        )
+    };
+    let scripts = [
+        get("a"),
+        get("b"),
+        "for n in $(seq 0 9); do curl -fs $HTTP/c/$n.bin | cmp - www/c/$n.bin; done".into(),
+    ];
+    let took = timed(join_all(
+        scripts.iter().zip([None, None, Some(&nodes[2])]).map(|(script, proxy)| site.sh(proxy, script)),
+    ))
+    .await;
+    let requests = site.asked(".bin").await.len();
+    assert!(requests >= 60 && requests as f64 <= 3.0 + 20.0 * took.as_secs_f64(), "{requests} in {took:?}");
+    nodes[0].wait_for_metric("d7y_peer_origin_budget_wait_seconds_total", 0.001).await;
+}
+
+/// The last file waits longer than a seed may get nothing before it offers its lease.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_seeds_share_the_bytes_of_a_budget_and_neither_takes_the_wait_for_a_fault() {
+    let site = Site::start().await;
+    let scheduler = scheduler_with(&site, json!({"bytesPerSecond": "2MiB", "connections": 1})).await;
+    let roles = [("left", Role::Seed), ("right", Role::Seed), ("node", Role::Node)];
+    let peers = join_all(roles.map(|(name, role)| member(&site, &scheduler, name, role))).await;
+    serve_distinct(&site, (0..6).map(|n| format!("m/{n}.bin")), 2 * MIB);
+    let took = timed(site.sh(None, "d7y get --peer node.yaml -r $HTTP/m/ -o out; diff -r out www/m")).await;
+    // Each seed may owe its last part of an answer.
+    assert!(took >= Duration::from_secs(5), "{took:?}");
+    assert_eq!(site.sent(".bin").await, 12 * MIB);
+    for peer in &peers {
+        assert_eq!(peer.metric("d7y_peer_lease_handovers_total").await, 0.0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_is_free_when_its_peer_dies_and_nobody_waits_for_a_scheduler_that_is_gone() {
+    for peer_dies in [true, false] {
+        let site = Site::start().await;
+        let scheduler = scheduler_with(&site, json!({"connections": 1})).await;
+        let slow = member(&site, &scheduler, "slow", Role::Node).await;
+        let _next = member(&site, &scheduler, "next", Role::Node).await;
+        site.serve("whole/long", content(16 * MIB));
+        site.serve("short", content(1000));
+        let of_host = |name| format!("{name}{{host=\"{}\"}}", site.http);
+        // The peer goes on by itself, for four minutes.
+        let begin = "d7y get --peer slow.yaml --rate 64KiB $HTTP/whole/long & echo $! > pid";
+        site.sh(None, &format!("({begin}) >/dev/null 2>&1")).await;
+        scheduler.wait_for_metric(&of_host("budget_connections"), 1.0).await;
+        site.sh(None, "kill $(cat pid)").await;
+        let ending = async {
+            scheduler.wait_for_metric(&of_host("budget_waiting_peers"), 1.0).await;
+            assert!(site.asked("GET /short").await.is_empty());
+            if peer_dies {
+                slow.crash().await;
+                return (Some(scheduler), None);
+            }
+            drop(scheduler);
+            (None, Some(slow))
+        };
+        tokio::join!(site.sh(None, "d7y get --peer next.yaml $HTTP/short; cmp short www/short"), ending);
+    }
+}
+
+/// From the origin, and then from a peer that has all of it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_files_of_an_application_share_its_rate_through_either_door() {
+    let site = Site::start().await;
+    serve_distinct(&site, ["a.bin", "b.bin"].map(String::from), 4 * MIB);
+    let limited = applications(json!([{"name": "batch", "rate": "4MiB"}]));
+    let first = site.peer("first", &[], &limited).await;
+    let second = site.peer("second", &[&first], &limited).await;
+    for (name, peer) in [("first", &first), ("second", &second)] {
+        let get =
+            format!("d7y get --peer {name}.yaml --application batch $HTTP/a.bin -o - | cmp - www/a.bin");
+        let curl = "curl -fsH 'X-Dragonfly-Application: batch' $HTTP/b.bin | cmp - www/b.bin";
+        let took = timed(async { tokio::join!(site.sh(None, &get), site.sh(Some(peer), curl)) }).await;
+        assert!(took >= Duration::from_millis(1700), "{name}: {took:?}");
+    }
+    assert_eq!(site.sent(".bin").await, 8 * MIB);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_makes_room_among_its_own_files() {
+    let site = Site::start().await;
+    serve_distinct(&site, ["other", "1", "2", "3", "4"].map(String::from), 2 * MIB);
+    site.serve("large.bin", content(6 * MIB));
+    let with_quota = |config: &mut Config| {
+        applications(json!([{"name": "batch", "quota": "5MiB"}]))(config);
+        config.store.limit = ByteSize::mib(8);
+    };
+    let node = site.peer("node", &[], with_quota).await;
+    for (script, held) in [
+        ("d7y get --peer node.yaml $HTTP/other; get $HTTP/1; get $HTTP/2; get $HTTP/3", "2 3 other"),
+        ("d7y task pin --peer node.yaml $HTTP/2; get $HTTP/4", "2 4 other"),
+        ("get $HTTP/large.bin 2>&1 | grep quota >&2; cmp large.bin www/large.bin", "2 4 other"),
+    ] {
+        let get = r#"get() { d7y get --peer node.yaml --application batch "$@"; }"#;
+        let list = r"d7y task ls --peer node.yaml | sed -n 's,^http.*/\([^ ]*\) .*,\1,p' | sort | xargs";
+        assert_eq!(site.sh(None, &format!("{get}; {script}; {list}")).await, held, "{script}");
+    }
+    let passed = site.curl(&node, "-H 'X-Dragonfly-Application: batch' $HTTP/large.bin").await;
+    assert_eq!(passed, "200 d7y; fwd=bypass; detail=too-large");
+}
+
+/// No timer is on time to the nanosecond.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_sheds_begins_only_what_is_urgent_and_gives_what_it_has() {
+    let site = Site::start().await;
+    serve_distinct(&site, ["a.bin", "b.bin", "c.bin"].map(String::from), 100_000);
+    let overloaded = |config: &mut Config| {
+        applications(json!([{"name": "serving", "priority": "high"}]))(config);
+        config.shedding.delay = "1ns".parse().unwrap();
+    };
+    let node = site.peer("node", &[], overloaded).await;
+    node.wait_for_metric("d7y_peer_shed_priorities", 2.0).await;
+    let get = "d7y get --peer node.yaml";
+    let waits = format!(
+        "{get} --priority high $HTTP/a.bin; {get} $HTTP/a.bin; {get} --timeout 500ms $HTTP/b.bin || echo $?"
+    );
+    assert_eq!(site.sh(None, &waits).await, "3");
+    let serving = "-H 'X-Dragonfly-Application: serving'";
+    for (args, expected) in [
+        ("$HTTP/a.bin".to_owned(), "200 d7y; hit"),
+        ("$HTTP/b.bin".to_owned(), "503"),
+        (format!("{serving} -H 'X-Dragonfly-Priority: 3' $HTTP/b.bin"), "503"),
+        (format!("{serving} -H 'X-Dragonfly-Priority: 6' $HTTP/c.bin"), "200 d7y; fwd=miss; stored"),
+    ] {
+        assert_eq!(site.curl(&node, &args).await, expected, "{args}");
+    }
+    assert_eq!(site.sent("b.bin").await, 0);
+}
