@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{cold_start, files, flood, idle, miss, models, proxy, sick, spread, warm, warm_start};
+use d7y_bench::bench::{
+    cold_start, doors, files, flood, idle, miss, models, pull, sick, spread, warm, warm_start,
+};
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo};
 
@@ -14,12 +16,13 @@ enum Command {
     Demo(demo::Options),
     Chaos(chaos::Options),
     ColdStart(cold_start::Options),
+    Doors(doors::Options),
     Files(files::Options),
     Flood(flood::Options),
     Idle(idle::Options),
     Miss(miss::Options),
     Models(models::Options),
-    Proxy(proxy::Options),
+    Pull(pull::Options),
     Sick(sick::Options),
     Spread(spread::Options),
     Warm(warm::Options),
@@ -39,12 +42,13 @@ fn main() -> ExitCode {
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
         Command::ColdStart(options) => cold_start::run(&options),
+        Command::Doors(options) => doors::run(&options),
         Command::Files(options) => files::run(&options),
         Command::Flood(options) => flood::run(&options),
         Command::Idle(options) => idle::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
-        Command::Proxy(options) => proxy::run(&options),
+        Command::Pull(options) => pull::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Spread(options) => spread::run(&options),
         Command::Warm(options) => warm::run(&options),

@@ -45,8 +45,8 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
             eprintln!("The manager will have no console: {error:#}");
         }
     }
-    if args.first().is_some_and(|bench| bench == "proxy") && !wants_help {
-        packages::ensure(&["curl", "nginx", "squid", "wrk"])?;
+    if args.first().is_some_and(|bench| bench == "doors") && !wants_help {
+        packages::ensure(&["aria2", "curl", "nginx", "squid", "wrk"])?;
     }
     if args.iter().any(|arg| arg == "models" || arg == "--models") && !wants_help {
         packages::ensure(&["curl", "python3-venv"])?;

@@ -1,13 +1,14 @@
 //! Measurements that are kept: JSON beside a table, with the conditions they were taken under.
 
 pub mod cold_start;
+pub mod doors;
 pub mod files;
 pub mod flood;
 pub mod idle;
 mod kernels;
 pub mod miss;
 pub mod models;
-pub mod proxy;
+pub mod pull;
 pub mod sick;
 pub mod spread;
 pub mod warm;

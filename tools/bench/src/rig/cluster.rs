@@ -159,10 +159,7 @@ impl D7yNode {
     /// # Errors
     /// Either command fails.
     pub fn pull_whole(&self, lab: &Lab, reference: &str) -> Result<()> {
-        let (etc, mut d7y) =
-            (self.node.host.dir.join("etc"), self.node.host.command(lab.places.daemon("d7y")?));
-        super::command::run(d7y.args(["mirror", "config", "containerd", "--write", "--etc"]).arg(&etc))?;
-        let hosts = etc.join("containerd/certs.d").display().to_string();
+        let hosts = self.use_mirror(lab)?;
         super::command::run(&mut self.node.ctr(&[
             "images",
             "pull",
@@ -172,6 +169,17 @@ impl D7yNode {
             "overlayfs",
             reference,
         ]))
+    }
+
+    /// Has `d7y mirror config` write the directory of hosts that leads containerd's clients to the mirror, and gives its path.
+    ///
+    /// # Errors
+    /// The command's.
+    pub fn use_mirror(&self, lab: &Lab) -> Result<String> {
+        let (etc, mut d7y) =
+            (self.node.host.dir.join("etc"), self.node.host.command(lab.places.daemon("d7y")?));
+        super::command::run(d7y.args(["mirror", "config", "containerd", "--write", "--etc"]).arg(&etc))?;
+        Ok(etc.join("containerd/certs.d").display().to_string())
     }
 
     /// Has `d7y containerd config` add to containerd's file what the programs that it starts next must know.
