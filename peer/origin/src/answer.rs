@@ -5,7 +5,7 @@
 
 use http::StatusCode;
 
-use crate::error::{OriginError, ProtocolFault, RedirectFault};
+use crate::error::{OriginError, ProtocolFault, RedirectFault, TreeFault};
 
 /// The server in the chain that gave an answer: a 401 or 404 means something different from each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,7 +167,8 @@ impl OriginError {
             Self::Address { .. } | Self::Credentials { .. } | Self::Name(_) | Self::BeyondEnd { .. } => {
                 return None;
             }
-            Self::Changed { .. } | Self::Url(_) => return None,
+            Self::Tree { fault: TreeFault::Passing, .. } => (Speaker::Storage, Answer::ServerError),
+            Self::Changed { .. } | Self::Url(_) | Self::Tree { .. } => return None,
         };
         Some(verdict(speaker, answer))
     }

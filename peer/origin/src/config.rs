@@ -2,7 +2,7 @@ use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use schemars::JsonSchema;
@@ -33,6 +33,9 @@ pub struct OriginConfig {
     pub proxy: Option<String>,
     /// Environment variables that credential helpers may see besides `PATH`, `HOME` and `DOCKER_CONFIG`.
     pub credential_helper_env: Vec<String>,
+    /// Directories below which `file://` URLs are read, such as mounts of NFS. Every member of the cluster can have all below them
+    /// that this peer can read. Default: none.
+    pub file_roots: Vec<PathBuf>,
     pub timeouts: Timeouts,
     pub retry: RetryConfig,
     /// Blobs read from one host at a time, each over a connection of its own; further ones wait for `timeouts.queue`.
@@ -56,6 +59,7 @@ impl Default for OriginConfig {
             certs_directory: "/etc/containerd/certs.d:/etc/docker/certs.d".into(),
             proxy: None,
             credential_helper_env: Vec::new(),
+            file_roots: Vec::new(),
             timeouts: Timeouts::default(),
             retry: RetryConfig::default(),
             max_connections_per_host: NonZeroU32::new(16).expect("16 is not zero"),
@@ -195,6 +199,8 @@ pub enum ConfigFault {
     CaFile { host: String, source: CaFileError },
     #[error("is not of the form http://host:port; a user and a password belong in HTTPS_PROXY")]
     Proxy,
+    #[error("{0:?} is no absolute path of a directory below /, without `..`")]
+    FileRoot(PathBuf),
     #[error("is zero; leave it out for the default")]
     ZeroTimeout(&'static str),
     #[error("the TLS library cannot be set up")]
@@ -207,6 +213,7 @@ impl ConfigFault {
         match self {
             Self::Host(_) | Self::Duplicate(_) | Self::CaFile { .. } | Self::Tls(_) => "registries",
             Self::Proxy => "proxy",
+            Self::FileRoot(_) => "fileRoots",
             Self::ZeroTimeout(key) => key,
         }
     }
@@ -249,7 +256,14 @@ impl OriginConfig {
             faults.push(ConfigFault::Proxy);
         }
         faults
+            .extend(self.file_roots.iter().filter(|root| !is_root(root)).cloned().map(ConfigFault::FileRoot));
+        faults
     }
+}
+
+/// `/` would give the peer's own keys away.
+fn is_root(path: &Path) -> bool {
+    path.is_absolute() && path.parent().is_some() && path.iter().all(|name| name != "..")
 }
 
 /// Without a password: configurations are printed.

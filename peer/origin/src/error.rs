@@ -111,6 +111,8 @@ pub enum OriginError {
     NoAccess { host: String, status: StatusCode },
     #[error("the file on {host} is another one by now; ask for it again")]
     Changed { host: String },
+    #[error("{place}: {problem}")]
+    Tree { place: String, fault: TreeFault, problem: String },
     #[error("{0:?} is no URL of a file; write http://host/path or https://host/path")]
     Url(String),
     #[error("{0:?} is not the name of a registry and a repository; check the image reference")]
@@ -140,6 +142,10 @@ impl OriginError {
             Self::NoFile { .. } => "origin-no-file",
             Self::NoAccess { .. } => "origin-no-access",
             Self::Changed { .. } => "origin-changed",
+            Self::Tree { fault: TreeFault::Absent, .. } => "origin-no-file",
+            Self::Tree { fault: TreeFault::Denied, .. } => "origin-no-access",
+            Self::Tree { fault: TreeFault::Passing, .. } => "origin-refused",
+            Self::Tree { fault: TreeFault::Unusable, .. } => "origin-protocol",
             Self::Url(_) => "origin-url",
             Self::Name(_) => "origin-name",
             Self::BeyondEnd { .. } => "origin-beyond-end",
@@ -166,6 +172,25 @@ impl OriginError {
             Self::RateLimited { retry_after, .. } | Self::Refused { retry_after, .. } => *retry_after,
             _ => None,
         }
+    }
+}
+
+/// The kinds of failures of a mounted path, of WebHDFS and of FTP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TreeFault {
+    /// No regular file has this name.
+    Absent,
+    Denied,
+    /// Another attempt may succeed.
+    Passing,
+    /// An answer that waiting will not mend.
+    Unusable,
+}
+
+impl TreeFault {
+    /// `place` is a host, or a URL without login and query.
+    pub(crate) fn at(self, place: &impl fmt::Display, problem: impl Into<String>) -> OriginError {
+        OriginError::Tree { place: place.to_string(), fault: self, problem: problem.into() }
     }
 }
 

@@ -46,8 +46,9 @@ pub fn image_name(text: &[u8]) {
     }
 }
 
-/// A header of a registry's reply about a blob: its `Location` or its `Content-Range`.
+/// A header of a registry's reply about a blob: its `Location` or its `Content-Range`; or a URL, a reply or a listing of another origin.
 pub fn reply(text: &[u8]) {
+    crate::file::exercise(text);
     let Ok(value) = HeaderValue::from_bytes(text) else { return };
     let headers = HeaderMap::from_iter([(LOCATION, value.clone()), (CONTENT_RANGE, value)]);
     if let Some(range) = content_range(&headers) {

@@ -57,9 +57,12 @@ pub use blob::BlobStream;
 pub use budget::BudgetTurns;
 pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryConfig, Scheme, Timeouts};
 pub use credentials::{CredentialError, Environment, Login};
-pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, Wait};
+pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
 pub use fetch::PassthroughRequest;
-pub use file::{FileAccess, FileStream, HeaderError, file_url, version_of};
+pub use file::{
+    FileAccess, FileStream, HDFS_TOKEN, HDFS_USER, HeaderError, Listed, ListedKind, TreeProtocol, file_url,
+    origin_url, version_of,
+};
 pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;

@@ -12,6 +12,7 @@ use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::error::{OriginError, ProtocolFault};
 use crate::fetch::{Fetcher, Object, ObjectAsk, Want};
+use crate::file::disk::FileRoots;
 use crate::grant::{PullAccess, PullToken};
 use crate::helper::Helpers;
 use crate::patience::Patience;
@@ -32,6 +33,7 @@ pub struct Origin {
     pub(crate) registries: Arc<Registries>,
     pub(crate) retry: RetryConfig,
     pub(crate) config: Arc<OriginConfig>,
+    pub(crate) file_roots: Arc<FileRoots>,
     /// For URLs that other peers name; made when the first does.
     pub(crate) strangers: Arc<OnceLock<Option<Arc<Registries>>>>,
     /// The same for clients of the proxy, with connections of its own: no layer waits for theirs.
@@ -98,6 +100,7 @@ impl Origin {
             fetcher,
             registries,
             retry,
+            file_roots: Arc::new(FileRoots::new(&kept.file_roots)),
             config: kept,
             strangers: Arc::default(),
             proxied: Arc::default(),

@@ -1,7 +1,7 @@
 //! The failures of opening a layer, and their form for each side that hears of them.
 
 use d7y_image::{BuildError, Fault};
-use d7y_origin::OriginError;
+use d7y_origin::{OriginError, TreeFault};
 use d7y_proto::local::Reason;
 
 pub use d7y_types::{FailureCode, OpenFailure, chain};
@@ -37,6 +37,9 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         OriginError::TooLong { .. } | OriginError::Redirect { .. } | OriginError::Protocol { .. } => {
             FailureCode::BadReply
         }
+        OriginError::Tree { fault: TreeFault::Absent, .. } => FailureCode::NotFound,
+        OriginError::Tree { fault: TreeFault::Denied, .. } => FailureCode::Unauthorized,
+        OriginError::Tree { fault: TreeFault::Unusable, .. } => FailureCode::BadReply,
         _ => FailureCode::Unavailable,
     };
     // Where nobody answers nobody may ever: a registry that only containerd reaches.

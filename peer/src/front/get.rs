@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use d7y_image::Chunk;
-use d7y_origin::{FileAccess, OriginError, file_url};
+use d7y_origin::{FileAccess, OriginError, origin_url};
 use d7y_peer_client::Answer;
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_proto::{file_from_wire, file_to_wire};
@@ -194,7 +194,7 @@ async fn resolve(engine: &Engine, wanted: GetFile) -> Result<(FileRef, FileAcces
         }
         return Ok((file, FileAccess::default(), false));
     }
-    let (url, login) = file_url(&file.url).map_err(|error| of_origin(&error))?;
+    let (url, login) = origin_url(&file.url).map_err(|error| of_origin(&error))?;
     file.ignored_parameters = FileRef::ignorable(&url, &file.ignored_parameters);
     file.url = url;
     let login = login.as_deref().map(|login| ("Authorization", login));

@@ -190,6 +190,12 @@ pub fn reply_head() -> Seeds {
         "../../b/../c",
         "//storage.example:443/a",
         "http://[::1]:5000/",
+        "ftp://user:password@files.example:2121//a%20b/../c",
+        "hdfs://namenode/a?user.name=b",
+        "file:///mnt/a",
+        "Entering Passive Mode (10,0,0,1,25,46) (|||6446|)",
+        "type=cdir; /a\r\nsize=5;type=file; b\r\n",
+        "total 1\r\nlrwxrwxrwx 1 0 0 1 Dec 26 08:00 a -> b\r\n",
     ])
 }
 

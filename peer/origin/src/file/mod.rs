@@ -1,18 +1,27 @@
-//! Files of HTTP origins, as curl would get them: any URL, redirects, the caller's own headers.
+//! Files of HTTP origins, as curl would get them: any URL, redirects, the caller's own headers; and those of the origins in `tree`.
+//! `Origin::origin_of` alone chooses among them.
 //!
 //! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: an answer that is of
 //! another one ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
 
 mod client;
+pub(crate) mod disk;
+mod ftp;
 mod stream;
+mod tree;
+mod tree_url;
+mod webhdfs;
 mod width;
 
 pub use client::version_of;
 pub(crate) use client::{is_of_version, marks_of, start_of};
-pub use stream::FileStream;
+pub use tree::{Listed, ListedKind};
+pub use tree_url::{HDFS_USER, TreeProtocol};
+pub use webhdfs::HDFS_TOKEN;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use d7y_types::{ByteRange, FileRef, FileVersion};
 use http::header::{
     ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
@@ -22,11 +31,17 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use url::Url;
 
 use crate::addresses::Reach;
-use crate::error::OriginError;
+use crate::error::{OriginError, TreeFault};
 use crate::file::client::{FileClient, Part};
+use crate::file::ftp::FtpPath;
+use crate::file::stream::WebStream;
+use crate::file::tree::{TreeClient, TreePath, TreeStream, not_seen};
+use crate::file::tree_url::TreeUrl;
+use crate::file::webhdfs::HdfsPath;
 use crate::origin::Origin;
 use crate::proxy::{Proxies, decoded};
 use crate::registry::Registries;
+use crate::transport::{connector, host_and_port};
 
 /// Headers that are about the connection, or about the part and the version that are asked for: those are not the caller's.
 const OURS: [HeaderName; 11] = [
@@ -106,15 +121,79 @@ pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
         return Err(bad());
     }
     url.set_fragment(None);
-    let login = (!url.username().is_empty() || url.password().is_some()).then(|| {
+    let login = login_of(&url);
+    let cleared = url.set_username("").and_then(|()| url.set_password(None));
+    cleared.map_err(|()| bad())?;
+    Ok((url.into(), login))
+}
+
+/// As [`file_url`], and of any origin that files are read from. Not for URLs that the clients of a door or of the manager name.
+///
+/// # Errors
+/// The text is no URL of such an origin.
+pub fn origin_url(text: &str) -> Result<(String, Option<String>), OriginError> {
+    match TreeProtocol::of(text) {
+        Some(protocol) => tree_url(protocol, text).map(|(url, login)| (url.with_query(), login)),
+        None => file_url(text),
+    }
+}
+
+fn tree_url(protocol: TreeProtocol, text: &str) -> Result<(TreeUrl, Option<String>), OriginError> {
+    let bad = |problem: String| TreeFault::Absent.at(&"the URL", problem);
+    let url = Url::parse(text).map_err(|error| bad(error.to_string()))?;
+    Ok((TreeUrl::parse(protocol, &url).map_err(|problem| bad(problem.into()))?, login_of(&url)))
+}
+
+/// As the value of `Authorization`.
+fn login_of(url: &Url) -> Option<String> {
+    (!url.username().is_empty() || url.password().is_some()).then(|| {
         use base64::Engine;
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
         let login = decoded(&login).unwrap_or(login);
         format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
-    });
-    let cleared = url.set_username("").and_then(|()| url.set_password(None));
-    cleared.map_err(|()| bad())?;
-    Ok((url.into(), login))
+    })
+}
+
+/// The bytes of one version of a file, in order.
+pub struct FileStream(OfOrigin<Box<WebStream>, Box<TreeStream>>);
+
+enum OfOrigin<W, T> {
+    Web(W),
+    Tree(T),
+}
+
+type FileOrigin = OfOrigin<FileClient, TreeClient>;
+
+impl FileStream {
+    fn new(origin: FileOrigin, version: FileVersion, from: u64) -> Self {
+        Self(match origin {
+            OfOrigin::Web(client) => OfOrigin::Web(Box::new(WebStream::new(client, version, from))),
+            OfOrigin::Tree(client) => {
+                // No file there is of a version without a length, which the read then finds.
+                let rest = from..version.bytes.unwrap_or(u64::MAX);
+                OfOrigin::Tree(Box::new(TreeStream::new(client, version, rest)))
+            }
+        })
+    }
+
+    /// The offset of the next bytes in the file.
+    pub fn position(&self) -> u64 {
+        match &self.0 {
+            OfOrigin::Web(stream) => stream.position(),
+            OfOrigin::Tree(stream) => stream.missing.start,
+        }
+    }
+
+    /// The next bytes, never empty; none after the last one or after an error.
+    ///
+    /// # Errors
+    /// Only what retrying did not or could not mend.
+    pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
+        match &mut self.0 {
+            OfOrigin::Web(stream) => stream.next().await,
+            OfOrigin::Tree(stream) => stream.next().await,
+        }
+    }
 }
 
 impl Origin {
@@ -123,7 +202,10 @@ impl Origin {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn find_file(&self, url: &str, access: &FileAccess) -> Result<FileVersion, OriginError> {
-        let client = self.file_client(url, access)?;
+        let client = match self.origin_of(url, access)? {
+            OfOrigin::Web(client) => client,
+            OfOrigin::Tree(client) => return client.find().await,
+        };
         client
             .patiently(async |client, patience| {
                 let head = client.ask(Part::Head, patience).await?;
@@ -156,14 +238,19 @@ impl Origin {
         access: &FileAccess,
         from: u64,
     ) -> Result<FileStream, OriginError> {
-        let client = match file.is_proxied {
-            true => FileClient {
+        let origin = match file.is_proxied {
+            // HTTP and nothing else.
+            true => OfOrigin::Web(FileClient {
                 is_proxied: true,
                 ..self.for_proxy()?.file_client(&file.url, &FileAccess::default())?
-            },
-            false => self.file_client(&file.url, access)?,
+            }),
+            false => self.origin_of(&file.url, access)?,
         };
-        Ok(FileStream::new(client, file.version.clone(), from))
+        match origin {
+            // Servers lock out whose logins fail.
+            OfOrigin::Tree(client) if file.is_private && !access.has_headers() => Err(not_seen(&client.url)),
+            origin => Ok(FileStream::new(origin, file.version.clone(), from)),
+        }
     }
 
     /// As [`Self::open_file`], from its first byte, for who has no more than a URL.
@@ -176,7 +263,7 @@ impl Origin {
         version: FileVersion,
         access: &FileAccess,
     ) -> Result<FileStream, OriginError> {
-        Ok(FileStream::new(self.file_client(url, access)?, version, 0))
+        Ok(FileStream::new(self.origin_of(url, access)?, version, 0))
     }
 
     /// A range of this version of a file, which has to fit in memory.
@@ -190,14 +277,66 @@ impl Origin {
         access: &FileAccess,
         part: ByteRange,
     ) -> Result<Vec<u8>, OriginError> {
-        stream::part(self.file_client(url, access)?, version, part.offset..part.end()).await
+        let range = part.offset..part.end();
+        let mut stream = match self.origin_of(url, access)? {
+            OfOrigin::Web(client) => return stream::part(client, version, range).await,
+            OfOrigin::Tree(client) => TreeStream::new(client, version, range),
+        };
+        let mut whole = Vec::new();
+        while let Some(bytes) = stream.next().await {
+            whole.extend_from_slice(&bytes?);
+        }
+        Ok(whole)
+    }
+
+    /// The entries of one directory of an origin with a [`TreeProtocol`].
+    ///
+    /// # Errors
+    /// As [`Self::find_file`].
+    pub async fn list_directory(&self, url: &str, access: &FileAccess) -> Result<Vec<Listed>, OriginError> {
+        match self.origin_of(url, access)? {
+            OfOrigin::Web(client) => {
+                Err(TreeFault::Absent.at(&host_and_port(&client.url), "HTTP has no directories"))
+            }
+            OfOrigin::Tree(client) => client.list().await,
+        }
+    }
+
+    fn origin_of(&self, url: &str, access: &FileAccess) -> Result<FileOrigin, OriginError> {
+        let Some(protocol) = TreeProtocol::of(url) else {
+            return self.file_client(url, access).map(OfOrigin::Web);
+        };
+        let ((url, _), timeouts) = (tree_url(protocol, url)?, &self.config.timeouts);
+        let path: Box<dyn TreePath> = match protocol {
+            TreeProtocol::Disk => Box::new(self.file_roots.find(&url, timeouts.idle)?),
+            TreeProtocol::WebHdfs(scheme) => Box::new(HdfsPath::new(
+                self.file_client(&HdfsPath::endpoint(scheme, &url), access)?,
+                url.clone(),
+            )),
+            TreeProtocol::Ftp => {
+                let proxies = if access.of_stranger {
+                    self.guarded_proxies()
+                } else {
+                    self.fetcher.transport.proxies.clone()
+                };
+                Box::new(FtpPath::new(
+                    url.clone(),
+                    &access.headers,
+                    connector(timeouts, &proxies).tcp,
+                    timeouts.clone(),
+                ))
+            }
+        };
+        let (retry, no_progress, of_stranger) =
+            (self.retry.clone(), timeouts.no_progress, access.of_stranger);
+        Ok(OfOrigin::Tree(TreeClient { path, url, retry, no_progress, of_stranger }))
     }
 
     fn file_client(&self, url: &str, access: &FileAccess) -> Result<FileClient, OriginError> {
         let (url, _) = file_url(url)?;
         let url = Url::parse(&url).map_err(|_| OriginError::Url(String::new()))?;
         let registries = if access.of_stranger { self.strangers()? } else { self.registries.clone() };
-        let client = registries.client(&crate::transport::host_and_port(&url));
+        let client = registries.client(&host_and_port(&url));
         let (transport, headers, retry) =
             (self.fetcher.transport.clone(), access.headers.clone(), self.retry.clone());
         Ok(FileClient { transport, client, url, headers, retry, is_proxied: false })
@@ -205,14 +344,23 @@ impl Origin {
 
     /// Clients that reach nothing that only this machine can reach.
     pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
-        let made = self.strangers.get_or_init(|| {
-            let proxies = Proxies::clone(&self.fetcher.transport.proxies);
-            let proxies = Arc::new(proxies.within(Reach::guarded(self.config.hosts())));
-            Registries::new(&self.config, &proxies).ok().map(Arc::new)
-        });
+        let made = self
+            .strangers
+            .get_or_init(|| Registries::new(&self.config, &self.guarded_proxies()).ok().map(Arc::new));
         made.clone()
             .ok_or_else(|| OriginError::Url("a certificate file under origin.registries is gone".into()))
     }
+
+    fn guarded_proxies(&self) -> Arc<Proxies> {
+        Arc::new(Proxies::clone(&self.fetcher.transport.proxies).within(Reach::guarded(self.config.hosts())))
+    }
+}
+
+#[cfg(feature = "fuzzing")]
+pub(crate) fn exercise(text: &[u8]) {
+    ftp::exercise(text);
+    let _ = webhdfs::refusal(StatusCode::FORBIDDEN, text);
+    let _ = str::from_utf8(text).map(origin_url);
 }
 
 #[cfg(test)]

@@ -21,14 +21,14 @@ const LARGE_BYTES: u64 = 16 << 20;
 const SPAN_BYTES: u64 = 4 << 20;
 
 /// The bytes of one version of a file in order, over as many connections as it takes.
-pub struct FileStream {
+pub(super) struct WebStream {
     client: FileClient,
     version: FileVersion,
     position: u64,
-    state: FileStreamState,
+    state: WebStreamState,
 }
 
-enum FileStreamState {
+enum WebStreamState {
     Spans(Spans),
     /// One connection after the other, with what is known of how patient to be.
     One {
@@ -100,11 +100,11 @@ struct Connected {
     skip: u64,
 }
 
-impl FileStream {
+impl WebStream {
     pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
         let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
         let state = match left >= LARGE_BYTES {
-            true => FileStreamState::Spans(Spans { next: position, ..Spans::default() }),
+            true => WebStreamState::Spans(Spans { next: position, ..Spans::default() }),
             false => one(&client),
         };
         Self { client, version, position, state }
@@ -123,13 +123,13 @@ impl FileStream {
         let next = self.advance().await.transpose();
         match &next {
             Some(Ok(bytes)) => self.position += bytes.len() as u64,
-            Some(Err(_)) | None => self.state = FileStreamState::Finished,
+            Some(Err(_)) | None => self.state = WebStreamState::Finished,
         }
         next
     }
 
     async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if let FileStreamState::Spans(spans) = &mut self.state {
+        if let WebStreamState::Spans(spans) = &mut self.state {
             match spans.next(&self.client, &self.version).await {
                 // It gives the whole file or nothing.
                 Some(Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. })) => {
@@ -143,7 +143,7 @@ impl FileStream {
 
     async fn advance_one(&mut self) -> Result<Option<Bytes>, OriginError> {
         let Self { client, version, position, state } = self;
-        let FileStreamState::One { patience, connected, is_open_ended } = state else { return Ok(None) };
+        let WebStreamState::One { patience, connected, is_open_ended } = state else { return Ok(None) };
         loop {
             let read = match connected {
                 Some(connected) => connected.read(patience).await,
@@ -188,8 +188,8 @@ impl FileStream {
     }
 }
 
-fn one(client: &FileClient) -> FileStreamState {
-    FileStreamState::One { patience: client.patience(), connected: None, is_open_ended: false }
+fn one(client: &FileClient) -> WebStreamState {
+    WebStreamState::One { patience: client.patience(), connected: None, is_open_ended: false }
 }
 
 /// Asks for the rest of the file, and learns its length where that was not known. Nothing when there is no rest.
