@@ -12,8 +12,8 @@ use crate::source::args::Choice;
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct Args {
-    /// http(s)://HOST/PATH, hf:// or ms:// with ORG/NAME[@REVISION][/PATH], oci://REFERENCE, or s3://, gs://, abs:// with BUCKET/KEY. A user
-    /// and a password in it are sent to that host only
+    /// http(s)://HOST/PATH, hf:// or ms:// with ORG/NAME[@REVISION][/PATH], oci://REFERENCE, s3://, gs://, abs://, oss://, obs://, cos:// with
+    /// BUCKET/KEY, hdfs:// or ftp:// with HOST/PATH, or file:///PATH. A user and a password in it are sent to that host only
     #[arg(value_name = "URL", required_unless_present = "input_file")]
     url: Option<String>,
     /// Get all that this file lists, `-` for standard input; a line is URL [PATH] [sha256:DIGEST]

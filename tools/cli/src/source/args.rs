@@ -50,7 +50,19 @@ pub struct Choice {
     #[arg(long, default_value = "main", value_name = "REVISION")]
     pub hf_revision: String,
     #[command(flatten)]
+    pub hdfs: Hdfs,
+    #[command(flatten)]
     pub storage: Storage,
+}
+
+#[derive(clap::Args, Debug, Clone)]
+pub struct Hdfs {
+    /// For hdfs:// without Kerberos: the user as whom the file is read
+    #[arg(long, env = "HADOOP_USER_NAME", value_name = "NAME")]
+    pub hdfs_user: Option<String>,
+    /// For hdfs:// with Kerberos: the urlString that GETDELEGATIONTOKEN answers. It goes to this node's peer and to no other
+    #[arg(long, env = "HDFS_DELEGATION_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    pub hdfs_delegation_token: Option<String>,
 }
 
 // Before what the environment says.
@@ -62,7 +74,7 @@ pub struct Storage {
     /// Of a store other than the cloud's own, such as http://minio.example:9000
     #[arg(long = "storage-endpoint", value_name = "URL")]
     pub endpoint: Option<String>,
-    /// Of S3
+    /// Of S3, OSS, OBS and COS
     #[arg(long = "storage-region")]
     pub region: Option<String>,
     /// Of Azure the account's name
@@ -71,12 +83,15 @@ pub struct Storage {
     /// Of Azure the account's key
     #[arg(long = "storage-access-key-secret", value_name = "SECRET")]
     pub access_key_secret: Option<String>,
-    /// Of S3
-    #[arg(long = "storage-session-token", value_name = "TOKEN")]
+    /// Of S3, OSS, OBS and COS
+    #[arg(long = "storage-session-token", visible_alias = "storage-security-token", value_name = "TOKEN")]
     pub session_token: Option<String>,
     /// The key file of a Google service account
     #[arg(long = "storage-credential-path", value_name = "FILE")]
     pub credential_path: Option<String>,
+    /// A flag of dfget that says nothing about reading.
+    #[arg(long = "storage-predefined-acl", hide = true)]
+    _acl: Option<String>,
 }
 
 impl Choice {

@@ -1,4 +1,4 @@
-//! Object stores: `s3://`, `gs://` and `abs://`, each with `BUCKET/KEY`.
+//! Object stores: `s3://`, `gs://`, `abs://`, and those of `vendor`, each with `BUCKET/KEY`.
 //!
 //! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
 //! from there on it is a file like any other.
@@ -20,8 +20,9 @@ use object_store::signer::Signer;
 use super::args::Storage;
 use super::download::Download;
 use super::found::{Found, MOST_ENTRIES, below};
+use super::vendor::Vendor;
 
-pub const SCHEMES: [&str; 5] = ["s3", "gs", "gcs", "abs", "az"];
+pub const SCHEMES: [&str; 8] = ["s3", "gs", "gcs", "abs", "az", "oss", "obs", "cos"];
 
 pub struct Bucket {
     store: Box<dyn Store>,
@@ -45,10 +46,11 @@ impl Bucket {
         // The three builders have the same methods, and no trait.
         macro_rules! build {
             ($builder:expr, $($key:literal => $flag:ident),*) => {{
-                let mut builder = $builder.with_http_connector(StoreTransport(forwarder)).with_retry(retry);
-                $(if let Some(value) = &flags.$flag {
-                    builder = builder.with_config($key.parse()?, value);
-                })*
+                let builder = $builder.with_http_connector(StoreTransport(forwarder)).with_retry(retry);
+                $(let builder = match &flags.$flag {
+                    Some(value) => builder.with_config($key.parse()?, value),
+                    None => builder,
+                };)*
                 builder.build().map(|store| Box::new(store) as Box<dyn Store>)
             }};
         }
@@ -64,6 +66,10 @@ impl Bucket {
                 build!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), "service_account" => credential_path),
                 "Cloud Storage is opened by GOOGLE_APPLICATION_CREDENTIALS, or by a service account of the machine that may sign blobs",
             ),
+            "oss" | "obs" | "cos" => {
+                let vendor = Vendor::of(scheme);
+                (build!(vendor.builder(bucket, flags, |name| std::env::var(name).ok())?,), vendor.advice)
+            }
             _ => (
                 build!(MicrosoftAzureBuilder::from_env().with_container_name(bucket),
                     "endpoint" => endpoint, "account_name" => access_key_id, "account_key" => access_key_secret),

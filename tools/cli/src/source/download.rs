@@ -1,7 +1,7 @@
-//! One file, as an HTTP server or a registry is asked for it.
+//! One file, as its origin is asked for it.
 
 use anyhow::Result;
-use d7y_origin::{FileAccess, Origin, file_url};
+use d7y_origin::{FileAccess, Origin, origin_url};
 use d7y_proto::local::Header;
 use d7y_types::{ByteRange, FileRef, FileVersion, LayerRef, Sha256Digest};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ impl Download {
 
     /// The URL as it is sent, and what goes with it.
     pub fn request(&self) -> Result<(String, FileAccess)> {
-        let (url, login) = file_url(&self.url)?;
+        let (url, login) = origin_url(&self.url)?;
         let login = login.as_deref().map(|login| ("Authorization", login));
         let headers = self.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
         Ok((url, FileAccess::with_headers(login.into_iter().chain(headers))?))

@@ -1,4 +1,4 @@
-//! The kinds of origins. Each lists files, and says for one of them what is asked of an HTTP server.
+//! The kinds of origins. Each lists files, and says for one of them which URL the peer is to read.
 
 pub mod args;
 pub mod artifact;
@@ -9,6 +9,8 @@ mod hub;
 pub mod listing;
 mod modelscope;
 pub mod pinned;
+mod tree;
+mod vendor;
 
 pub use download::{Download, pairs};
 
@@ -16,7 +18,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::image::ImageName;
-use d7y_origin::{Hub, Origin, file_url};
+use d7y_origin::{Hub, Origin, TreeProtocol, file_url, origin_url};
 use d7y_peer::Config;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
@@ -30,6 +32,8 @@ use self::modelscope::Model;
 pub enum Source {
     /// A file or a directory of an HTTP server.
     Web(Download),
+    /// The same of a mounted path, of HDFS or of FTP.
+    Tree(Download),
     /// The text of `--input-file`, and the headers for all of it.
     List(String, Vec<Header>),
     Hub(Box<Repository>),
@@ -41,6 +45,9 @@ pub enum Source {
 impl Source {
     pub fn new(url: &str, args: &Choice, mut headers: Vec<Header>, config: &Config) -> Result<Self> {
         let forwarder = || anyhow::Ok(Arc::new(origin(config)?.forwarder()?));
+        if TreeProtocol::of(url).is_some() {
+            return tree::top(url, &args.hdfs, headers).map(Self::Tree);
+        }
         let (scheme, name) = url.split_once("://").unwrap_or_default();
         Ok(match scheme.to_ascii_lowercase().as_str() {
             "http" | "https" => {
@@ -62,7 +69,8 @@ impl Source {
                 Self::Bucket(Bucket::new(scheme, name, &args.storage, forwarder()?)?)
             }
             _ => bail!(
-                "that is no URL: it begins with http://, https://, hf://, ms://, oci://, s3://, gs:// or abs://"
+                "that is no URL: it begins with http://, https://, hf://, ms://, oci://, s3://, gs://, abs://, oss://, obs://, cos://, \
+                 hdfs://, webhdfs://, swebhdfs://, ftp:// or file://"
             ),
         })
     }
@@ -71,6 +79,7 @@ impl Source {
     pub fn file(&self) -> Option<String> {
         match self {
             Self::Web(download) => Some(download.url.clone()),
+            Self::Tree(top) => Some(top.url.clone()).filter(|url| !tree::is_directory(url)),
             Self::List(..) | Self::Artifact(_) => None,
             Self::ModelScope(model) => model.file(),
             Self::Hub(repository) => repository.file(),
@@ -100,6 +109,7 @@ impl Source {
     async fn list(&self, config: &Config) -> Result<Vec<Found>> {
         match self {
             Self::Web(top) => listing::files_below(top, &origin(config)?).await,
+            Self::Tree(top) => tree::files_below(top, &origin(config)?).await,
             Self::List(text, _) => lines(text)
                 .map(|(number, line)| listed(line).with_context(|| format!("line {number} of --input-file")))
                 .collect(),
@@ -113,9 +123,9 @@ impl Source {
     /// To be asked right before the file is read: signatures end.
     pub async fn locate(&self, Found { name, digest, version, .. }: &Found) -> Result<Download> {
         let download = match self {
-            Self::Web(Download { headers, .. }) | Self::List(_, headers) => {
-                Download::new(name.clone(), headers.clone())
-            }
+            Self::Web(Download { headers, .. })
+            | Self::Tree(Download { headers, .. })
+            | Self::List(_, headers) => Download::new(name.clone(), headers.clone()),
             Self::Hub(repository) => repository.locate(name).await?,
             Self::Bucket(bucket) => bucket.locate(name).await?,
             Self::ModelScope(model) => model.locate(name).await?,
@@ -143,7 +153,7 @@ impl Source {
     /// The name under which `d7y task` shows a file, where that is not its URL.
     fn title(&self, Found { name, path, .. }: &Found) -> Option<String> {
         match self {
-            Self::Web(_) | Self::List(..) => None,
+            Self::Web(_) | Self::Tree(_) | Self::List(..) => None,
             Self::Hub(repository) => repository.hub().title(&name.parse().ok()?),
             Self::Bucket(bucket) => Some(format!("{}/{name}", bucket.url)),
             Self::ModelScope(model) => model.hub.title_at_modelscope(&name.parse().ok()?),
@@ -185,7 +195,7 @@ fn listed(line: &str) -> Result<Found> {
         _ => (line, None),
     };
     let (url, path) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-    ensure!(file_url(url).is_ok(), "it does not begin with an http or https URL");
+    ensure!(origin_url(url).is_ok(), "it does not begin with a URL of http, https, hdfs, ftp or file");
     let path = if path.is_empty() { below(name_of(url)?)? } else { below(path.trim())? };
     Ok(Found { digest, ..Found::new(url.to_owned(), path) })
 }

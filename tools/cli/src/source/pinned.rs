@@ -34,7 +34,7 @@ pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config)
 pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Download> {
     let download = source.locate(found).await?;
     // It was fixed by the answer of the file's own URL.
-    if download.version.is_some() || matches!(source, Source::Web(_)) {
+    if download.version.is_some() || matches!(source, Source::Web(_) | Source::Tree(_)) {
         return Ok(Download { version: Some(found.version.clone()), ..download });
     }
     let (url, access) = download.request()?;
@@ -61,7 +61,9 @@ pub async fn admit_all(
 async fn single(source: &Source, file: Found) -> Result<Found> {
     Ok(match source {
         Source::Hub(repository) => Found { name: repository.pin(&file.name).await?, ..file },
-        Source::Web(_) => Found { path: listing::file_name(&file.path.to_string_lossy()).into(), ..file },
+        Source::Web(_) | Source::Tree(_) => {
+            Found { path: listing::file_name(&file.path.to_string_lossy()).into(), ..file }
+        }
         _ => file,
     })
 }

@@ -167,7 +167,7 @@ fn what_cannot_be_had_is_said_with_what_to_do() {
     place.origin.always(Turn::StallHead);
     let ended = place.get(&text, &["--no-cache", "--timeout", "1s", "-o", "-"]);
     assert_eq!(ended.code, Some(3), "{}", ended.stderr);
-    let ended = d7y(["get", "ftp://h/a"]);
+    let ended = d7y(["get", "gopher://h/a"]);
     assert_eq!(ended.code, Some(1));
     assert!(ended.stderr.contains("http://"), "{}", ended.stderr);
 }

@@ -1,0 +1,75 @@
+//! Origins that have directories: `file://`, `hdfs://` and `ftp://`.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use d7y_origin::{
+    HDFS_TOKEN, HDFS_USER, Listed, ListedKind, Origin, OriginError, TreeFault, TreeProtocol, origin_url,
+};
+use d7y_proto::local::Header;
+use url::form_urlencoded::byte_serialize;
+
+use super::args::Hdfs;
+use super::download::Download;
+use super::found::{Found, MOST_ENTRIES};
+
+/// Some FTP servers list a link to a directory as the directory, also one that leads upwards. Their kernel would end that at 40, without
+/// a word.
+const MOST_DEPTH: usize = 32;
+
+/// The file or directory that the user names. Its credentials are headers, which reach no other peer.
+pub fn top(given: &str, hdfs: &Hdfs, mut headers: Vec<Header>) -> Result<Download> {
+    let (url, login) = origin_url(given)?;
+    headers.extend(login.map(|value| Header { name: "Authorization".into(), value }));
+    let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let slash = if is_directory(given) && !is_directory(path) { "/" } else { "" };
+    let mut query = query.to_owned();
+    if matches!(TreeProtocol::of(given), Some(TreeProtocol::WebHdfs(_))) {
+        let said = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());
+        headers
+            .extend(said(&hdfs.hdfs_delegation_token).map(|value| Header { name: HDFS_TOKEN.into(), value }));
+        if let Some(user) = said(&hdfs.hdfs_user).filter(|_| query.is_empty()) {
+            query = format!("?{HDFS_USER}={}", byte_serialize(user.as_bytes()).collect::<String>());
+        }
+    }
+    Ok(Download::new(format!("{path}{slash}{query}"), headers))
+}
+
+pub fn is_directory(url: &str) -> bool {
+    url.split('?').next().is_some_and(|path| path.ends_with('/'))
+}
+
+/// With the links that lead to files; all else is left out with a line that says so.
+pub async fn files_below(top: &Download, origin: &Origin) -> Result<Vec<Found>> {
+    let (url, access) = top.request()?;
+    let (mut files, mut directories, mut seen) = (Vec::new(), vec![(url, PathBuf::new())], 0);
+    while let Some((directory, below)) = directories.pop() {
+        ensure!(
+            below.iter().count() <= MOST_DEPTH,
+            "directories lie more than {MOST_DEPTH} deep; is there a circle of links?"
+        );
+        let entries = origin.list_directory(&directory, &access).await?;
+        seen += entries.len();
+        ensure!(
+            seen <= MOST_ENTRIES,
+            "there are more than {MOST_ENTRIES} files; get their directories one by one"
+        );
+        for Listed { url, name, kind } in entries {
+            let path = below.join(name);
+            match kind {
+                ListedKind::Directory => directories.push((url, path)),
+                ListedKind::File => files.push(Found::new(url, path)),
+                ListedKind::Other => match origin.find_file(&url, &access).await {
+                    Ok(_) => files.push(Found::new(url, path)),
+                    Err(OriginError::Tree { fault: TreeFault::Absent | TreeFault::Denied, .. }) => {
+                        eprintln!(
+                            "d7y: {path:?} is left out: it is no file, and no link to one that may be read"
+                        );
+                    }
+                    Err(error) => return Err(error.into()),
+                },
+            }
+        }
+    }
+    Ok(files)
+}

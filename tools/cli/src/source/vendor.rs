@@ -1,0 +1,118 @@
+//! The stores of Alibaba, Huawei and Tencent, by the API of S3 that they have (`docs/adr/0025`).
+
+use anyhow::{Context, Result, bail, ensure};
+use object_store::aws::AmazonS3Builder;
+use url::Url;
+
+use super::args::Storage;
+
+/// For an endpoint whose name tells no region.
+const ANY_REGION: &str = "us-east-1";
+
+pub struct Vendor {
+    /// The variables for a key's id, its secret and its token, of the store's own tools and of the cloud's.
+    keys: [[&'static str; 3]; 2],
+    endpoint: &'static str,
+    region: &'static str,
+    /// The name of an endpoint, before and after its region.
+    host: [&'static str; 2],
+    pub advice: &'static str,
+}
+
+const OSS: Vendor = Vendor {
+    keys: [
+        ["OSS_ACCESS_KEY_ID", "OSS_ACCESS_KEY_SECRET", "OSS_SESSION_TOKEN"],
+        ["ALIBABA_CLOUD_ACCESS_KEY_ID", "ALIBABA_CLOUD_ACCESS_KEY_SECRET", "ALIBABA_CLOUD_SECURITY_TOKEN"],
+    ],
+    endpoint: "OSS_ENDPOINT",
+    region: "OSS_REGION",
+    host: ["oss-", ".aliyuncs.com"],
+    advice: "OSS is opened by OSS_ACCESS_KEY_ID and OSS_ACCESS_KEY_SECRET, and found by OSS_ENDPOINT or OSS_REGION",
+};
+
+const OBS: Vendor = Vendor {
+    keys: [
+        ["OBS_ACCESS_KEY_ID", "OBS_SECRET_ACCESS_KEY", "OBS_SECURITY_TOKEN"],
+        ["HUAWEICLOUD_SDK_AK", "HUAWEICLOUD_SDK_SK", "HUAWEICLOUD_SDK_SECURITY_TOKEN"],
+    ],
+    endpoint: "OBS_ENDPOINT",
+    region: "OBS_REGION",
+    host: ["obs.", ".myhuaweicloud.com"],
+    advice: "OBS is opened by OBS_ACCESS_KEY_ID and OBS_SECRET_ACCESS_KEY, and found by OBS_ENDPOINT or OBS_REGION",
+};
+
+const COS: Vendor = Vendor {
+    keys: [
+        ["COS_SECRET_ID", "COS_SECRET_KEY", "COS_SESSION_TOKEN"],
+        ["TENCENTCLOUD_SECRET_ID", "TENCENTCLOUD_SECRET_KEY", "TENCENTCLOUD_SESSION_TOKEN"],
+    ],
+    endpoint: "COS_ENDPOINT",
+    region: "COS_REGION",
+    host: ["cos.", ".myqcloud.com"],
+    advice: "COS is opened by COS_SECRET_ID and COS_SECRET_KEY, and found by COS_ENDPOINT or COS_REGION; a bucket is NAME-APPID",
+};
+
+impl Vendor {
+    pub fn of(scheme: &str) -> &'static Self {
+        match scheme {
+            "oss" => &OSS,
+            "obs" => &OBS,
+            _ => &COS,
+        }
+    }
+
+    /// Nothing of `AWS_*` is read: those keys are for another cloud.
+    pub fn builder(
+        &self,
+        bucket: &str,
+        flags: &Storage,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<AmazonS3Builder> {
+        let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
+        let given = [&flags.access_key_id, &flags.access_key_secret, &flags.session_token].map(Clone::clone);
+        // The three belong together: all are of the first place that has an id.
+        let mut places = std::iter::once(given).chain(self.keys.map(|names| names.map(variable)));
+        let Some([Some(id), Some(secret), token]) = places.find(|[id, ..]| id.is_some()) else {
+            bail!("no key with its secret is given\n{}", self.advice);
+        };
+        let endpoint = flags.endpoint.clone().or_else(|| variable(self.endpoint));
+        let region = flags.region.clone().or_else(|| variable(self.region));
+        let (endpoint, region) = self.place(bucket, endpoint, region)?;
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(bucket)
+            .with_virtual_hosted_style_request(true)
+            .with_endpoint(endpoint)
+            .with_region(region)
+            .with_access_key_id(id)
+            .with_secret_access_key(secret);
+        Ok(token.into_iter().fold(builder, AmazonS3Builder::with_token))
+    }
+
+    /// The URL of a bucket, and its region. None of the three takes a bucket in the path.
+    fn place(
+        &self,
+        bucket: &str,
+        endpoint: Option<String>,
+        region: Option<String>,
+    ) -> Result<(String, String)> {
+        let is_label = bucket.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"-.".contains(&letter));
+        ensure!(is_label, "the name of a bucket has letters, digits, dots and hyphens");
+        let [before, after] = self.host;
+        let endpoint = endpoint.or_else(|| Some(format!("{before}{}{after}", region.as_ref()?)));
+        let endpoint = endpoint.with_context(|| format!("--storage-endpoint is missing\n{}", self.advice))?;
+        let url =
+            Url::parse(&if endpoint.contains("://") { endpoint } else { format!("https://{endpoint}") }).ok();
+        let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.path() == "/");
+        let Some((url, host)) = url.as_ref().and_then(|url| Some((url, url.domain()?))) else {
+            bail!(
+                "the endpoint is a name such as {before}REGION{after}; for a store at an address write s3://"
+            );
+        };
+        let named =
+            host.trim_start_matches("s3.").strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
+        let region =
+            region.unwrap_or_else(|| named.unwrap_or(ANY_REGION).trim_end_matches("-internal").to_owned());
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        Ok((format!("{}://{bucket}.{host}{port}", url.scheme()), region))
+    }
+}
