@@ -7,6 +7,7 @@ mod hostile;
 mod hub;
 mod local;
 mod offline;
+mod origins;
 mod passing;
 mod proxy;
 mod push;

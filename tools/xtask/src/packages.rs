@@ -35,8 +35,18 @@ pub const RIG: &[&str] = &[
 ];
 
 /// Origins and clients for the tests of the proxy and the mirror.
-pub const WEB: &[&str] =
-    &["aria2", "curl", "docker-registry", "nginx", "openssl", "python3-venv", "skopeo", "util-linux", "wget"];
+pub const WEB: &[&str] = &[
+    "aria2",
+    "curl",
+    "docker-registry",
+    "nginx",
+    "openssl",
+    "python3-pyftpdlib",
+    "python3-venv",
+    "skopeo",
+    "util-linux",
+    "wget",
+];
 
 /// Clients that the tests run only as root.
 pub const AS_ROOT: &[&str] = &["podman"];

@@ -1,0 +1,45 @@
+"""pyftpdlib on www, for anybody and for `me`. It prints its port, and writes each command to ftp.log.
+
+With `old` it knows neither MLSD nor EPSV, and names another host for data. Some names of files make it misbehave.
+"""
+import os
+import sys
+
+from pyftpdlib.authorizers import DummyAuthorizer
+from pyftpdlib.handlers import FTPHandler
+from pyftpdlib.servers import FTPServer
+
+
+class Handler(FTPHandler):
+    authorizer = DummyAuthorizer()
+    auth_failed_timeout = 0.001
+    banner = "A greeting that is so long that it takes more than one line, as those of public servers do."
+    use_sendfile = False
+    asked = ""
+
+    def pre_process_command(self, line, cmd, arg):
+        with open("ftp.log", "a") as log:
+            print(line, file=log)
+        self.asked = arg if cmd == "SIZE" else self.asked
+        if (cmd, self.asked) == ("SIZE", "endless"):
+            self.push("213-" + "x\r\n" * 100_000)
+        elif (cmd, self.asked) == ("EPSV", "bounce"):
+            self.respond("229 Entering Extended Passive Mode (|||25|)")
+        elif (cmd, self.asked) == ("REST", "cut-without-rest"):
+            self.respond("502 Not here.")
+        elif cmd == "RETR" and arg.startswith("cut") and not os.path.exists(arg):
+            open(arg, "w").close()
+            with open("www/" + arg, "rb") as file:
+                self.push_dtp_data(file.read(100_000), cmd="RETR")
+        else:
+            super().pre_process_command(line, cmd, arg)
+
+
+if sys.argv[1] == "old":
+    Handler.proto_cmds = {name: how for name, how in Handler.proto_cmds.items() if name not in ("MLSD", "EPSV")}
+    Handler.masquerade_address = "169.254.169.254"
+Handler.authorizer.add_anonymous("www")
+Handler.authorizer.add_user("me", "s3cret", "www/home")
+server = FTPServer(("127.0.0.1", 0), Handler)
+print(server.address[1], flush=True)
+server.serve_forever()

@@ -1,0 +1,106 @@
+use std::process::Stdio;
+
+use d7y_origin::{FileAccess, RegistryConfig};
+use d7y_types::ByteRange;
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::{
+    LARGE, assert_fails, assert_shared, assert_silent, find, get, origin, read, read_by, refusal, site,
+};
+use crate::doors::site::{Server, Site, server};
+use crate::files::content;
+
+/// `ftp.py`, and its `HOST:PORT`.
+async fn pyftpdlib(site: &Site, age: &str) -> (Server, String) {
+    site.serve("home/m/large", content(LARGE - 1));
+    let mut python = server("/usr/bin/python3");
+    python.args(["-X", "utf8", "-c", include_str!("ftp.py"), age]).current_dir(site.path(""));
+    let mut running = Server(python.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let port = BufReader::new(running.0.stdout.take().unwrap()).lines().next_line().await.unwrap();
+    (running, format!("127.0.0.1:{}", port.expect("python3-pyftpdlib is installed")))
+}
+
+fn commands(site: &Site, name: &str) -> Vec<String> {
+    let log = std::fs::read_to_string(site.path("ftp.log")).unwrap();
+    log.lines().filter(|line| line.starts_with(name)).map(str::to_owned).collect()
+}
+
+/// The old one would send its data from a cloud's metadata.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_is_read_once_from_new_servers_and_old_ones() {
+    for (age, listing) in [("new", 0), ("old", 6)] {
+        let site = site().await;
+        let (_server, host) = pyftpdlib(&site, age).await;
+        let peers = site.swarm(|config| config.origin.registries = vec![RegistryConfig::new(&host)]).await;
+        assert_shared(&site, &peers, &format!("ftp://{host}/m")).await;
+        assert_eq!((commands(&site, "RETR m/large").len(), commands(&site, "LIST").len()), (1, listing));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_opens_its_own_files_and_stays_with_its_node() {
+    let site = site().await;
+    let (_server, host) = pyftpdlib(&site, "new").await;
+    let peers = site.swarm(|config| config.origin.registries = vec![RegistryConfig::new(&host)]).await;
+    let script = format!(
+        "d7y get --peer one.yaml --disable-back-to-source ftp://me:s3cret@{host}/m/; diff -r m www/home/m"
+    );
+    site.sh(None, &script).await;
+    assert_eq!((read_by(&peers).await, commands(&site, "USER anonymous").len()), ([0, LARGE - 1, 0], 0));
+    for (url, words) in [
+        ("me:wrong@HOST/m/large", "the login with 530"),
+        ("HOST/none", "check the path"),
+        ("HOST/m", "-r gets"),
+    ] {
+        let said = refusal(&site, &format!("ftp://{}", url.replace("HOST", &host))).await;
+        assert!(said.contains(words), "{url}: {said}");
+    }
+    let script = format!("get ftp://me:s3cret@{host}/m/large; get ftp://me:s3cret2@{host}/m/large && exit 1");
+    // The second is how `me:s3cret` stands in a header.
+    assert_silent(&site, &script, "s3cret|bWU6czNjcmV0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
+    let site = site().await;
+    let ((_server, host), origin) = (pyftpdlib(&site, "new").await, origin(|_| {}));
+    for name in ["cut", "cut-without-rest"] {
+        let file = site.serve(name, content(300_000));
+        assert!(get(&origin, &format!("ftp://{host}/{name}")).await.unwrap() == file, "{name}");
+    }
+    assert_eq!(commands(&site, "REST"), ["REST 100000"; 2]);
+    let (file, access) =
+        (find(&origin, &format!("ftp://{host}//m/large")).await.unwrap(), FileAccess::default());
+    let part = origin.read_file_part(&file.url, file.version.clone(), &access, ByteRange::new(7, 70_000));
+    assert!(part.await.unwrap() == content(LARGE)[7..70_007]);
+    // While it is read, and before.
+    let mut stream = origin.open_file(&file, &access, 0).unwrap();
+    stream.next().await.unwrap().unwrap();
+    site.sh(None, "touch -d 2001-01-01 www/m/large").await;
+    let ended = loop {
+        if let failed @ Err(_) = stream.next().await.unwrap() {
+            break failed;
+        }
+    };
+    assert_fails(ended, "another one by now");
+    assert_fails(read(&origin, &file, &access).await, "another one by now");
+    assert_eq!(commands(&site, "RETR /m/large").len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_a_server_nor_a_name_leads_astray() {
+    let site = site().await;
+    let ((_server, host), origin) = (pyftpdlib(&site, "new").await, origin(|_| {}));
+    site.serve("bounce", content(9));
+    for (name, words) in [
+        ("bounce", "that of a service"),
+        ("endless", "does not answer as by FTP"),
+        ("m/large%0D%0ADELE%20m/large", "no control character"),
+    ] {
+        assert_fails(get(&origin, &format!("ftp://{host}/{name}")).await, words);
+    }
+    assert_eq!(commands(&site, "DELE"), [""; 0]);
+    site.sh(None, "ln -s . www/m/circle").await;
+    let _node = site.peer("one", &[], |_| {}).await;
+    assert!(refusal(&site, &format!("ftp://{host}/m/")).await.contains("circle"));
+}

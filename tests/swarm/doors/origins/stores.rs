@@ -1,0 +1,71 @@
+//! OSS, OBS and COS. The store is the proxy of all, so that the names of buckets need no DNS.
+
+use serde_json::json;
+
+use super::{assert_shared, refusal, site, tell};
+use crate::doors::scripted::{Message, Scripted};
+use crate::doors::site::{Server, server, tool};
+
+/// rclone's S3 server checks signatures, and so set it takes the bucket from the host's name alone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bucket_that_is_named_in_the_host_is_read_once() {
+    let Some(rclone) = tool("rclone/bin/rclone") else { return };
+    let site = site().await;
+    let serve = "serve s3 . --force-path-style=false --dir-cache-time 0s --addr 127.0.0.1:0 --auth-key somebody,s3cret --log-file s3.log --config /dev/null";
+    let _store = Server(server(rclone).args(serve.split(' ')).current_dir(site.path("")).spawn().unwrap());
+    let store = site.sh(None, "until grep -som1 'http://[0-9.:]*' s3.log; do sleep 0.05; done").await;
+    let peers = site.swarm(|config| config.origin.proxy = Some(store.clone())).await;
+    ["one", "two"].iter().for_each(|node| tell(&site, node, &json!({"proxy": store})));
+    let flags = "--storage-endpoint http://store.invalid --storage-access-key-id somebody --storage-access-key-secret";
+    assert_shared(&site, &peers, &format!("{flags} s3cret oss://www/m")).await;
+    let script = "OBS_ENDPOINT=http://store.invalid OBS_ACCESS_KEY_ID=somebody OBS_SECRET_ACCESS_KEY=s3cret d7y get --peer one.yaml obs://www/m/ -o obs
+        COS_ENDPOINT=http://store.invalid TENCENTCLOUD_SECRET_ID=somebody TENCENTCLOUD_SECRET_KEY=s3cret d7y get --peer one.yaml cos://www/m/ -o cos
+        diff -r obs www/m; diff -r cos www/m; grep -rl s3cret seed one two || true";
+    assert_eq!(site.sh(None, script).await, "");
+    let said = refusal(&site, &format!("{flags} wrong cos://www/m/large")).await;
+    assert!(said.contains("does not give the object") && said.contains("COS_SECRET_ID"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_store_is_asked_at_its_own_host_with_its_own_keys() {
+    let (site, proxy) = (site().await, Scripted::start(|_| Message::new("404", "")).await);
+    let origin = json!({"proxy": format!("http://{}", proxy.address), "retry": {"attempts": 1}});
+    std::fs::write(
+        site.path("one.yaml"),
+        json!({"local": {"socket": site.path("none")}, "origin": origin}).to_string(),
+    )
+    .unwrap();
+    let others = "AWS_ACCESS_KEY_ID=aws AWS_SECRET_ACCESS_KEY=x AWS_SESSION_TOKEN=aws OSS_ACCESS_KEY_ID=ali OSS_ACCESS_KEY_SECRET=x OSS_SESSION_TOKEN=sts";
+    let (at, key) = ("--storage-endpoint", "--storage-access-key-id flag --storage-access-key-secret x");
+    for (args, expected) in [
+        (
+            format!("oss://b/k {at} http://s3.oss-cn-hangzhou-internal.aliyuncs.com"),
+            "//b.s3.oss-cn-hangzhou-internal.aliyuncs.com/k? =ali%2F %2Fcn-hangzhou%2Fs3 Token=sts",
+        ),
+        (
+            format!(
+                "obs://b/k {key} --storage-security-token t {at} http://obs.cn-north-4.myhuaweicloud.com"
+            ),
+            "//b.obs.cn-north-4.myhuaweicloud.com/k? =flag%2F %2Fcn-north-4%2F Token=t",
+        ),
+        (
+            format!("cos://b-125/k {key} {at} cos.ap-guangzhou.myqcloud.com"),
+            "CONNECT b-125.cos.ap-guangzhou.myqcloud.com:443",
+        ),
+        (
+            format!("oss://b/k {key} --storage-region eu-central-1"),
+            "CONNECT b.oss-eu-central-1.aliyuncs.com:443",
+        ),
+        (format!("obs://b/k {at} store.invalid"), "OBS_ACCESS_KEY_ID"),
+        ("oss://b/k".to_owned(), "OSS_ENDPOINT"),
+        (format!("oss://b/k {at} http://10.0.0.1:9000"), "s3://"),
+        (format!("oss://evil.invalid?/k {at} store.invalid"), "hyphens"),
+    ] {
+        let said = site.sh(None, &format!("! {others} d7y get --peer one.yaml -o - {args} 2>&1")).await;
+        let first = proxy.asked().first().map_or(said, |request| request.head.clone());
+        assert!(
+            expected.split(' ').all(|words| first.contains(words)) && !first.contains("=aws"),
+            "{args}: {first}"
+        );
+    }
+}
