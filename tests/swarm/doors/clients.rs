@@ -24,7 +24,7 @@ struct Scene {
     site: Site,
     node: Peer,
     registry: Option<Server>,
-    /// The beginning of each script: `$REGISTRY`, `$MIRROR`, the former at the latter as `$THROUGH`, and a registries.conf as `d7y mirror config` writes it.
+    /// The beginning of each script: `$REGISTRY`, `$MIRROR`, the former at the latter as `$THROUGH`, and a registries.conf as `d7y podman config` writes it.
     preamble: String,
 }
 
@@ -61,9 +61,7 @@ impl Scene {
         site.serve("data", content(1_000_001));
         let scene = Self { site, node, registry: Some(registry), preamble };
         scene
-            .sh(&format!(
-                "d7y mirror config podman --write --etc . --at $MIRROR --registry $REGISTRY\n{IMAGE}"
-            ))
+            .sh(&format!("d7y podman config --write --etc . --at $MIRROR --registry $REGISTRY\n{IMAGE}"))
             .await;
         scene
     }

@@ -46,6 +46,9 @@ enum Command {
     Cluster(cluster::Args),
     /// Connect this node's containerd with d7y
     Containerd(containerd::Args),
+    /// Have CRI-O pull through this node's peer
+    #[command(subcommand)]
+    Crio(mirror::OfOne),
     /// Print docs/configuration.md, all keys of all daemons
     #[command(hide = true)]
     ConfigReference,
@@ -54,6 +57,9 @@ enum Command {
     MetricsReference,
     /// Answer on the socket of Dragonfly's daemon, for modctl and model-csi-driver
     Dfdaemon(dfdaemon::Args),
+    /// Have Docker pull from Docker Hub through this node's peer
+    #[command(subcommand)]
+    Docker(mirror::OfOne),
     /// Check whether this node can start containers through d7y, and say how to mend what it cannot
     Doctor(doctor::Args),
     /// Get files, models and objects through the swarm
@@ -61,9 +67,13 @@ enum Command {
     /// Log in to a manager, for preheats; the token is kept in a file that only you can read
     Login(login::Args),
     /// Have other programs of this node pull whole images through its peer
-    Mirror(mirror::Args),
+    #[command(subcommand)]
+    Mirror(mirror::OfAll),
     /// Mount a model, or any files, and read them before they have arrived
     Mount(Box<mount::Args>),
+    /// Have Podman, Buildah and skopeo pull through this node's peer
+    #[command(subcommand)]
+    Podman(mirror::OfOne),
     /// Put images, models and files on the disks of a cluster's peers before anybody needs them
     Preheat(Box<preheat::Args>),
     /// Have other programs of this node download through its peer
@@ -96,7 +106,10 @@ pub fn main() -> ExitCode {
         Command::Get(args) => get::run(&args),
         Command::Login(args) => login::run(&args),
         Command::MetricsReference => metrics_reference::run(),
-        Command::Mirror(args) => mirror::run(args),
+        Command::Mirror(args) => mirror::of_all(args),
+        Command::Crio(args) => mirror::of_one(mirror::Client::Crio, args),
+        Command::Docker(args) => mirror::of_one(mirror::Client::Docker, args),
+        Command::Podman(args) => mirror::of_one(mirror::Client::Podman, args),
         Command::Mount(args) => mount::run(&args),
         Command::Preheat(args) => preheat::run(&args),
         Command::Proxy(args) => proxy::run(&args),

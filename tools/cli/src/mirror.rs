@@ -1,4 +1,5 @@
-//! `d7y mirror config`: programs that pull whole images are told to ask this node's peer first (`mirror.listen`).
+//! `d7y docker|podman|crio config`: programs that pull whole images are told to ask this node's peer first (`mirror.listen`).
+//! `d7y mirror config` is the same for all that are on this machine.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -7,39 +8,39 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Map, Value};
+use toml_edit::{DocumentMut, Item};
 
-use crate::containerd::{self, Registries, back_up, read, replace};
+use crate::containerd::{self, Edit, Registries, back_up, read, replace};
 
 const HEADING: &str = "# Of d7y mirror config: this node's peer, which has images from the swarm.\n";
 
-#[derive(clap::Args, Debug)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
+#[derive(Subcommand, Debug)]
+pub enum OfAll {
+    /// Print what Docker, Podman, CRI-O and containerd need to pull whole images through this node's peer, install it, or take it out
+    Config {
+        /// For these; without one for all that are on this machine
+        #[arg(value_enum)]
+        clients: Vec<Client>,
+        #[command(flatten)]
+        args: ConfigArgs,
+    },
 }
 
 #[derive(Subcommand, Debug)]
-enum Command {
-    /// Print what Docker, Podman and containerd need to pull whole images through this node's peer, or install it
+pub enum OfOne {
+    /// Print what it needs to pull whole images through this node's peer, install it, or take it out
     Config(ConfigArgs),
 }
 
 #[derive(clap::Args, Debug)]
-struct ConfigArgs {
-    /// For these; without one for all that are on this machine
-    #[arg(value_enum)]
-    clients: Vec<Client>,
-    /// Install it: other settings stay, and the old file is kept beside the new one
-    #[arg(long)]
-    write: bool,
-    /// Take it out again
-    #[arg(long, conflicts_with = "write")]
-    undo: bool,
+pub struct ConfigArgs {
+    #[command(flatten)]
+    edit: Edit,
     /// The peer's `mirror.listen`
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:4001")]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:4001", value_parser = host)]
     at: String,
     /// Registries that Podman and CRI-O are to have from it; may be given many times
-    #[arg(long, value_name = "HOST", default_value = "docker.io")]
+    #[arg(long, value_name = "HOST", default_value = "docker.io", value_parser = host)]
     registry: Vec<String>,
     /// Where these programs have their configuration
     #[arg(long, value_name = "DIR", default_value = "/etc", hide = true)]
@@ -47,58 +48,84 @@ struct ConfigArgs {
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-enum Client {
-    /// Also nerdctl, buildkit and Kubernetes over it, whatever their snapshotter
+pub enum Client {
+    /// Also nerdctl and Kubernetes over it, whatever their snapshotter
     Containerd,
     /// Images of Docker Hub: it has no mirrors of other registries
     Docker,
-    /// Also CRI-O, Buildah and skopeo
+    /// Also Buildah and skopeo
     Podman,
+    /// It reads Podman's file
+    Crio,
 }
 
-pub fn run(args: Args) -> Result<ExitCode> {
-    let Command::Config(args) = args.command;
-    let all = [Client::Containerd, Client::Docker, Client::Podman];
-    let is_here = |client: &Client| args.etc.join(client.directory()).is_dir();
-    let clients = match args.clients.is_empty() {
-        true => all.into_iter().filter(is_here).collect(),
-        false => args.clients.clone(),
-    };
+pub fn of_all(OfAll::Config { mut clients, args }: OfAll) -> Result<ExitCode> {
     if clients.is_empty() {
-        bail!("neither containerd nor Docker nor Podman is on this machine; name the one that will be");
+        let is_here = |client: &&Client| args.etc.join(client.directory()).is_dir();
+        clients.extend(Client::value_variants().iter().filter(is_here));
     }
+    ensure!(
+        !clients.is_empty(),
+        "neither containerd, Docker, Podman nor CRI-O is on this machine; name the one that will be"
+    );
+    // CRI-O has Podman's directory too, and has to be told of the change.
+    if clients.contains(&Client::Crio) {
+        clients.retain(|client| *client != Client::Podman);
+    }
+    configure(&clients, &args)
+}
+
+pub fn of_one(client: Client, OfOne::Config(args): OfOne) -> Result<ExitCode> {
+    configure(&[client], &args)
+}
+
+fn configure(clients: &[Client], args: &ConfigArgs) -> Result<ExitCode> {
     for client in clients {
         let path = args.etc.join(client.file());
-        let shown = path.display();
-        let old = read(&path).with_context(|| format!("{shown} was left as it is"))?;
-        let text = old.clone().unwrap_or_default();
-        let new = match args.undo {
-            true => client.without(&text, &args),
-            false => client.with(&text, &args),
-        };
-        let new = new.with_context(|| format!("{shown} was left as it is"))?;
-        if !args.write && !args.undo {
-            eprintln!("# {shown}; d7y mirror config --write installs it");
-            print!("{new}");
-            continue;
-        }
-        if new == text {
-            println!("{shown} is as it should be");
-            continue;
-        }
-        change(&path, old.as_deref(), &new)?;
-        println!("{shown} has changed; {}", client.then());
-        if client == Client::Containerd && args.write {
-            warn_of_containerd(&args.etc);
-        }
+        edit(*client, &path, args).with_context(|| format!("{} was left as it is", path.display()))?;
     }
-    if args.write && TcpStream::connect(&args.at).is_err() {
+    if args.edit.write && TcpStream::connect(&args.at).is_err() {
         let at = &args.at;
         eprintln!(
             "nobody listens at {at} yet: set `mirror.listen: {at}` in /etc/d7y/peer.yaml and restart d7y-peer"
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn edit(client: Client, path: &Path, args: &ConfigArgs) -> Result<()> {
+    let (shown, old) = (path.display(), read(path)?);
+    let text = old.as_deref().unwrap_or_default();
+    let new = if args.edit.undo { client.without(text, args) } else { client.with(text, args) }?;
+    if args.edit.only_prints() {
+        eprintln!("# {shown}; --write installs it");
+        print!("{new}");
+    } else if new == text {
+        println!("{shown} is as it should be");
+    } else if args.edit.dry_run {
+        println!("{shown} would change:");
+        for (sign, these, others) in [('-', text, &*new), ('+', &*new, text)] {
+            let lines = these.lines().filter(|line| !others.lines().any(|other| other == *line));
+            lines.filter(|line| !line.is_empty()).for_each(|line| println!("  {sign} {line}"));
+        }
+    } else {
+        // A link stays one: what it points to is replaced.
+        change(&std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()), old.as_deref(), &new)?;
+        println!("{shown} has changed; {}", client.then(&args.edit));
+        if client == Client::Containerd && args.edit.write {
+            warn_of_containerd(&args.etc);
+        }
+    }
+    Ok(())
+}
+
+/// With anything else in its file Docker does not start, and Podman pulls nothing.
+fn host(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-:[]".contains(c));
+    match is_plain && url::Url::parse(&url(text)).is_ok() {
+        true => Ok(text.to_owned()),
+        false => Err("write a host, or host:port, without scheme and path"),
+    }
 }
 
 /// Its CRI plugin looks into no directory unless it is told to: pods would go to the registries as before.
@@ -133,6 +160,7 @@ impl Client {
             Self::Containerd => "containerd",
             Self::Docker => "docker",
             Self::Podman => "containers",
+            Self::Crio => "crio",
         }
     }
 
@@ -140,18 +168,23 @@ impl Client {
         match self {
             Self::Containerd => "containerd/certs.d/_default/hosts.toml",
             Self::Docker => "docker/daemon.json",
-            Self::Podman => "containers/registries.conf.d/50-d7y.conf",
+            Self::Podman | Self::Crio => "containers/registries.conf.d/50-d7y.conf",
         }
     }
 
-    fn then(self) -> &'static str {
+    fn then(self, edit: &Edit) -> &'static str {
         match self {
             Self::Containerd => {
                 "containerd reads it with the next pull, where its config_path is /etc/containerd/certs.d; registries that have a \
                  directory of their own there are not concerned"
             }
+            // A reload takes no notice of a key that has gone.
+            Self::Docker if edit.undo => {
+                "Docker asks the peer first until its next start: systemctl restart docker, which ends containers unless it has live-restore"
+            }
             Self::Docker => "Docker reads it when it is told to: systemctl reload docker",
             Self::Podman => "it is read with the next pull",
+            Self::Crio => "CRI-O reads it when it is told to: systemctl reload crio",
         }
     }
 
@@ -168,19 +201,14 @@ impl Client {
                 let (before, after) = text.split_at(at);
                 let gap = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
                 let new = format!("{before}{gap}{ours}{after}");
-                new.parse::<toml_edit::DocumentMut>().context("it is no TOML")?;
+                new.parse::<DocumentMut>().context("it is no TOML")?;
                 Ok(new)
             }
-            Self::Docker => {
-                let (mut settings, mut mirrors) = docker(text, &args.at)?;
-                mirrors.insert(0, Value::from(url(&args.at)));
-                settings.insert(MIRRORS.to_owned(), mirrors.into());
-                Ok(serde_json::to_string_pretty(&settings)? + "\n")
-            }
-            Self::Podman => {
+            Self::Docker => docker(text, &args.at, Some(url(&args.at).into())),
+            Self::Podman | Self::Crio => {
+                ensure_unclaimed(&args.etc.join(self.file()), &args.registry)?;
                 let of = |registry: &String| {
-                    // An image name has no colon there, and Podman refuses to pull by one that has.
-                    let in_path = registry.replace(':', ".port");
+                    let in_path = in_path(registry);
                     format!(
                         "\n[[registry]]\nprefix = \"{registry}\"\nlocation = \"{registry}\"\n\n[[registry.mirror]]\n\
                          location = \"{}/{in_path}\"\ninsecure = true\n",
@@ -196,17 +224,8 @@ impl Client {
     fn without(self, text: &str, args: &ConfigArgs) -> Result<String> {
         match self {
             Self::Containerd => Ok(text.replace(&hosts(&args.at), "")),
-            Self::Docker => {
-                let (mut settings, mirrors) = docker(text, &args.at)?;
-                if !mirrors.is_empty() {
-                    settings.insert(MIRRORS.to_owned(), mirrors.into());
-                }
-                match settings.is_empty() {
-                    true => Ok(String::new()),
-                    false => Ok(serde_json::to_string_pretty(&settings)? + "\n"),
-                }
-            }
-            Self::Podman => Ok(String::new()),
+            Self::Docker => docker(text, &args.at, None),
+            Self::Podman | Self::Crio => Ok(String::new()),
         }
     }
 }
@@ -222,18 +241,59 @@ fn hosts(at: &str) -> String {
 
 const MIRRORS: &str = "registry-mirrors";
 
-/// Docker's settings without its mirrors, and those mirrors without the peer.
-fn docker(text: &str, at: &str) -> Result<(Map<String, Value>, Vec<Value>)> {
-    let text = if text.trim().is_empty() { "{}" } else { text };
-    let mut settings: Map<String, Value> = serde_json::from_str(text).context("it is no JSON object")?;
-    let mirrors = match settings.remove(MIRRORS) {
+/// Docker's file with `first` and then the mirrors other than the peer; as its owner wrote it where that is no change.
+fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
+    let json = if text.trim().is_empty() { "{}" } else { text };
+    let mut settings: Map<String, Value> = serde_json::from_str(json).context("it is no JSON object")?;
+    let before = match settings.remove(MIRRORS) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Array(mirrors)) => mirrors,
         Some(_) => bail!("its {MIRRORS} is no list"),
     };
-    let ours = [url(at), url(at) + "/"];
-    let others = mirrors
+    let is_other =
+        |mirror: &&Value| mirror.as_str().is_none_or(|mirror| mirror.trim_end_matches('/') != url(at));
+    let mirrors: Vec<_> = first.into_iter().chain(before.iter().filter(is_other).cloned()).collect();
+    if mirrors == before {
+        return Ok(text.to_owned());
+    }
+    if !mirrors.is_empty() {
+        settings.insert(MIRRORS.to_owned(), mirrors.into());
+    }
+    Ok(if settings.is_empty() { String::new() } else { serde_json::to_string_pretty(&settings)? + "\n" })
+}
+
+/// Of two entries for one registry only the later counts (containers-registries.conf.d(5)): ours would lift the owner's `blocked`,
+/// `insecure` and mirrors, or be ignored.
+fn ensure_unclaimed(ours: &Path, registries: &[String]) -> Result<()> {
+    let directory = ours.parent().context("it has no directory")?;
+    let beside = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let beside = beside.filter(|path| path != ours && path.extension().is_some_and(|end| end == "conf"));
+    for path in beside.chain([directory.with_extension("")]) {
+        let shown = path.display();
+        let text = read(&path).with_context(|| shown.to_string())?.unwrap_or_default();
+        let file: DocumentMut = text.parse().with_context(|| format!("{shown} is no TOML"))?;
+        if let Some(registry) = claimed(&file).find(|name| registries.iter().any(|ours| ours == name)) {
+            bail!(
+                "{shown} has an entry for {registry}, and only one counts; add the peer there, as the first [[registry.mirror]] \
+                 with location = \"PEER:PORT/{}\" and insecure = true",
+                in_path(registry)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The registries that a registries.conf has entries for, in either version of its format.
+fn claimed(file: &DocumentMut) -> impl Iterator<Item = &str> {
+    let tables = file.get("registry").and_then(Item::as_array_of_tables).into_iter().flatten();
+    let named = tables.filter_map(|table| table.get("prefix").or(table.get("location"))?.as_str());
+    let lists = ["insecure", "block"]
         .into_iter()
-        .filter(|mirror| !mirror.as_str().is_some_and(|mirror| ours.iter().any(|our| our == mirror)));
-    Ok((settings, others.collect()))
+        .filter_map(|list| file.get("registries")?.get(list)?.get("registries")?.as_array());
+    named.chain(lists.flatten().filter_map(toml_edit::Value::as_str))
+}
+
+/// An image name has no colon in its path, and Podman refuses to pull by one that has.
+fn in_path(registry: &str) -> String {
+    registry.replace(':', ".port")
 }

@@ -5,19 +5,20 @@ use std::fmt;
 use anyhow::{Result, bail};
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
-/// One key that gets another value.
+/// One key that gets another value, or loses its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub key: String,
     pub old: Option<String>,
-    pub new: String,
+    pub new: Option<String>,
 }
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.old {
-            Some(old) => write!(f, "~ {} = {} (was {old})", self.key, self.new),
-            None => write!(f, "+ {} = {}", self.key, self.new),
+        match (&self.old, &self.new) {
+            (Some(old), Some(new)) => write!(f, "~ {} = {new} (was {old})", self.key),
+            (None, Some(new)) => write!(f, "+ {} = {new}", self.key),
+            (_, None) => write!(f, "- {}", self.key),
         }
     }
 }
@@ -66,7 +67,7 @@ impl Document {
                 table.insert(key, Item::Value(value));
             }
         }
-        self.changes.push(Change { key: dotted(path), old, new });
+        self.changes.push(Change { key: dotted(path), old, new: Some(new) });
         Ok(())
     }
 
@@ -82,8 +83,44 @@ impl Document {
         }
         let new =
             values.iter().map(|(key, value)| format!("{key} = {value:?}")).collect::<Vec<_>>().join(", ");
-        self.changes.push(Change { key: dotted(path), old: None, new: format!("{{ {new} }}") });
+        self.changes.push(Change { key: dotted(path), old: None, new: Some(format!("{{ {new} }}")) });
         Ok(())
+    }
+
+    /// Gives the key at `path` the value that it has in `before`, or none.
+    pub fn restore(&mut self, path: &[&str], before: &Self) -> Result<()> {
+        match before.get(path).and_then(Item::as_value) {
+            Some(value) => return self.set(path, value.clone()),
+            None => self.remove(path),
+        }
+        Ok(())
+    }
+
+    /// Takes the key at `path` out, and the tables that had nothing else.
+    pub fn remove(&mut self, path: &[&str]) {
+        if take(self.toml.as_table_mut(), path).is_some() {
+            self.changes.push(Change { key: dotted(path), old: None, new: None });
+        }
+    }
+
+    /// Takes the tables in which `key` has this text out of the array at `path`.
+    pub fn remove_tables(&mut self, path: &[&str], key: &str, text: &str) {
+        let changes = &mut self.changes;
+        let mut stays = |table: &dyn TableLike| {
+            let goes = table.get(key).and_then(Item::as_str) == Some(text);
+            let key = format!("{} {{ {key} = {text:?} }}", dotted(path));
+            changes.extend(goes.then_some(Change { key, old: None, new: None }));
+            !goes
+        };
+        let array =
+            path.iter().try_fold(self.toml.as_item_mut(), |item, key| item.as_table_like_mut()?.get_mut(key));
+        match array {
+            Some(Item::ArrayOfTables(array)) => array.retain(|table| stays(table)),
+            Some(Item::Value(Value::Array(array))) => {
+                array.retain(|value| value.as_inline_table().is_none_or(|table| stays(table)));
+            }
+            _ => {}
+        }
     }
 }
 
@@ -107,6 +144,19 @@ fn descend<'a>(root: &'a mut Table, path: &[&str]) -> Result<&'a mut dyn TableLi
         table = inner;
     }
     Ok(table)
+}
+
+fn take(table: &mut dyn TableLike, path: &[&str]) -> Option<Item> {
+    let (key, rest) = path.split_first()?;
+    if rest.is_empty() {
+        return table.remove(key);
+    }
+    let inner = table.get_mut(key)?.as_table_like_mut()?;
+    let taken = take(inner, rest)?;
+    if inner.is_empty() {
+        table.remove(key);
+    }
+    Some(taken)
 }
 
 fn filled<T: TableLike>(mut table: T, values: &[(&str, &str)]) -> T {

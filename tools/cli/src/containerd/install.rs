@@ -6,10 +6,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::document::{Change, Document};
-use super::stanza::Stanza;
+use super::stanza::{self, NAME, Stanza};
 
 /// The largest file that is taken for a configuration, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -48,11 +48,27 @@ impl Installation {
         if old.is_none() || !self.is_in_effect(&path) {
             self.stanza.apply(&mut document)?;
             if let Some(program) = &self.checked_by {
-                check(program, &path, &document.to_string())?;
+                in_effect(&check(program, &path, &document.to_string())?)?;
             }
         }
         let image_fs = self.stanza.image_fs_directory(&document);
         Ok(Prepared { path, old, document, image_fs, root: self.stanza.root().to_owned() })
+    }
+
+    /// The same for the file without the stanza.
+    pub fn prepare_undo(self) -> Result<Prepared> {
+        let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
+        let old = read(&path)?;
+        let mut document = Document::parse(old.as_deref().unwrap_or_default()).context("it is not TOML")?;
+        stanza::take_out(&mut document, &last_without_stanza(&path))?;
+        if let Some(program) = &self.checked_by {
+            let effective = check(program, &path, &document.to_string())?;
+            ensure!(
+                !stanza::snapshotters(&effective).iter().any(|name| name == NAME),
+                "a file that it imports sets the snapshotter to {NAME:?}; take it out there"
+            );
+        }
+        Ok(Prepared { path, old, document, image_fs: None, root: self.stanza.root().to_owned() })
     }
 
     /// Whether containerd has all of it already, from the file or from what that imports.
@@ -111,15 +127,14 @@ pub fn read(path: &Path) -> Result<Option<String>> {
 
 /// Lets containerd read the file as it would at its start, imports included: it looks for them beside the file, and must not
 /// take this one for one of them.
-fn check(program: &Path, path: &Path, text: &str) -> Result<()> {
+fn check(program: &Path, path: &Path, text: &str) -> Result<Document> {
     let directory = path.parent().filter(|directory| directory.is_dir());
     let directory = directory.map_or_else(std::env::temp_dir, Path::to_owned);
     let mut builder = tempfile::Builder::new();
     let file = builder.prefix(".d7y-").suffix(".new").tempfile_in(directory);
     let mut file = file.context("cannot make a temporary file")?;
     file.write_all(text.as_bytes()).context("cannot write a temporary file")?;
-    let effective = dump(program, file.path()).context("containerd refuses the file with the changes")?;
-    in_effect(&effective)
+    dump(program, file.path()).context("containerd refuses the file with the changes")
 }
 
 /// What the containerd `program` makes of a configuration file, its defaults and imports.
@@ -141,8 +156,8 @@ pub fn dump(program: &Path, config: &Path) -> Result<Document> {
 
 /// An import may have the last word.
 fn in_effect(effective: &Document) -> Result<()> {
-    let name = super::stanza::snapshotters(effective);
-    match name.iter().find(|name| *name != super::stanza::NAME) {
+    let name = stanza::snapshotters(effective);
+    match name.iter().find(|name| *name != NAME) {
         Some(other) => bail!("a file that it imports sets the snapshotter to {other:?}; change it there"),
         None => Ok(()),
     }
@@ -151,14 +166,7 @@ fn in_effect(effective: &Document) -> Result<()> {
 /// Beside the file, under a name that is not taken.
 pub fn back_up(path: &Path, text: &str) -> Result<PathBuf> {
     let mode = fs::metadata(path).map_or(NEW_FILE_MODE, |meta| meta.mode());
-    let mut name = path.as_os_str().to_owned();
-    name.push(".before-d7y");
-    for number in 1_u32.. {
-        let mut candidate = name.clone();
-        if number > 1 {
-            candidate.push(format!(".{number}"));
-        }
-        let candidate = PathBuf::from(candidate);
+    for candidate in backups(path) {
         let mut file = match File::create_new(&candidate) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
             made => made.with_context(|| format!("cannot make {}", candidate.display()))?,
@@ -169,6 +177,23 @@ pub fn back_up(path: &Path, text: &str) -> Result<PathBuf> {
         return Ok(candidate);
     }
     bail!("no name is left for a backup")
+}
+
+/// The names of a file's backups, in the order in which they are taken.
+fn backups(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let numbers = std::iter::once(String::new()).chain((2..u32::MAX).map(|number| format!(".{number}")));
+    numbers.map(move |number| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!(".before-d7y{number}"));
+        name.into()
+    })
+}
+
+/// The newest backup that knows no d7y; empty where there is none.
+fn last_without_stanza(path: &Path) -> Document {
+    let texts = backups(path).map_while(|backup| read(&backup).ok()?);
+    let documents = texts.filter_map(|text| Document::parse(&text).ok());
+    documents.filter(|old| old.get(stanza::PROXY).is_none()).last().unwrap_or_else(Document::empty)
 }
 
 /// In one step: a reader sees the old file or the new one.

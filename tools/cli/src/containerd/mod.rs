@@ -31,18 +31,14 @@ pub struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Print the configuration that containerd needs, or install it
+    /// Print the configuration that containerd needs, install it, or take it out
     Config(ConfigArgs),
 }
 
 #[derive(clap::Args, Debug)]
 struct ConfigArgs {
-    /// Install it: other settings and comments stay, the old file is kept beside the new one
-    #[arg(long)]
-    write: bool,
-    /// Say what --write would change, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    edit: Edit,
     /// containerd's configuration file
     #[arg(long, value_name = "PATH", default_value = DEFAULT_CONFIG)]
     config: PathBuf,
@@ -64,6 +60,26 @@ struct ConfigArgs {
     /// d7y-snapshotter's configuration file, whose driver has a say in that
     #[arg(long, value_name = "PATH", default_value = doctor::DEFAULT_SNAPSHOTTER)]
     snapshotter: PathBuf,
+}
+
+/// The flags of all commands that change another program's configuration.
+#[derive(clap::Args, Debug)]
+pub struct Edit {
+    /// Install it: other settings and comments stay, the old file is kept beside the new one
+    #[arg(long)]
+    pub write: bool,
+    /// Take it out again
+    #[arg(long, conflicts_with = "write")]
+    pub undo: bool,
+    /// Say what --write or --undo would change, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl Edit {
+    pub fn only_prints(&self) -> bool {
+        !(self.write || self.undo || self.dry_run)
+    }
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +107,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         None => Version::of(&args.containerd)?,
     };
     let stanza = Stanza::new(version, &args.socket, &args.root)?.with(args.user_namespaces());
-    if !args.write && !args.dry_run {
+    if args.edit.only_prints() {
         eprintln!(
             "# for containerd {version}; d7y containerd config --write installs it in {}",
             args.config.display()
@@ -104,17 +120,18 @@ pub fn run(args: Args) -> Result<ExitCode> {
         path: args.config.clone(),
         checked_by: args.containerd_version.is_none().then_some(args.containerd),
     };
-    let outcome = installation
-        .prepare()
-        .and_then(|prepared| if args.dry_run { Ok(prepared.pretend()) } else { prepared.write() })
+    let prepared = if args.edit.undo { installation.prepare_undo() } else { installation.prepare() };
+    let outcome = prepared
+        .and_then(|prepared| if args.edit.dry_run { Ok(prepared.pretend()) } else { prepared.write() })
         .with_context(|| format!("{} was left as it is", args.config.display()))?;
-    report(&outcome, &args.config);
+    report(&outcome, &args.config, &args.edit);
     Ok(ExitCode::SUCCESS)
 }
 
-fn report(outcome: &Outcome, path: &std::path::Path) {
+fn report(outcome: &Outcome, path: &std::path::Path, edit: &Edit) {
     let path = path.display();
     match outcome {
+        Outcome::AlreadyThere if edit.undo => println!("{path} has nothing of d7y"),
         Outcome::AlreadyThere => println!("{path}, with what it imports, already has all that d7y needs"),
         Outcome::Would(changes) => {
             println!("{path} would change:");
@@ -125,6 +142,11 @@ fn report(outcome: &Outcome, path: &std::path::Path) {
             changes.iter().for_each(|change| println!("  {change}"));
             if let Some(backup) = backup {
                 println!("the old file is {}", backup.display());
+            }
+            if edit.undo {
+                println!(
+                    "remove d7y's containers and images first: without it containerd can neither start nor delete them"
+                );
             }
             println!("containerd reads it at its next start: systemctl restart containerd");
         }

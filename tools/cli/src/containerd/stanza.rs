@@ -14,6 +14,9 @@ const CRI_1: &str = "io.containerd.grpc.v1.cri";
 const CRI_2: &str = "io.containerd.cri.v1.images";
 const TRANSFER: &str = "io.containerd.transfer.v1.local";
 const UNPACK: &[&str] = &["plugins", TRANSFER, "unpack_config"];
+pub const PROXY: &[&str] = &["proxy_plugins", NAME];
+/// The tables in which the CRI plugin of 1.x and that of 2.x are told their snapshotter.
+const IMAGES: [&[&str]; 2] = [&["plugins", CRI_1, "containerd"], &["plugins", CRI_2]];
 /// The oldest containerd whose proxy snapshotters d7y is tested with.
 const OLDEST: Version = Version { major: 1, minor: 6 };
 
@@ -155,7 +158,7 @@ impl Stanza {
     /// The tables that say which snapshotter the CRI plugin uses. containerd 2.x moves the old table's values to the
     /// new one, and forgets them when the file names no runtimes (2.4.2): the new one is always written there.
     fn images(&self, document: &Document) -> Vec<&'static [&'static str]> {
-        let (old, new): (&[&str], &[&str]) = (&["plugins", CRI_1, "containerd"], &["plugins", CRI_2]);
+        let [old, new] = IMAGES;
         match (self.is_2(), document.get(old).is_some()) {
             (false, _) => vec![old],
             (true, true) => vec![old, new],
@@ -199,9 +202,28 @@ impl Stanza {
 
 /// The snapshotters that the CRI plugin uses by this configuration.
 pub fn snapshotters(document: &Document) -> Vec<String> {
-    let places: [&[&str]; 2] =
-        [&["plugins", CRI_1, "containerd", "snapshotter"], &["plugins", CRI_2, "snapshotter"]];
-    places.iter().filter_map(|path| Some(document.get(path)?.as_str()?.to_owned())).collect()
+    IMAGES.iter().filter_map(|images| snapshotter(document, images).map(str::to_owned)).collect()
+}
+
+fn snapshotter<'a>(document: &'a Document, images: &[&str]) -> Option<&'a str> {
+    document.get(images)?.get("snapshotter")?.as_str()
+}
+
+/// The reverse of [`Stanza::apply`], but for the file's version. What d7y has replaced is as in `before` again.
+pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
+    for images in IMAGES {
+        if snapshotter(document, images) == Some(NAME) {
+            document.restore(&[images, &["snapshotter"]].concat(), before)?;
+            document.restore(&[images, &["disable_snapshot_annotations"]].concat(), before)?;
+        }
+    }
+    let named: Vec<_> = entries(document.get(UNPACK)).flatten().collect();
+    match named == ["overlayfs", NAME] && before.get(UNPACK).is_none() {
+        true => document.remove(UNPACK),
+        false => document.remove_tables(UNPACK, "snapshotter", NAME),
+    }
+    document.remove(PROXY);
+    Ok(())
 }
 
 /// The snapshotter of each entry, however the array is written.

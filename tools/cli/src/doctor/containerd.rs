@@ -112,7 +112,8 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
     stanza.apply(&mut effective)?;
     if let [first, rest @ ..] = effective.changes() {
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-        let detail = format!("{path} should say {} = {}{more}", first.key, first.new);
+        let new = first.new.as_deref().unwrap_or_default();
+        let detail = format!("{path} should say {} = {new}{more}", first.key);
         return Ok(Check::failed(CONFIG, detail, install(args, settings)));
     }
     let names = stanza.without_cri(&effective);

@@ -122,6 +122,33 @@ fn a_second_time_changes_nothing() {
 }
 
 #[test]
+fn undo_brings_back_what_was_replaced_and_keeps_what_was_added_since() {
+    let erofs = "snapshotter = \"erofs\"";
+    for (version, text, kept) in [
+        ("1.6", DEBIAN_12, "# Debian's"),
+        ("2.2", DOCKER, "#   Copyright"),
+        ("1.7", OURS_ALREADY, "snapshotter = \"overlayfs\" # fast enough"),
+        ("2.2", OURS_ALREADY, "[proxy_plugins.other]"),
+        ("2.4", INLINE, erofs),
+    ] {
+        let node = Node::new(version, text);
+        node.d7y("--write");
+        fs::write(node.config(), node.text() + "[debug]\nlevel = \"warn\"\n").unwrap();
+        let ended = node.d7y("--undo");
+        let after = node.text();
+        assert!(
+            ended.code == Some(0) && after.contains(kept) && after.contains("warn"),
+            "{ended:?}\n{after}"
+        );
+        for word in ["d7y\"", ".d7y", "d7y =", "annotations", "unpack_config", "overlayfs"] {
+            assert_eq!(after.contains(word), text.contains(word), "{version}, {word}:\n{after}");
+        }
+        assert!(node.d7y("--undo").stdout.contains("nothing of d7y"));
+        assert_eq!((node.text(), node.backups().len()), (after, 2));
+    }
+}
+
+#[test]
 fn a_dry_run_says_what_would_change_and_changes_nothing() {
     let node = Node::new("1.7", OURS_ALREADY);
     let before = node.text();

@@ -81,3 +81,77 @@ fn files_that_are_not_what_they_should_be_stay() {
         assert_eq!(fs::read_to_string(etc.join(file)).unwrap(), text);
     }
 }
+
+#[test]
+fn each_client_has_its_command_with_a_dry_run_and_a_backup() {
+    for (client, file, before, then) in [
+        ("docker", "docker/daemon.json", Some("{\n  \"debug\": true\n}\n"), "reload docker"),
+        ("podman", "containers/registries.conf.d/50-d7y.conf", None, "next pull"),
+        ("crio", "containers/registries.conf.d/50-d7y.conf", None, "reload crio"),
+    ] {
+        let etc = tempfile::tempdir().unwrap();
+        let path = etc.path().join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        before.inspect(|text| fs::write(&path, text).unwrap());
+        // The flags, a part of what is said, and whether the file names the peer then.
+        for (flags, said, is_installed) in [
+            ("--undo", "as it should be", false),
+            ("--dry-run", "127.0.0.1:4001", false),
+            ("--write", then, true),
+            ("--write", "as it should be", true),
+            ("--undo --dry-run", "would change:\n  - ", true),
+            ("--undo", "has changed", false),
+        ] {
+            let words = [client, "config", "--etc", etc.path().to_str().unwrap()];
+            let ended = d7y(words.into_iter().chain(flags.split(' ')));
+            assert!(ended.code == Some(0) && ended.stdout.contains(said), "{client} {flags}: {ended:?}");
+            let now = fs::read_to_string(&path).ok();
+            assert_eq!(now.as_deref() != before, is_installed, "{client} {flags}: {now:?}");
+        }
+        assert_eq!(fs::read_to_string(format!("{}.before-d7y", path.display())).ok().as_deref(), before);
+    }
+}
+
+#[test]
+fn dockers_file_stays_a_link_and_is_not_rewritten_for_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (etc, text) = (directory.path(), r#"{"z": 1, "debug": true}"#);
+    fs::create_dir(etc.join("docker")).unwrap();
+    fs::write(etc.join("kept.json"), text).unwrap();
+    std::os::unix::fs::symlink("../kept.json", etc.join("docker/daemon.json")).unwrap();
+    config(etc, &["--undo"]);
+    assert_eq!(fs::read_to_string(etc.join("docker/daemon.json")).unwrap(), text);
+    config(etc, &["--write"]);
+    assert!(fs::read_to_string(etc.join("kept.json")).unwrap().contains("127.0.0.1:4001"));
+}
+
+#[test]
+fn the_owners_entry_for_a_registry_is_not_replaced() {
+    for (file, text, expected) in [
+        ("registries.conf", "[[registry]]\nlocation = 'docker.io'\nblocked = true", 1),
+        ("registries.conf", "[registries.block]\nregistries = ['docker.io']", 1),
+        ("registries.conf.d/99.conf", "[[registry]]\nprefix = 'docker.io'\nlocation = 'own.example'", 1),
+        ("registries.conf.d/99.conf.old", "[[registry]]\nlocation = 'docker.io'", 0),
+        ("registries.conf", "[[registry]]\nprefix = 'own.example'\nlocation = 'docker.io'", 0),
+    ] {
+        let etc = tempfile::tempdir().unwrap();
+        let containers = etc.path().join("containers");
+        fs::create_dir_all(containers.join("registries.conf.d")).unwrap();
+        fs::write(containers.join(file), text).unwrap();
+        let ended = config(etc.path(), &["--write"]);
+        assert_eq!(ended.code, Some(expected), "{text}: {ended:?}");
+        assert_eq!(containers.join("registries.conf.d/50-d7y.conf").exists(), expected == 0, "{text}");
+        assert_eq!(ended.stderr.contains("add the peer there"), expected == 1, "{ended:?}");
+    }
+}
+
+#[test]
+fn what_is_no_host_is_written_nowhere() {
+    let etc = tempfile::tempdir().unwrap();
+    for words in
+        [["--at", "http://127.0.0.1:4001"], ["--at", "a:b"], ["--registry", "a\"b"], ["--registry", ""]]
+    {
+        let ended = config(etc.path(), &[&["--write", "docker", "podman"][..], &words].concat());
+        assert!(ended.code == Some(2) && ended.stderr.contains("host:port"), "{ended:?}");
+    }
+}
