@@ -1,4 +1,4 @@
-//! Requests of other programs, sent as they are: no redirect is followed, nothing is tried again, and no credential of this
+//! Requests of other programs, sent as they are: no redirect is followed, no answer is asked for twice, and no credential of this
 //! peer is added. They take none of the connection slots that layers wait for.
 
 use std::collections::HashMap;
@@ -11,12 +11,13 @@ use bytes::Bytes;
 use d7y_types::{ByteRange, Expense, FileRef};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, RANGE, USER_AGENT};
+use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, RANGE, TE, USER_AGENT};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::{self, Client};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
@@ -32,6 +33,8 @@ use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 
 /// Read ahead of a client, for each connection; the head of an answer has to fit.
 const BUFFER_BYTES: usize = 128 << 10;
+/// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
+const MAX_RESENDS: usize = 8;
 
 /// A client of any HTTP origin, with the proxies and certificate authorities that the configuration names.
 #[derive(Debug)]
@@ -99,11 +102,24 @@ impl Clients {
             negotiating: pool.build(https().enable_all_versions().wrap_connector(tcp.clone())),
         })
     }
+
+    /// Sends a request without a body, and again where its connection ends before the answer. The client would do so itself, but its
+    /// own connection has not ended (RFC 9113, section 8.7; RFC 9110, section 9.2.2).
+    async fn insist(&self, head: Parts) -> Result<Response<Incoming>, legacy::Error> {
+        let send = || self.negotiating.request(Request::from_parts(head.clone(), StreamedBody::default()));
+        for _ in 0..MAX_RESENDS {
+            match send().await {
+                Err(error) if !error.is_connect() => {}
+                ended => return ended,
+            }
+        }
+        send().await
+    }
 }
 
 impl Forwarder {
     /// Sends a request with an absolute URI, and waits for as long as the caller does: it may be a long poll. One of HTTP/2 goes on
-    /// in that version where the origin has it.
+    /// in that version where the origin has it, if it can be sent again or wants trailers, as gRPC does.
     ///
     /// # Errors
     /// No answer came.
@@ -117,11 +133,15 @@ impl Forwarder {
             request.headers_mut().insert(PROXY_AUTHORIZATION, login.clone());
         }
         let clients = self.with_own_ca.get(&host).unwrap_or(&self.default);
-        let client = match std::mem::replace(request.version_mut(), Version::HTTP_11) {
-            Version::HTTP_2 => &clients.negotiating,
-            _ => &clients.http1,
+        let is_repeatable = request.method().is_idempotent() && request.body().is_end_stream();
+        let sent = match std::mem::replace(request.version_mut(), Version::HTTP_11) {
+            Version::HTTP_2 if is_repeatable => clients.insist(request.into_parts().0).await,
+            Version::HTTP_2 if request.headers().contains_key(TE) => {
+                clients.negotiating.request(request).await
+            }
+            _ => clients.http1.request(request).await,
         };
-        client.request(request).await.map_err(|error| unreachable_host(&host, error))
+        sent.map_err(|error| unreachable_host(&host, error))
     }
 
     /// Asks as a peer does that reads a file: without a body, and for the bytes as they are.

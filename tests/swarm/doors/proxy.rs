@@ -95,6 +95,20 @@ async fn https_is_decrypted_for_the_named_hosts_and_for_no_other() {
     assert!(site.got() == file);
 }
 
+/// RFC 9113, section 6.8.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_is_lost_when_an_origin_ends_its_connection_of_http2() {
+    let site = Site::start().await;
+    let node = site.peer("node", &[], decrypting).await;
+    site.sh(None, "d7y proxy ca --peer node.yaml > ca").await;
+    for (flags, protocol) in [("", "HTTP/2.0"), ("-d a=1", "HTTP/1.1")] {
+        let curl = format!("curl -s --cacert ca -Z --parallel-max 90 {flags} \"$HTTPS/brief[1-200]\"");
+        assert_eq!(site.sh(Some(&node), &curl).await, protocol.repeat(200), "{flags}");
+    }
+    let grpc = "curl -s --cacert ca -d a=1 -H 'TE: trailers' $HTTPS/brief";
+    assert_eq!(site.sh(Some(&node), grpc).await, "HTTP/2.0");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_authority_of_ones_own_vouches_for_no_origin_that_the_peer_does_not_trust() {
     let site = Site::start().await;
