@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use d7y_chassis::config::{ByteSize, Fault, Secret, Validate};
+use d7y_chassis::config::{ByteSize, Fault, HumanDuration, Secret, Validate};
 use d7y_origin::{HUGGING_FACE, Hub};
 use http::uri::Authority;
 use regex::Regex;
@@ -38,6 +38,8 @@ pub struct ProxyConfig {
     pub block: Vec<String>,
     /// The ports to which CONNECT may lead.
     pub connect_ports: Vec<u16>,
+    /// A tunnel or an upgraded connection, such as a WebSocket, is closed when no byte has passed either way for this long.
+    pub tunnel_idle: HumanDuration,
     /// `user:password` that clients have to send (basic authentication).
     pub login: Secret,
     /// Allows an address other than loopback without a `login`: whoever reaches it reaches the networks of this node.
@@ -88,6 +90,7 @@ impl Default for ProxyConfig {
             ca_key_file: None,
             block: Vec::new(),
             connect_ports: vec![443],
+            tunnel_idle: HumanDuration::from_secs(3600),
             login: Secret::default(),
             open: false,
             requests_per_second: 0,
@@ -138,6 +141,9 @@ impl Validate for ProxyConfig {
                     format!("{host:?} is no host; write files.example or *.cdn.example"),
                 ));
             }
+        }
+        if self.tunnel_idle.get().is_zero() {
+            faults.push(Fault::new("tunnelIdle", "must be longer than 0s"));
         }
         if self.ca_file.is_some() != self.ca_key_file.is_some() {
             faults.push(Fault::new("caFile", "set both proxy.caFile and proxy.caKeyFile, or neither"));

@@ -93,21 +93,25 @@ impl Listeners {
                 .then(|| S3Gateway::new(engine, &config.s3))
                 .transpose()?;
             let doors = Doors { mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
-            serving.push(Arc::new(doors).serve(listener, engine.tasks.clone()));
+            serving.push(Arc::new(doors).serve(
+                listener,
+                engine.tasks.clone(),
+                config.proxy.tunnel_idle.get(),
+            ));
         }
         Ok(serving)
     }
 }
 
 impl Doors {
-    async fn serve(self: Arc<Self>, listener: TcpListener, tasks: Tasks) {
+    async fn serve(self: Arc<Self>, listener: TcpListener, tasks: Tasks, tunnel_idle: Duration) {
         let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         while let Ok(place) = places.clone().acquire_owned().await {
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             };
-            let visit = Visit { tasks: tasks.clone(), place: Arc::new(place) };
+            let visit = Visit { tasks: tasks.clone(), place: Arc::new(place), tunnel_idle };
             visit.spawn("a program's connection", self.clone().connection(stream, visit.clone()));
         }
     }

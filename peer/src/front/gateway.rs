@@ -4,6 +4,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_origin::{FileAccess, Forwarder, OriginError};
 use d7y_types::{ByteRange, FileRef, Priority, TaskId};
@@ -15,9 +16,8 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::upgrade::{self, OnUpgrade};
+use hyper::upgrade;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
 use crate::engine::deliver::{Deliveries, Unshared};
@@ -29,8 +29,6 @@ use crate::front::web::{self, Visit, WebAnswer};
 const MAX_DOWNLOADS: usize = 1024;
 /// The pause that is asked of a client whose file is shed: no priority comes back sooner.
 const SHED_SECONDS: u32 = 5;
-/// Of a tunnel, each way: one TLS record and a part of the next.
-const TUNNEL_BYTES: usize = 32 << 10;
 /// RFC 9110, section 7.6.1.
 const HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
@@ -150,18 +148,27 @@ impl Gateway {
         let client = upgrade::on(&mut request);
         for_next_hop(&mut request);
         request.headers_mut().append(VIA, web::value(&self.via));
-        let mut answer = match self
-            .forwarder
-            .send(request.map(|body| body.map_err(io::Error::other).boxed_unsync()))
-            .await
-        {
-            Ok(answer) => answer,
-            Err(error) => return self.fail(&error),
+        let is_broken = Arc::new(AtomicBool::new(false));
+        let noted = is_broken.clone();
+        let note = move |error: hyper::Error| {
+            noted.store(true, Ordering::Relaxed);
+            io::Error::other(error)
         };
+        let mut answer =
+            match self.forwarder.send(request.map(|body| body.map_err(note).boxed_unsync())).await {
+                Ok(answer) => answer,
+                Err(_) if is_broken.load(Ordering::Relaxed) => {
+                    return self.refuse(
+                        StatusCode::BAD_REQUEST,
+                        "the request's body is not as long as it says, or its chunks are not",
+                    );
+                }
+                Err(error) => return self.fail(&error),
+            };
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let origin = upgrade::on(&mut answer);
+            let (origin, silence) = (upgrade::on(&mut answer), visit.silence());
             visit.spawn("an upgraded connection", async move {
-                splice(client, TokioIo::new(origin.await.map_err(io::Error::other)?)).await
+                silence.splice(client, TokioIo::new(origin.await.map_err(io::Error::other)?)).await
             });
         }
         self.pass_back(answer, why)
@@ -224,14 +231,6 @@ impl Gateway {
         answer.headers_mut().append("cache-status", web::value(format!("d7y; {status}")));
         answer
     }
-}
-
-/// Copies both ways until both have ended.
-pub async fn splice(client: OnUpgrade, mut origin: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    let mut client = TokioIo::new(client.await.map_err(io::Error::other)?);
-    tokio::io::copy_bidirectional_with_sizes(&mut client, &mut origin, TUNNEL_BYTES, TUNNEL_BYTES)
-        .await
-        .map(drop)
 }
 
 /// Removes the headers that were about the connection which a message came by.

@@ -11,8 +11,8 @@ use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
 use d7y_types::{Content, FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
-    ACCEPT, AGE, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER,
-    WARNING, WWW_AUTHENTICATE,
+    ACCEPT, AGE, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER, WARNING,
+    WWW_AUTHENTICATE,
 };
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode};
@@ -61,8 +61,9 @@ impl Mirror {
     }
 
     pub async fn answer(&self, request: Request<Incoming>) -> WebAnswer {
-        let login = web::text(request.headers(), AUTHORIZATION);
-        let Some(asked) = MirrorRequest::parse(request.uri(), login, &self.config.default_registry) else {
+        let Some(asked) =
+            MirrorRequest::parse(request.uri(), request.headers(), &self.config.default_registry)
+        else {
             let problem = "it is not a path of a registry (distribution specification)";
             return refuse(StatusCode::NOT_FOUND, "NAME_UNKNOWN", problem);
         };
@@ -334,7 +335,9 @@ mod push;
 #[cfg(feature = "fuzzing")]
 pub(crate) fn exercise(path: &str, range: &str) {
     let _ = paths::parse(path, None, "docker.io");
-    if let Some(asked) = path.parse().ok().and_then(|uri| MirrorRequest::parse(&uri, None, "docker.io")) {
+    if let Some(asked) =
+        path.parse().ok().and_then(|uri| MirrorRequest::parse(&uri, &HeaderMap::new(), "docker.io"))
+    {
         asked.link(range);
     }
     for size in [0, 1, 100, u64::MAX] {

@@ -13,4 +13,5 @@ pub mod proxy;
 pub mod s3;
 pub mod status;
 mod tasks;
+mod tunnel;
 mod web;

@@ -30,7 +30,7 @@ use self::rules::{Rules, Target};
 use self::sharing::Sharing;
 use crate::config::Config;
 use crate::engine::metrics::Way;
-use crate::front::gateway::{Gateway, splice};
+use crate::front::gateway::Gateway;
 use crate::front::web::{self, Visit, WebAnswer};
 
 /// Requests at once in one connection of HTTP/2: the least that RFC 9113 recommends (section 6.5.2).
@@ -146,7 +146,7 @@ impl Proxy {
             None => match self.gateway.forwarder.tunnel(target.uri).await {
                 Ok(origin) => {
                     self.gateway.count(Way::tunnelled);
-                    visit.spawn("a tunnel", splice(client, origin));
+                    visit.spawn("a tunnel", visit.silence().splice(client, origin));
                 }
                 Err(error) => return self.gateway.fail(&error),
             },
@@ -161,7 +161,8 @@ impl Proxy {
         tunnel: Target,
         visit: Visit,
     ) -> io::Result<()> {
-        let client = TokioIo::new(client.await.map_err(io::Error::other)?);
+        let silence = visit.silence();
+        let client = silence.client(client).await?;
         let client = tokio::time::timeout(web::HEADER_TIMEOUT, tls.accept(client)).await?.inspect_err(|error| {
             let remedy = "does it trust `d7y proxy ca`? This is said once";
             self.distrusted.call_once(|| tracing::warn!(host = tunnel.host(), %error, "a client of the proxy refuses TLS: {remedy}"));
@@ -171,17 +172,20 @@ impl Proxy {
             let (this, tunnel, visit) = (self.clone(), tunnel.clone(), visit.clone());
             Box::pin(async move { Ok(this.decrypted(request, &tunnel, &visit).await) })
         });
-        let served = if is_http2 {
-            let mut server = http2::Builder::new(TokioExecutor::new());
-            server.max_concurrent_streams(MAX_STREAMS).max_send_buf_size(web::BUFFER_BYTES);
-            server
-                .max_header_list_size(web::BUFFER_BYTES as u32)
-                .serve_connection(TokioIo::new(client), service)
-                .await
-        } else {
-            web::http1().serve_connection(TokioIo::new(client), service).with_upgrades().await
+        let serving = async {
+            let served = if is_http2 {
+                let mut server = http2::Builder::new(TokioExecutor::new());
+                server.max_concurrent_streams(MAX_STREAMS).max_send_buf_size(web::BUFFER_BYTES);
+                server
+                    .max_header_list_size(web::BUFFER_BYTES as u32)
+                    .serve_connection(TokioIo::new(client), service)
+                    .await
+            } else {
+                web::http1().serve_connection(TokioIo::new(client), service).with_upgrades().await
+            };
+            served.map_err(io::Error::other)
         };
-        served.map_err(io::Error::other)
+        silence.bound(serving).await
     }
 
     async fn decrypted(&self, request: Request<Incoming>, tunnel: &Target, visit: &Visit) -> WebAnswer {

@@ -19,6 +19,8 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::front::tunnel::Silence;
+
 /// For the head of a request, and so for a connection that is idle.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Of the head of a request. Also, no further part of a body is read while this much waits for the client.
@@ -31,9 +33,15 @@ pub type WebAnswer = Response<StreamedBody>;
 pub struct Visit {
     pub tasks: Tasks,
     pub place: Arc<OwnedSemaphorePermit>,
+    pub tunnel_idle: Duration,
 }
 
 impl Visit {
+    /// For a tunnel that begins now.
+    pub fn silence(&self) -> Silence {
+        Silence::new(self.tunnel_idle)
+    }
+
     pub fn spawn(&self, name: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
         let (stopping, place) = (self.tasks.shutdown().stopping(), self.place.clone());
         let work = Box::pin(work);

@@ -16,7 +16,7 @@ pub async fn send(proxy: &Peer, request: &str) -> TcpStream {
 }
 
 /// Up to this text or to the end, in lower case.
-async fn hear(from: &mut TcpStream, end: &str) -> String {
+pub async fn hear(from: &mut TcpStream, end: &str) -> String {
     let mut heard = String::new();
     while !heard.ends_with(end) {
         match tokio::time::timeout(SOON, from.read_u8())
@@ -41,6 +41,21 @@ async fn what_is_malformed_or_leads_to_this_machine_is_refused() {
         (post("Content-Length: 1\nContent-Length: 2"), 400),
         (post("Content-Length: +1"), 400),
         (post("Content-Length: 99999999999999999999"), 400),
+        (post("Content-Length: -1"), 400),
+        (post("Content-Length: 0x1"), 400),
+        (post("Content-Length: 1, 2"), 400),
+        (post("Content-Length : 1"), 400),
+        (post("A: a\rContent-Length: 1"), 400),
+        (post("A: a\0"), 400),
+        (post(&"A: a\n".repeat(1000)), 431),
+        (post("Transfer-Encoding: chunked, identity"), 400),
+        (post("Transfer-Encoding: \"chunked\""), 400),
+        (post("Transfer-Encoding:\x0bchunked"), 400),
+        (post("Transfer-Encoding: chunked").replace("HTTP/1.1", "HTTP/1.0"), 400),
+        (format!("GET http://{origin}/a b HTTP/1.1"), 400),
+        (format!("GET http://{origin}\\@files.example/ HTTP/1.1"), 400),
+        (format!("CONNECT me:secret@{origin} HTTP/1.1"), 400),
+        (format!("CONNECT http://{origin}/ HTTP/1.1"), 400),
         (post("Transfer-Encoding: xchunked"), 400),
         (post("Transfer-Encoding : chunked"), 400),
         (post("Transfer-Encoding:\n chunked"), 400),

@@ -5,6 +5,7 @@ mod endpoint;
 mod get;
 mod hostile;
 mod hub;
+mod lies;
 mod local;
 mod offline;
 mod origins;

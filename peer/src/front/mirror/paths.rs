@@ -1,9 +1,12 @@
 //! The requests of registry clients, parsed from path and headers.
 
 use d7y_types::Sha256Digest;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
 use url::{Url, form_urlencoded};
 
 use super::admission::Client;
+use crate::front::web;
 
 /// A request below `/v2/`.
 pub struct MirrorRequest<'a> {
@@ -28,22 +31,25 @@ pub enum MirrorPath {
     List(String),
 }
 
-/// The way in which a client names registries: by containerd's `ns`, or by the first part of a repository, as
-/// `mirror.example/registry.example/app` has it; without one the default is meant.
+/// The way in which a client names registries: by containerd's `ns`, by `X-Dragonfly-Registry`, or by the first part of a repository,
+/// as `mirror.example/registry.example/app` has it; without one the default is meant.
 pub struct Naming<'a> {
     pub named: Option<String>,
     pub default: &'a str,
 }
 
 impl<'a> MirrorRequest<'a> {
-    pub fn parse(uri: &http::Uri, authorization: Option<&str>, default: &'a str) -> Option<Self> {
+    pub fn parse(uri: &http::Uri, headers: &HeaderMap, default: &'a str) -> Option<Self> {
         let query = uri.query().unwrap_or_default();
         let named = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "ns");
-        let naming = Naming { named: named.map(|(_, name)| name.into_owned()), default };
+        let of_header = web::text(headers, "x-dragonfly-registry")
+            .map(|url| url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/').to_owned());
+        let naming = Naming { named: named.map(|(_, name)| name.into_owned()).or(of_header), default };
         let (registry, repository, what) = parse(uri.path(), naming.named.as_deref(), default)?;
         // Podman and skopeo answer the offer of `/v2/` with an empty user and password where they have none.
-        let authorization =
-            authorization.filter(|login| !["", "Basic Og=="].contains(login)).map(str::to_owned);
+        let authorization = web::text(headers, AUTHORIZATION)
+            .filter(|login| !["", "Basic Og=="].contains(login))
+            .map(str::to_owned);
         let client = Client { registry, repository, authorization };
         Some(Self { client, what, naming, query: without_registry(query) })
     }
@@ -234,7 +240,9 @@ mod tests {
             (named, "<<>", "<<>"),
         ] {
             assert_eq!(
-                MirrorRequest::parse(&asked.parse().unwrap(), None, "default").unwrap().link(link),
+                MirrorRequest::parse(&asked.parse().unwrap(), &HeaderMap::new(), "default")
+                    .unwrap()
+                    .link(link),
                 expected
             );
         }
