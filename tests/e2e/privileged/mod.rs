@@ -8,6 +8,7 @@ mod console;
 mod containerds;
 mod deleted;
 mod doctor;
+mod doors;
 mod drivers;
 mod export;
 mod fallback;

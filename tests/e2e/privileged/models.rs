@@ -5,13 +5,17 @@ use std::process::{Command, Stdio};
 const PYTHON: &str = "python/bin/aws";
 
 fn check(script: &str, tools: &[&str]) {
+    run_script(&format!("models/{script}"), tools);
+}
+
+/// One that begins with `tests/models/lab.sh`; skipped without these programs of `target/tools`.
+pub fn run_script(script: &str, tools: &[&str]) {
     let places = d7y_tests::built();
     if let Some(missing) = tools.iter().find(|tool| !places.tools.join(tool).exists()) {
         return d7y_skip::test(missing);
     }
     let mut bash = Command::new("setpriv");
-    bash.args(["--pdeathsig", "ALRM", "bash"])
-        .arg(format!("{}/models/{script}.sh", env!("CARGO_MANIFEST_DIR")));
+    bash.args(["--pdeathsig", "ALRM", "bash"]).arg(format!("{}/{script}.sh", env!("CARGO_MANIFEST_DIR")));
     let ended = bash
         .env("BIN", &places.binaries)
         .env("TOOLS", &places.tools)

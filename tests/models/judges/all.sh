@@ -3,6 +3,7 @@ set -eu
 here=$(dirname "$0") failed=0
 [ $# != 0 ] || set -- loaders serving modelpack juicefs hadoop s3-suites
 bash "$here/install-serving.sh"
+bash "$here/install-modelpack.sh"
 bash "$here/install-s3.sh"
 for judge; do
     bash "$here/$judge.sh" || { echo "FAILED: $judge"; failed=$((failed + 1)); }

@@ -1,16 +1,10 @@
-# Installs into TOOLS/judges what serving.sh, modelpack.sh, loaders.sh, hub-speed.sh and cache-speed.sh run, and skips what is there.
-# It needs micromamba, go, npm and cargo; the scripts also need Java 17, node, jq and htpasswd in /usr/bin.
+# Installs into TOOLS/judges what serving.sh, loaders.sh, hub-speed.sh and cache-speed.sh run, and skips what is there.
+# It needs micromamba, npm and cargo; the scripts also need Java 17, node, jq and htpasswd in /usr/bin.
 set -euo pipefail
 PREFIX=$(realpath -m "${TOOLS:-$(dirname "$0")/../../../target/tools}/judges")
 mkdir -p "${PREFIX%/*}" && cd "${PREFIX%/*}"
 
 conda() { micromamba "$1" --quiet --yes --channel conda-forge --prefix "${@:2}"; }
-# from_go MODULE@VERSION PACKAGE PROGRAM. `go install` refuses modules that replace others.
-from_go() {
-    [ ! -e "bin/$3" ] || return 0
-    go mod download "$1"
-    CGO_ENABLED=0 go build -C "$(go env GOMODCACHE)/$1" -tags disable_libgit2 -ldflags '-s -w' -o "$PREFIX/bin/$3" "$2"
-}
 
 [ -e "$PREFIX/bin/python" ] || conda create "$PREFIX" python=3.11 pip
 cd "$PREFIX"
@@ -32,10 +26,6 @@ if [ ! -e minilm ]; then
         config.json model.safetensors tokenizer.json tokenizer_config.json special_tokens_map.json vocab.txt
     rm -rf minilm.part/.cache && mv minilm.part minilm
 fi
-
-from_go github.com/modelpack/modctl@v0.2.2 . modctl
-from_go github.com/modelpack/model-csi-driver@v0.1.2 ./cmd/model-csi-driver model-csi-driver
-[ -e bin/csi-sanity ] || CGO_ENABLED=0 GOBIN=$PREFIX/bin go install github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.4.0
 
 # The crate hf-hub has no program.
 if [ ! -e bin/hf-hub-get ]; then

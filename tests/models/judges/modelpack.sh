@@ -22,9 +22,10 @@ publish() {
     (cd "$1" && modctl build -f ~/Modelfile -t "$REGISTRY/$1:1" "${@:2}" .)
     modctl push "$REGISTRY/$1:1"
 }
-# copies NAME: how often the registry has sent it.
-copies() { awk -v path="/v2/$1/blobs/" '$6 == "\"GET" && index($7, path) {n += $10} END {printf "%.2f", n / '$BYTES'}' registry.log; }
-once() { is "$(copies "$1") $(received one origin) $(received two origin)" = "1.00 0 0"; }
+# copies NAME STATUS: how often the registry has sent it, in whole answers (200) or in parts (206).
+copies() { awk -v path="/v2/$1/blobs/" -v status="$2" '$6 == "\"GET" && index($7, path) && $9 == status {n += $10} END {printf "%.2f", n / '$BYTES'}' registry.log; }
+# The parts are those that each node reads for its ticket to a private blob (docs/adr/0023).
+once() { is "$(copies "$1" 200) $(received one origin) $(received two origin)" = "1.00 0 0" && is "$(jq -n "$(copies "$1" 206) <= 0.04")" = true; }
 
 publish raw; publish tar --raw=false
 for model in raw tar; do
@@ -85,4 +86,4 @@ once sanity
 driver alone
 verdicts alone | diff - with
 grep -q '^passed.*CreateVolume.*should return appropriate values' with
-echo "csi-sanity, with d7y and without: $(cut -d' ' -f1 with | uniq -c | xargs); origin 1.00x and $(jq -n "$(copies sanity) - 1")x"
+echo "csi-sanity, with d7y and without: $(cut -d' ' -f1 with | uniq -c | xargs); origin 1.00x and $(jq -n "$(copies sanity 200) - 1")x"

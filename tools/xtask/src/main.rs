@@ -6,6 +6,7 @@ mod console;
 mod deny;
 mod dist;
 mod fuzz;
+mod judges;
 mod nightly;
 mod packages;
 mod run;
@@ -39,7 +40,8 @@ cargo xtask COMMAND
       --fault F,...          instead of kill: stop, drip, partition, corrupt, lie, clock
       --seed S               repeat an earlier run's order and times
       --process NAME         this one alone
-  nightly                    what is too long for test: audit, demo, chaos and fuzzing (root)
+  judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
+  nightly                    what is too long for test: audit, demo, judges, chaos and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
@@ -66,6 +68,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "demo" | "bench" | "chaos" => setup::then_bench(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(test::Plan::parse(rest)?),
+        "judges" => judges::run(rest),
         "nightly" => nightly::run(),
         "audit" => deny::audit().map(|()| ExitCode::SUCCESS),
         "console" => console::build().map(|()| ExitCode::SUCCESS),

@@ -7,9 +7,10 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/testing.md has them.
-const STEPS: [&str; 6] = [
+const STEPS: [&str; 7] = [
     "audit",
     "demo",
+    "judges",
     "chaos --times 20",
     "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
     "chaos --times 3 --fault clock",

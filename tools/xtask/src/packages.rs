@@ -1,5 +1,6 @@
 //! What d7y's builds, demo and tests need from Debian.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, bail};
@@ -49,7 +50,7 @@ pub const WEB: &[&str] = &[
 ];
 
 /// Clients that the tests run only as root.
-pub const AS_ROOT: &[&str] = &["podman"];
+pub const AS_ROOT: &[&str] = &["git-lfs", "podman"];
 
 /// Installs those that are missing, after naming them.
 ///
@@ -80,6 +81,25 @@ pub fn ensure(packages: &[&str]) -> Result<()> {
             run::to_end(&mut apt_get(&["update", "-qq"]))?;
             install(&missing)
         })
+    })
+}
+
+/// Puts the files of a package into a directory: no service is started, and no package of the same program is removed for it.
+///
+/// # Errors
+/// It cannot be downloaded or unpacked.
+pub fn unpack(package: &str, directory: &Path) -> Result<()> {
+    if directory.exists() {
+        return Ok(());
+    }
+    let unfinished = directory.with_extension("new");
+    let _ = std::fs::remove_dir_all(&unfinished);
+    std::fs::create_dir_all(&unfinished)?;
+    run::step("apt-get download", || {
+        let download = || run::to_end(apt_get(&["download", "-qq", package]).current_dir(&unfinished));
+        download().or_else(|_| run::to_end(&mut apt_get(&["update", "-qq"])).and_then(|()| download()))?;
+        run::to_end(Command::new("sh").args(["-c", "dpkg -x *.deb . && rm *.deb"]).current_dir(&unfinished))?;
+        Ok(std::fs::rename(&unfinished, directory)?)
     })
 }
 

@@ -19,8 +19,8 @@ const NYDUS: &str = "nydus-rs@2.2.0";
 /// The clients of hubs and of S3, and the loaders of models.
 const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0";
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
-const OF_CONDA: [(&str, &str); 4] =
-    [("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];
+const OF_CONDA: [(&str, &str); 5] =
+    [("crane", "0.21"), ("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];
 
 /// Installs and builds all that demo, bench and test need, except d7y itself.
 ///
@@ -132,10 +132,12 @@ fn python() -> Result<()> {
     })
 }
 
-/// Installs clients from PyPI, and S3 servers, oras and skopeo from conda-forge where micromamba is present. Tests that lack one are counted as
+/// Installs clients from PyPI, and S3 servers, crane, oras and skopeo from conda-forge where micromamba is present. Tests that lack one are counted as
 /// skipped.
 pub fn judges() {
     let _ = python();
+    // Not installed: the machine may have a Docker of its own.
+    let _ = packages::unpack("docker.io", &run::tools_dir().join("docker"));
     for (name, version) in OF_CONDA {
         let (prefix, package) = (run::tools_dir().join(name), format!("{name}={version}"));
         if !prefix.join("bin").exists() && run::in_path("micromamba") {

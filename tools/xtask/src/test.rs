@@ -177,7 +177,7 @@ fn build() -> Command {
 }
 
 /// A cargo whose builds of our crates are linted. What one such command has built the next one uses.
-fn linted() -> Command {
+pub fn linted() -> Command {
     let mut cargo = run::cargo();
     // Where cargo itself is, not the proxy of rustup, which looks for the toolchain anew for each crate.
     let beside = std::env::var_os("CARGO").map(|cargo| PathBuf::from(cargo).with_file_name("clippy-driver"));

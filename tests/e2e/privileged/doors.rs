@@ -1,0 +1,30 @@
+//! Other people's programs at the mirror and the proxy: the scripts of `tests/doors`.
+
+use super::models::run_script;
+
+const CRANE: &str = "crane/bin/crane";
+
+#[test]
+fn docker_and_its_buildkit_pull_through_the_mirror_and_go_on_without_it() {
+    run_script("doors/docker", &[CRANE, "docker/usr/sbin/dockerd"]);
+}
+
+#[test]
+fn nerdctl_pulls_to_overlayfs_through_the_mirror_and_goes_on_without_it() {
+    run_script("doors/nerdctl", &[CRANE, "nerdctl"]);
+}
+
+#[test]
+fn podman_pulls_by_its_file_and_by_that_of_crio_and_what_is_blocked_stays_so() {
+    run_script("doors/podman", &[CRANE]);
+}
+
+#[test]
+fn crane_and_oras_get_images_and_referrers_with_their_own_login() {
+    run_script("doors/artifacts", &[CRANE, "oras/bin/oras"]);
+}
+
+#[test]
+fn git_lfs_on_two_nodes_costs_its_server_one_copy() {
+    run_script("doors/lfs", &[]);
+}
