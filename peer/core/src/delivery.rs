@@ -43,6 +43,8 @@ pub enum Stall {
     AtWork,
     /// No sign of life, or none that is of use here.
     Silent,
+    /// It keeps to a limit that the origin's bytes would count against too: asking there would only lengthen the line.
+    Limited,
 }
 
 impl Delivery {
@@ -77,10 +79,12 @@ impl Delivery {
         }
     }
 
-    pub fn stalled(&mut self, stall: Stall) {
+    pub fn stalled(&mut self, stall: Stall, now: Moment) {
+        self.since = now;
         self.origin_until = match stall {
             Stall::AtWork => self.rest.end.min(self.rest.start.saturating_add(MEANWHILE_BYTES)),
             Stall::Silent => self.rest.end,
+            Stall::Limited => 0,
         };
     }
 
@@ -144,7 +148,7 @@ mod tests {
     fn the_origin_stands_in_until_the_swarm_is_back() {
         let mut delivery = from_byte_100();
         assert_eq!((delivery.swarm_brought(100, 10), delivery.awaits(at(1))), (0..10, swarm(4)));
-        delivery.stalled(Stall::Silent);
+        delivery.stalled(Stall::Silent, at(5));
         assert_eq!((delivery.origin_brought(110, 30), delivery.awaits(at(6))), (0..30, origin(140..END)));
         delivery.asked(at(60));
         assert_eq!((delivery.swarm_brought(110, 20), delivery.awaits(at(62))), (0..0, swarm(3)));
@@ -155,7 +159,7 @@ mod tests {
     fn a_queue_at_the_seed_costs_the_origin_a_mebibyte_each_time() {
         let mut delivery = from_byte_100();
         for (now, from) in [(5, 100), (10, 100 + (1 << 20))] {
-            delivery.stalled(Stall::AtWork);
+            delivery.stalled(Stall::AtWork, at(now));
             assert_eq!(delivery.awaits(at(now)), origin(from..from + (1 << 20)));
             delivery.origin_brought(from, 1 << 20);
             delivery.asked(at(now));
@@ -164,9 +168,18 @@ mod tests {
     }
 
     #[test]
+    fn a_line_at_a_limit_costs_the_origin_nothing() {
+        let mut delivery = from_byte_100();
+        for now in (5..600).step_by(5) {
+            delivery.stalled(Stall::Limited, at(now));
+            assert_eq!(delivery.awaits(at(now)), swarm(5));
+        }
+    }
+
+    #[test]
     fn of_an_origin_that_gives_no_ranges_only_the_range_is_taken() {
         let mut delivery = from_byte_100();
-        delivery.stalled(Stall::AtWork);
+        delivery.stalled(Stall::AtWork, at(0));
         assert_eq!((delivery.origin_brought(0, 90), delivery.awaits(at(0))), (0..0, origin(100..END)));
         assert_eq!(delivery.origin_brought(101, 9), 0..0, "a byte is missing before it");
         assert_eq!(
@@ -180,7 +193,7 @@ mod tests {
         let mut delivery = from_byte_100();
         for now in (5..=60).step_by(5) {
             assert_eq!(delivery.awaits(at(now - 5)), swarm(5));
-            delivery.stalled(Stall::Silent);
+            delivery.stalled(Stall::Silent, at(now));
             delivery.origin_failed(at(now));
         }
         assert_eq!(delivery.awaits(at(60)), Await::Failed);

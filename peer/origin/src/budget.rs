@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use crate::error::{OriginError, Wait};
+
 /// A peer may owe this part of a second's bytes, and asks for them from half of that on: the answer comes while it reads on.
 const OWED_PART: u64 = 50;
 
@@ -115,13 +117,33 @@ impl BudgetTurns {
         })
     }
 
+    /// True while short requests wait for a budget: then no answer is no sign that their host is away.
+    pub fn holds_requests_back(&self) -> bool {
+        self.hosts.lock().values().any(|host| !host.state.lock().requests.is_empty())
+    }
+
+    /// True when a host has a budget.
+    pub fn covers(&self, host: &str) -> bool {
+        self.host(host).is_some_and(|host| host.state.lock().limit.is_some())
+    }
+
     /// The sum of all waits that have ended.
     pub fn waited(&self) -> Duration {
         Duration::from_micros(self.common.waited_us.load(Ordering::Relaxed))
     }
 
     /// Waits for a request's turn; nothing where the host has no budget.
-    pub(crate) async fn turn(&self, host: &str, expense: Expense) -> Option<BudgetTurn> {
+    pub(crate) async fn turn_within(
+        &self,
+        host: &str,
+        expense: Expense,
+        limit: Duration,
+    ) -> Result<Option<BudgetTurn>, OriginError> {
+        let turn = tokio::time::timeout(limit, self.turn(host, expense)).await;
+        turn.map_err(|_| OriginError::Timeout { host: host.to_owned(), wait: Wait::Budget })
+    }
+
+    async fn turn(&self, host: &str, expense: Expense) -> Option<BudgetTurn> {
         let (host, (send, turn)) = (self.host(host)?, oneshot::channel());
         let began = Instant::now();
         host.line_up(expense, send);

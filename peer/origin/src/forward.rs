@@ -35,6 +35,8 @@ use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 const BUFFER_BYTES: usize = 128 << 10;
 /// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
 const MAX_RESENDS: usize = 8;
+/// A longer range is a download to the cluster's budget.
+const SHORT_BYTES: u64 = 1 << 20;
 
 /// A client of any HTTP origin, with the proxies and certificate authorities that the configuration names.
 #[derive(Debug)]
@@ -154,7 +156,7 @@ impl Forwarder {
         url: &str,
         headers: HeaderMap,
     ) -> Result<Response<Incoming>, OriginError> {
-        Ok(self.ask_in_turn(method, url, headers).await?.0)
+        Ok(self.ask_in_turn(method, url, headers, Expense::Request).await?.0)
     }
 
     async fn ask_in_turn(
@@ -162,20 +164,18 @@ impl Forwarder {
         method: Method,
         url: &str,
         mut headers: HeaderMap,
+        expense: Expense,
     ) -> Result<(Response<Incoming>, Option<BudgetTurn>), OriginError> {
         let bad = |_| OriginError::Url(url.split('?').next().unwrap_or_default().chars().take(256).collect());
         let uri: Uri = url.parse().map_err(bad)?;
         let host = host_of(&uri);
-        let late = |wait| OriginError::Timeout { host: host.clone(), wait };
-        let turn =
-            tokio::time::timeout(self.timeouts.queue, self.budgets.turn(&host, Expense::Request)).await;
-        let turn = turn.map_err(|_| late(Wait::Budget))?;
+        let turn = self.budgets.turn_within(&host, expense, self.timeouts.queue).await?;
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let mut request = Request::new(StreamedBody::default());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
         let answer = tokio::time::timeout(self.timeouts.response, self.send(request)).await;
-        Ok((answer.map_err(|_| late(Wait::Response))??, turn))
+        Ok((answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })??, turn))
     }
 
     /// One answer that holds a range of this version of a file: bytes, each with its place, for an origin may send more.
@@ -194,8 +194,9 @@ impl Forwarder {
             let part = format!("bytes={}-{}", range.offset, range.end().saturating_sub(1));
             headers.insert(RANGE, part.parse().expect("digits fit in a header"));
         }
+        let expense = if range.length > SHORT_BYTES { Expense::Download } else { Expense::Request };
         let (answer, turn) =
-            self.ask_in_turn(Method::GET, &file.url, headers).await.map_err(io::Error::other)?;
+            self.ask_in_turn(Method::GET, &file.url, headers, expense).await.map_err(io::Error::other)?;
         let (status, headers) = (answer.status(), answer.headers());
         if !status.is_success() {
             return Err(io::Error::other(format!("the origin answers {status}")));

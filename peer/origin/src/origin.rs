@@ -1,7 +1,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d7y_types::{ByteRange, LayerRef, Sha256Digest};
+use d7y_types::{ByteRange, Expense, LayerRef, Sha256Digest};
 use http::StatusCode;
 
 use crate::addresses::Reach;
@@ -40,6 +40,8 @@ pub struct Origin {
     pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
     /// Registries, too, are asked by the clients of `strangers`.
     pub(crate) is_for_strangers: bool,
+    /// Of blobs, as in `Patience`.
+    pub(crate) bulk_expense: Expense,
 }
 
 impl Origin {
@@ -105,6 +107,7 @@ impl Origin {
             strangers: Arc::default(),
             proxied: Arc::default(),
             is_for_strangers: false,
+            bulk_expense: Expense::Download,
         })
     }
 
@@ -112,6 +115,12 @@ impl Origin {
     #[must_use]
     pub fn for_strangers(&self) -> Self {
         Self { is_for_strangers: true, ..self.clone() }
+    }
+
+    /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget.
+    #[must_use]
+    pub fn for_containers(&self) -> Self {
+        Self { bulk_expense: Expense::Request, ..self.clone() }
     }
 
     /// The cluster's budgets, which all that this origin asks by itself keeps to.
@@ -332,7 +341,8 @@ impl Origin {
         check_repository(repository)?;
         let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
         registries.refresh().await;
-        let patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
+        let mut patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
+        patience.bulk_expense = self.bulk_expense;
         let mut endpoints = registries.endpoints(registry)?;
         let itself = endpoints.pop();
         endpoints.retain(|mirror| mirror.capabilities.has(capability));

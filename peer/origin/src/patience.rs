@@ -1,6 +1,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use d7y_types::Expense;
 use tokio::time::{Instant, timeout};
 
 use crate::answer::{FEW, Verdict};
@@ -18,6 +19,8 @@ const WORTHWHILE_BYTES: u64 = 4 << 10;
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
 #[derive(Debug)]
 pub(crate) struct Patience {
+    /// The cost of a request for a whole body in the cluster's budget.
+    pub bulk_expense: Expense,
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,
@@ -32,6 +35,7 @@ pub(crate) struct Patience {
 impl Patience {
     pub fn new(retry: RetryConfig, no_progress: Duration) -> Self {
         Self {
+            bulk_expense: Expense::Download,
             retry,
             no_progress,
             waited: Duration::ZERO,

@@ -112,10 +112,7 @@ impl Transport {
     pub async fn send(&self, ask: Ask<'_>, patience: &mut Patience) -> Result<Reply, OriginError> {
         let name = host_and_port(ask.url);
         let host = self.hosts.get(&name);
-        let slot = self.slot(&host, &ask, patience).await?;
-        let expense = if ask.lane == Lane::Bulk { Expense::Download } else { Expense::Request };
-        let turn = timeout(self.timeouts.queue, self.budgets.turn(&name, expense)).await;
-        let turn = turn.map_err(|_| OriginError::Timeout { host: name.clone(), wait: Wait::Budget })?;
+        let (slot, turn) = self.slot(&host, &ask, patience).await?;
         host.requests.fetch_add(1, Ordering::Relaxed);
         let response =
             self.head(&host, &ask, patience).await?.map_err(|error| unreachable_host(&name, error))?;
@@ -177,14 +174,14 @@ impl Transport {
         request(ask, proxy.and_then(|proxy| proxy.authorization.clone()))
     }
 
-    /// A connection slot, once nobody has asked us to stay away any more: one wait for all requests to the host, those
+    /// A connection slot and a turn in the budget, once nobody has asked us to stay away any more: one wait for all requests to the host, those
     /// that queued for the slot meanwhile included.
     async fn slot(
         &self,
         host: &Host,
         ask: &Ask<'_>,
         patience: &mut Patience,
-    ) -> Result<OwnedSemaphorePermit, OriginError> {
+    ) -> Result<(OwnedSemaphorePermit, Option<BudgetTurn>), OriginError> {
         let slots = match ask.lane {
             Lane::Bulk => &host.bulk,
             Lane::Quick => &host.quick,
@@ -195,8 +192,11 @@ impl Transport {
                 .await
                 .map_err(|_| OriginError::Timeout { host: host.name.clone(), wait: Wait::Queue })?
                 .expect("the slots of a host are never closed");
-            let Some(until) = host.paused() else { return Ok(slot) };
-            drop(slot);
+            let expense = if ask.lane == Lane::Bulk { patience.bulk_expense } else { Expense::Request };
+            let turn =
+                self.budgets.turn_within(&host_and_port(ask.url), expense, self.timeouts.queue).await?;
+            let Some(until) = host.paused() else { return Ok((slot, turn)) };
+            drop((slot, turn));
             if ask.if_paused == Paused::Leave || !patience.bears(until) {
                 let retry_after = Some(until.saturating_duration_since(Instant::now()));
                 let detail = Detail::default();

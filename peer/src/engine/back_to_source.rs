@@ -102,7 +102,8 @@ impl Engine {
         let mut refused = None;
         for name in self.names.of(layer.reference()) {
             let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
-            let reads = self.reads_for(if is_foreign { Asker::Peer } else { Asker::Local });
+            let mut reads = self.reads_for(if is_foreign { Asker::Peer } else { Asker::Local });
+            reads.origin = Arc::new(reads.origin.for_containers());
             match reads.read_again(layer, &name, &self.fetcher, pieces.clone()).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => drop(refused.get_or_insert(failure)),

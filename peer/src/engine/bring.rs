@@ -59,17 +59,11 @@ impl Engine {
         let (all, chunks) = (0..layer.chunk_count(), self.wake(layer).await?);
         let fetch = async |mut wanted: Vec<u32>| {
             let (task, mut brought) = (layer.digest(), Brought::default());
+            wanted.sort_unstable();
             while !wanted.is_empty() {
-                let bytes = |number: &u32| u64::from(chunks[*number as usize].frame_bytes);
-                let (mut portion, mut left) = (0, self.rates.portion(task).unwrap_or(u64::MAX));
-                while portion < wanted.len() && (portion == 0 || left > 0) {
-                    left = left.saturating_sub(bytes(&wanted[portion]));
-                    portion += 1;
-                }
-                let now: Vec<u32> = wanted.drain(..portion).collect();
-                let received = now.iter().map(bytes).sum();
+                let count = self.rates.pay_ahead(task, &wanted, &chunks).await;
+                let now = wanted.drain(..count).collect();
                 brought.uncached.extend(self.fetcher.ensure_all(layer, now, lane).await?.uncached);
-                self.rates.pay(task, received).await;
             }
             Ok(brought)
         };

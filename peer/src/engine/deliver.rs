@@ -95,7 +95,7 @@ impl Deliveries {
         }
         let silent_since = self.silent.lock().peek(download.file.host()).copied();
         if silent_since.is_some_and(|since| since.elapsed() < DELIVERY_FAULT_STANDS) && !self.is_here(task) {
-            download.delivery.stalled(Stall::Silent);
+            download.delivery.stalled(Stall::Silent, clock::now());
         }
         stream::try_unfold(download, async |mut it| Ok(it.next().await?.map(|bytes| (bytes, it)))).boxed()
     }
@@ -195,7 +195,9 @@ impl Download {
             }
             Stir::Swarm(Some(Ok(Part::FarAhead)))
                 if self.has_begun || self.all.wanted_whole.lock().get(&self.task).is_some() => {}
-            Stir::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => self.delivery.stalled(Stall::Silent),
+            Stir::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => {
+                self.delivery.stalled(Stall::Silent, clock::now())
+            }
             Stir::Swarm(ended) => {
                 let error = ended.and_then(Result::err).map(|failure| failure.message);
                 tracing::warn!(
@@ -207,8 +209,16 @@ impl Download {
                 self.delivery.swarm_failed();
             }
             Stir::Stalled => {
-                let stall = if (self.is_alive)() { Stall::AtWork } else { Stall::Silent };
-                if self.origin_bytes == 0 {
+                let engine = &self.all.engine;
+                let stall = match (self.is_alive)() {
+                    _ if engine.rates.of_application(self.task).is_some_and(|rate| rate.holds_back()) => {
+                        Stall::Limited
+                    }
+                    true if engine.origin_reads.origin.budgets().covers(self.file.host()) => Stall::Limited,
+                    true => Stall::AtWork,
+                    false => Stall::Silent,
+                };
+                if self.origin_bytes == 0 && stall != Stall::Limited {
                     tracing::warn!(
                         url,
                         ?stall,
@@ -218,7 +228,7 @@ impl Download {
                 if !self.has_begun && stall == Stall::Silent {
                     self.all.silent.lock().put(self.file.host().to_owned(), Instant::now());
                 }
-                self.delivery.stalled(stall);
+                self.delivery.stalled(stall, clock::now());
             }
             // It was asked for less than is wanted of it by now.
             Stir::Origin(None) => self.origin = None,

@@ -1,7 +1,9 @@
 use std::collections::HashMap;
 use std::num::{NonZeroU64, NonZeroUsize};
+use std::ops::RangeInclusive;
 
-use d7y_transfer::Throttle;
+use d7y_image::Chunk;
+use d7y_transfer::{Due, Throttle};
 use d7y_types::{Content, TaskId};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -24,6 +26,8 @@ struct Limited {
     applications: HashMap<String, Rate>,
     /// The application that has asked for a task last, where it has a rate.
     payers: LruCache<TaskId, String>,
+    /// The pieces that were paid for last.
+    booked: LruCache<TaskId, (RangeInclusive<u32>, Due)>,
 }
 
 #[derive(Debug, Clone)]
@@ -50,13 +54,37 @@ impl Limited {
     fn of(&mut self, task: TaskId) -> impl Iterator<Item = Rate> + use<> {
         self.tasks.get(&task).cloned().into_iter().chain(self.of_application(task))
     }
+
+    fn book(&mut self, task: TaskId, bytes: u64) -> Due {
+        self.of(task).map(|rate| rate.throttle.book(bytes as usize)).max().unwrap_or_default()
+    }
+
+    fn portion(&mut self, task: TaskId) -> Option<u64> {
+        self.of(task).map(|rate| (rate.bytes_per_second.get() / 4).max(1)).min()
+    }
+
+    fn book_pieces(&mut self, task: TaskId, wanted: &[u32], table: &[Chunk]) -> Option<(usize, Due)> {
+        let (first, most) = (*wanted.first()?, self.portion(task)?);
+        if let Some((paid, due)) = self.booked.get(&task).filter(|(paid, _)| paid.contains(&first)) {
+            return Some((wanted.iter().take_while(|number| paid.contains(number)).count(), *due));
+        }
+        let (mut count, mut bytes) = (0, 0);
+        while count < wanted.len() && bytes < most {
+            bytes += u64::from(table[wanted[count] as usize].frame_bytes);
+            count += 1;
+        }
+        let due = self.book(task, bytes);
+        self.booked.put(task, (first..=wanted[count - 1], due));
+        Some((count, due))
+    }
 }
 
 impl Default for Rates {
     fn default() -> Self {
         let [upload, download, back_to_source] = Default::default();
-        let (tasks, payers) = (LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS));
-        let limits = Mutex::new(Limited { tasks, applications: HashMap::new(), payers });
+        let (tasks, payers, booked) =
+            (LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS));
+        let limits = Mutex::new(Limited { tasks, applications: HashMap::new(), payers, booked });
         Self { upload, download, back_to_source, limits }
     }
 }
@@ -98,13 +126,22 @@ impl Rates {
 
     /// Waits until so many bytes may have been received.
     pub async fn pay(&self, task: TaskId, bytes: u64) {
-        let rates = self.limits.lock().of(task);
-        futures_util::future::join_all(rates.map(async |rate| rate.throttle.pay(bytes as usize).await)).await;
+        let due = self.limits.lock().book(task, bytes);
+        due.reached().await;
+    }
+
+    /// Waits until the first of these pieces, which are in their order, may be asked for, and says how many. Who is dropped and asks again, as
+    /// `d7y get` does four times a second, waits for the same.
+    pub async fn pay_ahead(&self, task: TaskId, wanted: &[u32], table: &[Chunk]) -> usize {
+        let booked = self.limits.lock().book_pieces(task, wanted, table);
+        let (count, due) = booked.unwrap_or((wanted.len(), Due::default()));
+        due.reached().await;
+        count
     }
 
     /// The number of bytes to request at a time; nothing for no limit.
     pub fn portion(&self, task: TaskId) -> Option<u64> {
-        self.limits.lock().of(task).map(|rate| (rate.bytes_per_second.get() / 4).max(1)).min()
+        self.limits.lock().portion(task)
     }
 }
 

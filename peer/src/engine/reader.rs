@@ -288,13 +288,13 @@ impl Reader {
 
     /// Makes a range readable, no faster than the file's application may receive.
     async fn bring(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
-        if let Some(rate) = self.engine.rates.of_application(task.digest()) {
+        if self.engine.rates.of_application(task.digest()).is_some() {
             let table = self.engine.wake(task).await.map_err(unavailable)?;
             let numbers = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
-            let missing = numbers.filter(|number| !task.readable().get(*number));
-            match missing.map(|number| table[number as usize].frame_bytes as usize).sum() {
-                0 => {}
-                bytes => rate.pay(bytes).await,
+            let mut unpaid: Vec<u32> = numbers.filter(|number| !task.readable().get(*number)).collect();
+            while !unpaid.is_empty() {
+                let count = self.engine.rates.pay_ahead(task.digest(), &unpaid, &table).await;
+                unpaid.drain(..count);
             }
         }
         Ok(self.engine.make_readable(task, range, None).await.map_err(unavailable)?.uncached)

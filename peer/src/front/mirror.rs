@@ -161,7 +161,7 @@ impl Mirror {
             heard = tokio::time::timeout(offline.after.into(), Box::pin(asking)).await.ok();
             // A 429 is passed on: the client's own login may have a higher limit.
             let is_gone = match &heard {
-                None => true,
+                None => !origin.budgets().holds_requests_back(),
                 Some(Ok(passed)) => passed.status.is_server_error(),
                 Some(Err(error)) => error.is_transient() && !matches!(error, OriginError::RateLimited { .. }),
             };

@@ -94,6 +94,6 @@ pub use provider::{Asker, Feed, Feeder, Holding, Opened, Opening, Provider, Regi
 pub use request::{Grant, Open};
 pub use server::{ServerLimits, Stop, serve};
 pub use serving::Served;
-pub use throttle::Throttle;
+pub use throttle::{Due, Throttle};
 pub use ticket::{AccessKey, Channel, Ticket};
 pub use wire::{Address, Dialing, Listener, MemoryAddress, Wire};

@@ -21,6 +21,18 @@ struct Pace {
     paid: Instant,
 }
 
+/// The moment at which some bytes are within the rate. Of two the later one is the greater.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Due(Option<Instant>);
+
+impl Due {
+    pub async fn reached(self) {
+        if let Some(due) = self.0 {
+            tokio::time::sleep_until(due).await;
+        }
+    }
+}
+
 impl Throttle {
     /// From now on; 0 for no limit.
     pub fn set(&self, bytes_per_second: u64) {
@@ -31,14 +43,21 @@ impl Throttle {
 
     /// Waits until so many bytes more are within the rate.
     pub async fn pay(&self, bytes: usize) {
-        let due = self.pace().as_mut().and_then(|pace| {
+        self.book(bytes).reached().await;
+    }
+
+    /// Counts so many bytes more, for who may be dropped while he waits and must not pay again.
+    pub fn book(&self, bytes: usize) -> Due {
+        Due(self.pace().as_mut().and_then(|pace| {
             let (now, cost) = (Instant::now(), bytes as f64 / (pace.bytes_per_second as f64 * SHARE));
             pace.paid = pace.paid.max(now - SLACK) + Duration::from_secs_f64(cost);
             (pace.paid > now).then_some(pace.paid)
-        });
-        if let Some(due) = due {
-            tokio::time::sleep_until(due).await;
-        }
+        }))
+    }
+
+    /// True while somebody has to wait for it.
+    pub fn holds_back(&self) -> bool {
+        self.pace().as_ref().is_some_and(|pace| pace.paid > Instant::now())
     }
 
     /// The most that may be paid for at once if no second is to have more than the rate.

@@ -119,8 +119,12 @@ impl HostBudget {
     fn hear(&mut self, peer: &PeerId, said: BudgetDemand) {
         let account = self.accounts.entry(peer.clone()).or_default();
         self.connections -= account.connections();
-        account.said = said;
+        let before = std::mem::replace(&mut account.said, said);
         for expense in Expense::ALL {
+            // The peer counts anew: the host has had no budget for a moment.
+            if said.taken[expense] < before.taken[expense] {
+                account.granted[expense] = 0;
+            }
             account.granted[expense] = account.granted[expense].max(said.taken[expense]);
             if account.wanted(expense) > 0
                 && !std::mem::replace(&mut account.is_in_line[expense as usize], true)

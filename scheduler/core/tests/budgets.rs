@@ -182,6 +182,15 @@ fn a_new_scheduler_counts_the_connections_that_the_old_one_has_granted() {
 }
 
 #[test]
+fn a_late_word_of_the_time_before_a_budget_was_set_anew_blocks_nothing() {
+    let mut stage = Stage::new(budget(0, 0, 1), 1);
+    let late = BudgetDemand { taken: Expenses([0, 1000, 0]), connections: 1, ..BudgetDemand::default() };
+    stage.budgets.demand(&id(0), HOST, late, stage.now);
+    stage.want(0, Download, 1);
+    assert_eq!(stage.connections(), [1]);
+}
+
+#[test]
 fn no_numbers_of_a_peer_are_too_large_and_nothing_of_them_stays() {
     for limit in [budget(0, 0, 0), budget(100_000, MIB, 0), budget(0, 0, 100_000)] {
         let mut budgets = Stage::new(limit, 0).budgets;

@@ -2,16 +2,22 @@
 //!
 //! Times are checked from below only: a busy machine cannot make a limit look broken.
 
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::ByteSize;
+use d7y_origin::Origin;
+use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
+use d7y_types::OriginBudget;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::site::Site;
+use crate::blob_requests;
 use crate::files::content;
-use crate::rig::Peer;
+use crate::layer::TestLayer;
+use crate::rig::{Peer, loopback_origin};
 use crate::scheduled::{Scheduler, any};
 
 const MIB: usize = 1 << 20;
@@ -139,6 +145,44 @@ async fn the_files_of_an_application_share_its_rate_through_either_door() {
         assert!(took >= Duration::from_millis(1700), "{name}: {took:?}");
     }
     assert_eq!(site.sent(".bin").await, 8 * MIB);
+}
+
+/// `d7y get` asks anew for each of them four times a second.
+#[tokio::test(flavor = "multi_thread")]
+async fn eight_files_side_by_side_have_the_rate_of_one() {
+    let site = Site::start().await;
+    serve_distinct(&site, (0..8).map(|n| format!("m/{n}.bin")), MIB);
+    let first = site.peer("first", &[], |_| {}).await;
+    let _second =
+        site.peer("second", &[&first], applications(json!([{"name": "batch", "rate": "4MiB"}]))).await;
+    let get = |at| {
+        format!(
+            "d7y get --peer {at}.yaml --application batch -r $HTTP/m/ -o {at}.out; diff -r {at}.out www/m"
+        )
+    };
+    site.sh(None, &get("first")).await;
+    let took = timed(site.sh(None, &get("second"))).await;
+    assert!(took >= Duration::from_millis(1900), "{took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blob_that_a_container_waits_for_is_read_again_past_the_line() {
+    let registry = FakeRegistry::start().await;
+    let reference = TestLayer::random(3, 50_000).push(&registry);
+    let origin = Origin::new(loopback_origin()).unwrap();
+    let (host, connections) = (reference.registry.clone(), NonZeroU64::new(1));
+    origin.budgets().set(vec![OriginBudget {
+        host,
+        requests_per_second: None,
+        bytes_per_second: None,
+        connections,
+    }]);
+    let again = origin.for_containers();
+    tokio::select! {
+        _ = origin.open_blob(&reference, 0) => panic!("nobody has granted a connection"),
+        opened = again.open_blob(&reference, 0) => drop(opened.unwrap()),
+    }
+    assert_eq!(blob_requests(&registry), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -83,7 +83,7 @@ impl FileClient {
             headers.extend(part.range().map(|range| (RANGE, range)));
             let ask = Ask {
                 if_paused: Paused::Wait,
-                lane: if part == Part::Head { Lane::Quick } else { Lane::Bulk },
+                lane: if [Part::Head, Part::Range(0..1)].contains(&part) { Lane::Quick } else { Lane::Bulk },
                 client: &self.client,
                 method: if part == Part::Head { Method::HEAD } else { Method::GET },
                 url: &url,

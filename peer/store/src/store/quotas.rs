@@ -27,15 +27,17 @@ impl Store {
     /// Evicts files of its application until a new task fits into their quota; not those that are still coming.
     pub fn make_room_in_quota(&self, new: &Content) -> Result<(), StoreError> {
         let Some(quota) = self.quota_of(new.application()) else { return Ok(()) };
-        // No file is given up for one that will not stay.
-        let Some(left) = quota.checked_sub(new.bytes().unwrap_or_default()) else { return Ok(()) };
-        self.evict_beyond(new.application(), left, |file| file.readable().is_full() || self.is_idle(file))
+        self.evict_beyond(new.application(), quota, new.bytes().unwrap_or_default(), |file| {
+            file.readable().is_full() || self.is_idle(file)
+        })
     }
 
     /// Evicts what is beyond a quota and not in use: the quota is new, or files have come side by side.
     pub(super) fn keep_to_quotas(&self) -> Result<(), StoreError> {
         let quotas = self.quotas.lock().clone();
-        quotas.iter().try_for_each(|(name, quota)| self.evict_beyond(name, *quota, |file| self.is_idle(file)))
+        quotas
+            .iter()
+            .try_for_each(|(name, quota)| self.evict_beyond(name, *quota, 0, |file| self.is_idle(file)))
     }
 
     fn is_idle(&self, file: &Layer) -> bool {
@@ -45,17 +47,21 @@ impl Store {
     fn evict_beyond(
         &self,
         application: &str,
-        most_bytes: u64,
+        quota: u64,
+        coming_bytes: u64,
         may_go: impl Fn(&Layer) -> bool,
     ) -> Result<(), StoreError> {
+        // No file is given up for one that is larger than the quota, and so will not stay.
+        let Some(most_bytes) = quota.checked_sub(coming_bytes) else { return Ok(()) };
+        let fits = |file: &Layer| file.content_bytes() <= quota;
         let _evicting = self.evicting.lock();
         let is_its = |file: &&Arc<Layer>| file.reference().application() == application;
         let mut files: Vec<_> = self.layers.lock().values().filter(is_its).cloned().collect();
-        let mut kept: u64 = files.iter().map(|file| file.kept_bytes()).sum();
+        let mut kept: u64 = files.iter().filter(|file| fits(file)).map(|file| file.kept_bytes()).sum();
         files.sort_by_cached_key(|file| file.last_use.place());
         for file in files {
-            if kept <= most_bytes {
-                break;
+            if kept <= most_bytes && fits(&file) {
+                continue;
             }
             let evicted = self.evict(|layers| {
                 let stays = file.is_retained() || self.pinned.lock().contains(&file.digest());
@@ -64,7 +70,7 @@ impl Store {
                     .filter(|held| Arc::ptr_eq(held, &file) && !stays && may_go(held))
                     .cloned()
             })?;
-            kept = kept.saturating_sub(evicted.unwrap_or_default());
+            kept = kept.saturating_sub(evicted.filter(|_| fits(&file)).unwrap_or_default());
         }
         Ok(())
     }
