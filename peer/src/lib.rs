@@ -24,7 +24,7 @@ mod start;
 #[cfg(test)]
 mod testing;
 
-pub use config::{Config, PrivateContent, ProxyRule, Role};
+pub use config::{Config, FileTrust, PrivateContent, ProxyRule, Role};
 pub use daemon::DAEMON;
 pub use engine::metrics::described as described_metrics;
 pub use front::status;

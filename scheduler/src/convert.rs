@@ -49,7 +49,13 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
     let peer = peer.clone();
     Ok(Some(match message.message {
         // What peers say of preheats and budgets, and for people, is not the core's.
-        None | Some(Message::PreheatProgress(_) | Message::BudgetDemand(_) | Message::Report(_)) => {
+        None
+        | Some(
+            Message::PreheatProgress(_)
+            | Message::BudgetDemand(_)
+            | Message::Report(_)
+            | Message::GetHolders(_),
+        ) => {
             return Ok(None);
         }
         Some(Message::Announce(_)) => return Err(WireError::SecondAnnounce),
@@ -89,7 +95,7 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
     }))
 }
 
-fn digest(field: &'static str, raw: &[u8]) -> Result<Sha256Digest, WireError> {
+pub(crate) fn digest(field: &'static str, raw: &[u8]) -> Result<Sha256Digest, WireError> {
     raw.try_into().map(Sha256Digest).map_err(|_| WireError::Digest { field, length: raw.len() })
 }
 
@@ -160,7 +166,11 @@ pub(crate) fn inspect() -> wire::SchedulerMessage {
     outgoing(wire::scheduler_message::Message::Inspect(Default::default()))
 }
 
-fn parent(peer: &PeerInfo) -> wire::Parent {
+pub(crate) fn holders(holders: &wire::TaskHolders) -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::Holders(holders.clone()))
+}
+
+pub(crate) fn parent(peer: &PeerInfo) -> wire::Parent {
     let role = match peer.role {
         Role::Node => wire::Role::Node,
         Role::Seed => wire::Role::Seed,

@@ -204,7 +204,7 @@ impl Hub {
     ) -> Result<wire::PreheatReport, PreheatError> {
         let now = self.started.elapsed();
         // Whom a preheat is for is chosen once: when those have come back, too, who try again only now and then.
-        let settling = now < self.settle.max((self.settle * 3).min(COME_BACK));
+        let settling = self.is_settling();
         let grant = wanted.grant.take();
         let (job, since) = (wanted.job().to_owned(), if seen.0 == self.incarnation { seen.1 } else { 0 });
         let mut state = self.state.lock();
@@ -296,6 +296,17 @@ impl Hub {
             .holders(task)
             .map(|(peer, is_complete)| (peer.id.clone(), peer.role, is_complete))
             .collect()
+    }
+
+    /// Answers a member's question for them.
+    pub fn tell_holders(&self, task: Sha256Digest, outbox: &Outbox) {
+        let holders = crate::holders::of(&self.state.lock().core, task);
+        outbox
+            .push(Outgoing::Holders(Arc::new(wire::TaskHolders { settling: self.is_settling(), ..holders })));
+    }
+
+    fn is_settling(&self) -> bool {
+        self.started.elapsed() < self.settle.max((self.settle * 3).min(COME_BACK))
     }
 
     fn carry_out(&self, state: &mut State, event: Event) {

@@ -14,6 +14,7 @@ mod convert;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grant;
+mod holders;
 mod hub;
 mod manager;
 mod metrics;

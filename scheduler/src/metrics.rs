@@ -140,6 +140,7 @@ impl Metrics {
             | Outgoing::Inspect
             | Outgoing::Budgets(_)
             | Outgoing::BudgetGrant { .. }
+            | Outgoing::Holders(_)
             | Outgoing::Grant(_)
             | Outgoing::Preheat(_)
             | Outgoing::EndPreheat { .. } => 0,

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_proto::scheduler::{Preheat, SchedulerMessage};
+use d7y_proto::scheduler::{Preheat, SchedulerMessage, TaskHolders};
 use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER};
 use d7y_types::{Expenses, OriginBudget, Sha256Digest};
 use parking_lot::Mutex;
@@ -28,6 +28,7 @@ pub(crate) enum Outgoing {
     Grant(Arc<Grant>),
     Preheat(Arc<Preheat>),
     EndPreheat { job: String },
+    Holders(Arc<TaskHolders>),
     Inspect,
     Budgets(Arc<[OriginBudget]>),
     BudgetGrant { host: String, total: Expenses },
@@ -41,6 +42,7 @@ enum Key {
     /// Registry and repository.
     Grant(String, String),
     Job(String),
+    Holders(Vec<u8>),
     Inspect,
     Budgets,
     Host(String),
@@ -75,6 +77,9 @@ impl Outgoing {
             Self::Inspect => Key::Inspect,
             Self::Budgets(_) => Key::Budgets,
             Self::BudgetGrant { host, .. } => Key::Host(host.clone()),
+            Self::Holders(told) => {
+                Key::Holders(told.whereabouts.iter().flat_map(|it| it.task.clone()).collect())
+            }
             Self::Assignment(assignment) => Key::Task(assignment.task),
             Self::Trace { image, .. } => Key::Image(*image),
             Self::Grant(grant) => {
@@ -95,6 +100,7 @@ impl Outgoing {
             Self::Inspect => convert::inspect(),
             Self::Budgets(budgets) => convert::budgets(budgets),
             Self::BudgetGrant { host, total } => convert::budget_grant(host, *total),
+            Self::Holders(holders) => convert::holders(holders),
             Self::Preheat(order) => convert::preheat(order),
             Self::EndPreheat { job } => convert::end_preheat(job),
         }

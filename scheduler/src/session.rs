@@ -159,6 +159,10 @@ impl Sessions {
                 Some(Message::Report(report)) => self.hub.report(member, &report.into()),
                 Some(Message::PreheatProgress(said)) => self.hub.preheat_progress(member, said),
                 Some(Message::BudgetDemand(said)) => self.hub.budget_demand(member, &said),
+                Some(Message::GetHolders(asked)) => match convert::digest("GetHolders.task", &asked.task) {
+                    Ok(task) => self.hub.tell_holders(task, outbox),
+                    Err(error) => return error.into(),
+                },
                 message => match convert::event(&member.peer, PeerMessage { message }) {
                     Ok(Some(event)) => self.hub.apply(member, event),
                     Ok(None) => {}

@@ -235,6 +235,7 @@ impl Session {
             Some(scheduler_message::Message::BudgetGrant(grant)) => {
                 self.budgets().grant(&grant.host, grant.total.unwrap_or_default().into());
             }
+            Some(scheduler_message::Message::Holders(holders)) => self.cluster.hear_holders(&holders),
             Some(scheduler_message::Message::Inspect(_)) => self.inspected.notify_one(),
             Some(scheduler_message::Message::Grant(grant)) => self.order(Order::Grant(grant)).await,
             Some(scheduler_message::Message::Preheat(order)) => self.order(Order::Preheat(order)).await,

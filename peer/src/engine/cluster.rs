@@ -12,12 +12,12 @@ use d7y_peer_core::{Charge, Offer, Parent};
 use d7y_proto::scheduler::complaint::Kind;
 use d7y_proto::scheduler::inventory::State;
 use d7y_proto::scheduler::{
-    CloseTask, Complaint, GetTrace, Heartbeat, Inventory, LayerProgress, LeaseOffer, OpenTask,
-    PreheatProgress, PublishTrace, peer_message,
+    CloseTask, Complaint, GetHolders, GetTrace, Heartbeat, Inventory, LayerProgress, LeaseOffer, OpenTask,
+    PreheatProgress, PublishTrace, TaskHolders, peer_message,
 };
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::engine::metrics::Metrics;
 use crate::engine::starts::Starts;
@@ -26,6 +26,8 @@ use crate::engine::starts::Starts;
 const MAX_TRACES: usize = 64;
 /// Not said yet; of more, the others will speak.
 const MAX_COMPLAINTS: usize = 1024;
+/// The wait for the holders of a task; a scheduler that is older never names them.
+const HOLDERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state that is reported to the scheduler.
 #[derive(Default)]
@@ -55,6 +57,7 @@ enum Topic {
     Task(Sha256Digest),
     PublishTrace(Sha256Digest),
     GetTrace(Sha256Digest),
+    GetHolders(Sha256Digest),
     Preheats,
     Complaints,
 }
@@ -83,6 +86,8 @@ pub struct Cluster {
     pub starts: Starts,
     /// The scheduler's answers, by image.
     traces: watch::Sender<BTreeMap<Sha256Digest, Vec<u8>>>,
+    /// The questions for holders that wait for their answers, by task.
+    locating: Mutex<Vec<(Sha256Digest, oneshot::Sender<TaskHolders>)>>,
     said: Mutex<Said>,
     more_to_say: Notify,
     connected: AtomicBool,
@@ -91,8 +96,8 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(metrics: Arc<Metrics>) -> Self {
-        let (starts, traces, said, more_to_say, connected) = Default::default();
-        Self { starts, traces, said, more_to_say, connected, metrics }
+        let (starts, traces, locating, said, more_to_say, connected) = Default::default();
+        Self { starts, traces, locating, said, more_to_say, connected, metrics }
     }
 
     pub fn is_connected(&self) -> bool {
@@ -161,6 +166,28 @@ impl Cluster {
         let word = traces.wait_for(|traces| traces.contains_key(&image));
         let traces = tokio::time::timeout(wait, word).await.ok()?.ok()?;
         traces.get(&image).filter(|body| !body.is_empty()).cloned()
+    }
+
+    /// The holders of a task, if there is a scheduler and it names them in time.
+    pub async fn holders(&self, task: Sha256Digest) -> Option<TaskHolders> {
+        if !self.is_connected() {
+            return None;
+        }
+        let (tell, told) = oneshot::channel();
+        {
+            let mut locating = self.locating.lock();
+            locating.retain(|(_, tell)| !tell.is_closed());
+            locating.push((task, tell));
+        }
+        self.say(Topic::GetHolders(task));
+        tokio::time::timeout(HOLDERS_TIMEOUT, told).await.ok()?.ok()
+    }
+
+    pub fn hear_holders(&self, holders: &TaskHolders) {
+        let Some(whereabouts) = &holders.whereabouts else { return };
+        for (_, tell) in self.locating.lock().extract_if(.., |(task, _)| whereabouts.task == task.0) {
+            let _ = tell.send(holders.clone());
+        }
     }
 
     /// Says how far a preheat is: in the next session, when there is none.
@@ -298,23 +325,27 @@ impl Said {
                     if let Some(session) = self.session.as_mut().filter(|_| !self.complaints.is_empty()) {
                         session.push(Topic::Complaints);
                     }
-                    let kind = match charge {
-                        None => Kind::Unspecified,
-                        Some(Charge::Denies) => Kind::Denies,
-                        Some(Charge::Lacks) => Kind::Lacks,
-                        Some(Charge::Disowns) => Kind::Disowns,
-                        Some(Charge::Incomplete) => Kind::Incomplete,
-                        Some(Charge::Lies) => Kind::Lies,
-                    };
                     Message::Complaint(Complaint {
                         task: layer.0.to_vec(),
                         address: address.to_string(),
-                        kind: kind.into(),
+                        kind: kind_of(charge).into(),
                     })
                 }
+                Topic::GetHolders(task) => Message::GetHolders(GetHolders { task: task.0.to_vec() }),
                 Topic::GetTrace(image) => Message::GetTrace(GetTrace { image: image.0.to_vec() }),
             });
         }
+    }
+}
+
+fn kind_of(charge: Option<Charge>) -> Kind {
+    match charge {
+        None => Kind::Unspecified,
+        Some(Charge::Denies) => Kind::Denies,
+        Some(Charge::Lacks) => Kind::Lacks,
+        Some(Charge::Disowns) => Kind::Disowns,
+        Some(Charge::Incomplete) => Kind::Incomplete,
+        Some(Charge::Lies) => Kind::Lies,
     }
 }
 

@@ -51,6 +51,12 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
     OpenFailure { passing, ..OpenFailure::new(code, chain(error)) }
 }
 
+/// The failure of an imported file that cannot be had.
+pub fn not_held() -> OpenFailure {
+    let problem = "no peer in reach has an imported file with this digest; import it again where the file is";
+    OpenFailure::new(FailureCode::NotFound, problem)
+}
+
 pub fn of_build(error: &BuildError) -> OpenFailure {
     let code = match (error.fault(), error) {
         (Fault::Reply, _) => FailureCode::BadReply,

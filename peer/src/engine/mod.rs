@@ -21,6 +21,7 @@ pub mod follow;
 mod grants;
 pub mod haves;
 pub mod images;
+mod import;
 mod inventory;
 pub mod logins;
 pub mod meter;

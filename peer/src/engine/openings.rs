@@ -270,10 +270,14 @@ impl Openings {
 
     pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
         let mut openings = self.table.lock();
+        // There is no origin to be spared, and the file may be imported the next moment.
+        let is_imported = openings.get(&layer).is_some_and(|opening| opening.content.is_imported());
         match &outcome {
             // From now on the store has the layer.
             Outcome::Ready(_) => openings.remove(layer),
-            Outcome::Failed(_) if openings.failures.len() >= MAX_FAILURES => openings.remove(layer),
+            Outcome::Failed(_) if is_imported || openings.failures.len() >= MAX_FAILURES => {
+                openings.remove(layer)
+            }
             Outcome::Failed(failure) => openings.fail(layer, Instant::now() + policy::stands_for(failure)),
         }
         drop(openings);

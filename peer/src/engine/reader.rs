@@ -12,9 +12,10 @@ use d7y_image::Chunk;
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
 use d7y_store::{Layer, Staging};
-use d7y_types::{ByteRange, Content, FailureCode};
+use d7y_types::{ByteRange, Content, FailureCode, Sha256Digest};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -322,6 +323,17 @@ impl Reader {
         self.buffers.push_back(filled.clone());
         Ok(filled)
     }
+}
+
+/// The sha256 of a whole file as it lies on the disk. Blocks.
+pub fn digest_of(task: &Layer) -> Result<Sha256Digest, OpenFailure> {
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; WINDOW_BYTES as usize]);
+    for at in (0..task.content_bytes()).step_by(buffer.len()) {
+        let part = &mut buffer[..(task.content_bytes() - at).min(WINDOW_BYTES) as usize];
+        task.read_device(part, at).map_err(|error| OpenFailure::internal(&error))?;
+        hash.update(part);
+    }
+    Ok(Sha256Digest(hash.finalize().into()))
 }
 
 /// The bytes of a range of which some chunks are only in memory.

@@ -15,24 +15,23 @@ use d7y_peer_client::Answer;
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
-use d7y_types::{
-    ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Priority, Sha256Digest, TaskId,
-};
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use lru::LruCache;
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
 use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, of_origin, reason};
-
+use crate::engine::failure::{OpenFailure, not_held, of_origin, reason};
 use crate::engine::reader::{self, Far, Found};
+use crate::front::tasks;
 
-/// Hashed at once.
-const READ_BYTES: usize = 1 << 20;
+/// The bytes of a file in one answer.
+const SENT_BYTES: u64 = 4 << 20;
 /// As many as fit into an answer.
 const MAX_HASHES: usize = 400_000;
+/// Less than a command waits for an answer.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(150);
 const MAX_CHECKS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 const NO_ROOM: &str =
     "this peer's store has no room for the file; raise store.limit, or its application's quota";
@@ -68,7 +67,10 @@ impl Checks {
 }
 
 pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answer {
-    let deadline = Duration::from_millis(u64::from(wanted.deadline_ms));
+    if !wanted.task.is_empty() {
+        return export(engine, &wanted).await;
+    }
+    let (deadline, send_from) = (Duration::from_millis(u64::from(wanted.deadline_ms)), wanted.send_from);
     let (rate, asked) = (NonZeroU64::new(wanted.rate), priority(wanted.priority()));
     let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
@@ -84,6 +86,10 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
         return Answer::failure(Reason::NotFound, "the file is not on this node");
     }
     let priority = engine.priorities.of(&file, asked);
+    // Asked each time: its last holder may go while it comes.
+    if file.is_imported() && !is_here && engine.is_held_by_nobody(file.task()).await {
+        return refuse(&not_held());
+    }
     let content = Content::File(file);
     engine.rates.set(content.task(), rate);
     let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, priority)).await {
@@ -95,20 +101,66 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
     // It opens a file, and may read an index.
     let answer = move || {
         let mut progress = progress(&engine, &content, stale);
-        let device = match task {
-            None => is_ahead.then(|| so_far(&engine, content.task(), &mut progress)).flatten(),
-            Some(task) => {
-                if is_first && is_here {
-                    (progress.origin_bytes, progress.seed_bytes, progress.node_bytes) = (0, 0, 0);
-                }
-                let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
-                progress = done(&task, &chunks, progress);
-                Some(task.open_device().map_err(|error| OpenFailure::internal(&error))?)
-            }
+        let Some(task) = task else {
+            let device = is_ahead.then(|| so_far(&engine, content.task(), &mut progress)).flatten();
+            return Ok(answer_with(progress, device));
         };
-        let answer = Answer::of(response::Kind::FileProgress(progress.into()));
-        Ok(Answer { descriptor: device.map(Into::into), ..answer })
+        if is_first && is_here {
+            (progress.origin_bytes, progress.seed_bytes, progress.node_bytes) = (0, 0, 0);
+        }
+        let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
+        give(&task, done(&task, &chunks, progress), send_from)
     };
+    blocking(answer).await
+}
+
+/// A file that is whole here, by its id. Its origin is not asked, so it has to be one for which that would ask no login.
+async fn export(engine: &Engine, wanted: &GetFile) -> Answer {
+    let task = match tasks::stored(engine, &wanted.task).await {
+        Ok(task) => task,
+        Err(refusal) => return refusal,
+    };
+    let Content::File(file) = task.reference() else {
+        return Answer::failure(
+            Reason::Invalid,
+            "a layer lies here unpacked, and not as a file; pull its image",
+        );
+    };
+    if file.is_private || !engine.access.is_public(&task).await {
+        let problem = "its origin gives it only with a login; `d7y get` with that login finds it here";
+        return Answer::failure(Reason::Unauthorized, problem);
+    }
+    // After a crash of the machine all that is here has to be hashed before it counts.
+    if (0..task.chunk_count()).all(|number| task.readable().get(number) || task.may_be_here(number)) {
+        let _ = tokio::time::timeout(RECOVERED_WITHIN, engine.make_whole(&task, Lane::Preheat)).await;
+    }
+    if !task.readable().is_full() {
+        return Answer::failure(
+            Reason::NotFound,
+            "only a part of it is on this node; `d7y get` brings the rest",
+        );
+    }
+    let send_from = wanted.send_from;
+    blocking(move || give(&task, done(&task, &[], FileProgress::default()), send_from)).await
+}
+
+/// The answer of a whole file: with its descriptor, or with some of its bytes. Blocks.
+fn give(task: &Layer, progress: FileProgress, send_from: Option<u64>) -> Result<Answer, OpenFailure> {
+    let failed = |error: std::io::Error| OpenFailure::internal(&error);
+    let Some(from) = send_from else {
+        return Ok(answer_with(progress, Some(task.open_device().map_err(failed)?)));
+    };
+    let from = from.min(task.content_bytes());
+    let mut sent = vec![0; (task.content_bytes() - from).min(SENT_BYTES) as usize];
+    task.read_device(&mut sent, from).map_err(failed)?;
+    Ok(answer_with(FileProgress { sent, ..progress }, None))
+}
+
+fn answer_with(progress: FileProgress, device: Option<File>) -> Answer {
+    Answer { descriptor: device.map(Into::into), ..Answer::of(response::Kind::FileProgress(progress.into())) }
+}
+
+async fn blocking(answer: impl FnOnce() -> Result<Answer, OpenFailure> + Send + 'static) -> Answer {
     let answer = tokio::task::spawn_blocking(answer).await;
     answer
         .unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
@@ -181,11 +233,17 @@ fn is_too_large(engine: &Engine, file: &FileRef) -> bool {
 }
 
 /// The file with its version, and whether that is what the origin had when it could be reached last.
-async fn resolve(engine: &Engine, wanted: GetFile) -> Result<(FileRef, FileAccess, bool), OpenFailure> {
+pub(super) async fn resolve(
+    engine: &Engine,
+    wanted: GetFile,
+) -> Result<(FileRef, FileAccess, bool), OpenFailure> {
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
     let is_known = wanted.file.as_ref().is_some_and(|file| file.version.is_some());
     let mut file =
         file_from_wire(wanted.file.unwrap_or_default()).map_err(|error| invalid(error.to_string()))?;
+    if file.is_imported() {
+        return Ok((file, FileAccess::default(), false));
+    }
     if let Some(blob) = file.blob() {
         if let Some(login) =
             wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
@@ -303,15 +361,7 @@ fn check_digest(engine: &Engine, task: &Arc<Layer>) -> Result<(), OpenFailure> {
     if engine.upstream.trust.is_vouched_for(&sealed) {
         return Ok(());
     }
-    let (mut hash, mut at) = (Sha256::new(), 0);
-    let mut buffer = vec![0; READ_BYTES];
-    while at < task.content_bytes() {
-        let length = usize::try_from(task.content_bytes() - at).unwrap_or(READ_BYTES).min(READ_BYTES);
-        task.read_device(&mut buffer[..length], at).map_err(|error| OpenFailure::internal(&error))?;
-        hash.update(&buffer[..length]);
-        at += length as u64;
-    }
-    if task.reference().accepts(Sha256Digest(hash.finalize().into())) {
+    if task.reference().accepts(reader::digest_of(task)?) {
         return Ok(());
     }
     engine.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
@@ -361,7 +411,7 @@ fn progress(engine: &Engine, content: &Content, stale: bool) -> FileProgress {
     }
 }
 
-fn refuse(failure: &OpenFailure) -> Answer {
+pub(super) fn refuse(failure: &OpenFailure) -> Answer {
     Answer::failure(reason(failure), failure.message.clone())
 }
 
@@ -373,7 +423,7 @@ mod tests {
     #[tokio::test]
     async fn a_check_outlasts_the_question_that_began_it() {
         let (checks, (end, ended)) = (Checks::default(), std::sync::mpsc::channel());
-        let table = PackId { layer: Sha256Digest([1; 32]), table: d7y_types::TableHash([2; 32]) };
+        let table = PackId { layer: d7y_types::Sha256Digest([1; 32]), table: d7y_types::TableHash([2; 32]) };
         assert!(checks.once(table, move || ended.recv().unwrap()).now_or_never().is_none());
         end.send(Ok(())).unwrap();
         checks.once(table, || panic!("begun anew")).await.unwrap();

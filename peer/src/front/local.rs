@@ -81,6 +81,8 @@ impl Handler for LocalService {
             }
             Some(request::Kind::ListTasks(list)) => tasks::list(&self.engine, list.from).await,
             Some(request::Kind::ChangeTask(change)) => tasks::change(&self.engine, change).await,
+            Some(request::Kind::ImportFile(import)) => tasks::import(&self.engine, import, descriptor).await,
+            Some(request::Kind::LocateTask(locate)) => tasks::locate(&self.engine, locate).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),
         }
     }

@@ -1,14 +1,21 @@
 //! The store's tasks, for `d7y task`. Over the local socket only: the names of files are nobody else's business.
 
 use std::cmp::Reverse;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use d7y_peer_client::Answer;
-use d7y_proto::local::{Change, ChangeTask, Done, Reason, Task, Tasks, response};
-use d7y_store::{Page, Store, Summary};
-use d7y_types::Content;
+use d7y_peer_client::{Answer, digest_from_wire};
+use d7y_proto::local::locate_task::Name;
+use d7y_proto::local::{
+    Change, ChangeTask, Done, File, FileImported, GetFile, ImportFile, LocateTask, Reason, Task, Tasks,
+    response,
+};
+use d7y_store::{Layer, Page, Store, Summary};
+use d7y_types::{Content, FileRef};
 
 use crate::engine::entry::Engine;
 use crate::engine::failure::chain;
+use crate::front::get::{refuse, resolve};
 
 /// With these all tasks that are not at rest in segments fit into one answer.
 const MAX_NAME_BYTES: usize = 512;
@@ -34,13 +41,56 @@ fn first_page(store: &Store) -> Page {
     Page { tasks: all.iter().map(|task| task.summary()).collect(), next: Some(u64::MAX) }
 }
 
-pub async fn change(engine: &Engine, wanted: ChangeTask) -> Answer {
-    let found = match wanted.id.parse() {
+pub async fn import(engine: &Arc<Engine>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
+    let (Ok(digest), Some(from)) = (digest_from_wire(&wanted.digest), descriptor) else {
+        return Answer::failure(Reason::Invalid, "ImportFile came without a digest or without a descriptor");
+    };
+    let mut file = FileRef::imported(digest);
+    (file.title, file.version.bytes) = (clip(&wanted.title, MAX_NAME_BYTES), Some(wanted.bytes));
+    if let Err(failure) = engine.import(file.clone(), from.into()).await {
+        return refuse(&failure);
+    }
+    let seeds = engine.replicate(&file.into(), wanted.replicas as usize).await;
+    Answer::of(response::Kind::FileImported(FileImported { seeds }))
+}
+
+pub async fn locate(engine: &Engine, wanted: LocateTask) -> Answer {
+    if !engine.cluster.is_connected() {
+        return Answer::failure(Reason::Unavailable, "this peer has no scheduler");
+    }
+    let task = match wanted.name {
+        Some(Name::Id(id)) => id.parse().ok(),
+        Some(Name::Url(url)) => {
+            let wanted = GetFile { file: Some(File { url, ..File::default() }), ..GetFile::default() };
+            match resolve(engine, wanted).await {
+                Ok((file, ..)) => Some(file.task()),
+                Err(failure) => return refuse(&failure),
+            }
+        }
+        None => None,
+    };
+    let Some(task) = task else { return Answer::failure(Reason::Invalid, "the task's id is malformed") };
+    match engine.cluster.holders(task).await.and_then(|told| told.whereabouts) {
+        Some(whereabouts) => Answer::of(response::Kind::Whereabouts(whereabouts)),
+        None => {
+            Answer::failure(Reason::Unavailable, "the scheduler does not answer, or is older than this peer")
+        }
+    }
+}
+
+/// The task with this id, or the refusal.
+pub async fn stored(engine: &Engine, id: &str) -> Result<Arc<Layer>, Answer> {
+    let found = match id.parse() {
         Ok(id) => engine.stored(id).await,
         Err(_) => None,
     };
-    let Some(task) = found else {
-        return Answer::failure(Reason::NotFound, "this node does not have the task any more");
+    found.ok_or_else(|| Answer::failure(Reason::NotFound, "this node does not have the task any more"))
+}
+
+pub async fn change(engine: &Engine, wanted: ChangeTask) -> Answer {
+    let task = match stored(engine, &wanted.id).await {
+        Ok(task) => task,
+        Err(refusal) => return refusal,
     };
     if matches!(task.reference(), Content::Layer(_)) {
         return Answer::failure(
@@ -70,10 +120,6 @@ fn describe(engine: &Engine, task: &Summary) -> Task {
             format!("{} {}", file.version.entity_tag, file.version.modified),
         ),
     };
-    // Other peers choose names, too, and this goes to a terminal.
-    let clip = |text: &str, bytes| {
-        text[..text.floor_char_boundary(bytes)].trim().chars().filter(|c| !c.is_control()).collect()
-    };
     let received = engine.metrics.tally.of(task.task);
     Task {
         id: task.task.to_string(),
@@ -86,8 +132,14 @@ fn describe(engine: &Engine, task: &Summary) -> Task {
         pieces: task.pieces,
         pieces_present: task.pieces_present,
         pinned: task.is_retained,
+        idle_seconds: task.idle.map(|idle| idle.as_secs()),
         origin_bytes: received.map_or(0, |received| received.origin_bytes),
         seed_bytes: received.map_or(0, |received| received.seed_bytes),
         node_bytes: received.map_or(0, |received| received.node_bytes),
     }
+}
+
+/// Other peers choose names, too, and this goes to a terminal.
+fn clip(text: &str, bytes: usize) -> String {
+    text[..text.floor_char_boundary(bytes)].trim().chars().filter(|c| !c.is_control()).collect()
 }

@@ -1,5 +1,6 @@
 //! Tasks that a person wants kept (`d7y task pin`). The mark lies in the task's directory or in its slot, and goes with it.
 
+use std::fs::{self, File};
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -20,11 +21,23 @@ impl Layer {
         Ok(())
     }
 
+    /// Waits until the disk has all of a task that no origin could give again.
+    pub fn sync(&self) -> Result<(), StoreError> {
+        let directory = self.file("");
+        let sync = || {
+            for entry in fs::read_dir(&directory)? {
+                File::open(entry?.path())?.sync_all()?;
+            }
+            directory.ancestors().take(2).try_for_each(|path| File::open(path)?.sync_all())
+        };
+        sync().map_err(StoreError::io(&directory))
+    }
+
     pub fn release(&self) -> Result<(), StoreError> {
         let path = self.file(RETAINED);
         match &self.small {
             Some(small) => small.segments.set_pinned(self.digest(), false)?,
-            None => match std::fs::remove_file(&path) {
+            None => match fs::remove_file(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed.map_err(StoreError::io(path))?,
             },

@@ -92,7 +92,11 @@ impl LastUse {
     }
 
     pub fn is_within(&self, time: Duration) -> bool {
-        self.at.lock().elapsed() < time
+        self.ago() < time
+    }
+
+    pub fn ago(&self) -> Duration {
+        self.at.lock().elapsed()
     }
 }
 

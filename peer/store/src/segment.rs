@@ -173,13 +173,18 @@ impl Slot {
 impl Record {
     /// True of a task that belongs into a segment.
     pub fn fits(reference: &Content, index: &LayerIndex, sealed: &[u8]) -> bool {
-        reference.is_verbatim()
+        Self::may_hold(reference)
             && index.is_file()
             && index.layer == reference.task()
             && index.device_bytes() <= SMALL_FILE_BYTES
             && index.chunks.len() <= 1
             && index.chunks.iter().all(|piece| matches!(piece.codec, Codec::Raw | Codec::Zero))
             && json(reference).len() + sealed.len() <= MOST_DESCRIPTION_BYTES
+    }
+
+    /// Files at rest in segments are not announced, and nobody would find an imported one.
+    pub fn may_hold(reference: &Content) -> bool {
+        reference.is_verbatim() && !reference.is_imported()
     }
 
     pub fn encode(reference: &Content, sealed: &[u8], data: &[u8]) -> Vec<u8> {

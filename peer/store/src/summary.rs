@@ -1,5 +1,7 @@
 //! A task as people are told of it.
 
+use std::time::Duration;
+
 use d7y_types::{Content, Sha256Digest, TaskId};
 
 use crate::layer::Layer;
@@ -15,6 +17,8 @@ pub struct Summary {
     pub pieces: u32,
     pub pieces_present: u32,
     pub is_retained: bool,
+    /// Since its last use, or since the store was opened. Not known of a small file at rest.
+    pub idle: Option<Duration>,
 }
 
 impl Layer {
@@ -28,6 +32,7 @@ impl Layer {
             pieces: self.chunk_count(),
             pieces_present: self.readable().count().max(self.shareable().count()),
             is_retained: self.is_retained(),
+            idle: Some(self.last_use.ago()),
         }
     }
 }
@@ -44,6 +49,7 @@ impl Stored {
             pieces,
             pieces_present: pieces,
             is_retained: self.slot.is_pinned,
+            idle: None,
         }
     }
 }

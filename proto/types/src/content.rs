@@ -132,6 +132,11 @@ impl Content {
         }
     }
 
+    /// True of a file that no origin has.
+    pub fn is_imported(&self) -> bool {
+        matches!(self, Self::File(file) if file.is_imported())
+    }
+
     /// True when its caller names a digest for which no manifest vouches.
     pub fn claims_digest(&self) -> bool {
         matches!(self, Self::File(file) if file.digest.is_some())
@@ -239,6 +244,8 @@ const SIGNATURES: [&str; 8] = [
 
 /// How the URL of a blob in a registry begins.
 const BLOB: &str = "oci://";
+/// The URL of an imported file, before its digest.
+const IMPORT: &str = "import://cluster/";
 
 impl FileRef {
     pub fn new(url: String, version: FileVersion) -> Self {
@@ -292,6 +299,16 @@ impl FileRef {
         })
     }
 
+    /// A file that somebody has put into a peer, and that no origin has: `import://cluster/sha256:…`.
+    pub fn imported(digest: Sha256Digest) -> Self {
+        Self { digest: Some(digest), ..Self::new(format!("{IMPORT}{digest}"), FileVersion::default()) }
+    }
+
+    pub fn is_imported(&self) -> bool {
+        let named = self.url.strip_prefix(IMPORT).and_then(|digest| digest.parse().ok());
+        named.is_some() && named == self.digest
+    }
+
     pub fn task(&self) -> TaskId {
         Sha256Digest::of_fields(self.description())
     }
@@ -309,6 +326,10 @@ impl FileRef {
     fn description(&self) -> Vec<String> {
         let of = "d7y file 1".to_owned();
         if let Some(digest) = self.digest {
+            // Its digest alone opens it, and so must open nothing that an origin guards.
+            if self.is_imported() {
+                return vec!["d7y import 1".to_owned(), digest.to_string()];
+            }
             let tag = Some(self.tag.clone()).filter(|tag| !tag.is_empty());
             return [of, digest.to_string()].into_iter().chain(tag).collect();
         }

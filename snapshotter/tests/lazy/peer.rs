@@ -286,6 +286,8 @@ impl Handler for FakePeer {
             request::Kind::OfferStarts(_) => Answer::failure(Reason::Invalid, "this peer is too old"),
             request::Kind::GetFile(_)
             | request::Kind::ReadFile(_)
+            | request::Kind::ImportFile(_)
+            | request::Kind::LocateTask(_)
             | request::Kind::ListTasks(_)
             | request::Kind::ChangeTask(_) => Answer::failure(Reason::NotTaken, "nobody here gets files"),
             request::Kind::GetStatus(_) => Answer::of(response::Kind::Status(Status {

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::fs::File;
+use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_proto::local::{self, Request, request, response};
@@ -17,13 +18,13 @@ impl LocalClient {
         wait: Duration,
         deadline: Duration,
     ) -> Result<(local::FileProgress, Option<File>), ClientError> {
-        let is_ahead = file.ahead;
+        let (is_ahead, is_passed) = (file.ahead, file.send_from.is_none());
         let kind = request::Kind::GetFile(local::GetFile { deadline_ms: millis(wait), ..file });
         let (response, descriptor) =
             self.exchange(Request { kind: Some(kind) }, None, deadline.max(wait + ANSWER_GRACE)).await?;
         match response.kind {
             Some(response::Kind::FileProgress(progress))
-                if progress.done == descriptor.is_some() || (is_ahead && !progress.done) =>
+                if (progress.done && is_passed) == descriptor.is_some() || (is_ahead && !progress.done) =>
             {
                 Ok((*progress, descriptor.map(File::from)))
             }
@@ -57,6 +58,32 @@ impl LocalClient {
             if from == 0 {
                 return Ok(all);
             }
+        }
+    }
+
+    /// Makes a pinned task of an open file; returns the seeds that take a copy.
+    pub async fn import_file(
+        &self,
+        import: local::ImportFile,
+        file: File,
+        deadline: Duration,
+    ) -> Result<Vec<String>, ClientError> {
+        let request = Request { kind: Some(request::Kind::ImportFile(import)) };
+        match self.exchange(request, Some(Arc::new(file.into())), deadline).await?.0.kind {
+            Some(response::Kind::FileImported(imported)) => Ok(imported.seeds),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    /// The holders of a task, by the scheduler's word.
+    pub async fn locate_task(
+        &self,
+        name: local::locate_task::Name,
+        deadline: Duration,
+    ) -> Result<local::Whereabouts, ClientError> {
+        match self.kind(request::Kind::LocateTask(local::LocateTask { name: Some(name) }), deadline).await? {
+            response::Kind::Whereabouts(whereabouts) => Ok(whereabouts),
+            _ => Err(ClientError::Malformed),
         }
     }
 

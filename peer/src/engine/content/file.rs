@@ -1,5 +1,6 @@
 //! Files: pieces of one length, as they are.
 
+use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -46,6 +47,9 @@ impl OriginReads {
         reporter: &Reporter,
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
+        if file.is_imported() {
+            return Err(failure::not_held());
+        }
         let content = Content::File(file.clone());
         // It would push all else out first.
         if file.version.bytes > Some(self.store.usage().limit_bytes) {
@@ -86,8 +90,65 @@ impl OriginReads {
         unreachable!("the last reply ends it")
     }
 
+    /// Takes in a file of this machine that is said to be `file`. Blocks; ends early once it is given up, and leaves nothing behind then.
+    pub fn import(
+        &self,
+        file: &FileRef,
+        from: &File,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        if file.version.bytes > Some(self.store.usage().limit_bytes) {
+            return Err(kept_not(StoreError::Full(Shortage::Limit)));
+        }
+        let staging = self.store.stage(file.clone()).map_err(kept_not)?;
+        staging.truncate(0).map_err(kept_not)?;
+        let imported =
+            FileRead::resume(staging.clone()).and_then(|pieces| self.take_in(pieces, file, from, reporter));
+        imported.inspect_err(|_| drop(staging.truncate(0)))
+    }
+
+    fn take_in(
+        &self,
+        mut pieces: FileRead,
+        file: &FileRef,
+        from: &File,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let changed = || {
+            let problem = "the file has changed while it was read; import it when nobody writes to it";
+            OpenFailure::new(FailureCode::Misnamed, problem)
+        };
+        let bytes = file.version.bytes.unwrap_or_default();
+        let mut buffer = vec![0; piece_bytes(&file.version) as usize];
+        while pieces.bytes < bytes {
+            if reporter.given_up.is_cancelled() {
+                return Err(OpenFailure::new(FailureCode::Unavailable, "the import was broken off"));
+            }
+            let length = (bytes - pieces.bytes).min(buffer.len() as u64) as usize;
+            from.read_exact_at(&mut buffer[..length], pieces.bytes).map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => changed(),
+                _ => OpenFailure::internal(&error),
+            })?;
+            pieces.push(&self.store, &mut buffer, length).map_err(kept_not)?;
+            reporter.working();
+        }
+        if from.read_at(&mut [0], bytes).map_err(|error| OpenFailure::internal(&error))? > 0 {
+            return Err(changed());
+        }
+        let task = self.finish(pieces, file)?.ok_or_else(changed)?;
+        // Pieces give way to an index.
+        if !task.readable().is_full() {
+            self.store.drop_damaged(&task).map_err(kept_not)?;
+            return Err(kept_not(StoreError::Full(Shortage::Limit)));
+        }
+        Ok(task)
+    }
+
     /// From this byte on; a blob of a registry as layers are read.
     async fn open_file(&self, file: &FileRef, access: &FileAccess, from: u64) -> Result<Stream, OpenFailure> {
+        if file.is_imported() {
+            return Err(failure::not_held());
+        }
         let stream = match file.blob() {
             Some(blob) => self.origin.open_blob(&blob, from).await.map(Stream::from),
             None => self.origin.open_file(file, access, from).map(Stream::from),

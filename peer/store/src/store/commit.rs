@@ -20,7 +20,10 @@ impl Store {
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
         match content.into() {
-            small if small.is_verbatim() && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) => {
+            small
+                if Record::may_hold(&small)
+                    && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) =>
+            {
                 let (directory, total) = (self.staging_path("small"), self.staged_bytes.clone());
                 Staging::in_memory(directory, small, total).map(Arc::new)
             }
