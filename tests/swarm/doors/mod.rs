@@ -1,6 +1,7 @@
 //! The doors for other programs: with those programs as clients and nginx as the origin (`site`), or with both scripted (`scripted`).
 
 mod clients;
+mod dfget;
 mod endpoint;
 mod get;
 mod hostile;
@@ -17,3 +18,4 @@ mod s3;
 mod scripted;
 mod shares;
 pub mod site;
+mod tasks;

@@ -8,6 +8,7 @@ mod cluster;
 mod config_reference;
 mod containerd;
 mod dfdaemon;
+mod dfget;
 mod doctor;
 mod get;
 mod http;
@@ -84,7 +85,7 @@ enum Command {
     Image(image::Args),
     /// Show this node at a glance: images, downloads, cache, errors
     Status(status::NodeArgs),
-    /// List, pin and remove what this node holds; push and pull cache directories
+    /// List, pin, remove, import and export what this node holds; push and pull cache directories
     #[command(visible_alias = "cache")]
     Task(task::Args),
     /// Show why containers took as long to start as they did
@@ -95,7 +96,7 @@ pub fn main() -> ExitCode {
     let mut words: Vec<_> = std::env::args_os().collect();
     // A link of this name stands in for Dragonfly's command.
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
-        words.splice(..1, ["d7y".into(), "get".into()]);
+        words = dfget::words(words.into_iter().skip(1));
     }
     let done = match Cli::parse_from(words).command {
         Command::Cluster(args) => cluster::run(&args),

@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use d7y_chassis::config::{self, DaemonArgs};
-use d7y_peer_client::LocalClient;
+use d7y_peer_client::{ClientError, LocalClient};
+use d7y_proto::local::Reason;
 
 const USUAL: &str = "/etc/d7y/peer.yaml";
 /// A peer that is being restarted is back by then.
 const RESTARTED: Duration = Duration::from_secs(1);
+/// Beginnings and ends of connections during one call: a restart of the peer makes two.
+const MAX_LINK_CHANGES: usize = 20;
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct NodePeer {
@@ -49,6 +52,10 @@ fn load(file: Option<PathBuf>) -> anyhow::Result<d7y_peer::Config> {
 
 /// A client of the peer at this socket, or the sentence that there is none.
 pub async fn connect(socket: &Path) -> Result<LocalClient, String> {
+    answers(socket).await.map(|()| LocalClient::new(socket))
+}
+
+pub async fn answers(socket: &Path) -> Result<(), String> {
     let deadline = Instant::now() + RESTARTED;
     while let Err(error) = tokio::net::UnixStream::connect(socket).await {
         // Where there is no socket there was no peer a moment ago either.
@@ -58,5 +65,25 @@ pub async fn connect(socket: &Path) -> Result<LocalClient, String> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    Ok(LocalClient::new(socket))
+    Ok(())
+}
+
+/// A call that passes a descriptor. Whatever forwards a socket drops that, which ends the connection, and the call would be made anew for ever.
+pub async fn unless_forwarded<T>(
+    client: &LocalClient,
+    call: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let mut link = client.link();
+    let flapping = async {
+        for _ in 0..MAX_LINK_CHANGES {
+            link.changed().await.map_err(|_| ClientError::Stopped)?;
+        }
+        let message = "the connection to the peer ends again and again; through a forwarded socket only `d7y get --transfer-from-peer` and \
+                       `d7y task export` move files";
+        Err(ClientError::Refused { reason: Reason::Unavailable, message: message.into() })
+    };
+    tokio::select! {
+        answer = call => answer,
+        flapped = flapping => flapped,
+    }
 }

@@ -7,10 +7,13 @@ use anyhow::Result;
 use clap::{FromArgMatches, ValueEnum};
 use d7y_chassis::config::ByteSize;
 
+use super::checksum::Checksum;
+use super::dfget::DfgetFlags;
 use crate::node_peer::NodePeer;
 use crate::source::args::Choice;
 
 #[derive(clap::Args, Debug, Clone)]
+#[command(version, args_override_self = true)]
 pub struct Args {
     /// http(s)://HOST/PATH, hf:// or ms:// with ORG/NAME[@REVISION][/PATH], oci://REFERENCE, s3://, gs://, abs://, oss://, obs://, cos:// with
     /// BUCKET/KEY, hdfs:// or ftp:// with HOST/PATH, or file:///PATH. A user and a password in it are sent to that host only
@@ -23,14 +26,17 @@ pub struct Args {
     /// all has come
     #[arg(short, long, visible_short_alias = 'O', value_name = "FILE")]
     pub output: Option<PathBuf>,
-    /// Files that come side by side
-    #[arg(short, long, visible_alias = "max-concurrent-requests", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=32))]
-    pub jobs: u8,
+    /// Files that come side by side, 32 at most
+    #[arg(short, long, visible_alias = "max-concurrent-requests", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
+    pub jobs: u16,
+    /// Get nothing of a directory that has more files than this
+    #[arg(long, value_name = "COUNT")]
+    pub max_files: Option<usize>,
     /// Most bytes per second of each file that this node receives, such as 20MiB
     #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
     pub rate: ByteSize,
     /// Behind what of this node's work the file stands
-    #[arg(long, value_name = "PRIORITY", default_value = "normal")]
+    #[arg(short, long, value_name = "PRIORITY", default_value = "normal")]
     pub priority: Priority,
     /// Read the origin anew, whatever copies there are
     #[arg(long)]
@@ -41,9 +47,17 @@ pub struct Args {
     /// Give up after this long, with exit code 3; what has come stays with the peer
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
-    /// What dfget does when it is asked to, and this always.
-    #[arg(long = "overwrite", alias = "transfer-from-dfdaemon", hide = true, action = clap::ArgAction::Count)]
-    _always: u8,
+    /// Have the bytes sent over the peer's socket: for one that is forwarded from another machine or into a sandbox
+    #[arg(long, visible_alias = "transfer-from-dfdaemon")]
+    pub transfer_from_peer: bool,
+    /// The sum of one file, checked before it takes its place: sha512:<128 hex digits> or crc32:<decimal>
+    #[arg(long, value_name = "SUM")]
+    pub checksum: Option<Checksum>,
+    /// Show no bars
+    #[arg(long)]
+    pub no_progress: bool,
+    #[command(flatten)]
+    pub dfget: DfgetFlags,
     #[command(flatten)]
     pub choice: Choice,
 }

@@ -5,11 +5,15 @@
 
 mod ahead;
 mod args;
+mod checksum;
+mod dfget;
 mod direct;
 mod output;
+mod transfer;
 mod unpack;
 
 pub use args::Args;
+pub use transfer::export;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,14 +21,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Origin, OriginError, file_url};
-use d7y_peer_client::ClientError;
+use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
 use futures_util::{StreamExt, stream};
-use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
 
 use self::ahead::Ahead;
 use self::args::Priority;
+use self::checksum::hex;
 use self::output::{Draft, Target};
 use crate::source::found::{Checksums, Found, agreed, name_of};
 use crate::source::{self, Download, Source, listing};
@@ -36,17 +41,25 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
+/// Files side by side, whatever `--jobs` says.
+const MAX_JOBS: u16 = 32;
 const USAGE: u8 = 2;
 /// Exit code when all that was missing is time.
 const OVERDUE: u8 = 3;
 /// As a shell gives it of whoever a signal ends; the signal's number is added.
 const SIGNALLED: u8 = 128;
 
-/// A file that the peer has whole, and its copy where that has been begun.
+/// A file that the peer has whole.
 struct Brought {
     progress: FileProgress,
-    whole: std::fs::File,
-    begun: Option<(Draft, Ahead)>,
+    given: Given,
+}
+
+enum Given {
+    /// Its descriptor, and its copy where that has been begun.
+    Passed(std::fs::File, Option<(Draft, Ahead)>),
+    /// All its bytes, which came over the connection.
+    Sent(Draft),
 }
 
 /// Why the peer did not bring the file.
@@ -64,6 +77,8 @@ struct Getter<'a> {
     source: Source,
     checksums: Option<Checksums>,
     config: d7y_peer::Config,
+    /// One connection for all.
+    client: LocalClient,
     bars: MultiProgress,
     /// Made when a file is to come without the peer, which is said then.
     origin: OnceCell<Origin>,
@@ -77,6 +92,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             return Ok(ExitCode::from(USAGE));
         }
     };
+    args.dfget.say_what_is_ignored();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
         let config = args.choice.peer.config().inspect_err(|error| eprintln!("d7y: {error:#}; going by the defaults")).unwrap_or_default();
@@ -87,11 +103,11 @@ None => Source::new(args.url(), &args.choice, headers, &config)?,
 let checksums = args.choice.checksums()?;
 let one = source.file().filter(|_| !args.choice.recursive);
         let target = one.as_ref().map(|_| Target::new(args.output.as_deref(), args.url())).transpose()?;
-        let getter = Getter { args, source, checksums, config, bars: MultiProgress::new(), origin: OnceCell::new() };
+        let getter = Getter::new(args, source, checksums, config);
         let getting = async {
             match one.zip(target.as_ref()) {
                 None => getter.get_all().await,
-                Some((name, target)) => getter.get(&getter.source.find(name, args.url(), &args.choice).await?, target).await,
+                Some((name, target)) => getter.get_one(name, target).await,
             }
         };
         let limit = args.timeout.unwrap_or(Duration::MAX);
@@ -118,9 +134,7 @@ let one = source.file().filter(|_| !args.choice.recursive);
 pub async fn one(args: &Args, download: &Download) -> Result<()> {
     let (source, config) =
         (Source::Web(Download::new(download.url.clone(), Vec::new())), args.choice.peer.config()?);
-    let getter =
-        Getter { args, source, checksums: None, config, bars: MultiProgress::new(), origin: OnceCell::new() };
-    getter
+    Getter::new(args, source, None, config)
         .download(
             &Found::new(download.url.clone(), PathBuf::new()),
             download,
@@ -129,11 +143,41 @@ pub async fn one(args: &Args, download: &Download) -> Result<()> {
         .await
 }
 
-impl Getter<'_> {
+impl<'a> Getter<'a> {
+    fn new(
+        args: &'a Args,
+        source: Source,
+        checksums: Option<Checksums>,
+        mut config: d7y_peer::Config,
+    ) -> Self {
+        if let Some(socket) = args.dfget.socket() {
+            config.local.socket = socket.to_owned();
+        }
+        let shown =
+            if args.no_progress { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
+        let (client, bars) = (LocalClient::new(&config.local.socket), MultiProgress::with_draw_target(shown));
+        Self { args, source, checksums, config, client, bars, origin: OnceCell::new() }
+    }
+
+    async fn get_one(&self, name: String, target: &Target) -> Result<()> {
+        let file = self.source.find(name, self.args.url(), &self.args.choice).await?;
+        let Some(checksum) = &self.args.checksum else { return self.get(&file, target).await };
+        let (aside, path) = target.aside()?;
+        self.get(&file, &Target::new(Some(&path), "")?).await?;
+        let copy = std::fs::File::open(&path)?;
+        drop(aside);
+        let bytes = checksum.check(&copy).await?;
+        target.write(copy, bytes).await
+    }
+
     /// One that fails keeps no other.
     async fn get_all(&self) -> Result<()> {
         let directory = directory(self.args)?;
+        ensure!(self.args.checksum.is_none(), "--checksum is of one file; for many there is --checksums");
         let files = self.source.choose(&self.args.choice, &self.config).await?;
+        if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
+            bail!("there are {} files, and --max-files allows {most}", files.len());
+        }
         let getting = files.iter().map(async |file| {
             let path = directory.join(&file.path);
             let got = async {
@@ -154,7 +198,7 @@ impl Getter<'_> {
                 self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))
             })
         });
-        let getting = stream::iter(getting).buffer_unordered(self.args.jobs.into());
+        let getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
         match getting.filter(|got| std::future::ready(got.is_err())).count().await {
             0 => Ok(()),
             failed => bail!("{failed} of {} files are not here", files.len()),
@@ -180,21 +224,19 @@ impl Getter<'_> {
     }
 
     async fn download(&self, file: &Found, download: &Download, target: &Target) -> Result<()> {
-        let (bar, began) = (self.bars.add(bar(target)), Instant::now());
-        let ahead = matches!(target, Target::File { .. });
-        let wanted =
-            GetFile { ahead, ..wanted(self.args, self.source.wanted(file, download, &self.args.choice)) };
-        let failed = match from_peer(wanted, &self.config.local.socket, target, &bar).await {
-            Ok(Brought { progress, whole, begun }) => {
+        let (bar, began) = (self.bar(target), Instant::now());
+        let send_from = self.args.transfer_from_peer.then_some(0);
+        let ahead = send_from.is_none() && matches!(target, Target::File { .. });
+        let wanted = GetFile {
+            ahead,
+            send_from,
+            ..wanted(self.args, self.source.wanted(file, download, &self.args.choice))
+        };
+        let failed = match self.ask_peer(wanted, target, &bar).await {
+            Ok(brought) => {
                 bar.finish_and_clear();
                 self.bars.remove(&bar);
-                match begun {
-                    Some((draft, ahead)) => {
-                        ahead.finish(whole, &progress).await.context("cannot write the file")?;
-                        target.finish(draft).await?;
-                    }
-                    None => target.write(whole, progress.bytes_total).await?,
-                }
+                let progress = brought.put(target).await?;
                 self.bars.suspend(|| say(target, &progress, began.elapsed()));
                 return Ok(());
             }
@@ -217,6 +259,32 @@ impl Getter<'_> {
             },
         )
     }
+
+    async fn ask_peer(&self, wanted: GetFile, target: &Target, bar: &ProgressBar) -> Result<Brought, Failed> {
+        let link = *self.client.link().borrow();
+        if link == LinkState::Down {
+            node_peer::answers(&self.config.local.socket).await.map_err(Failed::Peer)?;
+        }
+        from_peer(wanted, &self.client, target, bar).await
+    }
+
+    fn bar(&self, target: &Target) -> ProgressBar {
+        if self.bars.is_hidden() { ProgressBar::hidden() } else { self.bars.add(bar(target)) }
+    }
+}
+
+impl Brought {
+    async fn put(self, target: &Target) -> Result<FileProgress> {
+        match self.given {
+            Given::Passed(whole, Some((draft, ahead))) => {
+                ahead.finish(whole, &self.progress).await.context("cannot write the file")?;
+                target.finish(draft).await?;
+            }
+            Given::Passed(whole, None) => target.write(whole, self.progress.bytes_total).await?,
+            Given::Sent(draft) => target.finish(draft).await?,
+        }
+        Ok(self.progress)
+    }
 }
 
 /// The place for many files: as the user names it, or under the name of what is asked for.
@@ -236,11 +304,10 @@ fn directory(args: &Args) -> Result<PathBuf> {
 
 async fn from_peer(
     first: GetFile,
-    socket: &Path,
+    client: &LocalClient,
     target: &Target,
     bar: &ProgressBar,
 ) -> Result<Brought, Failed> {
-    let client = node_peer::connect(socket).await.map_err(Failed::Peer)?;
     let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
     let (mut begun, mut so_far): (Option<(Draft, Ahead)>, _) = (None, None);
@@ -255,14 +322,15 @@ async fn from_peer(
             begun = Some((draft, step.await.ok()?));
             Some(())
         };
-        match tokio::join!(client.get_file(ask.clone(), LOOK_EVERY, ANSWER_WITHIN), copying).0 {
-            Ok((progress, Some(whole))) if progress.done => {
+        match tokio::join!(ask_once(client, ask.clone()), copying).0 {
+            Ok((mut progress, whole)) if progress.done => {
                 // Only the first answer tells: the others are of the version that it named.
-                return Ok(Brought {
-                    progress: FileProgress { stale: stale || progress.stale, ..progress },
-                    whole,
-                    begun,
-                });
+                progress.stale |= stale;
+                let given = match whole {
+                    Some(whole) => Given::Passed(whole, begun),
+                    None => Given::Sent(transfer::receive(client, ask, &mut progress, target, bar).await?),
+                };
+                return Ok(Brought { progress, given });
             }
             Ok((mut progress, from)) => {
                 stale |= progress.stale;
@@ -285,6 +353,13 @@ async fn from_peer(
             Err(error) => return Err(failed(error)),
         }
     }
+}
+
+async fn ask_once(
+    client: &LocalClient,
+    ask: GetFile,
+) -> Result<(FileProgress, Option<std::fs::File>), ClientError> {
+    node_peer::unless_forwarded(client, client.get_file(ask, LOOK_EVERY, ANSWER_WITHIN)).await
 }
 
 fn failed(error: ClientError) -> Failed {
@@ -318,11 +393,9 @@ fn say(target: &Target, progress: &FileProgress, took: Duration) {
     let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", HumanBytes(bytes))).collect();
     let given = if given.is_empty() { "all was here".to_owned() } else { given.join(", ") };
     let (bytes, digest) = (HumanBytes(progress.bytes_total), hex(&progress.digest));
-    eprintln!("{name}: {bytes} in {}, {given}, sha256:{digest}", HumanDuration(took));
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    // Standard error has no buffer: each part of a format would be a write.
+    let line = format!("{name}: {bytes} in {}, {given}, sha256:{digest}\n", HumanDuration(took));
+    eprint!("{line}");
 }
 
 /// A URL without what may be a secret in it.

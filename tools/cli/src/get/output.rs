@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use tempfile::TempPath;
+use tempfile::{TempDir, TempPath};
 
 use crate::source::found::name_of;
 
@@ -33,14 +33,23 @@ pub struct Draft {
 impl Target {
     /// As the user names it; else the URL's last part, in this directory.
     pub fn new(named: Option<&Path>, url: &str) -> Result<Self> {
+        Self::with_own_name(named, || name_of(url))
+    }
+
+    /// The same for a file that has a name and no URL.
+    pub fn named(path: &Path, own_name: &str) -> Result<Self> {
+        Self::with_own_name(Some(path), || Ok(own_name.to_owned()))
+    }
+
+    fn with_own_name(named: Option<&Path>, own_name: impl Fn() -> Result<String>) -> Result<Self> {
         let path = match named {
             Some(path) if path == Path::new("-") => return Ok(Self::Standard),
             // As with curl and wget: into a directory, under its own name.
             Some(path) if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
-                path.join(name_of(url)?)
+                path.join(own_name()?)
             }
             Some(path) => path.to_owned(),
-            None => PathBuf::from(name_of(url)?),
+            None => PathBuf::from(own_name()?),
         };
         // A link stays one, too: what it leads to is replaced.
         let path = fs::canonicalize(&path).unwrap_or(path);
@@ -90,6 +99,20 @@ impl Target {
         let (file, path) =
             made.with_context(|| format!("cannot write into {}", directory.display()))?.into_parts();
         Ok(Draft { file, path: Some(path) })
+    }
+
+    /// A directory that goes when it is dropped, and a path in it for the file while it is looked at.
+    pub fn aside(&self) -> Result<(TempDir, PathBuf)> {
+        let (directory, name) = match self {
+            Self::File { directory, name } => (directory.clone(), name.as_str()),
+            Self::Standard | Self::Stream(_) => (std::env::temp_dir(), "-"),
+        };
+        let mut builder = tempfile::Builder::new();
+        let made =
+            builder.prefix(".d7y-get-").permissions(Permissions::from_mode(0o700)).tempdir_in(&directory);
+        let aside = made.with_context(|| format!("cannot write into {}", directory.display()))?;
+        let path = aside.path().join(name);
+        Ok((aside, path))
     }
 
     /// Puts it in its place, in one step.

@@ -8,6 +8,7 @@ use d7y_types::Sha256Digest;
 use globset::Glob;
 
 use super::found::Checksums;
+use super::hub::HubFlags;
 use crate::node_peer::NodePeer;
 
 #[derive(clap::Args, Debug, Clone)]
@@ -36,13 +37,15 @@ pub struct Choice {
     #[arg(short, long, conflicts_with = "digest")]
     pub recursive: bool,
     /// Of many files only these, such as '*.safetensors' or a directory; * also stands for slashes
-    #[arg(long, visible_alias = "include-files", value_name = "GLOB", value_parser = glob)]
+    #[arg(short = 'I', long, visible_alias = "include-files", value_name = "GLOB", value_parser = glob)]
     pub include: Vec<Glob>,
     /// And none of these
     #[arg(long, value_name = "GLOB", value_parser = glob)]
     pub exclude: Vec<Glob>,
     #[command(flatten)]
     pub peer: NodePeer,
+    #[command(flatten)]
+    pub hubs: HubFlags,
     /// For hf://; without it the one that `hf auth login` has kept
     #[arg(long, env = "HF_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub hf_token: Option<String>,

@@ -21,6 +21,32 @@ use super::found::{Found, below};
 const MAX_INFO_BYTES: usize = 64 << 20;
 const INFO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
+// In place of what the peer's configuration and the environment say.
+#[derive(clap::Args, Debug, Clone)]
+pub struct HubFlags {
+    /// For hf://, in place of hub.endpoint
+    #[arg(long, value_name = "URL")]
+    pub hf_base_url: Option<String>,
+    /// For ms://, in place of hub.modelscopeEndpoint
+    #[arg(long, value_name = "URL")]
+    pub ms_base_url: Option<String>,
+    /// For ms://; without it MODELSCOPE_API_TOKEN
+    #[arg(long, value_name = "TOKEN")]
+    pub ms_token: Option<String>,
+    /// For ms:// without @REVISION
+    #[arg(long, default_value = "master", value_name = "REVISION")]
+    pub ms_revision: String,
+    /// For opencsg://: where that hub has the API of Hugging Face's
+    #[arg(long, default_value = "https://hub.opencsg.com/csg/", value_name = "URL")]
+    pub csg_base_url: String,
+    /// For opencsg://
+    #[arg(long, value_name = "TOKEN")]
+    pub csg_token: Option<String>,
+    /// For opencsg:// without @REVISION
+    #[arg(long, default_value = "main", value_name = "REVISION")]
+    pub csg_revision: String,
+}
+
 pub struct Repository {
     hub: Hub,
     authorization: Option<HeaderValue>,
@@ -72,9 +98,17 @@ impl Name {
 impl Repository {
     /// `name` is what follows `hf://`.
     pub fn new(hub: Hub, name: &str, args: &Choice) -> Result<Self> {
-        let name = Name::parse(name, &args.hf_revision)
-            .context("write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
-        let token = args.hf_token.clone().or_else(kept_token).filter(|token| !token.trim().is_empty());
+        Self::with_token(hub, Name::parse(name, &args.hf_revision), args.hf_token.clone().or_else(kept_token))
+    }
+
+    /// `name` is what follows `opencsg://`. No token of Hugging Face's goes there.
+    pub fn at_opencsg(hub: Hub, name: &str, flags: &HubFlags) -> Result<Self> {
+        Self::with_token(hub, Name::parse(name, &flags.csg_revision), flags.csg_token.clone())
+    }
+
+    fn with_token(hub: Hub, name: Option<Name>, token: Option<String>) -> Result<Self> {
+        let name = name.context("write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
+        let token = token.filter(|token| !token.trim().is_empty());
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         Ok(Self { hub, authorization: authorization.context("the hub's token is more than one line")?, name })
     }

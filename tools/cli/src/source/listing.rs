@@ -6,7 +6,9 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use d7y_origin::Origin;
+use d7y_origin::{FileAccess, Origin};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use html5gum::{Token, Tokenizer};
 use percent_encoding::percent_decode_str;
 use url::Url;
@@ -15,6 +17,8 @@ use super::download::Download;
 use super::found::{Found, MOST_ENTRIES};
 
 const MOST_PAGE_BYTES: usize = 32 << 20;
+/// Each costs two round trips.
+const PAGES_AT_ONCE: usize = 8;
 
 pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Found>> {
     let (url, access) = directory.request()?;
@@ -23,16 +27,15 @@ pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Fo
         top.set_path(&format!("{}/", top.path()));
     }
     let (mut files, mut directories, mut seen) = (Vec::new(), vec![top.clone()], BTreeSet::new());
-    while let Some(directory) = directories.pop() {
-        let version = origin.find_file(directory.as_str(), &access).await?;
-        let (mut stream, mut page) = (origin.open_version(directory.as_str(), version, &access)?, Vec::new());
-        while let Some(bytes) = stream.next().await {
-            page.extend_from_slice(&bytes?);
-            if page.len() > MOST_PAGE_BYTES {
-                bail!("{directory} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes");
-            }
+    let mut reading = FuturesOrdered::new();
+    loop {
+        while reading.len() < PAGES_AT_ONCE
+            && let Some(directory) = directories.pop()
+        {
+            reading.push_back(links_at(directory, origin, &access));
         }
-        for link in links(&page, &directory) {
+        let Some(links) = reading.next().await else { break };
+        for link in links? {
             if !seen.insert(link.to_string()) {
                 continue;
             }
@@ -46,6 +49,18 @@ pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Fo
         }
     }
     Ok(files)
+}
+
+async fn links_at(directory: Url, origin: &Origin, access: &FileAccess) -> Result<Vec<Url>> {
+    let version = origin.find_file(directory.as_str(), access).await?;
+    let (mut stream, mut page) = (origin.open_version(directory.as_str(), version, access)?, Vec::new());
+    while let Some(bytes) = stream.next().await {
+        page.extend_from_slice(&bytes?);
+        if page.len() > MOST_PAGE_BYTES {
+            bail!("{directory} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes");
+        }
+    }
+    Ok(links(&page, &directory))
 }
 
 /// What a page links to that lies below it.

@@ -57,13 +57,20 @@ impl Source {
                 Self::Web(Download::new(url, headers))
             }
             "hf" => Self::Hub(Box::new(Repository::new(
-                Hub::new(&config.hub.endpoint, forwarder()?)?,
+                Hub::new(args.hubs.hf_base_url.as_ref().unwrap_or(&config.hub.endpoint), forwarder()?)?,
                 name,
                 args,
             )?)),
-            "ms" | "modelscope" => {
-                Self::ModelScope(Box::new(Model::new(name, &config.hub.modelscope_endpoint, forwarder()?)?))
+            "opencsg" => {
+                let hub = Hub::new(&args.hubs.csg_base_url, forwarder()?)?;
+                Self::Hub(Box::new(Repository::at_opencsg(hub, name, &args.hubs)?))
             }
+            "ms" | "modelscope" => Self::ModelScope(Box::new(Model::new(
+                name,
+                &args.hubs,
+                &config.hub.modelscope_endpoint,
+                forwarder()?,
+            )?)),
             "oci" => Self::Artifact(name.parse()?),
             scheme if SCHEMES.contains(&scheme) => {
                 Self::Bucket(Bucket::new(scheme, name, &args.storage, forwarder()?)?)

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::download::Download;
 use super::found::{Found, below};
-use super::hub::{Name, document};
+use super::hub::{HubFlags, Name, document};
 
 /// The hub cuts a longer listing off, and does not say so.
 const MOST_LISTED: usize = 3000;
@@ -49,18 +49,20 @@ struct Entry {
 
 impl Model {
     /// `name` is what follows `ms://`. The token is where ModelScope's own client looks for it.
-    pub fn new(name: &str, endpoint: &str, forwarder: Arc<Forwarder>) -> Result<Self> {
+    pub fn new(name: &str, flags: &HubFlags, endpoint: &str, forwarder: Arc<Forwarder>) -> Result<Self> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         // Unless it names a peer, the token is for the hub that it names.
         let named = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
-        let name = Name::parse(name, "master")
+        let named = flags.ms_base_url.clone().or(named);
+        let token = flags.ms_token.clone().or_else(|| variable("MODELSCOPE_API_TOKEN"));
+        let name = Name::parse(name, &flags.ms_revision)
             .filter(|name| name.kind == "models")
             .context("write ms://ORG/NAME[@REVISION][/PATH], of a model")?;
         Ok(Self {
             hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?,
             forwarder,
             name,
-            cookie: variable("MODELSCOPE_API_TOKEN").map(|token| format!("m_session_id={}", token.trim())),
+            cookie: token.map(|token| format!("m_session_id={}", token.trim())),
         })
     }
 

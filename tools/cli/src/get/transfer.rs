@@ -1,0 +1,87 @@
+//! Files whose bytes come over the connection to the peer, for a caller that shares nothing else with it.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::{Result, anyhow};
+use d7y_peer_client::{ClientError, LocalClient};
+use d7y_proto::local::{FileProgress, GetFile};
+use indicatif::ProgressBar;
+use sha2::{Digest, Sha256};
+
+use super::checksum::hex;
+use super::output::{Draft, Target};
+use super::{Failed, SIGNALLED, ask_once, bar, failed, from_peer, say};
+use crate::signals;
+
+/// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
+pub async fn export(
+    client: &LocalClient,
+    wanted: Vec<GetFile>,
+    name: &str,
+    output: &Path,
+) -> Result<ExitCode> {
+    let target = Target::named(output, name)?;
+    let exporting = async {
+        let (bar, began, mut first_problem) = (bar(&target), Instant::now(), None);
+        for wanted in wanted {
+            let brought = from_peer(GetFile { send_from: Some(0), ..wanted }, client, &target, &bar).await;
+            bar.finish_and_clear();
+            match brought {
+                Ok(brought) => {
+                    say(&target, &brought.put(&target).await?, began.elapsed());
+                    return Ok(ExitCode::SUCCESS);
+                }
+                Err(Failed::Peer(problem) | Failed::File(problem) | Failed::Denied(problem)) => {
+                    first_problem.get_or_insert(problem);
+                }
+            }
+        }
+        Err(anyhow!(first_problem.unwrap_or_default()))
+    };
+    tokio::select! {
+        exported = exporting => exported,
+        number = signals::ended(), if matches!(target, Target::File { .. }) => Ok(ExitCode::from(SIGNALLED + number?)),
+    }
+}
+
+/// All of a file of which `whole` has the first bytes, checked against its digest.
+pub(super) async fn receive(
+    client: &LocalClient,
+    ask: GetFile,
+    whole: &mut FileProgress,
+    target: &Target,
+    bar: &ProgressBar,
+) -> Result<Draft, Failed> {
+    let mut draft = target.begin().map_err(|error| Failed::File(format!("{error:#}")))?;
+    let (mut part, mut hash, mut at) = (std::mem::take(&mut whole.sent), Sha256::new(), 0);
+    bar.set_length(whole.bytes_total);
+    loop {
+        hash.update(&part);
+        draft
+            .file
+            .write_all(&part)
+            .map_err(|error| Failed::File(format!("cannot write the file: {error}")))?;
+        at += part.len() as u64;
+        bar.set_position(at);
+        if at >= whole.bytes_total {
+            break;
+        }
+        let rest = GetFile { file: whole.file.clone(), send_from: Some(at), ..ask.clone() };
+        // Without bytes while the peer fetches again what it has evicted meanwhile.
+        let (next, _) = ask_once(client, rest).await.map_err(failed)?;
+        if next.done && next.sent.is_empty() {
+            return Err(failed(ClientError::Malformed));
+        }
+        part = next.sent;
+    }
+    if hash.finalize()[..] != whole.digest[..] {
+        let digest = hex(&whole.digest);
+        return Err(Failed::Peer(format!(
+            "the peer's copy is damaged: it does not hash to sha256:{digest}; remove it with `d7y task rm {digest}`"
+        )));
+    }
+    Ok(draft)
+}

@@ -1,0 +1,130 @@
+//! `d7y task import|export`.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use d7y_peer_client::{ClientError, LocalClient};
+use d7y_proto::file_to_wire;
+use d7y_proto::local::locate_task::Name;
+use d7y_proto::local::{GetFile, ImportFile, Task};
+use d7y_types::{FileRef, Sha256Digest};
+use sha2::{Digest, Sha256};
+
+use super::{ANSWER_WITHIN, lacks, means, whole_digest};
+use crate::source::args::digest;
+use crate::status::table::amount;
+use crate::{get, node_peer};
+
+const HASHED_BYTES: usize = 1 << 20;
+/// The peer's disk, and then the seeds, are given [`ANSWER_WITHIN`] and a second for so many bytes.
+const LEAST_BYTES_PER_SECOND: u64 = 4 << 20;
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(clap::Args, Debug)]
+pub struct ImportArgs {
+    /// It is copied into the peer's store, and pinned there
+    file: PathBuf,
+    /// The sha256 that it must have
+    #[arg(long, value_name = "DIGEST", value_parser = digest)]
+    digest: Option<Sha256Digest>,
+    /// Seeds that take a copy, so that it outlives this node; they are waited for
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    replicas: u32,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct ExportArgs {
+    /// The sha256 that `import` printed; of a file on this node also its name, or the first digits of its id or sha256
+    #[arg(value_name = "TASK")]
+    task: String,
+    /// Where to put it, `-` for standard output. Nothing is written before all of it has its sha256
+    #[arg(short, long, visible_short_alias = 'O', value_name = "FILE")]
+    output: PathBuf,
+}
+
+pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode> {
+    let (file, digest, bytes) =
+        hashed(&args.file).with_context(|| format!("cannot import {}", args.file.display()))?;
+    ensure!(
+        args.digest.is_none_or(|wanted| wanted == digest),
+        "the file has the digest {digest}, not the one that was given"
+    );
+    let title = args.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let import =
+        ImportFile { digest: digest.0.to_vec(), bytes, title: title.clone(), replicas: args.replicas };
+    let patience = ANSWER_WITHIN + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
+    let importing = node_peer::unless_forwarded(client, client.import_file(import, file, patience));
+    let asked = importing.await.map_err(|error| match error {
+        ClientError::Refused { message, .. } => anyhow!(message),
+        other => other.into(),
+    })?;
+    println!("{digest}");
+    match holding_seeds(client, digest, &asked, Instant::now() + patience).await {
+        Ok(seeds) if seeds.is_empty() => {
+            eprintln!("{title}: {}, pinned on this node; no seed has a copy", amount(bytes))
+        }
+        Ok(seeds) => {
+            eprintln!("{title}: {}, pinned on this node; copies at {}", amount(bytes), seeds.join(", "))
+        }
+        Err(problem) => eprintln!(
+            "{title}: {}, pinned on this node; others find it only through a scheduler, and {problem}",
+            amount(bytes)
+        ),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
+    // Before it is opened: that waits for the writer of a pipe.
+    ensure!(
+        path.metadata()?.is_file(),
+        "it is no plain file; pack a directory with tar, or use `d7y cache push`"
+    );
+    let (mut file, mut hash, mut buffer, mut bytes) =
+        (File::open(path)?, Sha256::new(), vec![0; HASHED_BYTES], 0);
+    while let read @ 1.. = file.read(&mut buffer)? {
+        hash.update(&buffer[..read]);
+        bytes += read as u64;
+    }
+    Ok((file, Sha256Digest(hash.finalize().into()), bytes))
+}
+
+/// Those of the seeds that were asked that have all of the file, once all do or the time is over.
+async fn holding_seeds(
+    client: &LocalClient,
+    digest: Sha256Digest,
+    asked: &[String],
+    deadline: Instant,
+) -> Result<Vec<String>, String> {
+    loop {
+        let found =
+            super::show::locate(client, Name::Id(FileRef::imported(digest).task().to_string())).await?;
+        let whole = found.holders.into_iter().filter(|holder| holder.is_whole).map(|holder| holder.peer_id);
+        let seeds: Vec<_> = whole.filter(|holder| asked.contains(holder)).collect();
+        if seeds.len() == asked.len() || Instant::now() >= deadline {
+            return Ok(seeds);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+pub async fn export(client: &LocalClient, args: &ExportArgs, all: &[Task]) -> Result<ExitCode> {
+    let mut here: Vec<_> = all.iter().filter(|task| means(&args.task, task)).collect();
+    ensure!(
+        here.iter().all(|task| task.digest == here[0].digest),
+        "this name means several files; give the id or the sha256 of one, as `d7y task stat` shows them"
+    );
+    let named = here.first().map_or(&args.task, |task| &task.digest);
+    let digest = whole_digest(named).with_context(|| lacks(&args.task))?;
+    // A digest alone opens no file of another node but an imported one.
+    let imported = FileRef::imported(digest);
+    let id = imported.task().to_string();
+    let from_swarm = GetFile { file: Some(file_to_wire(&imported)), ..GetFile::default() };
+    here.retain(|task| task.id != id);
+    let wanted = here.iter().map(|task| GetFile { task: task.id.clone(), ..GetFile::default() });
+    get::export(client, wanted.chain([from_swarm]).collect(), &digest.to_hex(), &args.output).await
+}

@@ -1,0 +1,146 @@
+//! `d7y task`: the files and layers that this node's peer holds.
+
+mod files;
+mod show;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use d7y_peer_client::LocalClient;
+use d7y_proto::local::{Change, Task};
+use d7y_types::Sha256Digest;
+
+use crate::cache;
+use crate::node_peer::{self, NodePeer};
+use crate::output::Output;
+use crate::status::table::short;
+
+/// Deleting a large file takes a disk some seconds.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// Fewer digits of an id are more likely a slip.
+const LEAST_DIGITS: usize = 6;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    peer: NodePeer,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// List them, the one that was used last first
+    Ls(Shown),
+    /// Show who has one, how much of it is here, until when, and where it came from
+    #[command(visible_alias = "why")]
+    Stat {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        shown: Shown,
+    },
+    /// Make a file of this machine one that all nodes can export, and print its sha256
+    Import(files::ImportArgs),
+    /// Write a file that this node holds, or one that was imported anywhere in the cluster
+    Export(files::ExportArgs),
+    /// Remove files from this node; other nodes keep theirs
+    Rm(Named),
+    /// Keep files on this node however full its store is
+    Pin(Named),
+    /// Let pinned files make room again
+    Unpin(Named),
+    /// Put a directory, such as one of compiled kernels, into a registry; only what has changed is sent
+    Push(cache::Args),
+    /// Add the files of such a directory to one here, through the swarm
+    Pull(cache::Args),
+}
+
+#[derive(clap::Args, Debug)]
+struct Shown {
+    #[arg(short, long, value_enum, default_value_t = Output::Text)]
+    output: Output,
+}
+
+#[derive(clap::Args, Debug)]
+struct Named {
+    /// The first six digits or more of an id or of the content's sha256, or a name as `ls` shows it; one that ends with / means all below
+    #[arg(required = true, value_name = "TASK")]
+    tasks: Vec<String>,
+}
+
+pub fn run(args: &Args) -> Result<ExitCode> {
+    match &args.command {
+        Command::Ls(shown) => with_tasks(args, async |_, all| show::list(all, shown.output)),
+        Command::Stat { named, shown } => {
+            with_tasks(args, async |client, all| show::stat(client, &named.tasks, all, shown.output).await)
+        }
+        Command::Import(import) => with_peer(args, async |client| files::import(client, import).await),
+        Command::Export(export) => {
+            with_tasks(args, async |client, all| files::export(client, export, all).await)
+        }
+        Command::Rm(named) => change(args, named, Change::Remove, "removed"),
+        Command::Pin(named) => change(args, named, Change::Pin, "pinned"),
+        Command::Unpin(named) => change(args, named, Change::Unpin, "unpinned"),
+        Command::Push(directory) => cache::push(directory, &args.peer),
+        Command::Pull(directory) => cache::pull(directory, &args.peer),
+    }
+}
+
+fn with_tasks(
+    args: &Args,
+    work: impl AsyncFnOnce(&LocalClient, &[Task]) -> Result<ExitCode>,
+) -> Result<ExitCode> {
+    with_peer(args, async |client| work(client, &client.tasks(ANSWER_WITHIN).await?).await)
+}
+
+fn with_peer(args: &Args, work: impl AsyncFnOnce(&LocalClient) -> Result<ExitCode>) -> Result<ExitCode> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let client =
+            node_peer::connect(&args.peer.config()?.local.socket).await.map_err(anyhow::Error::msg)?;
+        work(&client).await
+    })
+}
+
+fn change(args: &Args, named: &Named, change: Change, done: &str) -> Result<ExitCode> {
+    with_tasks(args, async |client, all| {
+        for task in named.among(all)? {
+            client.change_task(&task, change, ANSWER_WITHIN).await?;
+            eprintln!("{done} {} {}", short(&task.id), task.name);
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+impl Named {
+    fn among(&self, all: &[Task]) -> Result<Vec<Task>> {
+        if let Some(unknown) = self.tasks.iter().find(|name| !all.iter().any(|task| means(name, task))) {
+            bail!(lacks(unknown));
+        }
+        Ok(all.iter().filter(|task| self.tasks.iter().any(|name| means(name, task))).cloned().collect())
+    }
+}
+
+/// The sentence for a name that means nothing here.
+fn lacks(name: &str) -> String {
+    format!(
+        "this node has no task {}; `d7y task ls` lists them, and a name that ends with / means all below it",
+        name.split('?').next().unwrap_or_default()
+    )
+}
+
+/// A name that has all 64 digits.
+fn whole_digest(name: &str) -> Option<Sha256Digest> {
+    format!("sha256:{}", name.trim_start_matches("sha256:")).parse().ok()
+}
+
+fn means(name: &str, task: &Task) -> bool {
+    let name = name.split('?').next().unwrap_or_default().trim_start_matches("sha256:");
+    let begins =
+        |digest: &str| name.len() >= LEAST_DIGITS && digest.trim_start_matches("sha256:").starts_with(name);
+    begins(&task.id)
+        || begins(&task.digest)
+        || task.name == name
+        || (name.ends_with('/') && task.name.starts_with(name))
+}

@@ -1,0 +1,202 @@
+//! `d7y task ls|stat`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use d7y_peer_client::{ClientError, LocalClient};
+use d7y_proto::digest_from_wire;
+use d7y_proto::local::locate_task::Name;
+use d7y_proto::local::{Task, TaskHolder, Whereabouts};
+use d7y_types::FileRef;
+use serde_json::{Value, json};
+
+use super::{ANSWER_WITHIN, lacks, means, whole_digest};
+use crate::output::Output;
+use crate::status::table::{Table, amount, percent, short};
+
+/// All that is known of a task.
+enum Stat<'a> {
+    /// With its holders, or the reason why they are not known.
+    Here(&'a Task, Result<Whereabouts, String>),
+    Elsewhere(Whereabouts),
+}
+
+pub fn list(tasks: &[Task], output: Output) -> Result<ExitCode> {
+    match output {
+        Output::Text => print(&table(tasks)),
+        Output::Json => print_json(tasks.iter().map(task_json)),
+    }
+}
+
+pub async fn stat(client: &LocalClient, names: &[String], all: &[Task], output: Output) -> Result<ExitCode> {
+    let mut stats = Vec::new();
+    for task in all.iter().filter(|task| names.iter().any(|name| means(name, task))) {
+        let holders = match stats.last() {
+            // A scheduler that says nothing is waited for once.
+            Some(Stat::Here(_, Err(problem))) => Err(String::clone(problem)),
+            _ => locate(client, Name::Id(task.id.clone())).await,
+        };
+        stats.push(Stat::Here(task, holders));
+    }
+    for name in names.iter().filter(|name| !all.iter().any(|task| means(name, task))) {
+        stats.push(Stat::Elsewhere(elsewhere(client, name).await?));
+    }
+    match output {
+        Output::Text => print(&stats.iter().map(Stat::text).collect::<Vec<_>>().join("\n")),
+        Output::Json => print_json(stats.iter().map(Stat::json)),
+    }
+}
+
+pub async fn locate(client: &LocalClient, name: Name) -> Result<Whereabouts, String> {
+    client.locate_task(name, ANSWER_WITHIN).await.map_err(|error| match error {
+        ClientError::Refused { message, .. } => message,
+        other => other.to_string(),
+    })
+}
+
+/// The holders of a task that this node lacks: by its id, by the digest with which it was imported or fetched, or by its URL.
+async fn elsewhere(client: &LocalClient, name: &str) -> Result<Whereabouts> {
+    let meanings = match whole_digest(name) {
+        Some(digest) => {
+            let imported = FileRef::imported(digest);
+            let fetched = FileRef { url: String::new(), ..imported.clone() };
+            [imported.task(), fetched.task(), digest].map(|id| Name::Id(id.to_string())).to_vec()
+        }
+        None if name.starts_with("http") && !name.ends_with('/') => vec![Name::Url(name.to_owned())],
+        None => bail!(lacks(name)),
+    };
+    for meaning in meanings {
+        match locate(client, meaning).await {
+            Ok(found) if found.holders.is_empty() => {}
+            Ok(found) => return Ok(found),
+            Err(problem) => bail!("this node has no such task, and its holders are not known: {problem}"),
+        }
+    }
+    bail!("this node has no such task, and the scheduler knows of no peer that has")
+}
+
+impl Stat<'_> {
+    fn text(&self) -> String {
+        let lines = match self {
+            Self::Here(task, found) => {
+                let holders = found.as_ref().map_or_else(|problem| format!("not known: {problem}"), holders);
+                details(task).into_iter().chain([("holders", holders)]).collect()
+            }
+            Self::Elsewhere(found) => {
+                vec![("id", id(found)), ("here", "nothing".into()), ("holders", holders(found))]
+            }
+        };
+        lines
+            .iter()
+            .filter(|(_, text)| !text.is_empty())
+            .map(|(name, text)| format!("{name:8} {text}\n"))
+            .collect()
+    }
+
+    fn json(&self) -> Value {
+        let (mut json, found) = match self {
+            Self::Here(task, found) => (task_json(task), found.as_ref().ok()),
+            Self::Elsewhere(found) => (json!({"id": id(found), "piecesPresent": 0}), Some(found)),
+        };
+        let peer = |it: &TaskHolder| json!({"name": it.peer_id, "seed": it.is_seed, "whole": it.is_whole});
+        json["holders"] = found.map_or(Value::Null, |found| {
+            json!({"whole": found.whole, "partial": found.partial, "peers": Vec::from_iter(found.holders.iter().map(peer))})
+        });
+        json
+    }
+}
+
+fn id(found: &Whereabouts) -> String {
+    digest_from_wire(&found.task).map(|id| id.to_string()).unwrap_or_default()
+}
+
+fn holders(found: &Whereabouts) -> String {
+    let name = |holder: &TaskHolder| {
+        let more = match (holder.is_seed, holder.is_whole) {
+            (true, true) => " (seed)",
+            (true, false) => " (seed, part)",
+            (false, true) => "",
+            (false, false) => " (part)",
+        };
+        format!("{}{more}", holder.peer_id.escape_debug())
+    };
+    let mut names: Vec<_> = found.holders.iter().map(name).collect();
+    if names.is_empty() {
+        return "none that the scheduler knows of".into();
+    }
+    if (names.len() as u64) < u64::from(found.whole) + u64::from(found.partial) {
+        names.push("...".into());
+    }
+    format!("{} whole, {} in part: {}", found.whole, found.partial, names.join(", "))
+}
+
+fn details(task: &Task) -> [(&'static str, String); 7] {
+    let [size, kept, origin, seeds, nodes] =
+        [task.bytes, task.kept_bytes, task.origin_bytes, task.seed_bytes, task.node_bytes].map(amount);
+    let until = match (task.pinned, task.is_layer) {
+        (true, _) => "it is unpinned or removed",
+        (false, true) => "its images are removed, or room is needed while it is not mounted",
+        (false, false) => "room is needed",
+    };
+    let idle =
+        |seconds| format!("; not used for {}", humantime::format_duration(Duration::from_secs(seconds)));
+    [
+        (kind(task), task.name.clone()),
+        ("id", task.id.clone()),
+        ("version", task.version.clone()),
+        ("content", format!("{size}, {}", task.digest)),
+        ("here", format!("{}, {kept} on disk{}", here(task), if task.pinned { ", pinned" } else { "" })),
+        ("until", format!("{until}{}", task.idle_seconds.map(idle).unwrap_or_default())),
+        (
+            "came",
+            format!(
+                "{origin} from the origin, {seeds} from seeds, {nodes} from nodes, since the peer started"
+            ),
+        ),
+    ]
+}
+
+fn task_json(task: &Task) -> Value {
+    json!({
+        "id": task.id, "kind": kind(task), "name": task.name, "version": task.version, "digest": task.digest, "bytes": task.bytes,
+        "keptBytes": task.kept_bytes, "pieces": task.pieces, "piecesPresent": task.pieces_present, "pinned": task.pinned,
+        "idleSeconds": task.idle_seconds, "originBytes": task.origin_bytes, "seedBytes": task.seed_bytes, "nodeBytes": task.node_bytes,
+    })
+}
+
+fn print_json(all: impl Iterator<Item = Value>) -> Result<ExitCode> {
+    print(&(serde_json::to_string_pretty(&Vec::from_iter(all))? + "\n"))
+}
+
+fn print(text: &str) -> Result<ExitCode> {
+    match std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes()) {
+        // `| head` has seen enough.
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(ExitCode::SUCCESS),
+    }
+}
+
+fn table(tasks: &[Task]) -> String {
+    let mut table = Table::new(["NAME", "ID", "KIND", "SIZE", "HERE", "PINNED"]);
+    for task in tasks {
+        let pinned = if task.pinned { "yes" } else { "" };
+        table.row([
+            task.name.clone(),
+            short(&task.id),
+            kind(task).into(),
+            amount(task.bytes),
+            here(task),
+            pinned.into(),
+        ]);
+    }
+    table.text()
+}
+
+fn kind(task: &Task) -> &'static str {
+    if task.is_layer { "layer" } else { "file" }
+}
+
+fn here(task: &Task) -> String {
+    percent(if task.pieces == 0 { 1.0 } else { f64::from(task.pieces_present) / f64::from(task.pieces) })
+}
