@@ -300,6 +300,9 @@ impl Hub {
 
     /// Answers a member's question for them.
     pub fn tell_holders(&self, task: Sha256Digest, outbox: &Outbox) {
+        if outbox.is_behind() {
+            return;
+        }
         let holders = crate::holders::of(&self.state.lock().core, task);
         outbox
             .push(Outgoing::Holders(Arc::new(wire::TaskHolders { settling: self.is_settling(), ..holders })));

@@ -18,6 +18,8 @@ use crate::status::SessionEnd;
 
 /// Messages waiting for one peer: an assignment for all that it may have open, and some traces.
 const MAX_WAITING: usize = MAX_OPEN_PER_PEER + 64;
+/// A list of holders has up to 48 KiB.
+const BEHIND: usize = 32;
 
 /// Encoded only when it is sent: a trace waits as a shared body.
 #[derive(Debug, Clone)]
@@ -147,6 +149,11 @@ impl Outbox {
     pub async fn closed(&self) -> SessionEnd {
         self.closed.cancelled().await;
         self.queue.lock().end.clone().unwrap_or(SessionEnd::Closed)
+    }
+
+    /// True when so much waits that an answer which the peer can do without is not worth its memory.
+    pub fn is_behind(&self) -> bool {
+        self.queue.lock().waiting.len() >= BEHIND
     }
 
     /// For how long the peer has taken nothing although something waits.

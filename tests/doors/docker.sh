@@ -39,7 +39,9 @@ build() { echo "FROM $1:1" | DOCKER_BUILDKIT=1 docker build -q -o "built/$1" - &
 build library/base
 is "$(readers library/base)" = d7y
 build team/private
-docker builder prune -af >/dev/null
+# BuildKit lets go of its layers a moment later.
+pruned() { docker builder prune -af && ! compgen -G 'docker/vfs/dir/*/data'; }
+await pruned
 
 crash two
 pull library/late

@@ -135,7 +135,7 @@ impl Forwarder {
             request.headers_mut().insert(PROXY_AUTHORIZATION, login.clone());
         }
         let clients = self.with_own_ca.get(&host).unwrap_or(&self.default);
-        let is_repeatable = request.method().is_idempotent() && request.body().is_end_stream();
+        let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
         let sent = match std::mem::replace(request.version_mut(), Version::HTTP_11) {
             Version::HTTP_2 if is_repeatable => clients.insist(request.into_parts().0).await,
             Version::HTTP_2 if request.headers().contains_key(TE) => {

@@ -192,6 +192,9 @@ pub async fn read(
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
+    if file.is_imported() {
+        return Answer::failure(Reason::Invalid, "no part of an import is given before all has its digest");
+    }
     if length == 0 || offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size)
     {
         return Answer::failure(Reason::Invalid, "the range lies outside the file");

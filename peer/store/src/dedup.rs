@@ -197,10 +197,12 @@ impl Wanted {
     }
 }
 
-/// The digests of a seekable layer are what its author says: who knows that of another repository's file is not to have the file.
+/// The digests of a seekable layer, and of an import, are what its author says: who knows that of another repository's file is not to have the file.
 fn may_take(layer: &Layer, from: &Layer) -> bool {
     let [own, other] = [layer, from].map(|of| (of.reference().host(), of.reference().repository()));
-    layer.digest() != from.digest() && (!layer.reference().is_seekable() || own == other)
+    layer.digest() != from.digest()
+        && !layer.reference().is_imported()
+        && (!layer.reference().is_seekable() || own == other)
 }
 
 fn place(prefix: u32, words: usize) -> (usize, u64) {

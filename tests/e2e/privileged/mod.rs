@@ -18,6 +18,7 @@ mod full;
 mod gone;
 mod killed;
 mod kubelet;
+mod limits;
 mod mirror;
 mod models;
 mod preheat;

@@ -134,7 +134,7 @@ async fn no_tunnel_leads_to_a_peers_own_port_even_where_that_is_listed() {
     }
 }
 
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tunnel_lasts_while_bytes_pass_either_way_and_ends_when_none_do() {

@@ -68,6 +68,17 @@ async fn an_import_outlives_its_node_at_a_seed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_named_as_the_digest_of_another_is_not_exported_for_it() {
+    let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
+    site.serve("real", content(7));
+    let _node = join(&site, &scheduler, "one", |_| {}).await;
+    let script = "name=$(sum www/real | cut -c8-); echo other > $name; at one task import $name
+        refused 'no peer in reach' at one task export sha256:$name -o out
+        at one task import www/real; at one task export sha256:$name -o out; cmp out www/real";
+    sh(&site, script).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
     let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
     site.serve("a", content(3 << 20));

@@ -109,8 +109,10 @@ fn edit(client: Client, path: &Path, args: &ConfigArgs) -> Result<()> {
             lines.filter(|line| !line.is_empty()).for_each(|line| println!("  {sign} {line}"));
         }
     } else {
+        // What this very command writes into an empty file is nobody's to lose.
+        let owners = old.as_deref().filter(|old| client.with("", args).ok().as_deref() != Some(*old));
         // A link stays one: what it points to is replaced.
-        change(&std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()), old.as_deref(), &new)?;
+        change(&std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()), owners, &new)?;
         println!("{shown} has changed; {}", client.then(&args.edit));
         if client == Client::Containerd && args.edit.write {
             warn_of_containerd(&args.etc);
@@ -143,9 +145,9 @@ fn warn_of_containerd(etc: &Path) {
     }
 }
 
-/// An empty file goes.
+/// An empty file goes. `old` is kept beside it.
 fn change(path: &Path, old: Option<&str>, new: &str) -> Result<()> {
-    if let Some(old) = old.filter(|old| !old.contains(HEADING)) {
+    if let Some(old) = old {
         println!("the old file is {}", back_up(path, old)?.display());
     }
     match new.is_empty() {
@@ -272,7 +274,9 @@ fn ensure_unclaimed(ours: &Path, registries: &[String]) -> Result<()> {
         let shown = path.display();
         let text = read(&path).with_context(|| shown.to_string())?.unwrap_or_default();
         let file: DocumentMut = text.parse().with_context(|| format!("{shown} is no TOML"))?;
-        if let Some(registry) = claimed(&file).find(|name| registries.iter().any(|ours| ours == name)) {
+        let covers =
+            |name: &str, ours: &str| name.strip_prefix('*').map_or(name == ours, |end| ours.ends_with(end));
+        if let Some(registry) = registries.iter().find(|ours| claimed(&file).any(|name| covers(name, ours))) {
             bail!(
                 "{shown} has an entry for {registry}, and only one counts; add the peer there, as the first [[registry.mirror]] \
                  with location = \"PEER:PORT/{}\" and insecure = true",

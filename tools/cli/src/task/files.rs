@@ -22,6 +22,8 @@ use crate::{get, node_peer};
 const HASHED_BYTES: usize = 1 << 20;
 /// The peer's disk, and then the seeds, are given [`ANSWER_WITHIN`] and a second for so many bytes.
 const LEAST_BYTES_PER_SECOND: u64 = 4 << 20;
+/// A seed that has nothing of the file for so long has died, or has no room.
+const BEGUN_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
@@ -93,19 +95,23 @@ fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
     Ok((file, Sha256Digest(hash.finalize().into()), bytes))
 }
 
-/// Those of the seeds that were asked that have all of the file, once all do or the time is over.
+/// Those of the seeds that were asked that have all of the file, once all do, none of the others has been at it for a while, or the time is over.
 async fn holding_seeds(
     client: &LocalClient,
     digest: Sha256Digest,
     asked: &[String],
     deadline: Instant,
 ) -> Result<Vec<String>, String> {
+    let mut at_work = Instant::now();
     loop {
         let found =
             super::show::locate(client, Name::Id(FileRef::imported(digest).task().to_string())).await?;
+        if found.holders.iter().any(|holder| !holder.is_whole && asked.contains(&holder.peer_id)) {
+            at_work = Instant::now();
+        }
         let whole = found.holders.into_iter().filter(|holder| holder.is_whole).map(|holder| holder.peer_id);
         let seeds: Vec<_> = whole.filter(|holder| asked.contains(holder)).collect();
-        if seeds.len() == asked.len() || Instant::now() >= deadline {
+        if seeds.len() == asked.len() || Instant::now() >= deadline.min(at_work + BEGUN_WITHIN) {
             return Ok(seeds);
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -113,7 +119,12 @@ async fn holding_seeds(
 }
 
 pub async fn export(client: &LocalClient, args: &ExportArgs, all: &[Task]) -> Result<ExitCode> {
-    let mut here: Vec<_> = all.iter().filter(|task| means(&args.task, task)).collect();
+    // A name is anybody's word, and may be another file's digest.
+    let asked = whole_digest(&args.task);
+    let is_asked = |task: &Task| {
+        asked.is_none() || [&task.id, &task.digest].into_iter().any(|own| whole_digest(own) == asked)
+    };
+    let mut here: Vec<_> = all.iter().filter(|task| means(&args.task, task) && is_asked(task)).collect();
     ensure!(
         here.iter().all(|task| task.digest == here[0].digest),
         "this name means several files; give the id or the sha256 of one, as `d7y task stat` shows them"

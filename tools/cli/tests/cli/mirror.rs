@@ -113,6 +113,18 @@ fn each_client_has_its_command_with_a_dry_run_and_a_backup() {
 }
 
 #[test]
+fn what_the_owner_has_added_to_our_file_is_kept_when_it_goes() {
+    let etc = tempfile::tempdir().unwrap();
+    let path = etc.path().join("containers/registries.conf.d/50-d7y.conf");
+    fs::create_dir(etc.path().join("containers")).unwrap();
+    config(etc.path(), &["--write"]);
+    let text = fs::read_to_string(&path).unwrap() + "\n[[registry.mirror]]\nlocation = 'own.example'\n";
+    fs::write(&path, &text).unwrap();
+    config(etc.path(), &["--undo"]);
+    assert_eq!(fs::read_to_string(format!("{}.before-d7y", path.display())).unwrap(), text);
+}
+
+#[test]
 fn dockers_file_stays_a_link_and_is_not_rewritten_for_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (etc, text) = (directory.path(), r#"{"z": 1, "debug": true}"#);
@@ -131,6 +143,7 @@ fn the_owners_entry_for_a_registry_is_not_replaced() {
         ("registries.conf", "[[registry]]\nlocation = 'docker.io'\nblocked = true", 1),
         ("registries.conf", "[registries.block]\nregistries = ['docker.io']", 1),
         ("registries.conf.d/99.conf", "[[registry]]\nprefix = 'docker.io'\nlocation = 'own.example'", 1),
+        ("registries.conf", "[[registry]]\nprefix = '*.io'\nblocked = true", 1),
         ("registries.conf.d/99.conf.old", "[[registry]]\nlocation = 'docker.io'", 0),
         ("registries.conf", "[[registry]]\nprefix = 'own.example'\nlocation = 'docker.io'", 0),
     ] {

@@ -1,0 +1,56 @@
+//! Budgets, applications and shedding are set at the manager, and taken over by daemons that run.
+
+use std::fs;
+use std::io::Write;
+
+use anyhow::{Context, Result, ensure};
+use d7y_bench::rig::cluster::Cluster;
+use d7y_bench::rig::command::{command, run};
+use d7y_bench::rig::host::Link;
+use d7y_bench::rig::metrics::Samples;
+use d7y_bench::rig::service::Service;
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use crate::stage::{in_lab, wait_until};
+
+fn set_on_host(service: &Service, line: &str) -> Result<()> {
+    writeln!(fs::File::options().append(true).open(service.config_file())?, "{line}")?;
+    service.daemon.signal(Signal::SIGHUP)
+}
+
+#[test]
+fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
+    in_lab(|lab| {
+        let mut cluster = Cluster::managed(lab, Link(None))?;
+        let manager = cluster.manager.as_ref().context("no manager")?;
+        let patch = json!({
+            "peer_cluster_config": {"shedding.delay": "1ns", "applications": [{"name": "serving", "priority": "high"}]},
+            "scheduler_cluster_config": {"originBudgets": "[{host: Budget.example, connections: 2}]"},
+        });
+        let mut curl = command("curl", ["-fsS", "--noproxy", "*", "-XPATCH", "--json", &patch.to_string()]);
+        curl.arg(format!("-uroot:{}", manager.password()));
+        run(curl.arg(format!("http://{}/api/v1/clusters/1", manager.rest())))?;
+        let file = lab.dir().join("file");
+        fs::write(&file, "urgent")?;
+        let url = cluster.registry.put(&file, "files")?;
+        // They ask the manager as soon as they run, and then only after half a minute.
+        cluster.scheduler.restart(lab)?;
+        let (scheduler, node) = (&cluster.scheduler, cluster.peer(lab, "node", Link(None))?);
+
+        let metrics = || d7y_bench::rig::http::get(scheduler.address(), "/metrics");
+        let has_budget = || Ok(metrics()?.contains(r#"budget_connections{host="budget.example"}"#));
+        let shed = || anyhow::Ok(Samples::of(node.service.address())?.sum("d7y_peer_shed_priorities", &[]));
+        wait_until("the scheduler has the budget", has_budget)?;
+        wait_until("the node sheds", || Ok(shed()? == 2.0))?;
+        let mut get = node.host.command(lab.places.daemon("d7y")?);
+        get.args(["get", &url, "--application", "serving", "--timeout", "60s", "--disable-back-to-source"]);
+        run(get.arg("--peer").arg(node.service.config_file()).arg("-o").arg(lab.dir().join("got")))?;
+        ensure!(fs::read(lab.dir().join("got"))? == b"urgent");
+
+        set_on_host(scheduler, "originBudgets: [{host: other.example}]")?;
+        set_on_host(&node.service, "shedding: {delay: 0s}")?;
+        wait_until("the budget is gone", || Ok(!has_budget()?))?;
+        wait_until("nothing is shed", || Ok(shed()? == 0.0))
+    })
+}
