@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d7y_types::FileVersion;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, StatxTimestamp};
 use rustix::io::Errno;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -31,6 +31,9 @@ const THREADS_PER_ROOT: usize = 64;
 const READ_BYTES: u64 = 256 << 10;
 /// Names on the way to one file, those in links included; each may cost a descriptor.
 const MAX_STEPS: usize = 256;
+/// The `f_type` of squashfs, EROFS, ISO 9660, cramfs and romfs. Their inodes and times are what the maker of an image has written, and two
+/// images that are built reproducibly have the same. So is their `f_fsid`, which may be that of the loop device.
+const IMAGES: [u32; 5] = [0x7371_7368, 0xe0f5_e1e2, 0x9660, 0x28cd_3d45, 0x7275];
 
 /// `origin.fileRoots`.
 #[derive(Debug)]
@@ -170,12 +173,18 @@ impl DiskPath {
     }
 
     /// The hosts that mount one file system agree on all of this. A copy at the same path of another host has another time of change,
-    /// which no program can set.
+    /// which no program can set. NFS is made to ask its server: it would answer from its cache for up to a minute.
     fn version_of(&self, file: &File) -> Result<FileVersion, OriginError> {
-        let of = file.metadata().map_err(|error| self.failed(&error))?;
-        let entity_tag =
-            format!("{}-{}.{}-{}.{}", of.ino(), of.ctime(), of.ctime_nsec(), of.mtime(), of.mtime_nsec());
-        Ok(FileVersion { entity_tag, bytes: Some(of.len()), ..FileVersion::default() })
+        let of = rustix::fs::statx(
+            file,
+            "",
+            AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC,
+            StatxFlags::BASIC_STATS,
+        );
+        let of = of.map_err(|error| self.failed(&error.into()))?;
+        let time = |time: StatxTimestamp| format!("{}.{}", time.tv_sec, time.tv_nsec);
+        let entity_tag = format!("{}-{}-{}", of.stx_ino, time(of.stx_ctime), time(of.stx_mtime));
+        Ok(FileVersion { entity_tag, bytes: Some(of.stx_size), ..FileVersion::default() })
     }
 
     /// Opening a FIFO waits, and opening a device acts: only what is known to be a file is opened. NFS asks its server anew then.
@@ -184,11 +193,23 @@ impl DiskPath {
         if !found.metadata().map_err(|error| self.failed(&error))?.is_file() {
             return Err(TreeFault::Absent.at(&self.url, "it is no regular file; -r gets a directory"));
         }
+        let system = rustix::fs::fstatfs(&found).map_err(|error| self.failed(&error.into()))?;
+        if IMAGES.contains(&(system.f_type as u32)) {
+            let problem = "it lies in a mounted image, whose times tell no versions apart; get the image's own file, or copy this one out";
+            return Err(TreeFault::Denied.at(&self.url, problem));
+        }
         File::open(by_descriptor(&found)).map_err(|error| self.failed(&error))
     }
 
     fn walk(&self) -> Result<File, OriginError> {
-        let found = beneath(&self.root.path, &self.below).map_err(|error| self.failed(&error))?;
+        let root = without_links(&self.root.path).map_err(|error| match error {
+            Errno::NOTDIR => TreeFault::Denied.at(
+                &self.url,
+                "its root is no directory, or is reached by a link; write it in origin.fileRoots as `realpath` prints it",
+            ),
+            other => self.failed(&other.into()),
+        })?;
+        let found = beneath(root, &self.below).map_err(|error| self.failed(&error))?;
         found.ok_or_else(|| {
             TreeFault::Denied
                 .at(&self.url, "a link on its way is absolute, or leads out of its root or in a circle")
@@ -206,13 +227,22 @@ impl DiskPath {
     }
 }
 
+/// An `O_PATH` descriptor of a root. Whoever may write above it, as in an export or in another root, could put a link in its place.
+fn without_links(root: &Path) -> Result<File, Errno> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC | OFlags::DIRECTORY | OFlags::NOFOLLOW;
+    let top = rustix::fs::open("/", flags, Mode::empty())?;
+    root.iter()
+        .try_fold(top, |here, name| rustix::fs::openat(here, name, flags, Mode::empty()))
+        .map(File::from)
+}
+
 /// An `O_PATH` descriptor of what a path names, unless it leads out of the root.
 ///
 /// This is `openat2` with `RESOLVE_BENEATH`, which systemd's `RestrictSUIDSGID` takes from the peer. The kernel follows no link and sees no
 /// `..`, so that nothing that is renamed meanwhile leads elsewhere.
-fn beneath(root: &Path, below: &Path) -> io::Result<Option<File>> {
+fn beneath(root: File, below: &Path) -> io::Result<Option<File>> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let mut here = File::from(rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty())?);
+    let mut here = root;
     let (mut above, mut ahead) = (Vec::new(), below.iter().rev().map(OsStr::to_owned).collect::<Vec<_>>());
     for _ in 0..MAX_STEPS {
         let Some(name) = ahead.pop() else { return Ok(Some(here)) };

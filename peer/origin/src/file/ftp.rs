@@ -90,7 +90,7 @@ impl FtpPath {
     }
 
     fn path(&self) -> Vec<u8> {
-        self.url.names.join(&b'/')
+        if self.url.is_server_root() { b"/".to_vec() } else { self.url.names.join(&b'/') }
     }
 
     async fn version_at(&self, control: &mut FtpControl) -> Result<FileVersion, OriginError> {

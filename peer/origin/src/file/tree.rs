@@ -35,7 +35,8 @@ pub(super) trait TreePath: Send + Sync {
         self.version(patience).await
     }
 
-    /// Fails unless the file is of this version when it is opened.
+    /// Fails unless the file is of this version when it is opened. Only FTP may give bytes of a later one then, until the look before the
+    /// last ones: nothing may use a part of its files.
     async fn read(
         &self,
         version: &FileVersion,
@@ -102,7 +103,8 @@ impl TreeClient {
         if entries.len() > MAX_ENTRIES {
             return Err(TreeFault::Unusable.at(&self.url, format!("it has more than {MAX_ENTRIES} entries")));
         }
-        let astray = || TreeFault::Unusable.at(&self.url, "it lists a name that leads out of it");
+        let astray =
+            || TreeFault::Unusable.at(&self.url, "it lists a name that leads out of it, or is too long");
         let listed = entries.into_iter().map(|(name, kind)| {
             let url = self.url.child(&name).ok_or_else(astray)?.with_query();
             Ok(Listed { url, name: OsString::from_vec(name), kind })

@@ -9,6 +9,8 @@ use url::Url;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The longest path of Linux, with each byte escaped, fits.
 const MAX_URL_BYTES: usize = 16 << 10;
+/// As of Linux, and of HDFS by default.
+const MAX_NAME_BYTES: usize = 255;
 /// WebHDFS believes this parameter where it has no Kerberos: it is no secret.
 pub const HDFS_USER: &str = "user.name";
 
@@ -73,9 +75,9 @@ impl TreeUrl {
         let parts = url.path().split('/').filter(|part| !part.is_empty());
         let mut names: Vec<Vec<u8>> = parts.map(|part| percent_decode_str(part).collect()).collect();
         if !names.iter().all(|name| is_name(name)) {
-            return Err("a name in its path has an escaped slash or NUL");
+            return Err("a name in its path has an escaped slash, NUL, or more than 255 bytes");
         }
-        if protocol == TreeProtocol::Ftp && url.path().starts_with("//") && !names.is_empty() {
+        if protocol == TreeProtocol::Ftp && url.path().starts_with("//") {
             names.insert(0, Vec::new());
         }
         let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
@@ -87,16 +89,22 @@ impl TreeUrl {
         })
     }
 
-    /// Nothing for a name that would lead anywhere else than into this directory.
+    /// Nothing for a name that would lead anywhere else than into this directory, or makes too long a URL.
     pub fn child(&self, name: &[u8]) -> Option<Self> {
-        let names = self.names.iter().cloned().chain([name.to_vec()]).collect();
-        is_name(name).then(|| Self { names, ..self.clone() })
+        let mut child = is_name(name).then(|| self.clone())?;
+        child.names.push(name.to_vec());
+        (child.with_query().len() <= MAX_URL_BYTES).then_some(child)
+    }
+
+    /// True for `ftp://HOST//`.
+    pub fn is_server_root(&self) -> bool {
+        self.names.last().is_some_and(Vec::is_empty)
     }
 
     /// Escaped, with its leading slash.
     pub fn path(&self) -> String {
         let names: Vec<_> = self.names.iter().map(|name| percent_encode(name, ESCAPED).to_string()).collect();
-        format!("/{}", names.join("/"))
+        format!("/{}{}", names.join("/"), if self.is_server_root() { "/" } else { "" })
     }
 
     pub fn with_query(&self) -> String {
@@ -114,5 +122,7 @@ impl fmt::Display for TreeUrl {
 }
 
 fn is_name(name: &[u8]) -> bool {
-    !matches!(name, b"" | b"." | b"..") && !name.iter().any(|byte| matches!(byte, b'/' | 0))
+    name.len() <= MAX_NAME_BYTES
+        && !matches!(name, b"" | b"." | b"..")
+        && !name.iter().any(|byte| matches!(byte, b'/' | 0))
 }

@@ -132,7 +132,9 @@ impl TreePath for HdfsPath {
         let length = range.end - range.start;
         let [from, count] = [range.start, length].map(|number| number.to_string());
         let reply = self.ask(&[("op", "OPEN"), ("offset", &from), ("length", &count)], patience).await?;
-        // Nothing else in the answer says which bytes these are. The next attempt sees whether the file has changed.
+        // It may have been replaced since. What is open stays as it is: HDFS writes nothing in place.
+        expect_version(&self.url, &self.version(patience).await?, version)?;
+        // Nothing else in the answer says which bytes these are.
         if reply.version().bytes.is_some_and(|bytes| bytes != length) {
             return Err(TreeFault::Passing.at(&self.url, "another range comes than was asked for"));
         }
