@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use d7y_image::Chunk;
-use d7y_origin::{FileAccess, OriginError, origin_url};
+use d7y_origin::{FileAccess, OriginError, TreeProtocol, origin_url};
 use d7y_peer_client::Answer;
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_proto::{file_from_wire, file_to_wire};
@@ -277,7 +277,9 @@ pub(super) async fn resolve(
             // Somebody else may be answering for it.
             let is_away =
                 failure.code == FailureCode::Unavailable && !matches!(error, OriginError::Tls { .. });
-            if !is_away || access.has_headers() || fresh {
+            // The others have no status that tells a refusal from being away.
+            let is_http = TreeProtocol::of(&file.url).is_none();
+            if !is_away || !is_http || access.has_headers() || fresh {
                 return Err(failure);
             }
             let version = last_version(engine, &file).await.ok_or_else(|| failure.clone())?;

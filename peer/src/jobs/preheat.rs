@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::tasks::{OnEnd, Tasks};
-use d7y_origin::PullToken;
+use d7y_origin::{PullToken, TreeProtocol};
 use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_peer_core::{Attempts, Lack, Login, Standstill, TaskEvent, is_preheat_over};
 use d7y_proto::scheduler::{LayerProgress, Preheat, PreheatState, PullGrant};
@@ -41,6 +41,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const ENDED_EVERY: Duration = Duration::from_secs(10);
 const NO_ROOM: &str =
     "this peer's store has no room for all layers at once; raise store.limit, or preheat fewer images";
+const NOT_HTTP: &str = "file://, hdfs:// and ftp:// are not preheated; run `d7y get` on a node";
 
 /// The runner of this peer's preheat jobs.
 pub struct Preheater {
@@ -193,6 +194,11 @@ impl Preheater {
 
     /// Until the layer is here: how many bytes that are; nothing when it never will be.
     async fn fetch(&self, layer: &Content, teller: &Teller<'_>) -> Option<u64> {
+        // It would be read with this peer's own rights, for somebody who is not on its machine.
+        if layer.url().and_then(TreeProtocol::of).is_some() {
+            teller.tell(PreheatState::Failed, 0, 0, NOT_HTTP);
+            return None;
+        }
         let mut attempts = Attempts::new(teller.job.login);
         self.engine.fetcher.tell(layer.task(), TaskEvent::Renewed).await;
         loop {
