@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use d7y_origin::TreeProtocol;
 use d7y_peer::Config;
 use d7y_proto::local::Header;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,10 @@ pub struct Plan {
 
 impl Plan {
     pub async fn new(url: &str, choice: &Choice, config: &Config) -> Result<Self> {
+        ensure!(
+            TreeProtocol::of(url) != Some(TreeProtocol::Ftp),
+            "FTP shows only at the end of a file that it was written meanwhile, so two versions could mix; use `d7y get`"
+        );
         let (headers, text) = (headers(&choice.header)?, choice.peer.text()?);
         let source = Source::new(url, choice, headers.clone(), config)?;
         let files = pinned::files(&source, url, choice, config).await?;

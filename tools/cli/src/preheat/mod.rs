@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_origin::{TreeProtocol, origin_url};
 use serde_json::{Value, json};
 
 use crate::login::Login;
@@ -64,6 +65,9 @@ struct Job {
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
+    if let Some(name) = args.images.iter().find(|name| TreeProtocol::of(name).is_some()) {
+        bail!("{} cannot be preheated: run `d7y get` on a node for file://, hdfs:// and ftp://", shown(name));
+    }
     let api = api(args)?;
     let login = login(args)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -114,7 +118,17 @@ async fn requests(args: &Args, name: &str, password: Option<&str>) -> Result<Vec
 
 /// Without a login and a query, which may open the file.
 fn shown(name: &str) -> String {
-    let name = d7y_origin::file_url(name).map_or_else(|_| name.to_owned(), |(url, _)| url);
+    // Behind a slash `@` begins a revision or a digest, but for a password that has one.
+    let has_login = |rest: &str| {
+        TreeProtocol::of(name).is_some() || rest.split('/').next().is_some_and(|host| host.contains('@'))
+    };
+    let name = match (origin_url(name), name.split_once("://")) {
+        (Ok((url, _)), _) => url,
+        (_, Some((scheme, rest))) if has_login(rest) => {
+            format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
+        }
+        _ => name.to_owned(),
+    };
     name.split('?').next().unwrap_or_default().to_owned()
 }
 

@@ -70,13 +70,20 @@ impl Vendor {
     ) -> Result<AmazonS3Builder> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let given = [&flags.access_key_id, &flags.access_key_secret, &flags.session_token].map(Clone::clone);
-        // The three belong together: all are of the first place that has an id.
+        // The three belong together: all are of the first place that has any.
         let mut places = std::iter::once(given).chain(self.keys.map(|names| names.map(variable)));
-        let Some([Some(id), Some(secret), token]) = places.find(|[id, ..]| id.is_some()) else {
-            bail!("no key with its secret is given\n{}", self.advice);
+        let Some([Some(id), Some(secret), token]) = places.find(|place| place.iter().any(Option::is_some))
+        else {
+            bail!(
+                "a key's id and secret, and its token if it has one, are given all by flags or all by variables\n{}",
+                self.advice
+            );
         };
-        let endpoint = flags.endpoint.clone().or_else(|| variable(self.endpoint));
-        let region = flags.region.clone().or_else(|| variable(self.region));
+        // So do these two: an endpoint is of one region.
+        let (endpoint, region) = match (flags.endpoint.clone(), flags.region.clone()) {
+            (None, None) => (variable(self.endpoint), variable(self.region)),
+            given => given,
+        };
         let (endpoint, region) = self.place(bucket, endpoint, region)?;
         let builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
