@@ -11,7 +11,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use super::{LARGE, assert_fails, assert_shared, find, get, origin, read, read_by, refusal, site, tell};
+use super::{
+    LARGE, assert_fails, assert_shared, find, get, origin, read, read_by, refusal, site, tell, without_peer,
+};
 use crate::doors::site::{Server, Site, server};
 use crate::files::content;
 
@@ -132,6 +134,37 @@ async fn a_directory_that_is_swapped_for_a_link_leads_nowhere_else() {
         reader.join().unwrap()
     });
     assert!(given.iter().all(|bytes| bytes == b"open"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_in_the_place_of_a_root_or_above_it_is_not_followed() {
+    let site = site().await;
+    let origin =
+        origin(|config| config.file_roots = ["www", "www/a", "www/b/sub"].map(|root| site.path(root)).into());
+    site.sh(
+        None,
+        "mkdir -p outside/sub; echo hush > outside/sub/f; ln -s ../outside www/a; ln -s ../outside www/b",
+    )
+    .await;
+    for path in ["www/a/sub/f", "www/b/sub/f"] {
+        assert_fails(get(&origin, &url(&site, path)).await, "realpath");
+    }
+    assert_fails(origin.list_directory(&url(&site, "www/a"), &FileAccess::default()).await, "realpath");
+}
+
+/// Another image that is built so has the same inode and times for other bytes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_in_a_mounted_image_is_refused() {
+    let is_root = nix::unistd::geteuid().is_root() && std::env::var_os("D7Y_TEST_UNPRIVILEGED").is_none();
+    if !is_root {
+        return d7y_skip::test("root");
+    }
+    let site = site().await;
+    without_peer(&site, &json!({"fileRoots": [site.path("www")]}));
+    let script = "mkfs.erofs --quiet -T0 image www/m; get='d7y get --peer alone.yaml -o got'; $get file://$PWD/www/m/large
+        unshare --mount sh -c \"mount -o loop,ro image www/m && ! $get file://$PWD/www/m/large 2>&1\"";
+    let said = site.sh(None, script).await;
+    assert!(said.contains("lies in a mounted image"), "{said}");
 }
 
 /// `open` waits for the holder of a lease as it does for a server that is gone.

@@ -1,11 +1,14 @@
 use std::process::Stdio;
+use std::time::Duration;
 
 use d7y_origin::{FileAccess, RegistryConfig};
 use d7y_types::ByteRange;
+use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{
     LARGE, assert_fails, assert_shared, assert_silent, find, get, origin, read, read_by, refusal, site,
+    without_peer,
 };
 use crate::doors::site::{Server, Site, server};
 use crate::files::content;
@@ -103,4 +106,29 @@ async fn neither_a_server_nor_a_name_leads_astray() {
     site.sh(None, "ln -s . www/m/circle").await;
     let _node = site.peer("one", &[], |_| {}).await;
     assert!(refusal(&site, &format!("ftp://{host}/m/")).await.contains("circle"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_slashes_alone_are_the_root_of_the_server() {
+    let site = site().await;
+    let (_server, host) = pyftpdlib(&site, "new").await;
+    without_peer(&site, &json!({}));
+    site.sh(None, &format!("d7y get --peer alone.yaml ftp://{host}// -o all; diff -r all www")).await;
+    assert_eq!(commands(&site, "CWD")[0], "CWD /");
+    assert_eq!(commands(&site, "RETR /m/large").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_mounted_and_no_earlier_version_is_given() {
+    let site = site().await;
+    let (mut server, host) = pyftpdlib(&site, "new").await;
+    let _node =
+        site.peer("one", &[], |config| config.origin.retry.initial_delay = Duration::from_millis(1)).await;
+    let url = format!("--disable-back-to-source ftp://{host}/m/large");
+    site.sh(None, &format!("d7y get --peer one.yaml {url}; cmp large www/m/large")).await;
+    server.0.kill().await.unwrap();
+    let said = refusal(&site, &url).await;
+    assert!(said.contains("cannot be reached"), "{said}");
+    let said = site.sh(None, &format!("! d7y mount --peer one.yaml ftp://{host}/m/ mounted 2>&1")).await;
+    assert!(said.contains("two versions could mix"), "{said}");
 }

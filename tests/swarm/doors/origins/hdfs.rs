@@ -136,6 +136,21 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_replaced_as_it_is_opened_gives_no_byte() {
+    let site = site().await;
+    let (large, other) = (site.path("www/m/large"), site.path("www/other"));
+    let new = site.serve("other", vec![7; LARGE]);
+    let replace = move |_| {
+        std::fs::rename(&other, &large).unwrap();
+        Message::new("200", new.clone())
+    };
+    let ([name, _data], origin) = (hadoop(&site, replace).await, origin(|_| {}));
+    let file = find(&origin, &format!("hdfs://{}/m/large", name.address)).await.unwrap();
+    let mut stream = origin.open_file(&file, &FileAccess::default(), 0).unwrap();
+    assert_fails(stream.next().await.unwrap(), "another one by now");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_other_bytes_are_taken_for_the_file() {
     let site = site().await;
     let chunked = "200\nTransfer-Encoding: chunked";
@@ -156,11 +171,14 @@ async fn no_other_bytes_are_taken_for_the_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_node_that_cannot_be_used_is_told_from_a_missing_file() {
-    let listing = |name| json!({"FileStatuses": {"FileStatus": [status(Path::new("/"), name)]}}).to_string();
+    let long = "n".repeat(256);
+    let listing =
+        |name: &str| json!({"FileStatuses": {"FileStatus": [status(Path::new("/"), name)]}}).to_string();
     let standby = json!({"RemoteException": {"exception": "StandbyException"}}).to_string();
     for (code, body, words) in [
         ("200", listing(".."), "leads out"),
         ("200", listing("a/../../b"), "leads out"),
+        ("200", listing(&long), "too long"),
         ("200", listing(""), "no directory"),
         ("200", "<html>".into(), "not answered as by WebHDFS"),
         ("403", standby, "the active NameNode"),
@@ -173,6 +191,14 @@ async fn a_name_node_that_cannot_be_used_is_told_from_a_missing_file() {
         assert_fails(listed, words);
         assert_eq!(name.methods(), "GET", "it is not asked again");
     }
+    let one = listing(&long[1..]);
+    let name = Scripted::start(move |_| Message::new("200", one.clone())).await;
+    let list = async |depth| {
+        let url = format!("hdfs://{}{}", name.address, format!("/{}", &long[1..]).repeat(depth));
+        origin(|_| {}).list_directory(&url, &FileAccess::default()).await
+    };
+    assert_eq!(list(62).await.unwrap().len(), 1);
+    assert_fails(list(63).await, "lists a name");
     let endless = Scripted::start(|_| Message::new("200", vec![b' '; 1 << 20])).await;
     assert_fails(
         get(&origin(|_| {}), &format!("hdfs://{}/a", endless.address)).await,

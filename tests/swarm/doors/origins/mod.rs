@@ -3,6 +3,7 @@
 mod disk;
 mod ftp;
 mod hdfs;
+mod preheat;
 mod stores;
 
 use std::time::Duration;
@@ -64,6 +65,12 @@ fn tell(site: &Site, peer: &str, origin: &Value) {
     std::fs::write(path, config.to_string()).unwrap();
 }
 
+/// `alone.yaml`, with which `d7y` finds no peer and reads origins itself.
+fn without_peer(site: &Site, origin: &Value) {
+    let config = json!({"local": {"socket": site.path("none")}, "origin": origin});
+    std::fs::write(site.path("alone.yaml"), config.to_string()).unwrap();
+}
+
 /// Runs a script beside a daemon (`loud.yaml`) that logs all that it can. No secret is in its log, its store, or in what the script says.
 async fn assert_silent(site: &Site, script: &str, secrets: &str) {
     let config = json!({
@@ -119,6 +126,8 @@ fn a_url_is_written_in_one_way_and_without_its_secrets() {
         ("FILE://localhost/a//b/../c d+/", Ok("file:///a/c%20d%2B")),
         ("file:///a/%2e%2e/%2E%2E/b%ff", Ok("file:///b%FF")),
         ("ftp://me:s3cret@Files.Example:21//a", Ok("ftp://files.example//a")),
+        ("ftp://h//", Ok("ftp://h//")),
+        ("ftp://h", Ok("ftp://h/")),
         ("hdfs://NameNode:1/a?user.name=b+c", Ok("hdfs://namenode:1/a?user.name=b%20c")),
         ("file://a/b", Err("file:///PATH")),
         ("file:///a/..%2fb", Err("escaped slash")),

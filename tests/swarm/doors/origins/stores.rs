@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{assert_shared, refusal, site, tell};
+use super::{assert_shared, refusal, site, tell, without_peer};
 use crate::doors::scripted::{Message, Scripted};
 use crate::doors::site::{Server, server, tool};
 
@@ -30,12 +30,9 @@ async fn a_bucket_that_is_named_in_the_host_is_read_once() {
 async fn each_store_is_asked_at_its_own_host_with_its_own_keys() {
     let (site, proxy) = (site().await, Scripted::start(|_| Message::new("404", "")).await);
     let origin = json!({"proxy": format!("http://{}", proxy.address), "retry": {"attempts": 1}});
-    std::fs::write(
-        site.path("one.yaml"),
-        json!({"local": {"socket": site.path("none")}, "origin": origin}).to_string(),
-    )
-    .unwrap();
-    let others = "AWS_ACCESS_KEY_ID=aws AWS_SECRET_ACCESS_KEY=x AWS_SESSION_TOKEN=aws OSS_ACCESS_KEY_ID=ali OSS_ACCESS_KEY_SECRET=x OSS_SESSION_TOKEN=sts";
+    without_peer(&site, &origin);
+    let others = "AWS_ACCESS_KEY_ID=aws AWS_SECRET_ACCESS_KEY=x AWS_SESSION_TOKEN=aws OSS_ACCESS_KEY_ID=ali OSS_ACCESS_KEY_SECRET=x OSS_SESSION_TOKEN=sts \
+        COS_ENDPOINT=http://cos.ap-beijing.myqcloud.com OBS_REGION=af-south-1";
     let (at, key) = ("--storage-endpoint", "--storage-access-key-id flag --storage-access-key-secret x");
     for (args, expected) in [
         (
@@ -57,11 +54,18 @@ async fn each_store_is_asked_at_its_own_host_with_its_own_keys() {
             "CONNECT b.oss-eu-central-1.aliyuncs.com:443",
         ),
         (format!("obs://b/k {at} store.invalid"), "OBS_ACCESS_KEY_ID"),
+        (format!("cos://b/k {key}"), "//b.cos.ap-beijing.myqcloud.com/k?"),
+        (
+            format!("cos://b/k {key} --storage-region eu-frankfurt"),
+            "CONNECT b.cos.eu-frankfurt.myqcloud.com:443",
+        ),
+        (format!("oss://b/k {at} store.invalid --storage-access-key-secret x"), "all by flags"),
+        (format!("oss://b/k {at} store.invalid --storage-session-token t"), "all by flags"),
         ("oss://b/k".to_owned(), "OSS_ENDPOINT"),
         (format!("oss://b/k {at} http://10.0.0.1:9000"), "s3://"),
         (format!("oss://evil.invalid?/k {at} store.invalid"), "hyphens"),
     ] {
-        let said = site.sh(None, &format!("! {others} d7y get --peer one.yaml -o - {args} 2>&1")).await;
+        let said = site.sh(None, &format!("! {others} d7y get --peer alone.yaml -o - {args} 2>&1")).await;
         let first = proxy.asked().first().map_or(said, |request| request.head.clone());
         assert!(
             expected.split(' ').all(|words| first.contains(words)) && !first.contains("=aws"),
