@@ -1,4 +1,5 @@
 //! The budget at an origin, with peers that do as they are granted.
+#![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
 use std::num::NonZeroU64;
 use std::time::Duration;

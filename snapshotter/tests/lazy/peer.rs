@@ -284,17 +284,12 @@ impl Handler for FakePeer {
             request::Kind::PutLogin(_) => done(),
             request::Kind::CheckAccess(check) => self.check_access(&check),
             request::Kind::OfferStarts(_) => Answer::failure(Reason::Invalid, "this peer is too old"),
-            request::Kind::GetFile(_)
-            | request::Kind::ReadFile(_)
-            | request::Kind::ImportFile(_)
-            | request::Kind::LocateTask(_)
-            | request::Kind::ListTasks(_)
-            | request::Kind::ChangeTask(_) => Answer::failure(Reason::NotTaken, "nobody here gets files"),
             request::Kind::GetStatus(_) => Answer::of(response::Kind::Status(Status {
                 lacked_room: self.lacked_room.load(Ordering::Relaxed),
                 layers: self.layers.lock().keys().map(kept).collect(),
                 ..Status::default()
             })),
+            _ => Answer::failure(Reason::NotTaken, "nobody here gets files"),
         }
     }
 }
