@@ -11,7 +11,7 @@ use crate::engine::entry::Engine;
 
 #[derive(Debug, Clone)]
 pub struct Reloadable {
-    /// Whoever has started a peer does not keep it alive by that.
+    /// A handle to a started peer does not keep it alive.
     engine: Weak<Engine>,
     pub scrub: watch::Sender<ScrubConfig>,
     pub shedding: watch::Sender<Duration>,

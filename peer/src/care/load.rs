@@ -38,9 +38,7 @@ fn begin_from(engine: &Engine, least: Priority) {
     engine.metrics.shed_priorities.set(least as i64);
     match least {
         Priority::Low => tracing::info!("files of any priority are begun again"),
-        _ => tracing::warn!(
-            ?least,
-            "timers are later than shedding.delay: new files of lower priority are not begun"
-        ),
+        Priority::Normal => tracing::warn!("for shedding.delay, no new files of low priority are begun"),
+        Priority::High => tracing::warn!("for shedding.delay, only new files of high priority are begun"),
     }
 }

@@ -37,7 +37,7 @@ struct Rate {
 }
 
 impl Rate {
-    /// What has been received at the rate before is still to be paid for.
+    /// The debt of the rate before stays.
     fn after(before: Option<Self>, bytes_per_second: NonZeroU64) -> Self {
         let throttle = before.map(|before| before.throttle).unwrap_or_default();
         throttle.set(bytes_per_second.get());

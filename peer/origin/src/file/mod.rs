@@ -217,6 +217,8 @@ impl Origin {
                 if !may_get {
                     return Err(head.refusal());
                 }
+                // It holds one of the few slots that the next question needs.
+                drop(head);
                 let first = client.ask(Part::Range(0..1), patience).await?;
                 match first.status {
                     // Of no bytes there is no first one.

@@ -33,9 +33,9 @@ pub struct ImportArgs {
     /// The sha256 that it must have
     #[arg(long, value_name = "DIGEST", value_parser = digest)]
     digest: Option<Sha256Digest>,
-    /// Seeds that take a copy, so that it outlives this node; they are waited for
-    #[arg(long, value_name = "COUNT", default_value_t = 1)]
-    replicas: u32,
+    /// Seeds that take a copy, so that it outlives this node; they are waited for, and fewer are a failure. Without it one, if there is one
+    #[arg(long, value_name = "COUNT")]
+    replicas: Option<u32>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -56,8 +56,12 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode>
         "the file has the digest {digest}, not the one that was given"
     );
     let title = args.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let import =
-        ImportFile { digest: digest.0.to_vec(), bytes, title: title.clone(), replicas: args.replicas };
+    let import = ImportFile {
+        digest: digest.0.to_vec(),
+        bytes,
+        title: title.clone(),
+        replicas: args.replicas.unwrap_or(1),
+    };
     let patience = ANSWER_WITHIN + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
     let importing = node_peer::unless_forwarded(client, client.import_file(import, file, patience));
     let asked = importing.await.map_err(|error| match error {
@@ -65,7 +69,9 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode>
         other => other.into(),
     })?;
     println!("{digest}");
-    match holding_seeds(client, digest, &asked, Instant::now() + patience).await {
+    let seeds = holding_seeds(client, digest, &asked, Instant::now() + patience).await;
+    let copies = seeds.as_ref().map_or(0, Vec::len);
+    match seeds {
         Ok(seeds) if seeds.is_empty() => {
             eprintln!("{title}: {}, pinned on this node; no seed has a copy", amount(bytes))
         }
@@ -77,6 +83,11 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode>
             amount(bytes)
         ),
     }
+    let replicas = args.replicas.unwrap_or_default();
+    ensure!(
+        copies >= replicas as usize,
+        "{copies} of the {replicas} copies that --replicas asks for are at seeds"
+    );
     Ok(ExitCode::SUCCESS)
 }
 
