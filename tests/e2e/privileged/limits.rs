@@ -35,6 +35,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         fs::write(&file, "urgent")?;
         let url = cluster.registry.put(&file, "files")?;
         // They ask the manager as soon as they run, and then only after half a minute.
+        cluster.scheduler.daemon.kill()?;
         cluster.scheduler.restart(lab)?;
         let (scheduler, node) = (&cluster.scheduler, cluster.peer(lab, "node", Link(None))?);
 
