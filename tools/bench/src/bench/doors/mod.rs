@@ -132,6 +132,7 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
 
     let site = Site { cluster: &cluster, origin: format!("http://{}", web.address), files: &web.dir };
     site.publish("small.bin", 1024)?;
+    let results = Results::new("doors", &lab.places)?;
     let mut all = BTreeMap::<String, BTreeMap<&str, Vec<f64>>>::new();
     for (round, trial) in
         (0..options.rounds).flat_map(|round| options.only.iter().map(move |trial| (round, *trial)))
@@ -141,9 +142,8 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
                 .into_iter()
                 .for_each(|(name, value)| all.entry(name).or_default().entry(way).or_default().push(value));
         }
+        results.save(&[&all])?;
     }
-    let results = Results::new("doors", &lab.places)?;
-    results.save(&[&all])?;
     println!("\n{}\nKept in {}", table(&ways, &all), results.path().display());
     Ok(())
 }
