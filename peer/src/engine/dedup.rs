@@ -3,6 +3,9 @@
 //! Before the fetch loop hears of a layer, the store is asked which of its missing chunks lie in other layers; the loop
 //! then does not fetch them. A reader that wants one gets it at once (`Store::recover`). The others are left to `care/dedup`,
 //! where the rest of a layer is fetched without being asked for.
+//!
+//! A table that no trusted signer vouches for is given nothing: any member may sign one for a file, and name in it the hashes of pieces that
+//! he may not read.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -10,8 +13,11 @@ use std::time::Instant;
 use d7y_store::{Layer, Store};
 use tokio::sync::{Mutex, Notify};
 
+use crate::engine::trust::Trust;
+
 pub struct Dedup {
     store: Arc<Store>,
+    trust: Arc<Trust>,
     /// Chunks are taken before somebody asks for them.
     background: bool,
     /// One layer looks at the others at a time.
@@ -22,9 +28,9 @@ pub struct Dedup {
 }
 
 impl Dedup {
-    pub fn new(store: Arc<Store>, background: bool) -> Self {
+    pub fn new(store: Arc<Store>, trust: Arc<Trust>, background: bool) -> Self {
         let (looking, due, is_due) = Default::default();
-        Self { store, background, looking, due, is_due }
+        Self { store, trust, background, looking, due, is_due }
     }
 
     /// Finds out what other layers hold of this one: once per layer, before anything of it is fetched.
@@ -36,8 +42,15 @@ impl Dedup {
         if layer.has_looked_for_duplicates() {
             return;
         }
-        let (store, found, began) = (self.store.clone(), layer.clone(), Instant::now());
-        let found = tokio::task::spawn_blocking(move || store.find_duplicates(&found).unwrap_or(0));
+        let (store, trust, task, began) =
+            (self.store.clone(), self.trust.clone(), layer.clone(), Instant::now());
+        let found = tokio::task::spawn_blocking(move || {
+            if !trust.vouches_for(&task).unwrap_or(false) {
+                task.forgo_duplicates();
+                return 0;
+            }
+            store.find_duplicates(&task).unwrap_or(0)
+        });
         let found = found.await.unwrap_or(0);
         let us = began.elapsed().as_micros() as u64;
         tracing::debug!(layer = %layer.digest(), found, us, "looked for its chunks in other layers");

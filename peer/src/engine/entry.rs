@@ -143,7 +143,7 @@ impl Engine {
             background: config.background,
             turn: Arc::new(Semaphore::new(1)),
         };
-        let dedup = Dedup::new(store.clone(), config.background);
+        let dedup = Dedup::new(store.clone(), upstream.trust.clone(), config.background);
         let this = Arc::new(Self {
             config,
             store,

@@ -10,6 +10,7 @@ use d7y_identity::Identity;
 use d7y_image::{
     IndexError, IndexSigner, LayerIndex, Seal, TrustError, TrustedKeys, is_signed, open_unchanged, signer_of,
 };
+use d7y_store::{Layer, StoreError};
 use d7y_types::{Content, TaskId, registry_host};
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -152,6 +153,12 @@ impl Trust {
     /// True when a trusted signer has signed this index, which the store has found unchanged.
     pub fn is_vouched_for(&self, sealed: &[u8]) -> bool {
         self.believed().know_signer_of(sealed)
+    }
+
+    /// The same of a task that is here. Blocks.
+    pub fn vouches_for(&self, task: &Layer) -> Result<bool, StoreError> {
+        // The index of a layer is taken from nobody else.
+        Ok(!task.reference().is_verbatim() || self.is_vouched_for(&task.sealed_index()?))
     }
 
     /// An index as others are to have it. What this seed has signed with the key that it made for itself, before it was given the cluster's, is

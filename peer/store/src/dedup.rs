@@ -86,6 +86,11 @@ impl Layer {
         self.duplicates.0.read().looked
     }
 
+    /// In place of [`Store::find_duplicates`]: nothing is taken from other layers.
+    pub fn forgo_duplicates(&self) {
+        *self.duplicates.0.write() = Lookup { looked: true, ..Lookup::default() };
+    }
+
     /// Missing chunks that another layer of this store may hold.
     pub fn with_duplicates(&self) -> Vec<u32> {
         let found = self.duplicates.0.read();
@@ -99,7 +104,8 @@ impl Layer {
 }
 
 impl Store {
-    /// Notes which missing chunks of the layer lie in other layers here; returns how many.
+    /// Notes which missing chunks of the layer lie in other layers here; returns how many. Only for a table whose signer is trusted: to name a
+    /// chunk's hash is enough to be given its bytes.
     pub fn find_duplicates(&self, layer: &Layer) -> Result<usize, StoreError> {
         let wanted = Wanted::of(layer, self.keeps_devices())?;
         let mut found = Lookup { looked: true, ..Lookup::default() };
@@ -197,12 +203,10 @@ impl Wanted {
     }
 }
 
-/// The digests of a seekable layer, and of an import, are what its author says: who knows that of another repository's file is not to have the file.
+/// The digests of a seekable layer are what its author says: who knows that of another repository's file is not to have the file.
 fn may_take(layer: &Layer, from: &Layer) -> bool {
     let [own, other] = [layer, from].map(|of| (of.reference().host(), of.reference().repository()));
-    layer.digest() != from.digest()
-        && !layer.reference().is_imported()
-        && (!layer.reference().is_seekable() || own == other)
+    layer.digest() != from.digest() && (!layer.reference().is_seekable() || own == other)
 }
 
 fn place(prefix: u32, words: usize) -> (usize, u64) {

@@ -3,6 +3,7 @@
 mod clients;
 mod dfget;
 mod endpoint;
+mod forged;
 mod get;
 mod hostile;
 mod hub;

@@ -1,0 +1,62 @@
+//! A member that signs the index of a file itself, as the default of `indexTrust.files` lets it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use d7y_image::{Chunk, Codec, IndexSigner, LayerIndex};
+use d7y_origin::{FileAccess, Origin};
+use d7y_proto::file_to_wire;
+use d7y_proto::local::GetFile;
+use d7y_types::{ChunkHash, FileRef, Sha256Digest};
+
+use super::site::Site;
+use crate::files::content;
+use crate::rig::{SEED_KEY, loopback_origin};
+use crate::sick::{Lie, liar};
+
+const PIECE_BYTES: u32 = 64 << 10;
+
+/// The index of `file` with the hashes of another one's pieces.
+fn index(file: &FileRef, other: &[u8], key: &str) -> Vec<u8> {
+    let piece = |(number, data): (u32, &[u8])| Chunk {
+        device_block: number * 16,
+        blocks: 16,
+        pack_offset: (number * PIECE_BYTES).into(),
+        frame_bytes: PIECE_BYTES,
+        codec: Codec::Raw,
+        hash: ChunkHash(*blake3::hash(data).as_bytes()),
+    };
+    let pieces = (0..).zip(other.chunks(PIECE_BYTES as usize)).map(piece).collect();
+    let index = LayerIndex::new(file.task(), Sha256Digest([1; 32]), pieces, Vec::new());
+    IndexSigner::from_hex(key).unwrap().seal(&index).unwrap()
+}
+
+/// The forger has none of the pieces, and any member could fetch the bait from the node. With a seed's key the same index is believed.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hashes_of_a_private_files_pieces_do_not_get_a_member_its_bytes() {
+    let site = Site::start().await;
+    let secret = site.serve("login/secret", content(4 * PIECE_BYTES as usize));
+    site.serve("bait", vec![1; secret.len()]);
+    let url = format!("http://{}/bait", site.http);
+    let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &FileAccess::default()).await;
+    let bait = FileRef::new(url, version.unwrap());
+    for (name, key, is_taken) in [("forged", "22".repeat(32), false), ("vouched", SEED_KEY.into(), true)] {
+        let (address, forger) = liar(Lie::Denied(index(&bait, &secret, &key))).await;
+        let node = site.peer(name, &[], |_| {}).await;
+        site.sh(None, &format!("d7y get --peer {name}.yaml $HTTP/login/secret -H 'Authorization: x'")).await;
+        node.stop().await;
+        let node = site.peer(name, &[], |config| config.seeds = vec![address.to_string()]).await;
+        let wanted = GetFile { file: Some(file_to_wire(&bait)), ..GetFile::default() };
+        // For the index, and then for a piece.
+        let asked = async {
+            while forger.asked.load(Ordering::Relaxed) < 2 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let has_secret = tokio::select! {
+            got = node.file(&wanted) => got.unwrap() == secret,
+            () = asked => false,
+        };
+        assert_eq!(has_secret, is_taken, "{name}");
+    }
+}
