@@ -60,8 +60,8 @@ pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
 pub use fetch::PassthroughRequest;
 pub use file::{
-    FileAccess, FileStream, HDFS_TOKEN, HDFS_USER, HeaderError, Listed, ListedKind, TreeProtocol, file_url,
-    origin_url, version_of,
+    FileAccess, FileStream, FtpTls, HDFS_TOKEN, HDFS_USER, HeaderError, Listed, ListedKind, SshSocket,
+    TreeProtocol, file_url, origin_url, version_of,
 };
 pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};

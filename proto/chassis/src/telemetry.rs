@@ -102,6 +102,8 @@ fn parse(level: &str) -> Result<EnvFilter, TelemetryError> {
         Ok(plain) if plain > LevelFilter::INFO => EnvFilter::builder().parse(format!("info,d7y={plain}")),
         _ => EnvFilter::builder().parse(level),
     };
+    // It logs each command that it sends, `PASS` among them.
+    let parsed = parsed.and_then(|filter| Ok(filter.add_directive("suppaftp=off".parse()?)));
     parsed.map_err(|source| TelemetryError::Filter { level: level.to_owned(), source })
 }
 

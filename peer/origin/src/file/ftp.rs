@@ -1,9 +1,11 @@
-//! `ftp://`: RFC 959 in passive mode, with EPSV (RFC 2428) and SIZE, MDTM, REST and MLSD (RFC 3659).
+//! `ftp://`: RFC 959 in passive mode, with EPSV (RFC 2428) and SIZE, MDTM, REST and MLSD (RFC 3659). `ftpes://` and `ftps://` are the same over TLS.
 //!
 //! Of the server's replies only the numbers are shown: their text may quote the password.
 
 use std::io;
 use std::ops::Range;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,19 +14,24 @@ use bytes::{Buf, Bytes};
 use d7y_types::{FileVersion, Sha256Digest, chain};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use suppaftp::tokio::{AsyncRustlsConnector, AsyncRustlsFtpStream, AsyncRustlsStream, TransferStream};
+use suppaftp::tokio_rustls::TlsConnector;
+use suppaftp::types::Response;
+use suppaftp::{Encoding, FtpError, FtpResult, Mode, Status};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tower::Service;
 
 use crate::addresses::{self, Connector};
-use crate::config::Timeouts;
+use crate::config::{OriginConfig, Timeouts};
 use crate::error::{OriginError, TreeFault, Wait};
-use crate::file::tree::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
-use crate::file::tree_url::TreeUrl;
+use crate::file::tree::{
+    ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version, in_time,
+};
+use crate::file::tree_url::{FtpTls, TreeUrl};
 use crate::patience::Patience;
+use crate::tls::Trust;
 
-/// Greetings have some dozen lines.
-const MAX_REPLY_BYTES: u64 = 64 << 10;
 /// `YYYYMMDDHHMMSS`, and a fraction.
 const MAX_TIME_CHARS: usize = 32;
 const READ_BYTES: usize = 64 << 10;
@@ -32,37 +39,54 @@ const READ_BYTES: usize = 64 << 10;
 const LEAST_DATA_PORT: u16 = 1024;
 const ANONYMOUS: &str = "anonymous:d7y@";
 
+type Transfer = TransferStream<AsyncRustlsStream>;
+
 pub(super) struct FtpPath {
     url: TreeUrl,
+    tls: Option<FtpTls>,
     /// `USER:PASSWORD`.
     login: String,
     connector: Connector,
+    ca_file: Option<Box<Path>>,
     timeouts: Timeouts,
 }
 
 impl FtpPath {
     /// The login is that of a header `Authorization: Basic`.
-    pub fn new(url: TreeUrl, headers: &HeaderMap, connector: Connector, timeouts: Timeouts) -> Self {
+    pub fn new(
+        url: TreeUrl,
+        tls: Option<FtpTls>,
+        headers: &HeaderMap,
+        connector: Connector,
+        config: &OriginConfig,
+    ) -> Self {
         let basic = || {
             let encoded = headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Basic ")?;
             String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded).ok()?).ok()
         };
-        Self { url, login: basic().unwrap_or_else(|| ANONYMOUS.to_owned()), connector, timeouts }
+        let own = config.registries.iter().find(|entry| entry.host.eq_ignore_ascii_case(url.authority()));
+        let ca_file = own.and_then(|entry| entry.ca_file.as_deref()).map(Box::from);
+        let login = basic().unwrap_or_else(|| ANONYMOUS.to_owned());
+        Self { url, tls, login, connector, ca_file, timeouts: config.timeouts.clone() }
     }
 
     fn user_and_password(&self) -> (&str, &str) {
         self.login.split_once(':').unwrap_or((&self.login, ""))
     }
 
-    async fn in_time<T>(
-        &self,
-        patience: &mut Patience,
-        dialogue: impl Future<Output = Result<T, OriginError>>,
-    ) -> Result<T, OriginError> {
-        patience.run(&self.url.server, Wait::Response, self.timeouts.response, dialogue).await?
+    /// A new one for each login: servers want a connection for data to resume the session of its own control connection.
+    fn tls_connector(&self) -> Result<AsyncRustlsConnector, OriginError> {
+        static SYSTEM: LazyLock<Trust> = LazyLock::new(Trust::system);
+        let unusable = |error: &dyn std::error::Error| TreeFault::Unusable.at(&self.url, error.to_string());
+        let trust = match &self.ca_file {
+            Some(file) => SYSTEM.with_ca_file(file).map_err(|error| unusable(&error))?,
+            None => SYSTEM.clone(),
+        };
+        let config = trust.client_config().map_err(|error| unusable(&error))?;
+        Ok(TlsConnector::from(Arc::new(config)).into())
     }
 
-    async fn log_in(&self) -> Result<FtpControl, OriginError> {
+    async fn connect(&self) -> Result<FtpControl, OriginError> {
         let server = format!("ftp://{}", self.url.server).parse();
         let server = server.map_err(|_| TreeFault::Absent.at(&self.url, "it names no host"))?;
         let connecting = self.connector.clone().call(server);
@@ -72,18 +96,49 @@ impl FtpPath {
                 TreeFault::Passing.at(&self.url, format!("its server cannot be reached: {}", chain(&*error)))
             }
         })?;
-        let mut control = FtpControl { stream: BufReader::new(stream.into_inner()), url: self.url.clone() };
-        let (greeting, _) = control.reply().await?;
-        if greeting != 220 {
-            return Err(control.refusal("the connection", greeting));
+        let stream = stream.into_inner();
+        let server = stream.peer_addr().map_err(|error| broken(&self.url, &error))?;
+        let host = self.url.server.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
+        let greeted = match self.tls {
+            Some(FtpTls::Implicit) => {
+                AsyncRustlsFtpStream::connect_secure_implicit_with_stream(stream, self.tls_connector()?, host)
+                    .await
+            }
+            Some(FtpTls::Explicit) | None => AsyncRustlsFtpStream::connect_with_stream(stream).await,
+        };
+        let mut stream = greeted.map_err(|error| failure(&self.url, "the connection", error))?;
+        if self.tls == Some(FtpTls::Explicit) {
+            let secured = stream.into_secure(self.tls_connector()?, host).await;
+            stream = secured.map_err(|error| failure(&self.url, "AUTH TLS", error))?;
         }
+        stream.set_encoding(Octets).await;
+        // Always to the address that was admitted: the server chooses no more than the port.
+        let stream = stream.passive_stream_builder(move |named| {
+            let mut address = server;
+            address.set_port(named.port());
+            Box::pin(async move {
+                if address.port() < LEAST_DATA_PORT {
+                    return Err(FtpError::ConnectionError(io::ErrorKind::PermissionDenied.into()));
+                }
+                TcpStream::connect(address).await.map_err(FtpError::ConnectionError)
+            })
+        });
+        Ok(FtpControl { stream, url: self.url.clone() })
+    }
+
+    async fn log_in(&self) -> Result<FtpControl, OriginError> {
+        let mut control = self.connect().await?;
         let (user, password) = self.user_and_password();
         let code = match control.ask("USER", user.as_bytes()).await?.0 {
             331 => control.ask("PASS", password.as_bytes()).await?.0,
             code => code,
         };
         if !matches!(code, 202 | 230) {
-            return Err(control.refusal("the login", code));
+            return Err(refusal(&self.url, "the login", code));
+        }
+        if self.tls == Some(FtpTls::Implicit) {
+            control.demand("PBSZ", b"0").await?;
+            control.demand("PROT", b"P").await?;
         }
         control.demand("TYPE", b"I").await?;
         Ok(control)
@@ -113,12 +168,17 @@ impl FtpPath {
     async fn retrieve(&self, version: &FileVersion, range: Range<u64>) -> Result<FtpRead, OriginError> {
         let mut control = self.log_in().await?;
         expect_version(&self.url, &self.version_at(&mut control).await?, version)?;
-        let data = control.passive().await?;
-        let goes_on =
-            range.start > 0 && control.ask("REST", range.start.to_string().as_bytes()).await?.0 == 350;
-        control.demand("RETR", &self.path()).await?;
-        let (skip, left) = (if goes_on { 0 } else { range.start }, range.end - range.start);
-        Ok(FtpRead { data, control, skip, left, idle: self.timeouts.idle })
+        control.choose_mode().await?;
+        let (path, failed) = (text(&self.url, &self.path())?, |error| failure(&self.url, "RETR", error));
+        control.stream.resume_transfer(range.start as usize).await.map_err(failed)?;
+        let (data, skip) = match control.stream.retr_as_stream(&path).await {
+            Err(error) if range.start > 0 && is_unknown(&error) => {
+                (control.stream.retr_as_stream(&path).await, range.start)
+            }
+            data => (data, 0),
+        };
+        let (url, left) = (self.url.clone(), range.end - range.start);
+        Ok(FtpRead { data: data.map_err(failed)?, url, skip, left, idle: self.timeouts.idle })
     }
 
     async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
@@ -126,36 +186,33 @@ impl FtpPath {
         if !self.url.names.is_empty() {
             control.demand("CWD", &self.path()).await?;
         }
-        let mut data = control.passive().await?;
-        let entry: LineParser = match control.ask("MLSD", b"").await?.0 {
-            125 | 150 => machine_entry,
+        control.choose_mode().await?;
+        let (data, entry): (_, LineParser) = match control.listing("MLSD").await {
             // vsftpd has none.
-            500..=504 => {
-                data = control.passive().await?;
-                control.demand("LIST", b"-a").await?;
-                unix_entry
-            }
-            code => return Err(control.refusal("MLSD", code)),
+            Err(error) if is_unknown(&error) => (control.listing("LIST -a").await, unix_entry),
+            data => (data, machine_entry),
         };
-        let mut text = Vec::new();
-        let read = data.take(MAX_LISTING_BYTES as u64).read_to_end(&mut text).await;
-        if read.map_err(|error| control.broken(&error))? == MAX_LISTING_BYTES {
+        let failed = |error| failure(&self.url, "the listing", error);
+        let (mut data, mut text) = (data.map_err(failed)?.take(MAX_LISTING_BYTES as u64), Vec::new());
+        if data.read_to_end(&mut text).await.map_err(|error| broken(&self.url, &error))? == MAX_LISTING_BYTES
+        {
             return Err(TreeFault::Unusable.at(&self.url, "its listing has no end"));
         }
-        match control.reply().await?.0 {
-            226 | 250 => entries(&text, entry).ok_or_else(|| {
-                TreeFault::Unusable
-                    .at(&self.url, "it is listed neither by MLSD nor as by `ls -l`; name its files with -i")
-            }),
-            code => Err(control.refusal("the listing", code)),
-        }
+        data.into_inner().finish().await.map_err(failed)?;
+        entries(&text, entry).ok_or_else(|| {
+            TreeFault::Unusable
+                .at(&self.url, "it is listed neither by MLSD nor as by `ls -l`; name its files with -i")
+        })
     }
 }
 
 #[async_trait]
 impl TreePath for FtpPath {
     async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        self.in_time(patience, async { self.version_at(&mut self.log_in().await?).await }).await
+        in_time(&self.url, &self.timeouts, patience, async {
+            self.version_at(&mut self.log_in().await?).await
+        })
+        .await
     }
 
     async fn read(
@@ -164,16 +221,16 @@ impl TreePath for FtpPath {
         range: Range<u64>,
         patience: &mut Patience,
     ) -> Result<Box<dyn TreeRead>, OriginError> {
-        Ok(Box::new(self.in_time(patience, self.retrieve(version, range)).await?))
+        Ok(Box::new(in_time(&self.url, &self.timeouts, patience, self.retrieve(version, range)).await?))
     }
 
     async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        self.in_time(patience, self.list()).await
+        in_time(&self.url, &self.timeouts, patience, self.list()).await
     }
 }
 
 struct FtpControl {
-    stream: BufReader<TcpStream>,
+    stream: AsyncRustlsFtpStream,
     url: TreeUrl,
 }
 
@@ -182,87 +239,110 @@ impl FtpControl {
     async fn demand(&mut self, command: &str, argument: &[u8]) -> Result<String, OriginError> {
         match self.ask(command, argument).await? {
             (100..300, text) => Ok(text),
-            (code, _) => Err(self.refusal(command, code)),
+            (code, _) => Err(refusal(&self.url, command, code)),
         }
     }
 
+    /// The number of the reply, and the text of its last line.
     async fn ask(&mut self, command: &str, argument: &[u8]) -> Result<(u16, String), OriginError> {
-        // The end of a line would begin another command, and 255 one of Telnet.
-        if argument.iter().any(|byte| byte.is_ascii_control() || *byte == u8::MAX) {
-            return Err(
-                TreeFault::Absent.at(&self.url, "FTP takes no control character in a name or a login")
-            );
-        }
-        let gap: &[u8] = if argument.is_empty() { b"" } else { b" " };
-        let line = [command.as_bytes(), gap, argument, b"\r\n"].concat();
-        self.stream.write_all(&line).await.map_err(|error| self.broken(&error))?;
-        self.reply().await
-    }
-
-    /// Its number, and the text of its last line (RFC 959, section 4.2).
-    async fn reply(&mut self) -> Result<(u16, String), OriginError> {
-        let (mut left, mut first) = (MAX_REPLY_BYTES, None);
-        loop {
-            let mut line = Vec::new();
-            let read = (&mut self.stream).take(left).read_until(b'\n', &mut line).await;
-            left -= read.map_err(|error| self.broken(&error))? as u64;
-            if left > 0 && !line.ends_with(b"\n") {
-                return Err(self.broken(&io::ErrorKind::UnexpectedEof.into()));
-            }
-            let line = String::from_utf8_lossy(&line);
-            let code = line.get(..3).and_then(|digits| digits.parse::<u16>().ok());
-            first = first.or(code);
-            match code {
-                _ if left == 0 || first.is_none() => {
-                    return Err(TreeFault::Unusable.at(&self.url, "its server does not answer as by FTP"));
-                }
-                Some(code) if first == Some(code) && !line[3..].starts_with('-') => {
-                    return Ok((code, line[3..].trim().to_owned()));
-                }
-                _ => {}
-            }
+        let gap = if argument.is_empty() { "" } else { " " };
+        let line = format!("{command}{gap}{}", text(&self.url, argument)?);
+        match self.stream.custom_command(line, &[]).await {
+            Ok(reply) | Err(FtpError::UnexpectedResponse(reply)) => Ok(last_line(&reply)),
+            Err(error) => Err(failure(&self.url, command, error)),
         }
     }
 
-    /// A connection for data, always to the address that was admitted for this one: the server chooses no more than the port.
-    async fn passive(&mut self) -> Result<TcpStream, OriginError> {
-        let port = match self.ask("EPSV", b"").await? {
-            (229, text) => extended_port(&text),
-            _ => passive_port(&self.demand("PASV", b"").await?),
-        };
-        let Some(port) = port.filter(|port| *port >= LEAST_DATA_PORT) else {
-            return Err(
-                TreeFault::Unusable.at(&self.url, "its server names no port for data, or that of a service")
-            );
-        };
-        let mut address = self.stream.get_ref().peer_addr().map_err(|error| self.broken(&error))?;
-        address.set_port(port);
-        TcpStream::connect(address).await.map_err(|error| self.broken(&error))
+    /// A transfer's refusal would not tell which of its commands is unknown.
+    async fn choose_mode(&mut self) -> Result<(), OriginError> {
+        let (code, _) = self.ask("EPSV", b"").await?;
+        self.stream.set_mode(if code == 229 { Mode::ExtendedPassive } else { Mode::Passive });
+        Ok(())
     }
 
-    fn refusal(&self, of: &str, code: u16) -> OriginError {
-        let (fault, advice) = match (of, code) {
-            (_, 400..500) => (TreeFault::Passing, "it may be busy"),
-            (_, 332 | 530 | 532) | ("RETR", 550) => {
-                (TreeFault::Denied, "write a login that may read it as ftp://USER:PASSWORD@HOST/PATH")
-            }
-            (_, 550) => {
-                (TreeFault::Absent, "check the path, which begins in the login's home; -r gets a directory")
-            }
-            _ => (TreeFault::Unusable, "it has to know SIZE, MDTM and passive mode, without TLS"),
-        };
-        fault.at(&self.url, format!("its server answers {of} with {code}; {advice}"))
-    }
-
-    fn broken(&self, error: &io::Error) -> OriginError {
-        TreeFault::Passing.at(&self.url, format!("a connection to its server failed: {error}"))
+    /// As a stream: the crate's own listings are read without a limit.
+    async fn listing(&mut self, command: &str) -> FtpResult<Transfer> {
+        Ok(self.stream.custom_data_command(command, &[Status::AboutToSend, Status::AlreadyOpen]).await?.1)
     }
 }
 
+/// A character for each byte: names need not be UTF-8.
+#[derive(Debug)]
+struct Octets;
+
+impl Encoding for Octets {
+    fn decode(&self, bytes: &[u8]) -> String {
+        bytes.iter().copied().map(char::from).collect()
+    }
+
+    fn encode(&self, text: &str) -> io::Result<Vec<u8>> {
+        text.chars().map(|letter| u8::try_from(letter).map_err(io::Error::other)).collect()
+    }
+}
+
+fn text(url: &TreeUrl, argument: &[u8]) -> Result<String, OriginError> {
+    // The end of a line would begin another command, and 255 one of Telnet.
+    if argument.iter().any(|byte| byte.is_ascii_control() || *byte == u8::MAX) {
+        return Err(TreeFault::Absent.at(url, "FTP takes no control character in a name or a login"));
+    }
+    Ok(Octets.decode(argument))
+}
+
+fn last_line(reply: &Response) -> (u16, String) {
+    let body = String::from_utf8_lossy(&reply.body);
+    let (code, text) = body.lines().next_back().and_then(|line| line.split_once(' ')).unwrap_or_default();
+    (code.parse().unwrap_or_default(), text.trim().to_owned())
+}
+
+/// True when the server does not know a command.
+fn is_unknown(error: &FtpError) -> bool {
+    matches!(error, FtpError::UnexpectedResponse(reply) if (500..=504).contains(&last_line(reply).0))
+}
+
+fn failure(url: &TreeUrl, of: &str, error: FtpError) -> OriginError {
+    let problem = match error {
+        FtpError::UnexpectedResponse(reply) => return refusal(url, of, last_line(&reply).0),
+        FtpError::ConnectionError(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            "its server names a port for data that is forbidden here, or that of a service".to_owned()
+        }
+        FtpError::ConnectionError(error) if error.kind() != io::ErrorKind::InvalidData => {
+            return broken(url, &error);
+        }
+        FtpError::SecureError(problem) => format!(
+            "TLS fails: {problem}; an authority of your own is a caFile under origin.registries, ftps:// begins with TLS, and ftpes:// asks for it"
+        ),
+        _ => "its server does not answer as by FTP".to_owned(),
+    };
+    TreeFault::Unusable.at(url, problem)
+}
+
+fn refusal(url: &TreeUrl, of: &str, code: u16) -> OriginError {
+    let (fault, advice) = match (of, code) {
+        (_, 400..500) => (TreeFault::Passing, "it may be busy"),
+        ("AUTH TLS", _) => (TreeFault::Unusable, "it has no TLS, and ftp:// would send the login in clear"),
+        (_, 332 | 530 | 532) | ("RETR" | "the login", 550) => (
+            TreeFault::Denied,
+            "write a login that may read it as ftp://USER:PASSWORD@HOST/PATH, and ftpes:// where it wants TLS",
+        ),
+        (_, 550) => {
+            (TreeFault::Absent, "check the path, which begins in the login's home; -r gets a directory")
+        }
+        _ => (
+            TreeFault::Unusable,
+            "it has to know SIZE, MDTM and passive mode; write ftpes:// where it wants TLS",
+        ),
+    };
+    fault.at(url, format!("its server answers {of} with {code}; {advice}"))
+}
+
+fn broken(url: &TreeUrl, error: &io::Error) -> OriginError {
+    TreeFault::Passing.at(url, format!("a connection to its server failed: {error}"))
+}
+
 struct FtpRead {
-    data: TcpStream,
-    /// Closed, it would end the transfer.
-    control: FtpControl,
+    /// It holds the control connection open.
+    data: Transfer,
+    url: TreeUrl,
     /// Bytes before the range, from a server without REST.
     skip: u64,
     /// FTP knows no end of a range.
@@ -276,8 +356,8 @@ impl TreeRead for FtpRead {
         while self.left > 0 {
             let mut part = Vec::with_capacity(READ_BYTES);
             let reading = self.data.read_buf(&mut part);
-            let read = patience.run(&self.control.url.server, Wait::Body, self.idle, reading).await?;
-            let count = read.map_err(|error| self.control.broken(&error))? as u64;
+            let read = patience.run(&self.url.server, Wait::Body, self.idle, reading).await?;
+            let count = read.map_err(|error| broken(&self.url, &error))? as u64;
             if count == 0 {
                 break;
             }
@@ -293,20 +373,6 @@ impl TreeRead for FtpRead {
         }
         Ok(None)
     }
-}
-
-/// `Entering Extended Passive Mode (|||6446|)`.
-fn extended_port(text: &str) -> Option<u16> {
-    let inner = text.split_once('(')?.1;
-    inner.split(inner.chars().next()?).nth(3)?.parse().ok()
-}
-
-/// `Entering Passive Mode (10,0,0,1,25,46)`.
-fn passive_port(text: &str) -> Option<u16> {
-    let mut numbers = text.split(',').skip(4);
-    let high = numbers.next()?.trim().parse().ok()?;
-    let low = numbers.next()?.trim().split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()?;
-    Some(u16::from_be_bytes([high, low]))
 }
 
 type LineParser = fn(&[u8]) -> Option<(&[u8], ListedKind)>;
@@ -353,5 +419,5 @@ fn unix_entry(line: &[u8]) -> Option<(&[u8], ListedKind)> {
 #[cfg(feature = "fuzzing")]
 pub(super) fn exercise(text: &[u8]) {
     let _ = (entries(text, machine_entry), entries(text, unix_entry));
-    let _ = str::from_utf8(text).map(|text| (extended_port(text), passive_port(text)));
+    let _ = last_line(&Response::new(Status::Unknown, text.to_vec()));
 }

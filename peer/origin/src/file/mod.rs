@@ -7,6 +7,7 @@
 mod client;
 pub(crate) mod disk;
 mod ftp;
+mod sftp;
 mod stream;
 mod tree;
 mod tree_url;
@@ -15,8 +16,9 @@ mod width;
 
 pub use client::version_of;
 pub(crate) use client::{is_of_version, marks_of, start_of};
+pub use sftp::SshSocket;
 pub use tree::{Listed, ListedKind};
-pub use tree_url::{HDFS_USER, TreeProtocol};
+pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};
 pub use webhdfs::HDFS_TOKEN;
 
 use std::sync::Arc;
@@ -34,6 +36,7 @@ use crate::addresses::Reach;
 use crate::error::{OriginError, TreeFault};
 use crate::file::client::{FileClient, Part};
 use crate::file::ftp::FtpPath;
+use crate::file::sftp::SftpPath;
 use crate::file::stream::WebStream;
 use crate::file::tree::{TreeClient, TreePath, TreeStream, not_seen};
 use crate::file::tree_url::TreeUrl;
@@ -315,18 +318,15 @@ impl Origin {
                 self.file_client(&HdfsPath::endpoint(scheme, &url), access)?,
                 url.clone(),
             )),
-            TreeProtocol::Ftp => {
+            TreeProtocol::Sftp => Box::new(SftpPath::new(url.clone(), &access.headers, timeouts.clone())?),
+            TreeProtocol::Ftp(tls) => {
                 let proxies = if access.of_stranger {
                     self.guarded_proxies()
                 } else {
                     self.fetcher.transport.proxies.clone()
                 };
-                Box::new(FtpPath::new(
-                    url.clone(),
-                    &access.headers,
-                    connector(timeouts, &proxies).tcp,
-                    timeouts.clone(),
-                ))
+                let connector = connector(timeouts, &proxies).tcp;
+                Box::new(FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config))
             }
         };
         let (retry, no_progress, of_stranger) =

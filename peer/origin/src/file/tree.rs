@@ -1,4 +1,4 @@
-//! Origins that have directories and no versions in their answers: mounted paths, WebHDFS, FTP.
+//! Origins that have directories and no versions in their answers: mounted paths, WebHDFS, FTP, SFTP.
 //!
 //! Each says what a file is like now, gives a range of it, and lists a directory. Retries, going on where a read broke off, and the look
 //! at the version before the last bytes are given, are the same for all, and here.
@@ -13,15 +13,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d7y_types::FileVersion;
 
-use crate::config::RetryConfig;
-use crate::error::{OriginError, TreeFault};
+use crate::config::{RetryConfig, Timeouts};
+use crate::error::{OriginError, TreeFault, Wait};
 use crate::file::client::rest;
 use crate::file::tree_url::TreeUrl;
 use crate::patience::Patience;
 
 /// Of one directory.
 pub(super) const MAX_ENTRIES: usize = 100_000;
-/// So many entries, as WebHDFS writes them.
+/// So many entries, as WebHDFS writes them; and their URLs, each of which repeats the directory's.
 pub(super) const MAX_LISTING_BYTES: usize = 32 << 20;
 
 /// One path at such an origin. Each call is one attempt.
@@ -35,8 +35,8 @@ pub(super) trait TreePath: Send + Sync {
         self.version(patience).await
     }
 
-    /// Fails unless the file is of this version when it is opened. Only FTP may give bytes of a later one then, until the look before the
-    /// last ones: nothing may use a part of its files.
+    /// Fails unless the file is of this version when it is opened. Only FTP and SFTP may give bytes of a later one then, until the look before the
+    /// last ones: nothing may use a part of their files.
     async fn read(
         &self,
         version: &FileVersion,
@@ -105,8 +105,14 @@ impl TreeClient {
         }
         let astray =
             || TreeFault::Unusable.at(&self.url, "it lists a name that leads out of it, or is too long");
+        let mut bytes = 0;
         let listed = entries.into_iter().map(|(name, kind)| {
             let url = self.url.child(&name).ok_or_else(astray)?.with_query();
+            bytes += url.len();
+            if bytes > MAX_LISTING_BYTES {
+                let problem = format!("the URLs of its entries have more than {MAX_LISTING_BYTES} bytes");
+                return Err(TreeFault::Unusable.at(&self.url, problem));
+            }
             Ok(Listed { url, name: OsString::from_vec(name), kind })
         });
         listed.collect()
@@ -115,6 +121,16 @@ impl TreeClient {
     fn patience(&self) -> Patience {
         Patience::new(self.retry.clone(), self.no_progress)
     }
+}
+
+/// A login and some commands, within the time for one answer.
+pub(super) async fn in_time<T>(
+    url: &TreeUrl,
+    timeouts: &Timeouts,
+    patience: &mut Patience,
+    dialogue: impl Future<Output = Result<T, OriginError>>,
+) -> Result<T, OriginError> {
+    patience.run(&url.server, Wait::Response, timeouts.response, dialogue).await?
 }
 
 /// The refusal for another peer, which may see other files under the same names, and is not to learn which ones there are here. It reads

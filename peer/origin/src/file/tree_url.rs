@@ -17,9 +17,18 @@ pub const HDFS_USER: &str = "user.name";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TreeProtocol {
     Disk,
-    Ftp,
+    Ftp(Option<FtpTls>),
+    Sftp,
     /// With the scheme of its requests.
     WebHdfs(&'static str),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FtpTls {
+    /// By `AUTH TLS` (RFC 4217).
+    Explicit,
+    /// From the first byte on.
+    Implicit,
 }
 
 impl TreeProtocol {
@@ -27,17 +36,27 @@ impl TreeProtocol {
     pub fn of(url: &str) -> Option<Self> {
         match url.split_once("://")?.0.to_ascii_lowercase().as_str() {
             "file" => Some(Self::Disk),
-            "ftp" => Some(Self::Ftp),
+            "ftp" => Some(Self::Ftp(None)),
+            "ftpes" => Some(Self::Ftp(Some(FtpTls::Explicit))),
+            "ftps" => Some(Self::Ftp(Some(FtpTls::Implicit))),
+            "sftp" => Some(Self::Sftp),
             "hdfs" | "webhdfs" => Some(Self::WebHdfs("http")),
             "swebhdfs" => Some(Self::WebHdfs("https")),
             _ => None,
         }
     }
 
+    /// False where it shows only at the end of a file that it was written meanwhile.
+    pub fn gives_parts_of_one_version(self) -> bool {
+        matches!(self, Self::Disk | Self::WebHdfs(_))
+    }
+
     fn usual_port(self) -> u16 {
         match self {
             Self::Disk => 0,
-            Self::Ftp => 21,
+            Self::Ftp(Some(FtpTls::Implicit)) => 990,
+            Self::Ftp(_) => 21,
+            Self::Sftp => 22,
             Self::WebHdfs("https") => 9871,
             Self::WebHdfs(_) => 9870,
         }
@@ -62,7 +81,9 @@ impl TreeUrl {
         let host = url.host_str().unwrap_or_default().to_ascii_lowercase();
         match (protocol, host.is_empty()) {
             (TreeProtocol::Disk, false) => return Err("a path has no host; write file:///PATH"),
-            (TreeProtocol::Ftp | TreeProtocol::WebHdfs(_), true) => return Err("it names no host"),
+            (TreeProtocol::Ftp(_) | TreeProtocol::Sftp | TreeProtocol::WebHdfs(_), true) => {
+                return Err("it names no host");
+            }
             _ if url.as_str().len() > MAX_URL_BYTES => return Err("it is too long"),
             _ => {}
         }
@@ -77,7 +98,7 @@ impl TreeUrl {
         if !names.iter().all(|name| is_name(name)) {
             return Err("a name in its path has an escaped slash, NUL, or more than 255 bytes");
         }
-        if protocol == TreeProtocol::Ftp && url.path().starts_with("//") {
+        if matches!(protocol, TreeProtocol::Ftp(_)) && url.path().starts_with("//") {
             names.insert(0, Vec::new());
         }
         let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
@@ -94,6 +115,11 @@ impl TreeUrl {
         let mut child = is_name(name).then(|| self.clone())?;
         child.names.push(name.to_vec());
         (child.with_query().len() <= MAX_URL_BYTES).then_some(child)
+    }
+
+    /// The host, with the port where the URL has one.
+    pub fn authority(&self) -> &str {
+        self.top.split_once("://").unwrap_or_default().1
     }
 
     /// True for `ftp://HOST//`.

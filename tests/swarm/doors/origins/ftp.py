@@ -1,21 +1,33 @@
 """pyftpdlib on www, for anybody and for `me`. It prints its port, and writes each command to ftp.log.
 
-With `old` it knows neither MLSD nor EPSV, and names another host for data. Some names of files make it misbehave.
+With `old` it knows neither MLSD nor EPSV, and names another host for data. With `ftpes` and `ftps` it wants TLS for all. Some names of files make it misbehave.
 """
 import os
 import sys
 
 from pyftpdlib.authorizers import DummyAuthorizer
-from pyftpdlib.handlers import FTPHandler
+from pyftpdlib.handlers import FTPHandler, TLS_FTPHandler
 from pyftpdlib.servers import FTPServer
 
 
-class Handler(FTPHandler):
+class Handler(TLS_FTPHandler if sys.argv[1].startswith("ftp") else FTPHandler):
     authorizer = DummyAuthorizer()
     auth_failed_timeout = 0.001
     banner = "A greeting that is so long that it takes more than one line, as those of public servers do."
     use_sendfile = False
+    certfile, keyfile = "origin.crt", "origin.key"
+    tls_control_required = tls_data_required = True
     asked = ""
+
+    def handle(self):
+        if sys.argv[1] == "ftps":
+            self.secure_connection(self.ssl_context)
+        else:
+            super().handle()
+
+    def handle_ssl_established(self):
+        if sys.argv[1] == "ftps":
+            super().handle()
 
     def pre_process_command(self, line, cmd, arg):
         with open("ftp.log", "a") as log:
@@ -23,6 +35,11 @@ class Handler(FTPHandler):
         self.asked = arg if cmd == "SIZE" else self.asked
         if (cmd, self.asked) == ("SIZE", "endless"):
             self.push("213-" + "x\r\n" * 100_000)
+        elif cmd == "CWD" and arg.startswith("wide"):
+            self.asked = "wide"
+            self.respond("250 There.")
+        elif (cmd, self.asked) == ("MLSD", "wide"):
+            self.push_dtp_data(b"".join(b"type=file; %d\r\n" % n for n in range(99_000)), cmd="MLSD")
         elif (cmd, self.asked) == ("EPSV", "bounce"):
             self.respond("229 Entering Extended Passive Mode (|||25|)")
         elif (cmd, self.asked) == ("REST", "cut-without-rest"):
@@ -40,6 +57,7 @@ if sys.argv[1] == "old":
     Handler.masquerade_address = "169.254.169.254"
 Handler.authorizer.add_anonymous("www")
 Handler.authorizer.add_user("me", "s3cret", "www/home")
+open("ftp.log", "a").close()
 server = FTPServer(("127.0.0.1", 0), Handler)
 print(server.address[1], flush=True)
 server.serve_forever()

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{
-    LARGE, assert_fails, assert_shared, assert_silent, find, get, origin, read, read_by, refusal, site,
+    LARGE, assert_fails, assert_shared, assert_silent, find, get, origin, read, read_by, refusal, site, tell,
     without_peer,
 };
 use crate::doors::site::{Server, Site, server};
@@ -38,6 +38,38 @@ async fn a_directory_is_read_once_from_new_servers_and_old_ones() {
         assert_shared(&site, &peers, &format!("ftp://{host}/m")).await;
         assert_eq!((commands(&site, "RETR m/large").len(), commands(&site, "LIST").len()), (1, listing));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_is_spoken_either_way_and_only_to_a_server_that_is_trusted() {
+    for scheme in ["ftpes", "ftps"] {
+        let site = site().await;
+        let (_server, host) = pyftpdlib(&site, scheme).await;
+        assert_fails(get(&origin(|_| {}), &format!("{scheme}://{host}/m/large")).await, "TLS fails");
+        assert_eq!(commands(&site, "USER"), [""; 0]);
+        let trusted = RegistryConfig { ca_file: Some(site.path("origin.crt")), ..RegistryConfig::new(&host) };
+        let peers = site.swarm(|config| config.origin.registries = vec![trusted.clone()]).await;
+        let told = json!({"registries": [{"host": host, "caFile": site.path("origin.crt")}]});
+        ["one", "two"].iter().for_each(|node| tell(&site, node, &told));
+        assert_shared(&site, &peers, &format!("{scheme}://{host}/m")).await;
+    }
+    let site = site().await;
+    let (_server, host) = pyftpdlib(&site, "new").await;
+    assert_fails(get(&origin(|_| {}), &format!("ftpes://{host}/m/large")).await, "it has no TLS");
+    assert_eq!(commands(&site, "USER"), [""; 0]);
+}
+
+/// Each of 99,000 short names would become a URL of 5 KB.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_in_a_deep_directory_costs_bounded_memory() {
+    let site = site().await;
+    let (_server, host) = pyftpdlib(&site, "new").await;
+    without_peer(&site, &json!({}));
+    let deep = format!("{}/", "%2B".repeat(250)).repeat(7);
+    let script =
+        format!("ulimit -d 300000; d7y get --peer alone.yaml ftp://{host}/wide/{deep} -o out 2>&1 || true");
+    let said = site.sh(None, &script).await;
+    assert!(said.contains("URLs of its entries"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

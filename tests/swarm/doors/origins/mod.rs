@@ -4,6 +4,7 @@ mod disk;
 mod ftp;
 mod hdfs;
 mod preheat;
+mod sftp;
 mod stores;
 
 use std::time::Duration;
@@ -28,8 +29,8 @@ async fn site() -> Site {
 }
 
 /// The bytes that each has read from origins.
-async fn read_by(peers: &[Peer; 3]) -> [usize; 3] {
-    let mut read = [0; 3];
+async fn read_by<const N: usize>(peers: &[Peer; N]) -> [usize; N] {
+    let mut read = [0; N];
     for (bytes, peer) in read.iter_mut().zip(peers) {
         *bytes = peer.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await as usize;
     }

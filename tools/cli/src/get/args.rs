@@ -16,7 +16,7 @@ use crate::source::args::Choice;
 #[command(version, args_override_self = true)]
 pub struct Args {
     /// http(s)://HOST/PATH, hf:// or ms:// with ORG/NAME[@REVISION][/PATH], oci://REFERENCE, s3://, gs://, abs://, oss://, obs://, cos:// with
-    /// BUCKET/KEY, hdfs:// or ftp:// with HOST/PATH, or file:///PATH. A user and a password in it are sent to that host only
+    /// BUCKET/KEY, hdfs://, ftp://, ftps://, ftpes:// or sftp:// with HOST/PATH, or file:///PATH. A user and a password in it are sent to that host only
     #[arg(value_name = "URL", required_unless_present = "input_file")]
     url: Option<String>,
     /// Get all that this file lists, `-` for standard input; a line is URL [PATH] [sha256:DIGEST]

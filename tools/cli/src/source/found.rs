@@ -10,6 +10,26 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A listing without end ends here.
 pub const MOST_ENTRIES: usize = 100_000;
+/// Their URLs: so many of the longest would have 1.6 GB.
+const MOST_URL_BYTES: usize = 32 << 20;
+
+/// All entries so far of the directories below one.
+#[derive(Default)]
+pub struct ListingSize {
+    entries: usize,
+    bytes: usize,
+}
+
+impl ListingSize {
+    pub fn add(&mut self, url: &str) -> Result<()> {
+        (self.entries, self.bytes) = (self.entries + 1, self.bytes + url.len());
+        ensure!(
+            self.entries <= MOST_ENTRIES && self.bytes <= MOST_URL_BYTES,
+            "there are more than {MOST_ENTRIES} files, or their URLs have more than {MOST_URL_BYTES} bytes; get their directories one by one"
+        );
+        Ok(())
+    }
+}
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {

@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 use url::Url;
 
 use super::download::Download;
-use super::found::{Found, MOST_ENTRIES};
+use super::found::{Found, ListingSize};
 
 const MOST_PAGE_BYTES: usize = 32 << 20;
 /// Each costs two round trips.
@@ -27,7 +27,7 @@ pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Fo
         top.set_path(&format!("{}/", top.path()));
     }
     let (mut files, mut directories, mut seen) = (Vec::new(), vec![top.clone()], BTreeSet::new());
-    let mut reading = FuturesOrdered::new();
+    let (mut reading, mut size) = (FuturesOrdered::new(), ListingSize::default());
     loop {
         while reading.len() < PAGES_AT_ONCE
             && let Some(directory) = directories.pop()
@@ -39,9 +39,7 @@ pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Fo
             if !seen.insert(link.to_string()) {
                 continue;
             }
-            if seen.len() > MOST_ENTRIES {
-                bail!("{top} has more than {MOST_ENTRIES} files; get its directories one by one");
-            }
+            size.add(link.as_str())?;
             match link.path().ends_with('/') {
                 true => directories.push(link),
                 false => files.push(Found::new(link.to_string(), path_below(&top, &link))),
@@ -60,11 +58,14 @@ async fn links_at(directory: Url, origin: &Origin, access: &FileAccess) -> Resul
             bail!("{directory} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes");
         }
     }
-    Ok(links(&page, &directory))
+    // Each repeats the directory's URL, however short it is in the page.
+    let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
+    let new = links(&page, &directory).filter(|link| seen.insert(link.clone()));
+    new.map(|link| size.add(link.as_str()).map(|()| link)).collect()
 }
 
 /// What a page links to that lies below it.
-fn links(page: &[u8], directory: &Url) -> Vec<Url> {
+fn links(page: &[u8], directory: &Url) -> impl Iterator<Item = Url> {
     let tags = Tokenizer::new(page).filter_map(|token| match token {
         Ok(Token::StartTag(tag)) if tag.name.as_slice() == b"a" => Some(tag),
         _ => None,
@@ -78,7 +79,6 @@ fn links(page: &[u8], directory: &Url) -> Vec<Url> {
         let is_below = link.as_str().len() > directory.as_str().len();
         (is_below && link.as_str().starts_with(directory.as_str())).then_some(link)
     })
-    .collect()
 }
 
 fn path_below(top: &Url, file: &Url) -> PathBuf {
@@ -104,7 +104,7 @@ mod tests {
         let page = br#"<a href="../">../</a><a href="?C=N;O=D">Name</a><a href='a%20b.bin'>x</a>
             <A HREF="./sub/">sub</A><a href="/pub/c&amp;d">c</a><a href=/other/e>e</a><a href="http://h:2/pub/f">f</a>
             <a name="x"><a href="mailto:a@h"><!-- <a href="g"> --><a href="..%2f..%2fetc"><a href="sub/%2e%2e/%2e%2e/x">"#;
-        let found: Vec<_> = links(page, &top).iter().map(|link| path_below(&top, link)).collect();
+        let found: Vec<_> = links(page, &top).map(|link| path_below(&top, &link)).collect();
         assert_eq!(found, ["a b.bin", "sub", "c&d", "..%2f..%2fetc"].map(PathBuf::from));
     }
 }

@@ -9,6 +9,7 @@ mod hub;
 pub mod listing;
 mod modelscope;
 pub mod pinned;
+mod ssh;
 mod tree;
 mod vendor;
 
@@ -32,7 +33,7 @@ use self::modelscope::Model;
 pub enum Source {
     /// A file or a directory of an HTTP server.
     Web(Download),
-    /// The same of a mounted path, of HDFS or of FTP.
+    /// The same of a mounted path, of HDFS, FTP or SFTP.
     Tree(Download),
     /// The text of `--input-file`, and the headers for all of it.
     List(String, Vec<Header>),
@@ -77,7 +78,7 @@ impl Source {
             }
             _ => bail!(
                 "that is no URL: it begins with http://, https://, hf://, ms://, oci://, s3://, gs://, abs://, oss://, obs://, cos://, \
-                 hdfs://, webhdfs://, swebhdfs://, ftp:// or file://"
+                 hdfs://, webhdfs://, swebhdfs://, ftp://, ftps://, ftpes://, sftp:// or file://"
             ),
         })
     }

@@ -1,4 +1,4 @@
-//! Origins that have directories: `file://`, `hdfs://` and `ftp://`.
+//! Origins that have directories: `file://`, `hdfs://`, `ftp://` and `sftp://`.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use url::form_urlencoded::byte_serialize;
 
 use super::args::Hdfs;
 use super::download::Download;
-use super::found::{Found, MOST_ENTRIES};
+use super::found::{Found, ListingSize};
 
 /// Some FTP servers list a link to a directory as the directory, also one that leads upwards. Their kernel would end that at 40, without
 /// a word.
@@ -20,7 +20,10 @@ const MOST_DEPTH: usize = 32;
 /// The file or directory that the user names. Its credentials are headers, which reach no other peer.
 pub fn top(given: &str, hdfs: &Hdfs, mut headers: Vec<Header>) -> Result<Download> {
     let (url, login) = origin_url(given)?;
-    headers.extend(login.map(|value| Header { name: "Authorization".into(), value }));
+    headers.extend(match TreeProtocol::of(given) {
+        Some(TreeProtocol::Sftp) => Some(super::ssh::lend(given)?),
+        _ => login.map(|value| Header { name: "Authorization".into(), value }),
+    });
     let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let slash = if is_directory(given) && !is_directory(path) { "/" } else { "" };
     let mut query = query.to_owned();
@@ -42,19 +45,16 @@ pub fn is_directory(url: &str) -> bool {
 /// With the links that lead to files; all else is left out with a line that says so.
 pub async fn files_below(top: &Download, origin: &Origin) -> Result<Vec<Found>> {
     let (url, access) = top.request()?;
-    let (mut files, mut directories, mut seen) = (Vec::new(), vec![(url, PathBuf::new())], 0);
+    let (mut files, mut directories, mut seen) =
+        (Vec::new(), vec![(url, PathBuf::new())], ListingSize::default());
     while let Some((directory, below)) = directories.pop() {
         ensure!(
             below.iter().count() <= MOST_DEPTH,
             "directories lie more than {MOST_DEPTH} deep; is there a circle of links?"
         );
         let entries = origin.list_directory(&directory, &access).await?;
-        seen += entries.len();
-        ensure!(
-            seen <= MOST_ENTRIES,
-            "there are more than {MOST_ENTRIES} files; get their directories one by one"
-        );
         for Listed { url, name, kind } in entries {
+            seen.add(&url)?;
             let path = below.join(name);
             match kind {
                 ListedKind::Directory => directories.push((url, path)),
