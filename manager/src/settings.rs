@@ -20,6 +20,7 @@ const PEER: &[Setting] = &[
     ("log.level", log_level),
     ("rates.backToSource", rate),
     ("rates.download", rate),
+    ("rates.taskUpload", rate),
     ("rates.upload", rate),
     ("store.limit", store_limit),
     ("store.scrub.rate", scrub_rate),
@@ -145,7 +146,9 @@ mod tests {
             (
                 Of::Peer,
                 json!({ "store.directory": "/" }),
-                Err("what can is log.level, rates.backToSource, rates.download, rates.upload, store.limit"),
+                Err(
+                    "what can is log.level, rates.backToSource, rates.download, rates.taskUpload, rates.upload, store.limit",
+                ),
             ),
             (Of::Peer, json!({ "applications": "[{name: a, quota: 1GiB, priority: low}]" }), Ok(1)),
             (Of::Peer, json!({ "applications": [{"name": "a", "rate": "1KiB"}] }), Err("[0].rate: must be")),

@@ -102,6 +102,8 @@ impl Default for SheddingConfig {
 pub struct RatesConfig {
     /// Bytes per second to other peers; 0 for no limit.
     pub upload: ByteSize,
+    /// Bytes per second of each file or layer, to all other peers together; 0 for no limit.
+    pub task_upload: ByteSize,
     /// Bytes per second from other peers; 0 for no limit.
     pub download: ByteSize,
     /// Bytes per second from registries and other origins; 0 for no limit. What the proxy only passes on is not counted.
@@ -111,7 +113,7 @@ pub struct RatesConfig {
 impl Default for RatesConfig {
     fn default() -> Self {
         let none = ByteSize::bytes(0);
-        Self { upload: none, download: none, back_to_source: none }
+        Self { upload: none, task_upload: none, download: none, back_to_source: none }
     }
 }
 
@@ -327,6 +329,7 @@ impl DaemonConfig for Config {
             "log.level",
             "rates.backToSource",
             "rates.download",
+            "rates.taskUpload",
             "rates.upload",
             "store.limit",
             "store.scrub.rate",
@@ -455,8 +458,12 @@ impl Validate for AccessConfig {
 
 impl Validate for RatesConfig {
     fn validate(&self) -> Vec<Fault> {
-        let rates =
-            [("upload", self.upload), ("download", self.download), ("backToSource", self.back_to_source)];
+        let rates = [
+            ("upload", self.upload),
+            ("taskUpload", self.task_upload),
+            ("download", self.download),
+            ("backToSource", self.back_to_source),
+        ];
         let low = rates.into_iter().filter(|(_, rate)| (1..1 << 20).contains(&rate.as_u64()));
         low.map(|(key, _)| {
             Fault::new(

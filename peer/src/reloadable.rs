@@ -52,6 +52,10 @@ fn set_shares(engine: &Engine, config: &Config) {
     rates.set_applications(
         all().filter_map(|one| Some((one.name.clone(), NonZeroU64::new(one.rate.as_u64())?))),
     );
+    rates.set_uploads(
+        NonZeroU64::new(config.rates.task_upload.as_u64()),
+        all().filter_map(|one| Some((one.name.clone(), NonZeroU64::new(one.upload_rate.as_u64())?))),
+    );
     store.set_quotas(all().map(|one| (one.name.clone(), one.quota.as_u64())).filter(|(_, quota)| *quota > 0));
     priorities.set(all().map(|one| (one.name.clone(), one.priority)));
 }

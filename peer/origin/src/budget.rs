@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use d7y_types::{BudgetDemand, Expense, Expenses, OriginBudget};
+use d7y_types::{BudgetDemand, Expense, Expenses, Mentions, OriginBudget};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -23,6 +23,8 @@ const OWED_PART: u64 = 50;
 pub struct BudgetTurns {
     hosts: Mutex<BTreeMap<String, Arc<HostTurns>>>,
     common: Arc<Common>,
+    /// Hosts that were asked without a budget while others had one.
+    unlimited: Mentions,
 }
 
 #[derive(Debug, Default)]
@@ -144,12 +146,28 @@ impl BudgetTurns {
     }
 
     async fn turn(&self, host: &str, expense: Expense) -> Option<BudgetTurn> {
-        let (host, (send, turn)) = (self.host(host)?, oneshot::channel());
-        let began = Instant::now();
+        let Some(host) = self.host(host) else {
+            self.mention(host);
+            return None;
+        };
+        let ((send, turn), began) = (oneshot::channel(), Instant::now());
         host.line_up(expense, send);
         let turn = turn.await.ok();
         host.common.note_wait(began);
         turn
+    }
+
+    /// A budget under another spelling of a host limits nothing.
+    fn mention(&self, host: &str) {
+        let hosts = self.hosts.lock();
+        if !hosts.is_empty() && self.unlimited.is_first(host) {
+            let budgets = Vec::from_iter(hosts.keys().map(String::as_str)).join(" ");
+            tracing::info!(
+                host,
+                budgets,
+                "this host is asked without a budget; originBudgets has to spell it so to limit it"
+            );
+        }
     }
 
     fn host(&self, name: &str) -> Option<Arc<HostTurns>> {

@@ -75,7 +75,7 @@ impl Deliveries {
         }
         let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
         let task = file.task();
-        self.engine.rates.charge(&file.clone().into());
+        self.engine.rates.charge(task, &file.application);
         let mut download = Download {
             all: self.clone(),
             task,

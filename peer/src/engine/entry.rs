@@ -197,7 +197,7 @@ impl Engine {
         access: FileAccess,
     ) -> Result<Open, OpenFailure> {
         self.names.note(file, Some(access));
-        self.rates.charge(file);
+        self.rates.charge(file.task(), file.application());
         self.open(file, Asker::Command).await
     }
 
@@ -261,7 +261,7 @@ impl Engine {
         // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
         // peers that wait for each other read nothing.
         self.cluster.announce(task, State::None);
-        self.rates.charge(&content);
+        self.rates.charge(task, content.application());
         self.make_room_in_quota(&content).await;
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,

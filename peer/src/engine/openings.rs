@@ -271,11 +271,11 @@ impl Openings {
     pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
         let mut openings = self.table.lock();
         // There is no origin to be spared, and the file may be imported the next moment.
-        let is_imported = openings.get(&layer).is_some_and(|opening| opening.content.is_imported());
+        let has_origin = openings.get(&layer).is_none_or(|opening| opening.content.has_origin());
         match &outcome {
             // From now on the store has the layer.
             Outcome::Ready(_) => openings.remove(layer),
-            Outcome::Failed(_) if is_imported || openings.failures.len() >= MAX_FAILURES => {
+            Outcome::Failed(_) if !has_origin || openings.failures.len() >= MAX_FAILURES => {
                 openings.remove(layer)
             }
             Outcome::Failed(failure) => openings.fail(layer, Instant::now() + policy::stands_for(failure)),

@@ -2,20 +2,30 @@
 
 use std::collections::HashMap;
 
-use d7y_types::{FileRef, Priority};
+use d7y_types::{FileRef, Mentions, Priority};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+/// Of a name that a client has chosen.
+const MAX_SHOWN_CHARS: usize = 64;
+pub const SHED: &str =
+    "this node is short of processor, and begins no file of this priority (shedding.delay)";
 
 #[derive(Debug)]
 pub struct Priorities {
     of_applications: Mutex<HashMap<String, Priority>>,
+    unknown: Mentions,
     /// Written by whoever watches the load.
     pub least: watch::Sender<Priority>,
 }
 
 impl Default for Priorities {
     fn default() -> Self {
-        Self { of_applications: Mutex::default(), least: watch::Sender::new(Priority::Low) }
+        Self {
+            of_applications: Mutex::default(),
+            unknown: Mentions::default(),
+            least: watch::Sender::new(Priority::Low),
+        }
     }
 }
 
@@ -25,8 +35,27 @@ impl Priorities {
         *self.of_applications.lock() = of_applications.collect();
     }
 
+    /// The sentence for an application that has no limits while others have: one of the two names may be misspelt.
+    pub fn unknown(&self, application: &str) -> Option<String> {
+        let known = (!application.is_empty()).then(|| self.of_applications.lock())?;
+        (!known.is_empty() && !known.contains_key(application)).then(|| {
+            let mut names = Vec::from_iter(known.keys().map(String::as_str));
+            names.sort_unstable();
+            let application: String = application.chars().take(MAX_SHOWN_CHARS).collect();
+            format!(
+                "the application {application:?} has no limits: this peer knows only {}",
+                names.join(", ")
+            )
+        })
+    }
+
     /// The priority that is asked for, or that of the file's application where none is.
     pub fn of(&self, file: &FileRef, asked: Priority) -> Priority {
+        if let Some(notice) = self.unknown(&file.application)
+            && self.unknown.is_first(&file.application)
+        {
+            tracing::warn!("{notice}");
+        }
         match asked {
             Priority::Normal => self.of_applications.lock().get(&file.application).copied().unwrap_or(asked),
             Priority::Low | Priority::High => asked,

@@ -3,8 +3,8 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::ops::RangeInclusive;
 
 use d7y_image::Chunk;
-use d7y_transfer::{Due, Throttle};
-use d7y_types::{Content, TaskId};
+use d7y_transfer::{Due, Throttle, Throttles};
+use d7y_types::TaskId;
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -18,6 +18,15 @@ pub struct Rates {
     pub download: Throttle,
     pub back_to_source: Throttle,
     limits: Mutex<Limited>,
+    uploads: Mutex<UploadRates>,
+}
+
+#[derive(Debug)]
+struct UploadRates {
+    /// The rate of each of the tasks.
+    of_each: Option<NonZeroU64>,
+    tasks: LruCache<TaskId, Throttle>,
+    applications: HashMap<String, Rate>,
 }
 
 #[derive(Debug)]
@@ -85,7 +94,9 @@ impl Default for Rates {
         let (tasks, payers, booked) =
             (LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS));
         let limits = Mutex::new(Limited { tasks, applications: HashMap::new(), payers, booked });
-        Self { upload, download, back_to_source, limits }
+        let uploads =
+            UploadRates { of_each: None, tasks: LruCache::new(MAX_TASKS), applications: HashMap::new() };
+        Self { upload, download, back_to_source, limits, uploads: Mutex::new(uploads) }
     }
 }
 
@@ -101,22 +112,40 @@ impl Rates {
 
     /// Replaces the rates of all applications.
     pub fn set_applications(&self, rates: impl Iterator<Item = (String, NonZeroU64)>) {
-        let applications = &mut self.limits.lock().applications;
-        let mut before = std::mem::take(applications);
-        applications.extend(rates.map(|(name, rate)| {
-            let rate = Rate::after(before.remove(&name), rate);
-            (name, rate)
-        }));
+        replace(&mut self.limits.lock().applications, rates);
     }
 
     /// From now on a task keeps to the rate of the application that asks for it, and no longer to another one's.
-    pub fn charge(&self, content: &Content) {
+    pub fn charge(&self, task: TaskId, application: &str) {
         let mut limits = self.limits.lock();
-        if limits.applications.contains_key(content.application()) {
-            limits.payers.put(content.task(), content.application().to_owned());
+        if limits.applications.contains_key(application) {
+            limits.payers.put(task, application.to_owned());
         } else if !limits.payers.is_empty() {
-            limits.payers.pop(&content.task());
+            limits.payers.pop(&task);
         }
+    }
+
+    /// Replaces the rates at which each task is sent, and the tasks of each application together.
+    pub fn set_uploads(
+        &self,
+        of_each: Option<NonZeroU64>,
+        of_applications: impl Iterator<Item = (String, NonZeroU64)>,
+    ) {
+        let mut uploads = self.uploads.lock();
+        replace(&mut uploads.applications, of_applications);
+        uploads.of_each = of_each;
+        uploads.tasks.iter().for_each(|(_, throttle)| throttle.set(of_each.map_or(0, NonZeroU64::get)));
+    }
+
+    /// The rates at which a task is sent to other peers, besides the host's.
+    pub fn of_upload(&self, task: TaskId, application: &str) -> Throttles {
+        let mut uploads = self.uploads.lock();
+        let own = uploads
+            .of_each
+            .map(|rate| uploads.tasks.get_or_insert(task, || Rate::after(None, rate).throttle).clone());
+        own.into_iter()
+            .chain(uploads.applications.get(application).map(|rate| rate.throttle.clone()))
+            .collect()
     }
 
     /// The rate that a task shares with the others of its application.
@@ -145,9 +174,19 @@ impl Rates {
     }
 }
 
+/// A rate that has gone no longer holds back who still has it.
+fn replace(applications: &mut HashMap<String, Rate>, rates: impl Iterator<Item = (String, NonZeroU64)>) {
+    let mut before = std::mem::take(applications);
+    applications.extend(rates.map(|(name, rate)| {
+        let rate = Rate::after(before.remove(&name), rate);
+        (name, rate)
+    }));
+    before.values().for_each(|gone| gone.throttle.set(0));
+}
+
 #[cfg(test)]
 mod tests {
-    use d7y_types::{FileRef, FileVersion, Sha256Digest};
+    use d7y_types::Sha256Digest;
     use tokio::time::Instant;
 
     use super::*;
@@ -172,11 +211,10 @@ mod tests {
     async fn the_tasks_of_an_application_share_its_rate_and_the_lower_of_two_holds() {
         let rates = Rates::default();
         rates.set_applications(NonZeroU64::new(1000).map(|rate| ("a".to_owned(), rate)).into_iter());
-        let [one, two, free] = [("1", "a"), ("2", "a"), ("3", "b")].map(|(url, application)| {
-            let file = FileRef::new(format!("http://h/{url}"), FileVersion::default());
-            let content = Content::from(FileRef { application: application.into(), ..file });
-            rates.charge(&content);
-            content.task()
+        let [one, two, free] = [(1, "a"), (2, "a"), (3, "b")].map(|(number, application)| {
+            let task = Sha256Digest([number; 32]);
+            rates.charge(task, application);
+            task
         });
         rates.set(one, NonZeroU64::new(2000));
         assert_eq!([one, free].map(|task| rates.portion(task)), [Some(250), None]);

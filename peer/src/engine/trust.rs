@@ -132,7 +132,7 @@ impl Trust {
     /// Opens an index that another peer has sent, in the room that it takes.
     pub fn open(&self, content: &Content, sealed: &[u8], _: &Room) -> Result<LayerIndex, TrustError> {
         // No seed has read an imported file, and it is given out only once all of it has its digest.
-        match content.is_imported() || (content.is_verbatim() && self.files_of_anybody) {
+        match !content.has_origin() || (content.is_verbatim() && self.files_of_anybody) {
             true => open_unchanged(sealed),
             false => self.believed().open(sealed),
         }

@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use crate::engine::deliver::{Deliveries, Unshared};
 use crate::engine::entry::Engine;
 use crate::engine::metrics::{ByWay, Way};
+use crate::engine::priorities::SHED;
 use crate::front::web::{self, Visit, WebAnswer};
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
@@ -95,9 +96,7 @@ impl Gateway {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
         let Offer { file, access, mut headers, priority } = offer;
         if self.engine.sheds(&file, self.engine.priorities.of(&file, priority)) {
-            let problem =
-                "this node is short of processor, and begins no file of this priority (shedding.delay)";
-            let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, problem);
+            let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, SHED);
             refusal.headers_mut().insert(RETRY_AFTER, SHED_SECONDS.into());
             return Ok(refusal);
         }

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 
 use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, not_held, of_origin, reason};
+use crate::engine::priorities::SHED;
 use crate::engine::reader::{self, Far, Found};
 use crate::front::tasks;
 
@@ -87,9 +88,10 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
     }
     let priority = engine.priorities.of(&file, asked);
     // Asked each time: its last holder may go while it comes.
-    if file.is_imported() && !is_here && engine.is_held_by_nobody(file.task()).await {
+    if !file.has_origin() && !is_here && engine.is_held_by_nobody(file.task()).await {
         return refuse(&not_held());
     }
+    let notices = notices(engine, &file, priority);
     let content = Content::File(file);
     engine.rates.set(content.task(), rate);
     let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, priority)).await {
@@ -100,7 +102,7 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
     let engine = engine.clone();
     // It opens a file, and may read an index.
     let answer = move || {
-        let mut progress = progress(&engine, &content, stale);
+        let mut progress = FileProgress { notices, ..progress(&engine, &content, stale) };
         let Some(task) = task else {
             let device = is_ahead.then(|| so_far(&engine, content.task(), &mut progress)).flatten();
             return Ok(answer_with(progress, device));
@@ -112,6 +114,11 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
         give(&task, done(&task, &chunks, progress), send_from)
     };
     blocking(answer).await
+}
+
+fn notices(engine: &Engine, file: &FileRef, priority: Priority) -> Vec<String> {
+    let shed = engine.sheds(file, priority).then(|| format!("{SHED}; waiting until that is over"));
+    shed.into_iter().chain(engine.priorities.unknown(&file.application)).collect()
 }
 
 /// A file that is whole here, by its id. Its origin is not asked, so it has to be one for which that would ask no login.
@@ -192,7 +199,7 @@ pub async fn read(
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
-    if file.is_imported() {
+    if !file.has_origin() {
         return Answer::failure(Reason::Invalid, "no part of an import is given before all has its digest");
     }
     if length == 0 || offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size)
@@ -244,7 +251,7 @@ pub(super) async fn resolve(
     let is_known = wanted.file.as_ref().is_some_and(|file| file.version.is_some());
     let mut file =
         file_from_wire(wanted.file.unwrap_or_default()).map_err(|error| invalid(error.to_string()))?;
-    if file.is_imported() {
+    if !file.has_origin() {
         return Ok((file, FileAccess::default(), false));
     }
     if let Some(blob) = file.blob() {
@@ -362,8 +369,7 @@ async fn whole(
 
 /// A table that nobody vouches for is compared with the digest that the caller wants.
 fn check_digest(engine: &Engine, task: &Arc<Layer>) -> Result<(), OpenFailure> {
-    let sealed = task.sealed_index().map_err(|error| OpenFailure::internal(&error))?;
-    if engine.upstream.trust.is_vouched_for(&sealed) {
+    if engine.upstream.trust.vouches_for(task).map_err(|error| OpenFailure::internal(&error))? {
         return Ok(());
     }
     if task.reference().accepts(reader::digest_of(task)?) {

@@ -11,7 +11,7 @@ use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_store::{FrameLocation, Layer, Staging};
 use d7y_transfer::{
     AccessKey, Asker as Client, Channel, Feed, Feeder, Holding, Open, Opening, Provider, Purpose, Region,
-    Served, Ticket,
+    Served, Throttles, Ticket,
 };
 use d7y_types::{Content, Lane, PackId, Sha256Digest};
 use parking_lot::Mutex;
@@ -47,7 +47,8 @@ impl Uploads {
 
 impl Provider for Uploads {
     fn open(&self, open: Open, asker: Client) -> Feed {
-        let (send, receive) = Feed::channel();
+        let (send, mut receive) = Feed::channel();
+        receive.rates = self.engine.rates.of_upload(open.content.task(), open.content.application());
         let (engine, closing) = (self.engine.clone(), self.tasks.shutdown().closing());
         let promised = self.promised.clone();
         self.tasks.spawn("serve an opening", OnEnd::Expected, async move {
@@ -127,6 +128,11 @@ impl Provider for Uploads {
         let is_admitted = self.engine.access.is_known_public(&known) || ticket.is_some_and(is_right);
         self.engine.metrics.refused_tickets.inc_by((!is_admitted).into());
         is_admitted
+    }
+
+    fn upload_rates(&self, pack: PackId) -> Throttles {
+        let of = |known: Arc<Layer>| self.engine.rates.of_upload(pack.layer, known.reference().application());
+        self.known(pack).map(of).unwrap_or_default()
     }
 
     fn uploaded(&self, bytes: u64) {

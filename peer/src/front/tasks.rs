@@ -20,6 +20,7 @@ use crate::front::get::{refuse, resolve};
 /// With these all tasks that are not at rest in segments fit into one answer.
 const MAX_NAME_BYTES: usize = 512;
 const MAX_VERSION_BYTES: usize = 128;
+const MAX_APPLICATION_BYTES: usize = 48;
 /// Small files in one answer, and the rest of a segment.
 const PAGE_TASKS: usize = 4096;
 
@@ -126,6 +127,7 @@ fn describe(engine: &Engine, task: &Summary) -> Task {
         is_layer: matches!(task.reference, Content::Layer(_)),
         name: clip(&name, MAX_NAME_BYTES),
         version: clip(&version, MAX_VERSION_BYTES),
+        application: clip(task.reference.application(), MAX_APPLICATION_BYTES),
         digest: task.content_digest.to_string(),
         bytes: task.content_bytes,
         kept_bytes: task.kept_bytes,

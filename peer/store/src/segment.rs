@@ -184,7 +184,7 @@ impl Record {
 
     /// Files at rest in segments are not announced, and nobody would find an imported one.
     pub fn may_hold(reference: &Content) -> bool {
-        reference.is_verbatim() && !reference.is_imported()
+        reference.is_verbatim() && reference.has_origin()
     }
 
     pub fn encode(reference: &Content, sealed: &[u8], data: &[u8]) -> Vec<u8> {

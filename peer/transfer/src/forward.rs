@@ -10,6 +10,7 @@ use crate::codec::{Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUP
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
 use crate::provider::{Feed, Opening, next_status};
+use crate::throttle::Throttles;
 
 /// The stream of a connection that opens a task.
 const OPENED: u32 = 0;
@@ -24,19 +25,25 @@ pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> R
     };
     tokio::select! {
         ended = status => ended,
-        stalled = forward_pieces(&mut feed.pieces, lanes, stall) => stalled,
+        stalled = forward_pieces(&mut feed.pieces, &feed.rates, lanes, stall) => stalled,
     }
 }
 
 /// Ends only when the client stalls.
 async fn forward_pieces(
     pieces: &mut mpsc::Receiver<Opening>,
+    rates: &Throttles,
     lanes: &Lanes,
     stall: Duration,
 ) -> Result<(), WireError> {
-    while let Some(piece) = pieces.recv().await
-        && send(piece, lanes, stall).await?
-    {}
+    while let Some(piece) = pieces.recv().await {
+        if let Opening::Staged { frame, .. } = &piece {
+            rates.pay(frame.length as usize).await;
+        }
+        if !send(piece, lanes, stall).await? {
+            break;
+        }
+    }
     std::future::pending().await
 }
 

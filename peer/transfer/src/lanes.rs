@@ -29,6 +29,8 @@ const BATCH_BYTES: usize = 256 << 10;
 const HOST_QUEUE_BYTES: usize = 32 << 20;
 /// Their batches: 256 at once, or 64 pieces of a large file; as many again in the demand lane.
 const HOST_BATCH_BYTES: usize = 64 << 20;
+/// The pieces that wait for the rates of their tasks: some thirty thousand.
+const HOST_PACED_BYTES: usize = 4 << 20;
 /// Signs of life and the like wait for no other connection of their address, which may be another node's: frames and batches of up to
 /// this length, while their lane has fewer than [`FREE_FRAMES`].
 const FREE_BYTES: usize = 1 << 10;
@@ -40,12 +42,18 @@ pub(crate) struct Memory {
     queues: Quotas,
     batches: Quotas,
     demanded: Quotas,
+    paced: Quotas,
 }
 
 impl Default for Memory {
     fn default() -> Self {
         let [batches, demanded] = [HOST_BATCH_BYTES; 2].map(Quotas::new);
-        Self { queues: Quotas::new(HOST_QUEUE_BYTES), batches, demanded }
+        Self {
+            queues: Quotas::new(HOST_QUEUE_BYTES),
+            batches,
+            demanded,
+            paced: Quotas::new(HOST_PACED_BYTES),
+        }
     }
 }
 
@@ -79,6 +87,7 @@ pub(crate) struct Lanes {
     queues: [mpsc::Sender<Queued>; Lane::COUNT],
     of_host: Share,
     memory: Arc<Semaphore>,
+    pub paced: Share,
     pub cancelled: Cancelled,
     pub credit: Credit,
 }
@@ -103,7 +112,8 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
         cancelled: cancelled.clone(),
         credit: credit.clone(),
     };
-    (Lanes { queues, of_host: of_hosts.queues.share(party), memory, cancelled, credit }, receivers)
+    let (of_host, paced) = (of_hosts.queues.share(party), of_hosts.paced.share(party));
+    (Lanes { queues, of_host, paced, memory, cancelled, credit }, receivers)
 }
 
 impl Lanes {

@@ -77,6 +77,7 @@ mod forward;
 pub mod fuzzing;
 mod haves;
 mod lanes;
+mod paced;
 mod provider;
 mod request;
 mod server;
@@ -94,6 +95,6 @@ pub use provider::{Asker, Feed, Feeder, Holding, Opened, Opening, Provider, Regi
 pub use request::{Grant, Open};
 pub use server::{ServerLimits, Stop, serve};
 pub use serving::Served;
-pub use throttle::{Due, Throttle};
+pub use throttle::{Due, Throttle, Throttles};
 pub use ticket::{AccessKey, Channel, Ticket};
 pub use wire::{Address, Dialing, Listener, MemoryAddress, Wire};

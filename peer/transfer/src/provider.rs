@@ -11,6 +11,7 @@ use tokio::sync::{broadcast, mpsc};
 
 use crate::request::Open;
 use crate::serving::Served;
+use crate::throttle::Throttles;
 use crate::ticket::{Channel, Ticket};
 
 /// A part of a file.
@@ -67,6 +68,8 @@ const QUEUED: usize = 32;
 pub struct Feed {
     pub(crate) pieces: mpsc::Receiver<Opening>,
     pub(crate) status: mpsc::Receiver<Opening>,
+    /// As [`Provider::upload_rates`].
+    pub rates: Throttles,
 }
 
 /// The provider's end of an opening. Dropped without an outcome, the opening has failed.
@@ -104,7 +107,8 @@ impl Feeder {
 impl Feed {
     pub fn channel() -> (Feeder, Self) {
         let [pieces, status] = [QUEUED; 2].map(mpsc::channel);
-        (Feeder { pieces: pieces.0, status: status.0 }, Self { pieces: pieces.1, status: status.1 })
+        let feed = Self { pieces: pieces.1, status: status.1, rates: Throttles::default() };
+        (Feeder { pieces: pieces.0, status: status.0 }, feed)
     }
 
     /// The next thing that is neither piece nor seal.
@@ -157,6 +161,10 @@ pub trait Provider: Send + Sync + 'static {
         true
     }
 
+    /// The rates that the pieces of a task keep to, besides the server's.
+    fn upload_rates(&self, _pack: PackId) -> Throttles {
+        Throttles::default()
+    }
     /// Called after frames of this many bytes were handed to a socket.
     fn uploaded(&self, bytes: u64);
     /// Called when all that a client asked for in somebody's name was handed to a socket.

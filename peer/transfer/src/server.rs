@@ -15,6 +15,7 @@ use crate::connection::{Undecided, read_hello, send_hello};
 use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
 use crate::lanes::{Lanes, Memory, Stored, lanes, write_lanes};
+use crate::paced::Paced;
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
@@ -159,6 +160,7 @@ impl<P: Provider> Server<P> {
             channel,
             undecided,
             lanes,
+            paced: Paced::default(),
             binds: HashMap::new(),
             announcers: HashMap::new(),
             requests: 0,
@@ -223,6 +225,7 @@ struct Connection<P> {
     channel: Channel,
     undecided: Option<Undecided>,
     lanes: Lanes,
+    paced: Paced,
     binds: HashMap<u32, Bound>,
     /// The task that sends the haves of a pack: on its newest stream alone.
     announcers: HashMap<PackId, AbortHandle>,
@@ -386,6 +389,7 @@ impl<P: Provider> Connection<P> {
     ) -> Result<bool, WireError> {
         let Some(pack) = self.admitted(stream)? else { return Ok(self.refuse(stream, chunks).await) };
         self.requests += 1;
+        let rates = self.provider.upload_rates(pack);
         let serving = caller.map(|caller| Arc::new(Serving::new(caller, &self.asker, pack, chunks.len())));
         for &number in chunks {
             let sent = match self.provider.frame(pack, number) {
@@ -393,7 +397,7 @@ impl<P: Provider> Connection<P> {
                     let header = Header::new(Kind::Frame, stream, number, region.length as usize);
                     let (request, serving) = (self.requests, serving.clone());
                     let stored = Stored { header, prefix: Bytes::new(), region, request, serving };
-                    self.lanes.send_stored(lane, stored).await
+                    self.paced.send(&self.lanes, lane, stored, &rates).await
                 }
                 None => {
                     let sent = self.missing(stream, pack, number).await;

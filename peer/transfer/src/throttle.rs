@@ -70,6 +70,30 @@ impl Throttle {
     }
 }
 
+/// Rates that hold all at once; none by default.
+#[derive(Debug, Clone, Default)]
+pub struct Throttles(Option<Arc<[Throttle]>>);
+
+impl Throttles {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// As [`Throttle::pay`], to each.
+    pub async fn pay(&self, bytes: usize) {
+        let all = self.0.as_deref().unwrap_or_default();
+        let due = all.iter().map(|throttle| throttle.book(bytes)).max();
+        due.unwrap_or_default().reached().await;
+    }
+}
+
+impl FromIterator<Throttle> for Throttles {
+    fn from_iter<I: IntoIterator<Item = Throttle>>(all: I) -> Self {
+        let all = Vec::from_iter(all);
+        Self((!all.is_empty()).then(|| all.into()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -80,8 +104,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    async fn send(throttle: Throttle, share: usize, began: Instant) -> Vec<(Duration, u64)> {
-        let (bytes, mut sent) = (throttle.portion() * share / 100, Vec::new());
+    async fn send(throttle: Throttles, bytes: usize, began: Instant) -> Vec<(Duration, u64)> {
+        let mut sent = Vec::new();
         while began.elapsed() < 3 * SECOND {
             throttle.pay(bytes).await;
             sent.push((began.elapsed(), bytes as u64));
@@ -89,13 +113,15 @@ mod tests {
         sent
     }
 
-    /// All that senders send in three seconds after a rest, each in so many hundredths of a portion.
+    /// All that senders send in three seconds after a rest, each in so many hundredths of a portion, and under a higher rate besides.
     async fn sent(rate: u64, senders: Vec<usize>) -> Vec<(Duration, u64)> {
-        let throttle = Throttle::default();
+        let [throttle, higher] = [Throttle::default(), Throttle::default()];
         throttle.set(rate);
+        higher.set(2 * rate);
+        let (portion, both) = (throttle.portion(), Throttles::from_iter([higher, throttle]));
         tokio::time::sleep(SECOND).await;
         let began = Instant::now();
-        let sending = senders.into_iter().map(|share| send(throttle.clone(), share, began));
+        let sending = senders.into_iter().map(|share| send(both.clone(), portion * share / 100, began));
         sending.collect::<JoinSet<_>>().join_all().await.concat()
     }
 
@@ -108,6 +134,18 @@ mod tests {
             for from in (0..2000).step_by(7).map(Duration::from_millis) {
                 let bytes: u64 = sent.iter().filter(|(at, _)| (from..from + SECOND).contains(at)).map(|(_, bytes)| bytes).sum();
                 prop_assert!((rate / 100 * 97..=rate).contains(&bytes), "{bytes} from {from:?} on");
+            }
+        }
+
+        /// Pieces of up to a second's bytes are not divided.
+        #[test]
+        fn whole_pieces_are_off_by_one_of_them_at_most(rate in 1_u64 << 20..1 << 34, senders in vec(100_usize..=10_000, 1..6)) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+            let sent = runtime.block_on(sent(rate, senders));
+            let piece = sent.iter().map(|(_, bytes)| *bytes).max().unwrap();
+            for from in (0..2000).step_by(7).map(Duration::from_millis) {
+                let bytes: u64 = sent.iter().filter(|(at, _)| (from..from + SECOND).contains(at)).map(|(_, bytes)| bytes).sum();
+                prop_assert!(bytes + piece >= rate / 100 * 97 && bytes <= rate + piece, "{bytes} from {from:?} on");
             }
         }
     }

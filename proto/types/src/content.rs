@@ -18,10 +18,10 @@ pub enum Content {
     File(FileRef),
 }
 
-/// One version of a file that an HTTP origin has.
+/// One version of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileRef {
-    /// Where it is read: http or https, without user, password and fragment.
+    /// Its place at an origin of any kind, without user, password and fragment.
     pub url: String,
     /// Names of query parameters that say nothing of the content, such as signatures and dates; sorted.
     #[serde(default)]
@@ -132,9 +132,9 @@ impl Content {
         }
     }
 
-    /// True of a file that no origin has.
-    pub fn is_imported(&self) -> bool {
-        matches!(self, Self::File(file) if file.is_imported())
+    /// False of what only peers have: no seed has read it, and it is gone with its last holder.
+    pub fn has_origin(&self) -> bool {
+        !matches!(self, Self::File(file) if !file.has_origin())
     }
 
     /// True when its caller names a digest for which no manifest vouches.
@@ -304,9 +304,10 @@ impl FileRef {
         Self { digest: Some(digest), ..Self::new(format!("{IMPORT}{digest}"), FileVersion::default()) }
     }
 
-    pub fn is_imported(&self) -> bool {
+    /// As [`Content::has_origin`].
+    pub fn has_origin(&self) -> bool {
         let named = self.url.strip_prefix(IMPORT).and_then(|digest| digest.parse().ok());
-        named.is_some() && named == self.digest
+        named.is_none() || named != self.digest
     }
 
     pub fn task(&self) -> TaskId {
@@ -327,7 +328,7 @@ impl FileRef {
         let of = "d7y file 1".to_owned();
         if let Some(digest) = self.digest {
             // Its digest alone opens it, and so must open nothing that an origin guards.
-            if self.is_imported() {
+            if !self.has_origin() {
                 return vec!["d7y import 1".to_owned(), digest.to_string()];
             }
             let tag = Some(self.tag.clone()).filter(|tag| !tag.is_empty());

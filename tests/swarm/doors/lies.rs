@@ -197,3 +197,16 @@ async fn a_login_for_the_registry_that_a_header_names_does_not_go_to_the_default
     assert_eq!(ask("", &format!("http://{at}/api")).await.status(), 404);
     assert_eq!(default.methods(), "");
 }
+
+/// The origin may have done it, and somebody may have put a new thing there since.
+#[tokio::test]
+async fn of_requests_that_get_no_answer_only_those_that_change_nothing_are_sent_again() {
+    let origin = Scripted::start(|_| Message::new("no HTTP", "")).await;
+    let forwarder = d7y_origin::Origin::new(crate::rig::loopback_origin()).unwrap().forwarder().unwrap();
+    for (method, is_repeated) in [("GET", true), ("DELETE", false), ("PUT", false), ("POST", false)] {
+        let request = http::Request::builder().method(method).uri(format!("http://{}/a", origin.address));
+        let request = request.version(http::Version::HTTP_2).body(d7y_origin::StreamedBody::default());
+        forwarder.send(request.unwrap()).await.unwrap_err();
+        assert_eq!(origin.methods() != method, is_repeated, "{method}");
+    }
+}

@@ -4,12 +4,14 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use d7y_origin::RegistryConfig;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::registry::digest;
 use super::scripted::{Door, Message, Scripted};
 use crate::mirror::LOGIN;
+use crate::scheduled::{Scheduler, any};
 
 const TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const OTHER_LOGIN: &str = "Authorization: Basic bm86Ym9keQ==";
@@ -205,4 +207,25 @@ async fn a_registry_is_not_away_because_a_mirror_before_it_fails() {
     let door = Door::open_with(sections, |config| config.origin.registries.push(entry)).await;
     assert_eq!(door.ask("GET /v2/open/manifests/1").await.outcome(), "200");
     assert_eq!([before.methods(), registry.methods()], ["GET", "GET"]);
+}
+
+/// The same under a budget: the last of them waits for its turn three times as long as a registry may be silent.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_is_not_away_because_its_budget_is_used_up() {
+    let registry = Scripted::start(answer).await;
+    let budget = json!({"host": registry.address, "requestsPerSecond": 2});
+    let scheduler = Scheduler::start_with(any(), |config| {
+        config.origin_budgets = vec![serde_json::from_value(budget).unwrap()]
+    })
+    .await;
+    let sections = json!({"mirror": {"defaultRegistry": registry.address, "offline": {"after": "1s"}}});
+    let door = Door::open_with(sections, |config| {
+        (config.standalone, config.scheduler.address) = (false, scheduler.address.to_string());
+    });
+    let door = door.await;
+    door.peer.wait_for_scheduler().await;
+    let ask = async |_| door.ask("GET /v2/open/manifests/1").await.outcome();
+    assert_eq!(ask(0).await, "200");
+    assert_eq!(join_all((0..6).map(ask)).await, ["200"; 6]);
+    door.peer.wait_for_metric("d7y_peer_origin_budget_wait_seconds_total", 1.0).await;
 }

@@ -5,7 +5,7 @@
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::ByteSize;
+use d7y_chassis::{ByteSize, HumanDuration};
 use d7y_origin::Origin;
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
@@ -17,7 +17,7 @@ use super::site::Site;
 use crate::blob_requests;
 use crate::files::content;
 use crate::layer::TestLayer;
-use crate::rig::{Peer, loopback_origin};
+use crate::rig::loopback_origin;
 use crate::scheduled::{Scheduler, any};
 
 const MIB: usize = 1 << 20;
@@ -28,16 +28,6 @@ async fn scheduler_with(site: &Site, mut budget: Value) -> Scheduler {
         config.origin_budgets = vec![serde_json::from_value(budget).unwrap()]
     })
     .await
-}
-
-async fn member(site: &Site, scheduler: &Scheduler, name: &str, role: Role) -> Peer {
-    let scheduled = |config: &mut Config| {
-        (config.role, config.standalone) = (role, false);
-        config.scheduler.address = scheduler.address.to_string();
-    };
-    let peer = site.peer(name, &[], scheduled).await;
-    peer.wait_for_scheduler().await;
-    peer
 }
 
 fn applications(list: Value) -> impl Fn(&mut Config) {
@@ -62,7 +52,7 @@ async fn three_nodes_together_ask_an_origin_no_more_often_than_its_budget_says()
     let site = Site::start().await;
     let scheduler = scheduler_with(&site, json!({"requestsPerSecond": 20})).await;
     let names = ["a", "b", "c"];
-    let nodes = join_all(names.map(|name| member(&site, &scheduler, name, Role::Node))).await;
+    let nodes = join_all(names.map(|name| site.join(&scheduler, name, |_| {}))).await;
     serve_distinct(&site, names.iter().flat_map(|name| (0..10).map(move |n| format!("{name}/{n}.bin"))), 100);
     let get = |name| {
         format!(
@@ -89,7 +79,9 @@ async fn two_seeds_share_the_bytes_of_a_budget_and_neither_takes_the_wait_for_a_
     let site = Site::start().await;
     let scheduler = scheduler_with(&site, json!({"bytesPerSecond": "2MiB", "connections": 1})).await;
     let roles = [("left", Role::Seed), ("right", Role::Seed), ("node", Role::Node)];
-    let peers = join_all(roles.map(|(name, role)| member(&site, &scheduler, name, role))).await;
+    let peers =
+        join_all(roles.map(|(name, role)| site.join(&scheduler, name, move |config| config.role = role)))
+            .await;
     serve_distinct(&site, (0..6).map(|n| format!("m/{n}.bin")), 2 * MIB);
     let took = timed(site.sh(None, "d7y get --peer node.yaml -r $HTTP/m/ -o out; diff -r out www/m")).await;
     // Each seed may owe its last part of an answer.
@@ -105,8 +97,8 @@ async fn a_connection_is_free_when_its_peer_dies_and_nobody_waits_for_a_schedule
     for peer_dies in [true, false] {
         let site = Site::start().await;
         let scheduler = scheduler_with(&site, json!({"connections": 1})).await;
-        let slow = member(&site, &scheduler, "slow", Role::Node).await;
-        let _next = member(&site, &scheduler, "next", Role::Node).await;
+        let slow = site.join(&scheduler, "slow", |_| {}).await;
+        let _next = site.join(&scheduler, "next", |_| {}).await;
         site.serve("whole/long", content(16 * MIB));
         site.serve("short", content(1000));
         let of_host = |name| format!("{name}{{host=\"{}\"}}", site.http);
@@ -145,6 +137,88 @@ async fn the_files_of_an_application_share_its_rate_through_either_door() {
         assert!(took >= Duration::from_millis(1700), "{name}: {took:?}");
     }
     assert_eq!(site.sent(".bin").await, 8 * MIB);
+}
+
+/// Files that the seed has, and files that it passes on while it reads them.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_sent_keeps_to_the_rate_of_its_application_and_to_that_of_each_task() {
+    let cases = [
+        (json!([{"name": "batch", "uploadRate": "2MiB"}]), 0, "seed"),
+        (json!([{"name": "batch", "uploadRate": "2MiB"}]), 0, "one"),
+        (json!([]), 1, "seed"),
+    ];
+    let check = async |(list, of_each, first): (Value, u64, &str)| {
+        let site = Site::start().await;
+        serve_distinct(&site, (0..2).map(|n| format!("m/{n}.bin")), 2 * MIB);
+        let limited = |config: &mut Config| {
+            applications(list.clone())(config);
+            (config.rates.task_upload, config.rates.back_to_source) =
+                (ByteSize::mib(of_each), ByteSize::mib(8));
+        };
+        let _peers = site.swarm(limited).await;
+        let get = |at| {
+            format!(
+                "d7y get --peer {at}.yaml --application batch -r $HTTP/m/ -o {at}.out; diff -r {at}.out www/m"
+            )
+        };
+        if first == "seed" {
+            site.sh(None, &get("seed")).await;
+        }
+        let took = timed(site.sh(None, &get("one"))).await;
+        assert!(took >= Duration::from_millis(1900), "{list}, {first} first: {took:?}");
+        assert_eq!(site.sent(".bin").await, 4 * MIB);
+    };
+    join_all(cases.map(check)).await;
+}
+
+/// The slow one would take half a minute.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_sent_slowly_holds_up_no_urgent_one_on_its_connection() {
+    let site = Site::start().await;
+    site.serve("slow", content(32 * MIB));
+    site.serve("other", content(MIB));
+    let first = site.peer("first", &[], applications(json!([{"name": "batch", "uploadRate": "1MiB"}]))).await;
+    let second = site.peer("second", &[&first], |_| {}).await;
+    let slow = |at| format!("d7y get --peer {at}.yaml --application batch $HTTP/slow -o /dev/null");
+    site.sh(None, &format!("{}; d7y get --peer first.yaml $HTTP/other", slow("first"))).await;
+    site.sh(None, &format!("({} & echo $! > pid) >/dev/null 2>&1", slow("second"))).await;
+    second.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
+    site.sh(
+        None,
+        "d7y get --peer second.yaml --priority high $HTTP/other -o - | cmp - www/other; kill $(cat pid)",
+    )
+    .await;
+    assert_eq!(site.sent("other").await, MIB);
+    assert!(second.metric("d7y_peer_received_bytes_total").await < (32 * MIB) as f64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_is_listed_and_one_that_no_limit_knows_is_told_once() {
+    let site = Site::start().await;
+    serve_distinct(&site, (0..3).map(|n| format!("m/{n}.bin")), 100);
+    let _node = site.peer("node", &[], applications(json!([{"name": "batch", "rate": "1GiB"}]))).await;
+    let script = r#"for name in batch bacth ''; do
+            d7y get --peer node.yaml --application "$name" -r $HTTP/m/ -o out 2>&1 | grep -c 'has no limits.*only batch' || true
+        done; d7y task ls --peer node.yaml | grep -c ' bacth '"#;
+    assert_eq!(site.sh(None, script).await, "0\n1\n0\n3");
+}
+
+/// Asked past the swarm, the origin would have the client in the same line a second time.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_of_the_proxy_waits_with_the_swarm_for_a_budget() {
+    let site = Site::start().await;
+    let scheduler = scheduler_with(&site, json!({"connections": 1})).await;
+    let _slow = site.join(&scheduler, "slow", |_| {}).await;
+    let impatient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(5);
+    let next = site.join(&scheduler, "next", impatient).await;
+    site.serve("whole/long", content(16 * MIB));
+    site.serve("short.bin", content(100_000));
+    site.sh(None, "(d7y get --peer slow.yaml --rate 64KiB $HTTP/whole/long & echo $! > pid) >/dev/null 2>&1")
+        .await;
+    scheduler.wait_for_metric(&format!("budget_connections{{host=\"{}\"}}", site.http), 1.0).await;
+    let waits = "kill $(cat pid); curl -sm 4 $HTTP/short.bin -o got || echo $?";
+    assert_eq!(site.sh(Some(&next), waits).await, "28");
+    assert_eq!(next.metric("d7y_peer_hedged_downloads_total").await, 0.0);
 }
 
 /// `d7y get` asks anew for each of them four times a second.
@@ -221,9 +295,10 @@ async fn a_peer_that_sheds_begins_only_what_is_urgent_and_gives_what_it_has() {
     node.wait_for_metric("d7y_peer_shed_priorities", 2.0).await;
     let get = "d7y get --peer node.yaml";
     let waits = format!(
-        "{get} --priority high $HTTP/a.bin; {get} $HTTP/a.bin; {get} --timeout 500ms $HTTP/b.bin || echo $?"
+        "{get} --priority high $HTTP/a.bin; {get} $HTTP/a.bin; {get} --timeout 2s $HTTP/b.bin 2> said || echo $?
+        grep -c 'short of processor' said"
     );
-    assert_eq!(site.sh(None, &waits).await, "3");
+    assert_eq!(site.sh(None, &waits).await, "3\n1");
     let serving = "-H 'X-Dragonfly-Application: serving'";
     for (args, expected) in [
         ("$HTTP/a.bin".to_owned(), "200 d7y; hit"),

@@ -15,6 +15,7 @@ use tokio::process::{Child, Command};
 
 use crate::files::content;
 use crate::rig::{Cluster, Peer};
+use crate::scheduled::Scheduler;
 
 pub const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
 /// Of the one large file of the hub's model.
@@ -123,6 +124,17 @@ impl Site {
             "local": {"socket": socket}, "store": {"directory": self.path(name)}, "proxy": {"listen": at}, "hub": {"listen": at, "endpoint": endpoint},
         });
         std::fs::write(self.path(&format!("{name}.yaml")), yaml.to_string()).unwrap();
+        peer
+    }
+
+    /// A peer that knows nobody but the scheduler.
+    pub async fn join(&self, scheduler: &Scheduler, name: &str, change: impl FnOnce(&mut Config)) -> Peer {
+        let scheduled = |config: &mut Config| {
+            (config.standalone, config.scheduler.address) = (false, scheduler.address.to_string());
+            change(config);
+        };
+        let peer = self.peer(name, &[], scheduled).await;
+        peer.wait_for_scheduler().await;
         peer
     }
 

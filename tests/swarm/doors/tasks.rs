@@ -17,7 +17,6 @@ use super::site::Site;
 use crate::SOON;
 use crate::files::content;
 use crate::layer::TestLayer;
-use crate::rig::Peer;
 use crate::scheduled::{Scheduler, any};
 
 /// `at NODE WORDS` is `d7y` there; `refused TEXT COMMAND` fails with that text; `told TEXT NODE TASK` waits until `stat` says so.
@@ -29,17 +28,6 @@ async fn sh(site: &Site, script: &str) -> String {
     site.sh(None, &format!("{WORDS}\n{script}")).await
 }
 
-/// A peer that knows nobody but the scheduler.
-async fn join(site: &Site, scheduler: &Scheduler, name: &str, change: impl FnOnce(&mut Config)) -> Peer {
-    let scheduled = |config: &mut Config| {
-        (config.standalone, config.scheduler.address) = (false, scheduler.address.to_string());
-        change(config);
-    };
-    let peer = site.peer(name, &[], scheduled).await;
-    peer.wait_for_scheduler().await;
-    peer
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_outlives_its_node_at_a_seed() {
     let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
@@ -47,9 +35,9 @@ async fn an_import_outlives_its_node_at_a_seed() {
         site.serve(name, content(bytes));
     }
     let strict = |config: &mut Config| config.index_trust.files = FileTrust::Listed;
-    let _seed = join(&site, &scheduler, "seed", |config| config.role = Role::Seed).await;
+    let _seed = site.join(&scheduler, "seed", |config| config.role = Role::Seed).await;
     let (one, _two) =
-        (join(&site, &scheduler, "one", |_| {}).await, join(&site, &scheduler, "two", strict).await);
+        (site.join(&scheduler, "one", |_| {}).await, site.join(&scheduler, "two", strict).await);
     let import = "refused 'no peer in reach' at two task export $(sum www/large) -o out
         for name in large small empty; do
             test $(at one task import www/$name 2> said) = $(sum www/$name); cat said >&2; grep 'copies at seed' said
@@ -72,7 +60,7 @@ async fn an_import_outlives_its_node_at_a_seed() {
 async fn a_file_that_is_named_as_the_digest_of_another_is_not_exported_for_it() {
     let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
     site.serve("real", content(7));
-    let _node = join(&site, &scheduler, "one", |_| {}).await;
+    let _node = site.join(&scheduler, "one", |_| {}).await;
     let script = "name=$(sum www/real | cut -c8-); echo other > $name; at one task import $name
         refused 'no peer in reach' at one task export sha256:$name -o out
         at one task import www/real; at one task export sha256:$name -o out; cmp out www/real";
@@ -85,7 +73,7 @@ async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
     site.serve("a", content(3 << 20));
     site.serve("b", content(7));
     let (one, _two) =
-        (join(&site, &scheduler, "one", |_| {}).await, join(&site, &scheduler, "two", |_| {}).await);
+        (site.join(&scheduler, "one", |_| {}).await, site.join(&scheduler, "two", |_| {}).await);
     sh(&site, "at one task import www/a; at one task import www/b 2>&1 | grep 'no seed has a copy'").await;
     one.crash().await;
     let gone = "told 'knows of no peer' two $(sum www/a); refused 'no peer in reach' at two task export $(sum www/a) -o out
@@ -95,7 +83,7 @@ async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
     for task in std::fs::read_dir(site.path("one/layers")).unwrap() {
         std::fs::write(task.unwrap().path().join("boot"), "another boot").unwrap();
     }
-    let _one = join(&site, &scheduler, "one", |_| {}).await;
+    let _one = site.join(&scheduler, "one", |_| {}).await;
     let back = "for name in a b; do
             told 'part: one' two $(sum www/$name); at two task export $(sum www/$name) -o - | cmp - www/$name
         done
@@ -107,10 +95,10 @@ async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
 async fn an_export_ends_when_the_last_holder_dies_in_the_middle() {
     let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
     site.serve("a", content(16 << 20));
-    let one = join(&site, &scheduler, "one", |config| config.rates.upload = ByteSize::mib(1)).await;
+    let one = site.join(&scheduler, "one", |config| config.rates.upload = ByteSize::mib(1)).await;
     let quick =
         |config: &mut Config| config.fetch.origin_fallback_after = d7y_chassis::HumanDuration::from_secs(2);
-    let two = join(&site, &scheduler, "two", quick).await;
+    let two = site.join(&scheduler, "two", quick).await;
     sh(&site, "at one task import www/a").await;
     let dying = async {
         two.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
@@ -178,7 +166,7 @@ async fn what_takes_a_login_is_not_exported_and_a_digest_opens_nothing_at_anothe
     site.serve("a", content(5 << 20));
     site.serve("login/b", content(70_000));
     let (one, _two) =
-        (join(&site, &scheduler, "one", |_| {}).await, join(&site, &scheduler, "two", |_| {}).await);
+        (site.join(&scheduler, "one", |_| {}).await, site.join(&scheduler, "two", |_| {}).await);
     let layer = TestLayer::random(1, 1000);
     let reference = layer.push(&registry);
     one.assert_reads(&reference, &layer).await;
@@ -227,8 +215,8 @@ async fn files_come_through_a_socket_that_passes_no_descriptors() {
     let script = "get() { d7y get -e far.sock --disable-back-to-source \"$@\"; }
         get --transfer-from-peer -r $HTTP/pub -o out; diff -r out www/pub
         get --transfer-from-dfdaemon $HTTP/pub/large -o - | cmp - www/pub/large
+        d7y task export -e far.sock $HTTP/pub/large -o - | cmp - www/pub/large
         export D7Y_PEER__LOCAL__SOCKET=$PWD/far.sock
-        d7y task export $HTTP/pub/large -o - | cmp - www/pub/large
         (refused 'forwarded socket' d7y task import www/pub/small) & importing=$!
         mkdir other; cd other; refused transfer-from-peer d7y get --disable-back-to-source $HTTP/pub/small; wait $importing";
     sh(&site, script).await;

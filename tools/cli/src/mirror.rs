@@ -12,6 +12,7 @@ use toml_edit::{DocumentMut, Item};
 
 use crate::containerd::{self, Edit, Registries, back_up, read, replace};
 
+const DOCKER_HUB: &str = "docker.io";
 const HEADING: &str = "# Of d7y mirror config: this node's peer, which has images from the swarm.\n";
 
 #[derive(Subcommand, Debug)]
@@ -40,7 +41,7 @@ pub struct ConfigArgs {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:4001", value_parser = host)]
     at: String,
     /// Registries that Podman and CRI-O are to have from it; may be given many times
-    #[arg(long, value_name = "HOST", default_value = "docker.io", value_parser = host)]
+    #[arg(long, value_name = "HOST", default_value = DOCKER_HUB, value_parser = host)]
     registry: Vec<String>,
     /// Where these programs have their configuration
     #[arg(long, value_name = "DIR", default_value = "/etc", hide = true)]
@@ -83,6 +84,14 @@ fn configure(clients: &[Client], args: &ConfigArgs) -> Result<ExitCode> {
     for client in clients {
         let path = args.etc.join(client.file());
         edit(*client, &path, args).with_context(|| format!("{} was left as it is", path.display()))?;
+    }
+    if clients.contains(&Client::Docker) && !args.edit.undo {
+        for registry in args.registry.iter().filter(|registry| *registry != DOCKER_HUB) {
+            let (at, in_path) = (&args.at, in_path(registry));
+            eprintln!(
+                "Docker asks mirrors for Docker Hub only; name images of {registry} as {at}/{in_path}/IMAGE"
+            );
+        }
     }
     if args.edit.write && TcpStream::connect(&args.at).is_err() {
         let at = &args.at;

@@ -20,12 +20,19 @@ pub struct NodePeer {
     /// The peer's configuration file, which says where its socket is
     #[arg(long, global = true, value_name = "PATH", default_value = USUAL)]
     peer: PathBuf,
+    /// In place of the one that the file names.
+    #[arg(skip)]
+    pub socket: Option<PathBuf>,
 }
 
 impl NodePeer {
     /// Defaults where the usual file is not there.
     pub fn config(&self) -> anyhow::Result<d7y_peer::Config> {
-        load(self.file())
+        let mut config = load(self.file())?;
+        if let Some(socket) = &self.socket {
+            config.local.socket.clone_from(socket);
+        }
+        Ok(config)
     }
 
     /// For [`config_of`], later.

@@ -56,6 +56,7 @@ const HINTS: Record<string, string> = {
   "log.level": "error, warn, info, debug, trace",
   "rates.backToSource": perSecond,
   "rates.download": perSecond,
+  "rates.taskUpload": perSecond,
   "rates.upload": perSecond,
   "store.scrub.rate": perSecond,
   "shedding.delay": t("Such as {0}", "50ms"),

@@ -47,7 +47,7 @@ impl OriginReads {
         reporter: &Reporter,
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        if file.is_imported() {
+        if !file.has_origin() {
             return Err(failure::not_held());
         }
         let content = Content::File(file.clone());
@@ -146,7 +146,7 @@ impl OriginReads {
 
     /// From this byte on; a blob of a registry as layers are read.
     async fn open_file(&self, file: &FileRef, access: &FileAccess, from: u64) -> Result<Stream, OpenFailure> {
-        if file.is_imported() {
+        if !file.has_origin() {
             return Err(failure::not_held());
         }
         let stream = match file.blob() {

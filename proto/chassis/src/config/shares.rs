@@ -24,6 +24,8 @@ pub struct ApplicationConfig {
     pub name: String,
     /// Bytes per second that its files receive together, from peers and origins: 0 for no limit, else at least 1MiB.
     pub rate: ByteSize,
+    /// Bytes per second of its files that other peers are sent together: 0 for no limit, else at least 1MiB.
+    pub upload_rate: ByteSize,
     /// Bytes that its files keep in the store together; those of them that were used longest ago make room. 0 for no limit, else at least 1MiB.
     pub quota: ByteSize,
     /// `low`, `normal` or `high`: that of its requests, unless they ask for `low` or `high` themselves.
@@ -60,10 +62,11 @@ impl From<&OriginBudgetConfig> for OriginBudget {
 impl Validate for Vec<ApplicationConfig> {
     fn validate(&self) -> Vec<Fault> {
         let mut faults = repeats("applications", self.iter().map(|one| one.name.clone()));
-        for (at, ApplicationConfig { name, rate, quota, .. }) in self.iter().enumerate() {
+        for (at, ApplicationConfig { name, rate, upload_rate, quota, .. }) in self.iter().enumerate() {
             let found = [
                 ("name", name.is_empty().then(|| "is empty; say whose limits these are".to_owned())),
                 ("rate", too_small(*rate)),
+                ("uploadRate", too_small(*upload_rate)),
                 ("quota", too_small(*quota)),
             ];
             faults.extend(placed(format!("applications[{at}]"), found));

@@ -23,6 +23,7 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Origin, OriginError, file_url};
 use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
+use d7y_types::Mentions;
 use futures_util::{StreamExt, stream};
 use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
@@ -82,6 +83,8 @@ struct Getter<'a> {
     bars: MultiProgress,
     /// Made when a file is to come without the peer, which is said then.
     origin: OnceCell<Origin>,
+    /// The peer's notices, each of which is said once for all files.
+    said: Mentions,
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
@@ -156,7 +159,16 @@ impl<'a> Getter<'a> {
         let shown =
             if args.no_progress { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
         let (client, bars) = (LocalClient::new(&config.local.socket), MultiProgress::with_draw_target(shown));
-        Self { args, source, checksums, config, client, bars, origin: OnceCell::new() }
+        Self {
+            args,
+            source,
+            checksums,
+            config,
+            client,
+            bars,
+            origin: OnceCell::new(),
+            said: Mentions::default(),
+        }
     }
 
     async fn get_one(&self, name: String, target: &Target) -> Result<()> {
@@ -265,7 +277,7 @@ impl<'a> Getter<'a> {
         if link == LinkState::Down {
             node_peer::answers(&self.config.local.socket).await.map_err(Failed::Peer)?;
         }
-        from_peer(wanted, &self.client, target, bar).await
+        from_peer(wanted, &self.client, target, bar, &self.said).await
     }
 
     fn bar(&self, target: &Target) -> ProgressBar {
@@ -307,6 +319,7 @@ async fn from_peer(
     client: &LocalClient,
     target: &Target,
     bar: &ProgressBar,
+    said: &Mentions,
 ) -> Result<Brought, Failed> {
     let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
@@ -322,7 +335,12 @@ async fn from_peer(
             begun = Some((draft, step.await.ok()?));
             Some(())
         };
-        match tokio::join!(ask_once(client, ask.clone()), copying).0 {
+        let (answer, _) = tokio::join!(ask_once(client, ask.clone()), copying);
+        let notices = answer.iter().flat_map(|(progress, _)| &progress.notices);
+        for notice in notices.filter(|notice| said.is_first(notice)) {
+            bar.suspend(|| eprintln!("d7y: {notice}"));
+        }
+        match answer {
             Ok((mut progress, whole)) if progress.done => {
                 // Only the first answer tells: the others are of the version that it named.
                 progress.stale |= stale;

@@ -8,6 +8,7 @@ use std::time::Instant;
 use anyhow::{Result, anyhow};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::{FileProgress, GetFile};
+use d7y_types::Mentions;
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 
@@ -27,7 +28,14 @@ pub async fn export(
     let exporting = async {
         let (bar, began, mut first_problem) = (bar(&target), Instant::now(), None);
         for wanted in wanted {
-            let brought = from_peer(GetFile { send_from: Some(0), ..wanted }, client, &target, &bar).await;
+            let brought = from_peer(
+                GetFile { send_from: Some(0), ..wanted },
+                client,
+                &target,
+                &bar,
+                &Mentions::default(),
+            )
+            .await;
             bar.finish_and_clear();
             match brought {
                 Ok(brought) => {

@@ -3,6 +3,7 @@
 mod files;
 mod show;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -27,6 +28,17 @@ pub struct Args {
     command: Command,
     #[command(flatten)]
     peer: NodePeer,
+    /// The peer's socket, in place of the one that its configuration names
+    #[arg(short, long, global = true, value_name = "SOCKET")]
+    endpoint: Option<PathBuf>,
+}
+
+impl Args {
+    fn peer(&self) -> NodePeer {
+        let mut peer = self.peer.clone();
+        peer.socket.clone_from(&self.endpoint);
+        peer
+    }
 }
 
 #[derive(clap::Subcommand, Debug)]
@@ -83,8 +95,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Command::Rm(named) => change(args, named, Change::Remove, "removed"),
         Command::Pin(named) => change(args, named, Change::Pin, "pinned"),
         Command::Unpin(named) => change(args, named, Change::Unpin, "unpinned"),
-        Command::Push(directory) => cache::push(directory, &args.peer),
-        Command::Pull(directory) => cache::pull(directory, &args.peer),
+        Command::Push(directory) => cache::push(directory, &args.peer()),
+        Command::Pull(directory) => cache::pull(directory, &args.peer()),
     }
 }
 
@@ -98,7 +110,7 @@ fn with_tasks(
 fn with_peer(args: &Args, work: impl AsyncFnOnce(&LocalClient) -> Result<ExitCode>) -> Result<ExitCode> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client =
-            node_peer::connect(&args.peer.config()?.local.socket).await.map_err(anyhow::Error::msg)?;
+            node_peer::connect(&args.peer().config()?.local.socket).await.map_err(anyhow::Error::msg)?;
         work(&client).await
     })
 }

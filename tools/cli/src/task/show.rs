@@ -131,7 +131,7 @@ fn holders(found: &Whereabouts) -> String {
     format!("{} whole, {} in part: {}", found.whole, found.partial, names.join(", "))
 }
 
-fn details(task: &Task) -> [(&'static str, String); 7] {
+fn details(task: &Task) -> [(&'static str, String); 8] {
     let [size, kept, origin, seeds, nodes] =
         [task.bytes, task.kept_bytes, task.origin_bytes, task.seed_bytes, task.node_bytes].map(amount);
     let until = match (task.pinned, task.is_layer) {
@@ -144,6 +144,7 @@ fn details(task: &Task) -> [(&'static str, String); 7] {
     [
         (kind(task), task.name.clone()),
         ("id", task.id.clone()),
+        ("for", task.application.clone()),
         ("version", task.version.clone()),
         ("content", format!("{size}, {}", task.digest)),
         ("here", format!("{}, {kept} on disk{}", here(task), if task.pinned { ", pinned" } else { "" })),
@@ -161,7 +162,7 @@ fn task_json(task: &Task) -> Value {
     json!({
         "id": task.id, "kind": kind(task), "name": task.name, "version": task.version, "digest": task.digest, "bytes": task.bytes,
         "keptBytes": task.kept_bytes, "pieces": task.pieces, "piecesPresent": task.pieces_present, "pinned": task.pinned,
-        "idleSeconds": task.idle_seconds, "originBytes": task.origin_bytes, "seedBytes": task.seed_bytes, "nodeBytes": task.node_bytes,
+        "application": task.application, "idleSeconds": task.idle_seconds, "originBytes": task.origin_bytes, "seedBytes": task.seed_bytes, "nodeBytes": task.node_bytes,
     })
 }
 
@@ -178,13 +179,14 @@ fn print(text: &str) -> Result<ExitCode> {
 }
 
 fn table(tasks: &[Task]) -> String {
-    let mut table = Table::new(["NAME", "ID", "KIND", "SIZE", "HERE", "PINNED"]);
+    let mut table = Table::new(["NAME", "ID", "KIND", "APPLICATION", "SIZE", "HERE", "PINNED"]);
     for task in tasks {
         let pinned = if task.pinned { "yes" } else { "" };
         table.row([
             task.name.clone(),
             short(&task.id),
             kind(task).into(),
+            task.application.clone(),
             amount(task.bytes),
             here(task),
             pinned.into(),

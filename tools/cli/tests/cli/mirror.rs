@@ -168,3 +168,11 @@ fn what_is_no_host_is_written_nowhere() {
         assert!(ended.code == Some(2) && ended.stderr.contains("host:port"), "{ended:?}");
     }
 }
+
+#[test]
+fn dockers_user_is_told_how_other_registries_come_through_the_peer() {
+    let etc = tempfile::tempdir().unwrap();
+    let told = config(etc.path(), &["docker", "--registry", "docker.io", "--registry", "r.example:5000"]);
+    assert_eq!(told.stderr.matches("Docker Hub only").count(), 1, "{told:?}");
+    assert!(told.stderr.contains("127.0.0.1:4001/r.example.port5000/IMAGE"), "{told:?}");
+}
