@@ -46,7 +46,7 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
         }
     }
     if args.first().is_some_and(|bench| bench == "doors") && !wants_help {
-        packages::ensure(&["aria2", "curl", "nginx", "squid", "wrk"])?;
+        packages::ensure(&["aria2", "curl", "mitmproxy", "nginx", "squid", "wrk"])?;
     }
     if args.iter().any(|arg| arg == "models" || arg == "--models") && !wants_help {
         packages::ensure(&["curl", "python3-venv"])?;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::Results;
+use super::{Results, median};
 use crate::demo::step;
 use crate::rig::cluster::{Cluster, D7yNode, Extra, MIRROR};
 use crate::rig::command::run as succeed;
@@ -13,6 +13,7 @@ use crate::rig::host::Link;
 use crate::rig::image::{self, recipe};
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
+use crate::rig::usage::Ticks;
 use crate::table::Table;
 
 /// Measure whole pulls by containerd through the mirror, beside pulls from the registry
@@ -21,12 +22,17 @@ pub struct Options {
     /// A cluster of each of these sizes
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 8])]
     nodes: Vec<u32>,
-    /// Megabits per second of each link, the seed's too; the registry's is as fast as the machine is
+    /// Megabits per second of each link, the seed's too; the registry's is as fast as the machine is. All nodes share its processors: when
+    /// those are busy nearly all the time, they are measured and not the links
     #[arg(long, default_value_t = 100)]
     rate: u32,
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "registry,mirror")]
+    from: Vec<Route>,
+    #[arg(long, default_value_t = 3)]
+    rounds: u32,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Route {
     Registry,
@@ -40,8 +46,8 @@ struct Run {
     nodes: u32,
     /// Until the last node has all blobs.
     fetched_seconds: f64,
-    /// The unpacking after that, on the processor that all nodes share here.
-    unpack_seconds: f64,
+    /// The part of that time in which the machine's processors were at work.
+    busy: f64,
     /// The time that the blobs take on one link.
     bound_seconds: f64,
     /// The bytes that the registry sent, in images.
@@ -54,23 +60,33 @@ struct Run {
 /// A pull fails.
 pub fn run(options: &Options) -> Result<()> {
     let (results, mut runs) = (Results::new("pull", &Places::find()?)?, Vec::new());
-    for nodes in &options.nodes {
-        for route in [Route::Registry, Route::Mirror] {
-            let lab = Lab::open(Places::find()?)?;
-            let title = format!("{nodes} nodes, {route:?}");
-            runs.push(lab.keep_logs(step(&title, || measure(&lab, route, *nodes, options.rate)))?);
-            results.save(&runs)?;
-        }
+    let sites = options.nodes.iter().flat_map(|nodes| options.from.iter().map(|route| (*nodes, *route)));
+    for (nodes, route) in (0..options.rounds).flat_map(|_| sites.clone()) {
+        let lab = Lab::open(Places::find()?)?;
+        let title = format!("{nodes} nodes, {route:?}");
+        runs.push(lab.keep_logs(step(&title, || measure(&lab, route, nodes, options.rate)))?);
+        results.save(&runs)?;
     }
-    let mut table =
-        Table::new(&["nodes", "from", "fetched, s", "/ least", "unpacking, s", "copies from the registry"]);
-    for run in runs {
-        let figures =
-            [run.fetched_seconds, run.fetched_seconds / run.bound_seconds, run.unpack_seconds, run.copies];
-        let names = [run.nodes.to_string(), format!("{:?}", run.route)];
-        table.row(names.into_iter().chain(figures.map(|figure| format!("{figure:.2}"))).collect());
+    let mut table = Table::new(&[
+        "nodes",
+        "from",
+        "fetched, s",
+        "/ least",
+        "processors busy",
+        "copies from the registry",
+    ]);
+    let columns: [fn(&Run) -> f64; 4] = [
+        |run| run.fetched_seconds,
+        |run| run.fetched_seconds / run.bound_seconds,
+        |run| run.busy,
+        |run| run.copies,
+    ];
+    for (nodes, route) in sites {
+        let runs = runs.iter().filter(|run| (run.nodes, run.route) == (nodes, route));
+        let figures = columns.map(|of| format!("{:.2}", median(runs.clone().map(of))));
+        table.row([nodes.to_string(), format!("{route:?}")].into_iter().chain(figures).collect());
     }
-    println!("\n{table}\nKept in {}", results.path().display());
+    println!("\n{table}\nMedians; all runs are kept in {}", results.path().display());
     Ok(())
 }
 
@@ -90,31 +106,24 @@ fn measure(lab: &Lab, route: Route, count: u32, rate: u32) -> Result<Run> {
         Ok((node, way))
     };
     let nodes: Vec<(D7yNode, Vec<String>)> = (1..=count).map(start).collect::<Result<_>>()?;
-    let on_all = |words: &[&str]| {
-        let (began, reference) = (Instant::now(), &reference);
-        std::thread::scope(|scope| {
-            let run = |(node, way): &(D7yNode, Vec<String>)| {
-                let mut ctr = node.node.ctr(words);
-                ctr.args(way).arg(reference);
-                scope.spawn(move || succeed(&mut ctr))
-            };
-            let running: Vec<_> = nodes.iter().map(run).collect();
-            running.into_iter().try_for_each(|ctr| ctr.join().expect("it does not panic"))
-        })?;
-        anyhow::Ok(began.elapsed().as_secs_f64())
+    let ctr = |(node, way): &(D7yNode, Vec<String>), words: &[&str]| {
+        let mut ctr = node.node.ctr(words);
+        ctr.args(way).arg(&reference);
+        ctr
     };
-    let before = cluster.registry.counter.total();
-    let fetched_seconds = on_all(&["content", "fetch"])?;
-    let unpack_seconds = on_all(&["images", "pull", "--snapshotter", "overlayfs"])?;
+    nix::unistd::sync();
+    let (before, ticks, began) = (cluster.registry.counter.total(), Ticks::now()?, Instant::now());
+    std::thread::scope(|scope| {
+        let fetches = nodes.iter().map(|node| ctr(node, &["content", "fetch"]));
+        let running: Vec<_> = fetches.map(|mut fetch| scope.spawn(move || succeed(&mut fetch))).collect();
+        running.into_iter().try_for_each(|ctr| ctr.join().expect("it does not panic"))
+    })?;
+    let (fetched_seconds, busy) = (began.elapsed().as_secs_f64(), Ticks::now()?.busy_since(ticks));
+    // Unpacking is the same by either route, and would show only how many nodes share a processor.
+    let last = nodes.last().context("--nodes 0 measures nothing")?;
+    succeed(&mut ctr(last, &["images", "pull", "--snapshotter", "overlayfs"]))?;
     let (sent, bytes) =
         (cluster.registry.counter.total().since(&before).body_bytes, image.blob_bytes() as f64);
     let bound_seconds = bytes * 8.0 / (f64::from(rate) * 1e6);
-    Ok(Run {
-        route,
-        nodes: count,
-        fetched_seconds,
-        unpack_seconds,
-        bound_seconds,
-        copies: sent as f64 / bytes,
-    })
+    Ok(Run { route, nodes: count, fetched_seconds, busy, bound_seconds, copies: sent as f64 / bytes })
 }

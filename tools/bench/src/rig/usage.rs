@@ -30,6 +30,29 @@ pub fn of<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> Usage {
     sum
 }
 
+/// The time of all processors of the machine since it was started.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticks {
+    all: f64,
+    idle: f64,
+}
+
+impl Ticks {
+    /// # Errors
+    /// There is no /proc.
+    pub fn now() -> Result<Self> {
+        let stat = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
+        // proc_stat(5): user, nice, system, idle, iowait, irq, softirq, steal.
+        let fields: Vec<f64> = stat.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
+        Ok(Self { all: fields.iter().sum(), idle: fields.iter().skip(3).take(2).sum() })
+    }
+
+    /// From 0 to 1.
+    pub fn busy_since(self, before: Self) -> f64 {
+        1.0 - (self.idle - before.idle) / (self.all - before.all).max(1.0)
+    }
+}
+
 /// What one daemon holds in memory now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {

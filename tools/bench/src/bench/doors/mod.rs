@@ -1,4 +1,4 @@
-//! Downloads through each door, in turns with squid, with Dragonfly and with nothing between. nginx and a registry are the origins; curl, aria2
+//! Downloads through each door, in turns with squid, mitmproxy, Dragonfly and with nothing between. nginx and a registry are the origins; curl, aria2
 //! and wrk the clients.
 
 mod servers;
@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use self::servers::{Dragonfly, nginx, squid};
+use self::servers::{Dragonfly, mitmproxy, nginx, squid};
 use super::{Results, median};
 use crate::demo::step;
 use crate::rig::cluster::{Cluster, Extra, MIRROR};
@@ -28,7 +28,7 @@ const MANY_BYTES: u64 = 10_000;
 /// Of a client that takes longer for many files, those count that it has by then.
 const MANY_SECONDS: u32 = 30;
 
-/// Measure downloads through proxy, mirror and `d7y get`, in turns with squid and with nothing between; needs aria2, nginx, squid and wrk
+/// Measure downloads through proxy, mirror and `d7y get`, in turns with squid, mitmproxy and with nothing between; needs aria2, mitmproxy, nginx, squid and wrk
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Of the large file
@@ -98,7 +98,7 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let peer = ["--set", "proxy.listen=127.0.0.1:4001", "--set", MIRROR].map(String::from).into();
     let node = cluster.node(lab, "node", link, &Extra { peer, ..Extra::default() })?;
     let (peer, web) = (&node.peer, lab.host("web", Link(None))?);
-    let (_nginx, squid) = (nginx(lab, &web)?, squid(lab, &peer.host)?);
+    let (_nginx, squid, mitm) = (nginx(lab, &web)?, squid(lab, &peer.host)?, mitmproxy(lab, &peer.host)?);
     let registry = format!("http://{}", cluster.registry.name());
     let start =
         |programs| step("Dragonfly", || Dragonfly::start(lab, programs, link, &cluster.registry.name()));
@@ -108,8 +108,15 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let get = Some(["curl -fsS $URL -o $TO".to_owned(), aria2]);
     let direct =
         Way { name: "direct", node: &peer.host, daemon: None, proxy: None, mirror: Some(&registry), get };
-    let proxy = Some("http://127.0.0.1:3128");
-    let squid = Way { name: "squid", daemon: Some(&squid), proxy, mirror: None, get: None, ..direct };
+    let proxies = [("squid", &squid, "http://127.0.0.1:3128"), ("mitmproxy", &mitm, "http://127.0.0.1:3129")];
+    let [squid, mitm] = proxies.map(|(name, daemon, proxy)| Way {
+        name,
+        daemon: Some(daemon),
+        proxy: Some(proxy),
+        mirror: None,
+        get: None,
+        ..direct
+    });
     let through = |name, node, daemon, get| Way {
         name,
         node,
@@ -121,8 +128,12 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let (d7y, config) = (lab.places.daemon("d7y")?, peer.service.config_file());
     let get =
         format!("{} get --disable-back-to-source --peer {} $URL -o $TO", d7y.display(), config.display());
-    let mut ways =
-        vec![direct, squid, through("d7y", &peer.host, &peer.service.daemon, [get.clone(), get + " -r"])];
+    let mut ways = vec![
+        direct,
+        squid,
+        mitm,
+        through("d7y", &peer.host, &peer.service.daemon, [get.clone(), get + " -r"]),
+    ];
     ways.extend(dragonfly.as_ref().zip(options.dragonfly.as_ref()).map(|(dragonfly, programs)| {
         let dfget = format!("{}/dfget -e {}/dfdaemon.sock", programs.display(), dragonfly.node.dir.display());
         // It lists no directory of an HTTP server.

@@ -80,6 +80,14 @@ pub fn squid(lab: &Lab, host: &Host) -> Result<Daemon> {
     listening(lab.start("squid", host.command("squid").args(["-d1", "-Nf"]).arg(&conf))?, host, 3128)
 }
 
+/// A proxy that keeps nothing, and only passes bytes on.
+pub fn mitmproxy(lab: &Lab, host: &Host) -> Result<Daemon> {
+    let mut proxy = host.command("prlimit");
+    proxy.args(["--nofile=8192", "mitmdump", "-q", "-p", "3129", "--set", "stream_large_bodies=1m", "--set"]);
+    proxy.arg(format!("confdir={}", host.dir.join("mitmproxy").display()));
+    listening(lab.start("mitmproxy", &mut proxy)?, host, 3129)
+}
+
 fn listening(daemon: Daemon, host: &Host, port: u16) -> Result<Daemon> {
     daemon.wait_ready(READY_WITHIN, || {
         host.inside(|| Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)).is_ok()
