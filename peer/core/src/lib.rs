@@ -45,6 +45,7 @@ mod relay;
 mod seeds;
 mod shedding;
 mod spans;
+mod streams;
 mod supply;
 mod tasks;
 mod turn;

@@ -189,6 +189,7 @@ impl Core {
                 self.planner.want_rest(id, now);
             }
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
+            TaskEvent::Streamed(rest) => self.planner.stream(id, rest),
             TaskEvent::Renewed => self.cases.begin_anew(id, now),
             TaskEvent::Awaited(began) => {
                 let since = Since { began, lane: Lane::Preheat }.counts_from(self.tasks[&id].last_piece);

@@ -9,6 +9,7 @@ use crate::policy::{
     ORDINARY_FRAME_BYTES, READ_AHEAD_FIRST, READ_AHEAD_MOST, SEQUENTIAL_GAP,
 };
 use crate::spans::{SpanState, Unheld};
+use crate::streams::Streams;
 use crate::turn::Turn;
 use crate::{Bits, ParentId};
 
@@ -49,6 +50,14 @@ pub(crate) struct Pieces {
     pub spans: Option<Box<SpanState>>,
     /// Those that wait in a lane in which nobody waits for one of them.
     bulk: Bulk,
+    /// While there are any, those are asked for in their order, and no others.
+    pub streams: Streams,
+    /// The last time that a piece was asked for.
+    pub asked_at: Moment,
+    /// The same for one that was dealt to this peer.
+    pub dealt_at: Option<Moment>,
+    /// The number of nodes among the parents that the scheduler names.
+    pub named_nodes: usize,
     /// The position at which the search for each parent's next such piece resumes.
     cursors: HashMap<ParentId, u32>,
     /// In which order pieces are fetched that nobody waits for.
@@ -129,6 +138,10 @@ impl Pieces {
             unheld: Unheld::default(),
             spans: None,
             bulk: Bulk::new(pieces.len() as u32),
+            streams: Streams::default(),
+            asked_at: Moment::START,
+            dealt_at: None,
+            named_nodes: 0,
             cursors: HashMap::new(),
             order,
             pieces,
@@ -224,9 +237,9 @@ impl Pieces {
 
     /// These pieces in background order.
     pub fn in_order(&self, pieces: impl IntoIterator<Item = u32>) -> Vec<u32> {
-        let mut asked = Bits::new(self.len());
-        pieces.into_iter().for_each(|piece| asked.set(piece));
-        self.all().filter(|piece| asked.get(*piece)).collect()
+        let mut asked: Vec<u32> = pieces.into_iter().filter(|piece| *piece < self.len()).collect();
+        asked.sort_by_cached_key(|piece| self.order.place(*piece));
+        asked
     }
 
     pub fn is_complete(&self) -> bool {
@@ -354,15 +367,33 @@ impl Pieces {
         !self.is_new(piece) || self.holders.values().any(|bits| bits.get(piece))
     }
 
-    /// The rarest of the next pieces that a parent holds and that wait in this lane: what many hold can be had later.
+    /// Moves downloads past what is here, and past what would hold them up for good: their readers bring them back.
+    pub fn advance_streams(&mut self) {
+        let mut streams = std::mem::take(&mut self.streams);
+        streams.advance(|piece| match self.pieces[piece as usize] {
+            PieceState::InFlight => true,
+            PieceState::Wanted(lane) => {
+                lane <= Lane::Preheat && (self.holders.is_empty() || self.is_held(piece))
+            }
+            _ => false,
+        });
+        self.streams = streams;
+    }
+
+    /// The rarest of the next pieces that a parent holds and that wait in this lane: what many hold can be had later. For downloads
+    /// the first.
     pub fn next_of(
         &mut self,
         parent: ParentId,
         lane: Lane,
         fits: impl Fn(&Self, u32) -> bool,
     ) -> Option<u32> {
-        let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.order.piece(parent.0));
         let bits = self.holders.get(&parent)?;
+        if !self.streams.is_empty() {
+            let is_open = |piece: &u32| bits.get(*piece) && self.waits_in(*piece, lane) && fits(self, *piece);
+            return self.streams.windows().find(is_open);
+        }
+        let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.order.piece(parent.0));
         let (mut found, mut looks, mut next) = (Vec::new(), 0, start);
         for range in self.bulk.around(start).take(MOST_BLOCKS) {
             next = range.start;

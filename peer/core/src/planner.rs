@@ -141,6 +141,7 @@ impl Planner {
     pub fn set_parents(&mut self, task: TaskId, named: &[plan::Parent], connected: BTreeSet<ParentId>) {
         if let Some((_, state)) = self.tasks.get_mut(task) {
             (state.turn, state.named) = (Turn::of(named), Some(connected));
+            state.named_nodes = named.iter().filter(|parent| !parent.seed).count();
         }
     }
 
@@ -334,6 +335,8 @@ impl Planner {
         let Question { task, piece, parent, lane } = question;
         let Some((key, state)) = self.tasks.by_id(task) else { return };
         state.replace(piece, PieceState::InFlight);
+        state.streams.asked(piece);
+        state.asked_at = now;
         self.in_flight.insert((task, piece), InFlight { lane, wanted: lane, parent, since: now });
         self.asked.push_back(((task, piece), now));
         let chosen = self.parents.get_mut(&parent).expect("chosen from this map");

@@ -274,6 +274,16 @@ pub(crate) const SLOW: Duration = Duration::from_millis(250);
 /// The endgame: with at most this many pieces in flight and none left to request, another parent is asked for the slow ones.
 pub(crate) const LAST: usize = 64;
 
+/// A download's pieces are fetched up to this many ahead of the first that it lacks: several for each of [`RELAYS`], so that one who
+/// is a little late is not stood in for.
+pub(crate) const STREAM_WINDOW: u32 = 128;
+/// A peer whose share of a download lacks a piece so many rounds before this one's next is stood in for.
+pub(crate) const ROUNDS_BEHIND: u32 = 4;
+/// A download waits so long to hear what the nodes hold that were named with it: until then each would take all pieces for its own.
+pub(crate) const GATHERING: Duration = Duration::from_millis(100);
+/// Downloads of one task that take turns. One more takes the place of another, which comes back with its next read.
+pub(crate) const MOST_STREAMS: usize = 64;
+
 /// A reader waits for so long for a parent that brings nothing, or for twice the least time that a piece has taken from there, up to
 /// the second one. Then it asks another holder as well.
 pub(crate) const STALL: Duration = Duration::from_millis(250);

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, HashMap};
 
-use d7y_types::TaskId;
+use d7y_types::{Moment, TaskId};
 
 use crate::pieces::Pieces;
 
@@ -50,9 +50,22 @@ impl Tasks {
         self.states.get_mut(&id).map(|(key, state)| (*key, state))
     }
 
-    /// Tasks of which something is wanted that nobody waits for.
-    pub fn ids_with_bulk(&self) -> Vec<TaskNumber> {
-        self.states.iter().filter(|(_, (_, state))| state.has_bulk()).map(|(id, _)| *id).collect()
+    /// Tasks of which something is wanted in the lower lanes. First those that are downloaded, by their turns.
+    pub fn ids_with_bulk(&mut self) -> Vec<TaskNumber> {
+        let mut turns = Vec::new();
+        for (id, (_, state)) in self.states.iter_mut().filter(|(_, (_, state))| state.has_bulk()) {
+            state.advance_streams();
+            turns.push(match state.streams.is_empty() {
+                false => (0, state.asked_at, *id),
+                true => (1, Moment::START, *id),
+            });
+        }
+        turns.sort_unstable();
+        turns.into_iter().map(|(_, _, id)| id).collect()
+    }
+
+    pub fn is_streamed(&self, id: TaskNumber) -> bool {
+        self.states.get(&id).is_some_and(|(_, state)| !state.streams.is_empty())
     }
 
     pub fn ids_with_spans(&self) -> Vec<TaskNumber> {

@@ -51,7 +51,8 @@ pub fn read(
     access: FileAccess,
     range: ByteRange,
 ) -> BoxStream<'static, Result<Part, OpenFailure>> {
-    let reader = Reader::new(engine, file, access, range);
+    let mut reader = Reader::new(engine, file, access, range);
+    reader.is_download = range.length > WINDOW_BYTES;
     // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
     let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
         let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
@@ -139,6 +140,8 @@ struct Reader {
     state: State,
     failures: u32,
     may_be_far: bool,
+    /// It is long, and its end matters more than its next part.
+    is_download: bool,
     has_room: bool,
     wide: Option<SemaphorePermit<'static>>,
 }
@@ -166,6 +169,7 @@ impl Reader {
             state: State::Closed,
             failures: 0,
             may_be_far: true,
+            is_download: false,
             has_room: true,
             wide: (range.length > WINDOW_BYTES).then(|| WIDE.try_acquire().ok()).flatten(),
         }
@@ -297,6 +301,9 @@ impl Reader {
                 let count = self.engine.rates.pay_ahead(task.digest(), &unpaid, &table).await;
                 unpaid.drain(..count);
             }
+        } else if self.is_download {
+            let brought = self.engine.make_next_readable(task, range, self.up_to(u64::MAX)).await;
+            return Ok(brought.map_err(unavailable)?.uncached);
         }
         Ok(self.engine.make_readable(task, range, None).await.map_err(unavailable)?.uncached)
     }

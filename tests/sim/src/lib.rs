@@ -13,5 +13,5 @@ mod swarm;
 mod task;
 
 pub use incident::{Condition, Incident, What};
-pub use settings::{Report, Settings};
+pub use settings::{Reading, Report, Settings};
 pub use swarm::run;

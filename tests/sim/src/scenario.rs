@@ -5,7 +5,7 @@ use std::time::Duration;
 use d7y_types::rendezvous::mix;
 
 use crate::incident::{Condition, Incident, What};
-use crate::settings::{Report, Settings};
+use crate::settings::{Reading, Report, Settings};
 use crate::swarm::run;
 
 const ILLNESSES: [Condition; 7] = [
@@ -35,6 +35,9 @@ impl Draws {
         Duration::from_millis(self.below(below.as_millis() as u64 + 1))
     }
 }
+
+/// From this number on the nodes of a scenario download the task.
+pub const DOWNLOADS: u64 = 1_000_000;
 
 /// The scenario of this number.
 pub fn settings(number: u64) -> Settings {
@@ -71,6 +74,9 @@ pub fn settings(number: u64) -> Settings {
         settings.incidents.push(Incident { at: draws.milliseconds(span), what: What::SchedulerRestarts });
     }
     (settings.is_seeded, settings.reads) = (draws.below(4) > 0, draws.one_of(&[0, 0, 10, 40]));
+    if number >= DOWNLOADS {
+        (settings.reading, settings.reads) = (Reading::Download, settings.pieces);
+    }
     settings.incidents.sort_by_key(|incident| incident.at);
     settings
 }

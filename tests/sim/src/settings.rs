@@ -12,6 +12,7 @@ pub struct Settings {
     pub is_seeded: bool,
     /// Pieces that a container on each node reads, one after the other, before the node wants all.
     pub reads: u32,
+    pub reading: Reading,
     pub pieces: u32,
     pub piece_bytes: u32,
     /// Bytes per second, in each direction.
@@ -23,6 +24,15 @@ pub struct Settings {
     pub incidents: Vec<Incident>,
 }
 
+/// The way in which a node's first reads go through the task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reading {
+    /// Here and there.
+    Container,
+    /// From the first piece on; it goes on to the last if there are as many reads.
+    Download,
+}
+
 impl Settings {
     /// 100 MiB in pieces of 128 KiB that one seed has; everybody has 1 Gbit/s.
     pub fn gigabit(nodes: usize) -> Self {
@@ -32,6 +42,7 @@ impl Settings {
             seeds: 1,
             is_seeded: true,
             reads: 0,
+            reading: Reading::Container,
             pieces: 800,
             piece_bytes: 128 << 10,
             node_rate: GIGABIT,

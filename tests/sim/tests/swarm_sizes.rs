@@ -1,8 +1,10 @@
 //! How close a distribution comes to what the links allow, and what the origin pays when a seed dies.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+use std::time::Duration;
+
 use d7y_peer_core::policy::RELAYS;
-use d7y_sim::{Incident, Report, Settings, run};
+use d7y_sim::{Incident, Reading, Report, Settings, run};
 
 /// An origin that is slower than the links, as most are.
 fn settings(nodes: usize) -> Settings {
@@ -48,6 +50,37 @@ fn a_seed_on_a_slow_link_sends_each_piece_once() {
         let settings = settings(nodes);
         let settings = Settings { seed_rate: settings.seed_rate / 10.0, ..settings };
         check(&settings, &run_twice(&settings), 1.15);
+    }
+}
+
+/// 50 MiB at 100 Mbit/s: a layer that a runtime pulls through the mirror.
+fn downloads(nodes: usize) -> Settings {
+    let (pieces, piece_bytes, [node_rate, seed_rate]) = (200, 256 << 10, [12.5e6; 2]);
+    let reading = Reading::Download;
+    Settings { reading, reads: pieces, pieces, piece_bytes, node_rate, seed_rate, ..settings(nodes) }
+}
+
+/// As readers that wait for each piece, eight nodes had the seed send all to each of them.
+#[test]
+fn downloads_get_their_pieces_in_order_and_the_seed_sends_each_once() {
+    // Behind relays 200 pieces are few: a preheat of them takes 1.3.
+    for (nodes, most) in [(1, 1.02), (2, 1.05), (8, 1.15), (11, 1.15), (12, 1.15), (16, 1.5), (64, 1.5)] {
+        let settings = downloads(nodes);
+        let report = run_twice(&settings);
+        check(&settings, &report, most);
+        assert!(report.longest_read < Duration::from_millis(1500), "{nodes} nodes: {report:?}");
+    }
+}
+
+#[test]
+fn no_download_waits_long_for_the_share_of_a_node_that_has_stopped() {
+    for what in ["dies", "stops"] {
+        let mut settings = downloads(8);
+        settings.incidents =
+            Incident::script(&format!("1000 ms node-3 {what}\n20000 ms node-3 dies")).unwrap();
+        let report = run_twice(&settings);
+        eprintln!("{what}: {:.2} of the bound, {report:?}", report.ratio());
+        assert!(report.ratio() < 1.3 && report.longest_read < Duration::from_secs(2), "{what}: {report:?}");
     }
 }
 

@@ -1,16 +1,28 @@
 //! Trading of pieces that no reader waits for: every parent is kept busy, and seeds send each piece about once.
 
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
 use d7y_types::rendezvous::{self, NameHash};
-use d7y_types::{Lane, Moment, Role};
+use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
 use crate::parent::Parent;
 use crate::pieces::Pieces;
-use crate::policy::{ALONE, BEHIND_RELAYS, LAST, RELAYS, SLOW};
+use crate::policy::{ALONE, BEHIND_RELAYS, GATHERING, LAST, RELAYS, SLOW};
+use crate::streams::Seat;
 use crate::tasks::TaskNumber;
 use crate::turn::Turn;
 
 impl Planner {
+    /// Has these pieces fetched in their order, as far as they are wanted in the preheat lane.
+    pub fn stream(&mut self, task: TaskId, rest: Range<u32>) {
+        if let Some((_, state)) = self.tasks.get_mut(task) {
+            state.streams.note(rest.start..rest.end.min(state.len()));
+        }
+    }
+
     /// Gives every parent with room something of what it holds. The queue alone would not: while its first pieces wait for the one
     /// parent that has them, the others would have nothing to do.
     pub(super) fn plan_bulk(&mut self, lane: Lane, now: Moment, out: &mut Vec<Request>) {
@@ -24,12 +36,15 @@ impl Planner {
         let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue(), *id)).collect();
         free.sort_unstable();
         for (_, _, id) in free {
-            for task in tasks.iter().copied() {
-                while self.parents[&id].has_room(lane, 1, window)
-                    && let Some(piece) = self.next_bulk(task, id, lane, now)
-                {
-                    self.ask(Question { task, piece, parent: id, lane }, now, out);
-                }
+            let mut turns = VecDeque::from(tasks.clone());
+            while self.parents[&id].has_room(lane, 1, window)
+                && let Some(task) = turns.pop_front()
+            {
+                let Some(piece) = self.next_bulk(task, id, lane, now) else { continue };
+                self.ask(Question { task, piece, parent: id, lane }, now, out);
+                // No download waits for the end of another.
+                let is_streamed = |task: &TaskNumber| self.tasks.is_streamed(*task);
+                turns.insert(turns.iter().take_while(|task| is_streamed(task)).count(), task);
             }
         }
     }
@@ -49,18 +64,17 @@ impl Planner {
     }
 
     /// A parent that takes much longer than others did for what nobody waits for is asked for it only where there is no other. In
-    /// the endgame, when nothing else is left to ask for, another is asked for what it owes.
+    /// the endgame, when nothing else is left to ask for, another is asked for what it owes; for a download at any time.
     pub(super) fn pass_over_slow(&mut self, now: Moment) {
-        let limit = (self.flight_time * 8).max(SLOW);
+        let limit = self.slow_after();
         let is_slow = |flight: &InFlight| flight.lane >= Lane::Preheat && now.since(flight.since) >= limit;
         let oldest = self.asked.front().and_then(|(key, _)| self.in_flight.get(key));
         let Some(oldest) = oldest.filter(|flight| is_slow(flight)) else { return };
         self.parents.entry(oldest.parent).and_modify(Parent::is_slow);
-        if self.in_flight.len() > LAST || self.queues.iter().any(|queue| !queue.is_empty()) {
-            return;
-        }
-        let slow =
-            self.in_flight.iter().filter(|(_, flight)| is_slow(flight) && flight.wanted >= Lane::Preheat);
+        let is_endgame = self.in_flight.len() <= LAST && self.queues.iter().all(VecDeque::is_empty);
+        let slow = self.in_flight.iter().filter(|((task, _), flight)| {
+            is_slow(flight) && flight.wanted >= Lane::Preheat && (is_endgame || self.tasks.is_streamed(*task))
+        });
         let mut slow: Vec<_> = slow.map(|(key, flight)| (*key, *flight)).collect();
         slow.sort_unstable_by_key(|(key, _)| *key);
         // One at a time: then it is sure to go to another.
@@ -133,27 +147,48 @@ impl Planner {
     /// have it is asked when they would take much longer.
     fn next_of_seed(&mut self, task: TaskNumber, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
         let (_, state) = self.tasks.by_id(task)?;
-        let (me, turn) = (self.me, state.turn);
-        let others = state.holders.keys().filter_map(|id| self.parents.get(id));
-        let others = others.filter(|parent| parent.role == Role::Node).map(|parent| parent.name);
-        let others: Vec<NameHash> = others.collect();
-        let is_mine = |state: &Pieces, piece: u32| {
-            let score = |name: NameHash| rendezvous::mix(name.raw() ^ u64::from(piece));
-            state.is_new(piece)
-                && match turn {
-                    Turn::Relay(number) => piece % RELAYS as u32 == number,
-                    _ => others.iter().all(|other| score(*other) <= score(me)),
-                }
+        let new = match state.streams.is_empty() {
+            true => new_by_lot(state, seed, lane, self.me, &nodes_with(state, &self.parents)),
+            false => self.new_in_order(task, seed, lane, now),
         };
-        let own = state.next_of(seed, lane, is_mine);
-        if let Some(new) = own.or_else(|| state.next_of(seed, lane, Pieces::is_new)) {
-            return Some(new);
+        if new.is_some() {
+            return new;
         }
-        let piece = state.next_of(seed, lane, |_, _| true)?;
         let terms = self.terms(lane, now);
         let (_, state) = self.tasks.by_id(task)?;
+        let piece = state.next_of(seed, lane, |state, piece| !state.is_new(piece))?;
         let chosen = choose(&self.parents, state, piece, terms);
         matches!(chosen, Choice::Parent(chosen) if chosen == seed).then_some(piece)
+    }
+
+    /// The next of a download's pieces that no node has. Those of other peers are mostly on their way, and are taken only when they are slow.
+    fn new_in_order(&mut self, task: TaskNumber, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
+        let slow = self.slow_after();
+        let (_, state) = self.tasks.by_id(task)?;
+        let (began, others) = (state.planned_since.unwrap_or(now), nodes_with(state, &self.parents));
+        let seat = match state.turn {
+            Turn::Relay(place) => Seat { place, peers: RELAYS as u32 },
+            Turn::WithAll if others.len() < state.named_nodes && now < began + GATHERING => {
+                self.alone_until = Some(began + GATHERING);
+                return None;
+            }
+            _ => {
+                let before = others.iter().filter(|other| other.raw() < self.me.raw());
+                Seat { place: before.count() as u32, peers: others.len() as u32 + 1 }
+            }
+        };
+        let bits = state.holders.get(&seed)?;
+        let is_new = |piece| bits.get(piece) && state.waits_in(piece, lane) && state.is_new(piece);
+        if let Some(dealt) = state.streams.dealt(seat, is_new) {
+            state.dealt_at = Some(now);
+            return Some(dealt);
+        }
+        let is_slow = now.since(state.dealt_at.unwrap_or(began)) >= slow;
+        is_slow.then(|| state.next_of(seed, lane, Pieces::is_new))?
+    }
+
+    fn slow_after(&self) -> Duration {
+        (self.flight_time * 8).max(SLOW)
     }
 
     /// True when it is this peer's turn to fetch from seeds.
@@ -169,4 +204,28 @@ impl Planner {
             }
         }
     }
+}
+
+fn nodes_with(task: &Pieces, parents: &HashMap<ParentId, Parent>) -> Vec<NameHash> {
+    let holders = task.holders.keys().filter_map(|id| parents.get(id));
+    holders.filter(|parent| parent.role == Role::Node).map(|parent| parent.name).collect()
+}
+
+/// A piece that no node has: one of this peer's share if there is any.
+fn new_by_lot(
+    state: &mut Pieces,
+    seed: ParentId,
+    lane: Lane,
+    me: NameHash,
+    others: &[NameHash],
+) -> Option<u32> {
+    let is_mine = |state: &Pieces, piece: u32| {
+        let score = |name: NameHash| rendezvous::mix(name.raw() ^ u64::from(piece));
+        state.is_new(piece)
+            && match state.turn {
+                Turn::Relay(number) => piece % RELAYS as u32 == number,
+                _ => others.iter().all(|other| score(*other) <= score(me)),
+            }
+    };
+    state.next_of(seed, lane, is_mine).or_else(|| state.next_of(seed, lane, Pieces::is_new))
 }

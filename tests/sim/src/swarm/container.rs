@@ -7,6 +7,7 @@ use d7y_types::rendezvous::mix;
 use d7y_types::{Lane, Role};
 
 use super::Swarm;
+use crate::settings::Reading;
 use crate::task::Task;
 
 /// Between two reads of a container.
@@ -24,6 +25,9 @@ impl Swarm {
             self.tell(peer, TaskEvent::RestWanted);
         }
         if self.peers[peer].info.role == Role::Node {
+            if self.settings.reading == Reading::Download {
+                self.tell(peer, TaskEvent::Wanted(Lane::Preheat, (0..self.settings.pieces).collect()));
+            }
             self.touch(peer);
         }
     }
@@ -35,16 +39,21 @@ impl Swarm {
             peer.process.awaited_since = Some(self.now);
             return self.tell(number, TaskEvent::Wanted(Lane::Preheat, (0..self.settings.pieces).collect()));
         };
-        let piece = (mix(left.into()) % u64::from(self.settings.pieces)) as u32;
+        let (piece, lane, thinks) = match self.settings.reading {
+            Reading::Container => {
+                ((mix(left.into()) % u64::from(self.settings.pieces)) as u32, Lane::Demand, THINKS)
+            }
+            Reading::Download => (self.settings.reads - 1 - left, Lane::Preheat, Duration::ZERO),
+        };
         if peer.pieces.get(piece) {
             peer.reads_left = left;
-            return self.to(number, THINKS, Task::Touch);
+            return self.to(number, thinks, Task::Touch);
         }
         peer.process.reads_since = Some(self.now);
-        self.tell(
-            number,
-            TaskEvent::Read { reader: ReaderId(piece.into()), lane: Lane::Demand, pieces: vec![piece] },
-        );
+        if self.settings.reading == Reading::Download {
+            self.tell(number, TaskEvent::Streamed(piece..self.settings.reads));
+        }
+        self.tell(number, TaskEvent::Read { reader: ReaderId(piece.into()), lane, pieces: vec![piece] });
     }
 
     pub(super) fn release(&mut self, number: usize, reader: ReaderId) {

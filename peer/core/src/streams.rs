@@ -1,0 +1,124 @@
+//! Downloads: programs that take a range of a file from its first byte to its last.
+//!
+//! Fetched as a container's reads are, every piece would be asked of the seed by all nodes at the same moment. Fetched as a preheat's
+//! are, the first byte might come last. So a download's pieces are traded like a preheat's, but within a window that moves along the file.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use crate::policy::{MOST_STREAMS, ROUNDS_BEHIND, STREAM_WINDOW};
+
+/// The rests of the downloads of one task. The first has waited longest for its turn.
+#[derive(Debug, Default)]
+pub(crate) struct Streams(VecDeque<Range<u32>>);
+
+/// A peer's place among those that share the fetching from seeds. Pieces are dealt to them in rounds: shares by lot would be too uneven
+/// for a window.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Seat {
+    pub place: u32,
+    pub peers: u32,
+}
+
+impl Seat {
+    /// This peer's next piece of those that are new. The pieces of peers who are far behind, or fetch nothing, are dealt to the others.
+    fn next(self, window: Range<u32>, is_new: impl Fn(u32) -> bool) -> Option<u32> {
+        let Self { place, peers } = self;
+        let own = window.clone().find(|piece| piece % peers == place && is_new(*piece));
+        let overtaken = window.start..own.unwrap_or(window.end).saturating_sub(ROUNDS_BEHIND * peers);
+        let overtaken: Vec<u32> = overtaken.filter(|piece| is_new(*piece)).collect();
+        let keeps_up = |other: &u32| overtaken.iter().all(|piece| piece % peers != *other);
+        let present: Vec<u32> = (0..peers).filter(keeps_up).collect();
+        overtaken
+            .iter()
+            .copied()
+            .find(|piece| present[(piece / peers) as usize % present.len()] == place)
+            .or(own)
+    }
+}
+
+impl Streams {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Notes the rest of a download: of one that is known, if that is at about the same place.
+    pub fn note(&mut self, rest: Range<u32>) {
+        let is_near = |known: &&mut Range<u32>| {
+            known.end == rest.end && known.start.abs_diff(rest.start) < STREAM_WINDOW
+        };
+        match self.0.iter_mut().find(is_near) {
+            Some(known) => known.start = known.start.min(rest.start),
+            None => self.0.push_front(rest),
+        }
+        self.0.truncate(MOST_STREAMS);
+    }
+
+    /// Moves each to its first piece that is still to come, and forgets those that have none.
+    pub fn advance(&mut self, is_to_come: impl Fn(u32) -> bool) {
+        self.0.retain_mut(|rest| {
+            rest.start = rest.clone().find(|piece| is_to_come(*piece)).unwrap_or(rest.end);
+            rest.start < rest.end
+        });
+    }
+
+    /// The pieces that may be asked for now, the most urgent first.
+    pub fn windows(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().flat_map(window)
+    }
+
+    /// The piece that this seat is to fetch from a seed, of those that are new.
+    pub fn dealt(&self, seat: Seat, is_new: impl Fn(u32) -> bool) -> Option<u32> {
+        self.0.iter().find_map(|rest| seat.next(window(rest), &is_new))
+    }
+
+    /// A piece was asked for: its download has had its turn.
+    pub fn asked(&mut self, piece: u32) {
+        let served = self.0.iter().position(|rest| window(rest).contains(&piece));
+        let served = served.and_then(|at| self.0.remove(at));
+        self.0.extend(served);
+    }
+}
+
+fn window(rest: &Range<u32>) -> Range<u32> {
+    rest.start..rest.end.min(rest.start.saturating_add(STREAM_WINDOW))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn downloads_at_different_places_take_turns() {
+        let mut streams = Streams::default();
+        [5000..9000, 0..9000, 3..9000].into_iter().for_each(|rest| streams.note(rest));
+        let mut asked = Vec::new();
+        for _ in 0..4 {
+            streams.advance(|piece| !asked.contains(&piece));
+            let next = streams.windows().next().unwrap();
+            streams.asked(next);
+            asked.push(next);
+        }
+        assert_eq!(asked, [0, 5000, 1, 5001]);
+    }
+
+    #[test]
+    fn each_piece_is_dealt_to_one_of_the_peers_that_keep_up() {
+        // Of three peers the last has fetched nothing, the others their first 30 pieces.
+        let is_new = |piece| piece >= 90 || piece % 3 == 2;
+        let next =
+            |window: Range<u32>| [0, 1].map(|place| Seat { place, peers: 3 }.next(window.clone(), is_new));
+        assert_eq!(next(0..128), [Some(2), Some(5)]);
+        assert_eq!(next(83..128), [Some(90), Some(91)], "it may be on its way");
+        assert_eq!(next(83..90), [None, None]);
+    }
+
+    #[test]
+    fn none_is_kept_beyond_its_end_and_no_more_than_some() {
+        let mut streams = Streams::default();
+        (1..1000).for_each(|end| streams.note(end - 1..end));
+        assert_eq!(streams.windows().count(), MOST_STREAMS);
+        streams.advance(|_| false);
+        assert!(streams.is_empty());
+    }
+}
