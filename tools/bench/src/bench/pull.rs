@@ -30,6 +30,12 @@ pub struct Options {
     from: Vec<Route>,
     #[arg(long, default_value_t = 3)]
     rounds: u32,
+    /// TCP's congestion control on the peers' hosts; Linux's own default unless another is named
+    #[arg(long, default_value = "cubic")]
+    congestion: String,
+    /// The seed has the image before the nodes ask for it
+    #[arg(long)]
+    seeded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -64,7 +70,7 @@ pub fn run(options: &Options) -> Result<()> {
     for (nodes, route) in (0..options.rounds).flat_map(|_| sites.clone()) {
         let lab = Lab::open(Places::find()?)?;
         let title = format!("{nodes} nodes, {route:?}");
-        runs.push(lab.keep_logs(step(&title, || measure(&lab, route, nodes, options.rate)))?);
+        runs.push(lab.keep_logs(step(&title, || measure(&lab, route, nodes, options)))?);
         results.save(&runs)?;
     }
     let mut table = Table::new(&[
@@ -90,15 +96,18 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn measure(lab: &Lab, route: Route, count: u32, rate: u32) -> Result<Run> {
+fn measure(lab: &Lab, route: Route, count: u32, options: &Options) -> Result<Run> {
+    let rate = options.rate;
     let image = image::obtain(lab, &recipe::SERVICE)?.into_iter().next().context("no image")?;
     let (link, extra) =
         (Link(Some(rate)), Extra { peer: vec!["--set".into(), MIRROR.into()], ..Extra::default() });
     let cluster = Cluster::start(lab, link)?;
     let reference = cluster.registry.push(&image.layout, &image.tag, "app")?;
+    cluster.seed.host.use_congestion_control(&options.congestion)?;
     let start = |number| {
         let node = cluster.node(lab, &format!("node{number}"), link, &extra)?;
         node.peer.wait_connected()?;
+        node.peer.host.use_congestion_control(&options.congestion)?;
         let way = match route {
             Route::Registry => vec!["--plain-http".to_owned()],
             Route::Mirror => vec!["--hosts-dir".to_owned(), node.use_mirror(lab)?],
@@ -111,8 +120,16 @@ fn measure(lab: &Lab, route: Route, count: u32, rate: u32) -> Result<Run> {
         ctr.args(way).arg(&reference);
         ctr
     };
+    let before = cluster.registry.counter.total();
+    if options.seeded && route == Route::Mirror {
+        let first = start(0)?;
+        [&first.0.peer.host, &cluster.seed.host].into_iter().try_for_each(|host| host.limit(Link(None)))?;
+        succeed(&mut ctr(&first, &["content", "fetch"]))?;
+        first.0.peer.service.daemon.kill()?;
+        cluster.seed.host.limit(link)?;
+    }
     nix::unistd::sync();
-    let (before, ticks, began) = (cluster.registry.counter.total(), Ticks::now()?, Instant::now());
+    let (ticks, began) = (Ticks::now()?, Instant::now());
     std::thread::scope(|scope| {
         let fetches = nodes.iter().map(|node| ctr(node, &["content", "fetch"]));
         let running: Vec<_> = fetches.map(|mut fetch| scope.spawn(move || succeed(&mut fetch))).collect();

@@ -80,6 +80,18 @@ impl Host {
         Ok(())
     }
 
+    /// Has new connections to the lab's other machines use this congestion control, whatever the kernel's default is.
+    ///
+    /// # Errors
+    /// The kernel has none of that name.
+    pub fn use_congestion_control(&self, name: &str) -> Result<()> {
+        let [one, two, three, _] = self.address.octets();
+        ip(&format!(
+            "-n {} route change {one}.{two}.{three}.0/24 dev {INSIDE} congctl {name}",
+            self.namespace
+        ))
+    }
+
     /// Takes the link down, or up again: whoever speaks with the machine hears nothing, also not that it has gone.
     ///
     /// # Errors

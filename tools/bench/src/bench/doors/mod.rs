@@ -95,7 +95,10 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let (cluster, link) = (step("a cluster", || Cluster::start(lab, Link(None)))?, Link(options.rate));
-    let peer = ["--set", "proxy.listen=127.0.0.1:4001", "--set", MIRROR].map(String::from).into();
+    let mirrored = format!("mirror.defaultRegistry={}", cluster.registry.name());
+    let peer = ["--set", "proxy.listen=127.0.0.1:4001", "--set", MIRROR, "--set", &mirrored]
+        .map(String::from)
+        .into();
     let node = cluster.node(lab, "node", link, &Extra { peer, ..Extra::default() })?;
     let (peer, web) = (&node.peer, lab.host("web", Link(None))?);
     let (_nginx, squid, mitm) = (nginx(lab, &web)?, squid(lab, &peer.host)?, mitmproxy(lab, &peer.host)?);
@@ -214,7 +217,7 @@ impl Site<'_> {
             }
             (Trial::Mirror, Some(mirror), _) => {
                 let path = url.find("/v2/").map_or("", |at| &url[at..]);
-                way.stream("mirror", &format!("'{mirror}{path}?ns={}'", self.cluster.registry.name()), &file)
+                way.stream("mirror", &format!("{mirror}{path}"), &file)
             }
             (Trial::Get, _, Some([get, _])) => way.get(get, &url, &file),
             (Trial::Many, _, Some([_, get])) => way.many(get, &url, &file),
