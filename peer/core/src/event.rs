@@ -1,6 +1,5 @@
 //! Events: all that a peer's core learns of the world.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use d7y_types::{Lane, Moment, OpenFailure, Span, TaskId};
@@ -88,8 +87,8 @@ pub enum TaskEvent {
     RestWanted,
     /// A reader waits for these pieces, none of which is on the disk.
     Read { reader: ReaderId, lane: Lane, pieces: Vec<u32> },
-    /// A download takes these pieces in their order. Said before each of its reads, which are in the preheat lane as all of them are.
-    Streamed(Range<u32>),
+    /// The same of a reader that will take all pieces behind them in their order. Those are [`Self::Wanted`] in the preheat lane.
+    Download { reader: ReaderId, pieces: Vec<u32> },
     /// A preheat begins, or an image has the layer in another place: earlier failures are no reason to wait.
     Renewed,
     /// A preheat has waited for all of it since then; said again and again.

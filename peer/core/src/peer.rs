@@ -1,8 +1,9 @@
 //! One peer's decisions, behind one door.
 //!
-//! A task passes through the files of this module in their order: `tables` comes by its table, `reads` notes what is wanted of it,
+//! A task passes through the files of this module in their order: `tables` comes by its table, `reads` and `downloads` note what is wanted of it,
 //! `parents` keeps the links and asks for pieces, `origin` sees to those that nobody holds.
 
+mod downloads;
 mod origin;
 mod parents;
 mod reads;
@@ -72,6 +73,7 @@ struct Task {
     /// Those of them whose maps were asked for anew.
     audits: BTreeMap<ParentId, parents::Audit>,
     spans: SpanTable,
+    downloads: downloads::Downloads,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,7 +191,7 @@ impl Core {
                 self.planner.want_rest(id, now);
             }
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
-            TaskEvent::Streamed(rest) => self.planner.stream(id, rest),
+            TaskEvent::Download { reader, pieces } => self.download(id, reader, pieces),
             TaskEvent::Renewed => self.cases.begin_anew(id, now),
             TaskEvent::Awaited(began) => {
                 let since = Since { began, lane: Lane::Preheat }.counts_from(self.tasks[&id].last_piece);

@@ -367,7 +367,7 @@ impl Pieces {
         !self.is_new(piece) || self.holders.values().any(|bits| bits.get(piece))
     }
 
-    /// Moves downloads past what is here, and past what would hold them up for good: their readers bring them back.
+    /// Moves downloads past what is here, and past what would hold them up for good: a reader that waits brings them back.
     pub fn advance_streams(&mut self) {
         let mut streams = std::mem::take(&mut self.streams);
         streams.advance(|piece| match self.pieces[piece as usize] {

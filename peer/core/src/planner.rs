@@ -307,6 +307,8 @@ impl Planner {
             if readers_served && preheats_served && self.is_quiet(now) {
                 self.plan_lane(Lane::Background, now, &mut requests);
             }
+        } else if !self.queues[Lane::Preheat as usize].is_empty() {
+            self.plan_downloads(now, &mut requests);
         }
         requests
     }
@@ -359,7 +361,8 @@ impl Planner {
             return true;
         }
         if lane >= Lane::Preheat {
-            self.plan_bulk(lane, now, out);
+            let tasks = self.tasks.ids_with_bulk();
+            self.plan_bulk(&tasks, lane, now, out);
             return self.set_unheld_aside(lane);
         }
         let terms = self.terms(lane, now);

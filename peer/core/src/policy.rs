@@ -281,7 +281,14 @@ pub(crate) const STREAM_WINDOW: u32 = 128;
 pub(crate) const ROUNDS_BEHIND: u32 = 4;
 /// A download waits so long to hear what the nodes hold that were named with it: until then each would take all pieces for its own.
 pub(crate) const GATHERING: Duration = Duration::from_millis(100);
-/// Downloads of one task that take turns. One more takes the place of another, which comes back with its next read.
+/// A read of a download that has waited for as long as a slow piece takes, within these limits, becomes a demand: before its
+/// program's patience ends ([`Policy::patience_of_programs`]).
+pub(crate) const DOWNLOAD_WAITS: Range<Duration> = Duration::from_secs(2)..Duration::from_millis(3500);
+/// And so are the next ones, for this long.
+pub(crate) const DEMANDS_FOR: Duration = Duration::from_secs(5);
+/// When no download has waited for this long, their programs are slow or gone, and the rest comes in any order.
+pub(crate) const STREAM_LASTS: Duration = Duration::from_secs(5);
+/// Downloads of one task that take turns. One more takes the place of another, which comes back when it waits.
 pub(crate) const MOST_STREAMS: usize = 64;
 
 /// A reader waits for so long for a parent that brings nothing, or for twice the least time that a piece has taken from there, up to

@@ -43,6 +43,10 @@ impl Readers {
         pieces.iter().for_each(|piece| waiting.entry(*piece).or_default().push(id));
     }
 
+    pub fn is_waiting(&self, id: ReaderId) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
     /// The readers of a piece, the oldest first.
     pub fn of(&self, task: TaskId, piece: u32) -> &[ReaderId] {
         self.waiting.get(&task).and_then(|waiting| waiting.get(&piece)).map_or(&[], Vec::as_slice)

@@ -1,4 +1,4 @@
-//! Downloads: programs that take a range of a file from its first byte to its last.
+//! Downloads: programs that take a file from its first byte to its last.
 //!
 //! Fetched as a container's reads are, every piece would be asked of the seed by all nodes at the same moment. Fetched as a preheat's
 //! are, the first byte might come last. So a download's pieces are traded like a preheat's, but within a window that moves along the file.

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, HashMap};
 
-use d7y_types::{Moment, TaskId};
+use d7y_types::TaskId;
 
 use crate::pieces::Pieces;
 
@@ -50,18 +50,19 @@ impl Tasks {
         self.states.get_mut(&id).map(|(key, state)| (*key, state))
     }
 
-    /// Tasks of which something is wanted in the lower lanes. First those that are downloaded, by their turns.
+    /// Tasks of which something is wanted in the lower lanes, the oldest first. But a download waits for the end of no other task, and
+    /// none for its end: then they take turns.
     pub fn ids_with_bulk(&mut self) -> Vec<TaskNumber> {
-        let mut turns = Vec::new();
+        let (mut turns, mut is_streamed) = (Vec::new(), false);
         for (id, (_, state)) in self.states.iter_mut().filter(|(_, (_, state))| state.has_bulk()) {
             state.advance_streams();
-            turns.push(match state.streams.is_empty() {
-                false => (0, state.asked_at, *id),
-                true => (1, Moment::START, *id),
-            });
+            is_streamed |= !state.streams.is_empty();
+            turns.push((state.asked_at, *id));
         }
-        turns.sort_unstable();
-        turns.into_iter().map(|(_, _, id)| id).collect()
+        if is_streamed {
+            turns.sort_unstable();
+        }
+        turns.into_iter().map(|(_, id)| id).collect()
     }
 
     pub fn is_streamed(&self, id: TaskNumber) -> bool {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use d7y_image::Chunk;
-use d7y_peer_core::TaskEvent;
 use d7y_store::{Layer, Recovered, Scrubbed, StoreError};
 use d7y_types::{ByteRange, Caller, Lane};
 
@@ -45,20 +44,15 @@ impl Engine {
         self.bring(layer, chunks, async |wanted| self.fetcher.ensure(layer, wanted, caller).await).await
     }
 
-    /// The same for the next part of a download, which goes on to the end of `rest`: no sooner than other nodes can trade it.
+    /// The same for the next part of a download that goes on to the end: it is traded with other nodes.
     pub async fn make_next_readable(
         &self,
         layer: &Arc<Layer>,
         part: ByteRange,
-        rest: ByteRange,
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
-        let [part, rest] = [part, rest].map(|range| layer.chunks_in(range).map_err(unreadable));
-        self.bring(layer, part?, async |wanted| {
-            self.fetcher.tell(layer.digest(), TaskEvent::Streamed(rest?)).await;
-            self.fetcher.ensure_all(layer, wanted, Lane::Preheat).await
-        })
-        .await
+        let chunks = layer.chunks_in(part).map_err(unreadable)?;
+        self.bring(layer, chunks, async |wanted| self.fetcher.ensure_next(layer, wanted).await).await
     }
 
     /// The chunk table of a layer, which stays in memory for as long as somebody has it. It may have to come from the disk.

@@ -277,7 +277,11 @@ impl FetchLoop {
         let reader = ReaderId(self.last_reader);
         self.waiters
             .insert(reader, Waiter { brought: Brought::default(), reply, since: clock::now(), caller });
-        self.tell(layer.digest(), TaskEvent::Read { reader, lane, pieces });
+        let read = match lane {
+            Some(lane) => TaskEvent::Read { reader, lane, pieces },
+            None => TaskEvent::Download { reader, pieces },
+        };
+        self.tell(layer.digest(), read);
     }
 
     /// Makes the core know this very entry of the store.

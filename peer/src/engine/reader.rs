@@ -52,7 +52,7 @@ pub fn read(
     range: ByteRange,
 ) -> BoxStream<'static, Result<Part, OpenFailure>> {
     let mut reader = Reader::new(engine, file, access, range);
-    reader.is_download = range.length > WINDOW_BYTES;
+    reader.is_download = range.length > WINDOW_BYTES && reader.file.bytes() == Some(range.end());
     // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
     let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
         let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
@@ -140,7 +140,7 @@ struct Reader {
     state: State,
     failures: u32,
     may_be_far: bool,
-    /// It is long, and its end matters more than its next part.
+    /// It is long and goes on to the file's end, which matters more than its next part.
     is_download: bool,
     has_room: bool,
     wide: Option<SemaphorePermit<'static>>,
@@ -302,7 +302,7 @@ impl Reader {
                 unpaid.drain(..count);
             }
         } else if self.is_download {
-            let brought = self.engine.make_next_readable(task, range, self.up_to(u64::MAX)).await;
+            let brought = self.engine.make_next_readable(task, range).await;
             return Ok(brought.map_err(unavailable)?.uncached);
         }
         Ok(self.engine.make_readable(task, range, None).await.map_err(unavailable)?.uncached)

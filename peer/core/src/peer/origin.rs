@@ -75,6 +75,7 @@ impl Core {
         let oldest = self.readers.oldest(|id| self.tasks.get(&id).map_or(now, |task| task.last_piece));
         for (id, stock) in stocks {
             self.note_stock(id, stock);
+            self.watch_downloads(id);
             match oldest.get(&id) {
                 None if stock.is_whole && self.planner.is_complete(id) => self.let_go(id),
                 None => self.note_wait(id, Lane::Demand, now),

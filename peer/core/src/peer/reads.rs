@@ -26,6 +26,7 @@ impl Core {
             bound,
             audits: BTreeMap::new(),
             spans: SpanTable::Absent,
+            downloads: Default::default(),
         };
         self.tasks.entry(id).or_insert(task);
         self.planner.add_task(id, frame_bytes, present);

@@ -1,7 +1,6 @@
 //! Trading of pieces that no reader waits for: every parent is kept busy, and seeds send each piece about once.
 
 use std::collections::{HashMap, VecDeque};
-use std::ops::Range;
 use std::time::Duration;
 
 use d7y_types::rendezvous::{self, NameHash};
@@ -10,41 +9,72 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
 use crate::parent::Parent;
 use crate::pieces::Pieces;
-use crate::policy::{ALONE, BEHIND_RELAYS, GATHERING, LAST, RELAYS, SLOW};
-use crate::streams::Seat;
+use crate::policy::{ALONE, BEHIND_RELAYS, DOWNLOAD_WAITS, GATHERING, GIVEN_UP, LAST, RELAYS, SLOW};
+use crate::streams::{Seat, Streams};
 use crate::tasks::TaskNumber;
 use crate::turn::Turn;
 
 impl Planner {
-    /// Has these pieces fetched in their order, as far as they are wanted in the preheat lane.
-    pub fn stream(&mut self, task: TaskId, rest: Range<u32>) {
+    /// Has the pieces from this one on fetched in their order, as far as they are wanted in the preheat lane.
+    pub fn stream(&mut self, task: TaskId, first: u32) {
         if let Some((_, state)) = self.tasks.get_mut(task) {
-            state.streams.note(rest.start..rest.end.min(state.len()));
+            state.streams.note(first..state.len());
         }
+    }
+
+    pub fn end_streams(&mut self, task: TaskId) {
+        self.tasks.get_mut(task).into_iter().for_each(|(_, state)| state.streams = Streams::default());
+    }
+
+    pub fn patience_of_downloads(&self) -> Duration {
+        self.slow_after().clamp(DOWNLOAD_WAITS.start, DOWNLOAD_WAITS.end)
+    }
+
+    /// Makes demands of pieces. Those at a parent that has long brought nothing are asked for anew: only so does its silence count.
+    pub fn hurry(&mut self, task: TaskId, pieces: Vec<u32>, now: Moment) {
+        let Some(id) = self.tasks.id(task) else { return };
+        self.want(task, pieces.iter().copied(), Lane::Demand, now);
+        for piece in pieces {
+            let parent = self.in_flight.get(&(id, piece)).and_then(|flight| self.parents.get(&flight.parent));
+            if parent.is_some_and(|parent| parent.stalls_for(GIVEN_UP, now)) {
+                self.ask_another(id, piece);
+            }
+        }
+    }
+
+    /// Downloads go on while containers read: their windows are small, and a parent sends demands first.
+    pub(super) fn plan_downloads(&mut self, now: Moment, out: &mut Vec<Request>) {
+        let mut tasks = self.tasks.ids_with_bulk();
+        tasks.retain(|task| self.tasks.is_streamed(*task));
+        self.plan_bulk(&tasks, Lane::Preheat, now, out);
     }
 
     /// Gives every parent with room something of what it holds. The queue alone would not: while its first pieces wait for the one
     /// parent that has them, the others would have nothing to do.
-    pub(super) fn plan_bulk(&mut self, lane: Lane, now: Moment, out: &mut Vec<Request>) {
-        let tasks = self.tasks.ids_with_bulk();
+    pub(super) fn plan_bulk(
+        &mut self,
+        tasks: &[TaskNumber],
+        lane: Lane,
+        now: Moment,
+        out: &mut Vec<Request>,
+    ) {
         if tasks.is_empty() {
             return;
         }
+        let takes_turns = tasks.iter().any(|task| self.tasks.is_streamed(*task));
         let window = self.window(lane);
         let free = self.parents.iter().filter(|(_, parent)| parent.has_room(lane, 1, window));
         // What one did not bring in time is asked of another.
         let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue(), *id)).collect();
         free.sort_unstable();
         for (_, _, id) in free {
-            let mut turns = VecDeque::from(tasks.clone());
+            let mut turns = VecDeque::from(tasks.to_vec());
             while self.parents[&id].has_room(lane, 1, window)
                 && let Some(task) = turns.pop_front()
             {
                 let Some(piece) = self.next_bulk(task, id, lane, now) else { continue };
                 self.ask(Question { task, piece, parent: id, lane }, now, out);
-                // No download waits for the end of another.
-                let is_streamed = |task: &TaskNumber| self.tasks.is_streamed(*task);
-                turns.insert(turns.iter().take_while(|task| is_streamed(task)).count(), task);
+                turns.insert(if takes_turns { turns.len() } else { 0 }, task);
             }
         }
     }

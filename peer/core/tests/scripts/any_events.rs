@@ -140,17 +140,15 @@ impl Run {
                 TaskEvent::Spans { places: (0..PIECES).map(place).collect(), prefetch: self.pieces() }
             }
             14 => TaskEvent::Absent(self.pieces()),
-            15 => TaskEvent::Wanted(self.one_of(&Lane::ALL), self.pieces()),
-            16 if self.below(2) == 0 => TaskEvent::Streamed(self.below(PIECES + 2)..self.below(PIECES + 2)),
-            16 => TaskEvent::Wanted(Lane::Preheat, self.pieces()),
+            15 | 16 => TaskEvent::Wanted(self.one_of(&Lane::ALL), self.pieces()),
             17 => TaskEvent::RestWanted,
             18..=21 => {
                 self.readers += 1;
                 self.waiting.insert(ReaderId(self.readers));
-                TaskEvent::Read {
-                    reader: ReaderId(self.readers),
-                    lane: self.one_of(&Lane::ALL),
-                    pieces: self.pieces(),
+                let (reader, lane, pieces) = (ReaderId(self.readers), self.one_of(&Lane::ALL), self.pieces());
+                match self.below(4) {
+                    0 => TaskEvent::Download { reader, pieces },
+                    _ => TaskEvent::Read { reader, lane, pieces },
                 }
             }
             22 => TaskEvent::Renewed,

@@ -14,6 +14,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
 mod any_events;
+mod downloads;
 mod findings;
 mod handovers;
 #[path = "../../../../tests/sim/src/incident.rs"]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use d7y_peer_core::policy::MAX_LINKS;
 use d7y_peer_core::{
     Action, Arrival, Bits, Core, Event, Headway, Layout, LinkEvent, Order, Parent, ParentId, Plan, Policy,
-    SessionState, Stock, TaskEvent,
+    ReaderId, SessionState, Stock, TaskEvent,
 };
 use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
 
@@ -121,6 +121,43 @@ fn only_the_task_that_is_whole_on_the_disk_is_let_go() {
         matches!(actions[..], [Action::LetGo(gone), Action::Forget(forgotten)] if [gone, forgotten] == [task(2); 2]),
         "{actions:?}"
     );
+}
+
+#[test]
+fn downloads_and_a_preheat_take_turns_at_their_seed() {
+    let mut rig = Rig::new();
+    let mut actions = Vec::new();
+    for number in 0..3 {
+        let (frame_bytes, present) = (vec![1 << 20; PIECES as usize], Bits::new(PIECES));
+        let ask = vec![Parent { seed: true, ..node(1) }];
+        let events = [
+            TaskEvent::Stored { frame_bytes, present, layout: Layout::Stream },
+            TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect()),
+            TaskEvent::Assigned(Plan { leased: true, ask, ..Plan::default() }),
+        ];
+        let download =
+            (number != 1).then(|| TaskEvent::Download { reader: ReaderId(number.into()), pieces: vec![0] });
+        actions.extend(
+            rig.feed(events.into_iter().chain(download).map(|event| Event::Task(task(number), event))),
+        );
+    }
+    rig.connect(actions);
+    let holds = |number| Event::Link(ParentId(1), LinkEvent::Holds(task(number), Some(Bits::all(PIECES))));
+    rig.feed((0..3).map(holds));
+    let (mut asked, mut under_way) = (Vec::new(), Vec::new());
+    while asked.len() < 9 {
+        rig.now += Duration::from_millis(15);
+        for action in rig.feed(std::mem::take(&mut under_way)) {
+            let Action::Get(request) = action else { continue };
+            let (piece, from) = (request.pieces[0], Some(request.parent));
+            under_way
+                .push(Event::Task(request.task, TaskEvent::Arrived { piece, from, arrival: Arrival::Kept }));
+            asked.push((request.task, piece));
+        }
+    }
+    let of =
+        |number| Vec::from_iter(asked.iter().filter(|(of, _)| *of == task(number)).map(|(_, piece)| *piece));
+    assert_eq!((of(0), of(1).len(), of(2)), (vec![0, 1, 2], 3, vec![0, 1, 2]));
 }
 
 #[test]

@@ -173,11 +173,14 @@ impl Stage {
             ["has", "the", "table", "of", "spans"] => self.store(Layout::Spans),
             ["has", "the", "table", "of", "a", "pack"] => self.store(Layout::Published),
             ["has", "all"] => self.here.extend(0..PIECES),
-            ["reads", piece] => {
+            [how @ ("reads" | "downloads"), piece] => {
                 let (piece, reader) = (piece.parse().unwrap(), ReaderId(piece.parse().unwrap()));
                 self.here.remove(&piece);
                 self.readers.push(reader);
-                self.tell(TaskEvent::Read { reader, lane: Lane::Demand, pieces: vec![piece] });
+                self.tell(match how {
+                    "reads" => TaskEvent::Read { reader, lane: Lane::Demand, pieces: vec![piece] },
+                    _ => TaskEvent::Download { reader, pieces: vec![piece] },
+                });
             }
             ["gives", "up", "reading"] => {
                 let readers = std::mem::take(&mut self.readers);

@@ -146,7 +146,8 @@ pub(super) enum SpanCommand {
 /// The pieces that a read needs, and the read's name.
 pub(super) struct Wanted {
     pub pieces: Vec<u32>,
-    pub lane: Lane,
+    /// Nothing for a download's, whose lane the core chooses.
+    pub lane: Option<Lane>,
     pub caller: Option<Caller>,
 }
 
@@ -223,7 +224,7 @@ impl Fetcher {
         pieces: Vec<u32>,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, lane: Lane::Demand, caller }).await
+        self.want(layer, Wanted { pieces, lane: Some(Lane::Demand), caller }).await
     }
 
     /// The same for a caller that wants all of a task and not one piece before the others.
@@ -233,7 +234,12 @@ impl Fetcher {
         pieces: Vec<u32>,
         lane: Lane,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, lane, caller: None }).await
+        self.want(layer, Wanted { pieces, lane: Some(lane), caller: None }).await
+    }
+
+    /// The same for a caller that will take all pieces behind these, in their order.
+    pub async fn ensure_next(&self, layer: &Arc<Layer>, pieces: Vec<u32>) -> Result<Brought, FetchError> {
+        self.want(layer, Wanted { pieces, lane: None, caller: None }).await
     }
 
     /// Another peer wants pieces of a seekable layer. Dropped when the loop is busy: it says so again.

@@ -39,21 +39,21 @@ impl Swarm {
             peer.process.awaited_since = Some(self.now);
             return self.tell(number, TaskEvent::Wanted(Lane::Preheat, (0..self.settings.pieces).collect()));
         };
-        let (piece, lane, thinks) = match self.settings.reading {
-            Reading::Container => {
-                ((mix(left.into()) % u64::from(self.settings.pieces)) as u32, Lane::Demand, THINKS)
-            }
-            Reading::Download => (self.settings.reads - 1 - left, Lane::Preheat, Duration::ZERO),
+        let piece = match self.settings.reading {
+            Reading::Container => (mix(left.into()) % u64::from(self.settings.pieces)) as u32,
+            Reading::Download => self.settings.reads - 1 - left,
         };
         if peer.pieces.get(piece) {
             peer.reads_left = left;
-            return self.to(number, thinks, Task::Touch);
+            return self.to(number, THINKS, Task::Touch);
         }
         peer.process.reads_since = Some(self.now);
-        if self.settings.reading == Reading::Download {
-            self.tell(number, TaskEvent::Streamed(piece..self.settings.reads));
-        }
-        self.tell(number, TaskEvent::Read { reader: ReaderId(piece.into()), lane, pieces: vec![piece] });
+        let (reader, pieces) = (ReaderId(piece.into()), vec![piece]);
+        let read = match self.settings.reading {
+            Reading::Container => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
+            Reading::Download => TaskEvent::Download { reader, pieces },
+        };
+        self.tell(number, read);
     }
 
     pub(super) fn release(&mut self, number: usize, reader: ReaderId) {
