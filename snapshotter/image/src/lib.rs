@@ -21,7 +21,7 @@ mod trust;
 
 pub use bootstrap::{
     Bootstrap, ImageUuid, ReadError, WriteError, layer_tree, read_bootstrap, write_bootstrap,
-    write_bootstrap_as,
+    write_bootstrap_as, write_image_head,
 };
 pub use build::{
     BuildError, BuildOptions, CHUNK_BYTES, ChunkSink, Fault, LARGE_CHUNK_BYTES, LARGE_FILE_BYTES, Limit,

@@ -22,7 +22,7 @@ mod xattr;
 pub(crate) use foreign::{FileExtent, Foreign, read_foreign};
 pub use read::{ReadError, layer_tree, read_bootstrap};
 pub use uuid::ImageUuid;
-pub use write::{Bootstrap, WriteError, write_bootstrap, write_bootstrap_as};
+pub use write::{Bootstrap, WriteError, write_bootstrap, write_bootstrap_as, write_image_head};
 pub(crate) use xattr::{area_bytes as xattr_area_bytes, is_representable};
 
 const BLOCK: usize = d7y_types::BLOCK_BYTES as usize;

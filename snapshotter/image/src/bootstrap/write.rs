@@ -30,7 +30,26 @@ pub fn write_bootstrap(tree: &Tree) -> Result<Bootstrap, WriteError> {
 
 /// The same for an image that is to be told from others.
 pub fn write_bootstrap_as(tree: &Tree, uuid: ImageUuid) -> Result<Bootstrap, WriteError> {
-    let plan = Plan::new(tree)?;
+    write(tree, uuid, DevicePlace::External)
+}
+
+/// Writes the beginning of an EROFS image that needs no other file: with the device behind it, it is whole. Its files are plain ones, which
+/// every kernel that has EROFS reads.
+pub fn write_image_head(tree: &Tree, uuid: ImageUuid) -> Result<Vec<u8>, WriteError> {
+    write(tree, uuid, DevicePlace::Behind).map(|head| head.bytes)
+}
+
+/// The place of the files' content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DevicePlace {
+    /// Device 1.
+    External,
+    /// The same file, from the end of the metadata on.
+    Behind,
+}
+
+fn write(tree: &Tree, uuid: ImageUuid, device: DevicePlace) -> Result<Bootstrap, WriteError> {
+    let plan = Plan::new(tree, device)?;
     let mut bytes = vec![0; plan.image_bytes()?];
     write_super(&mut bytes, &plan, uuid);
     for (order, id) in plan.order.iter().enumerate() {
@@ -72,12 +91,14 @@ struct Plan {
     blocks: usize,
     /// Blocks of the device that files reach into.
     device_blocks: u32,
+    device: DevicePlace,
 }
 
 impl Plan {
-    fn new(tree: &Tree) -> Result<Self, WriteError> {
+    fn new(tree: &Tree, device: DevicePlace) -> Result<Self, WriteError> {
         let places = std::iter::repeat_with(|| None).take(tree.nodes.len()).collect();
-        let mut plan = Self { order: Vec::new(), places, inodes_end: BLOCK, blocks: 0, device_blocks: 0 };
+        let mut plan =
+            Self { order: Vec::new(), places, inodes_end: BLOCK, blocks: 0, device_blocks: 0, device };
         plan.place(tree, NodeId::ROOT, NodeId::ROOT)?;
         let mut open = vec![NodeId::ROOT];
         while let Some(directory) = open.pop() {
@@ -109,8 +130,10 @@ impl Plan {
             NodeKind::Regular { device_offset, size } => {
                 let device = device_end(*device_offset, *size).ok_or(WriteError::Device { node: id.0 })?;
                 self.device_blocks = self.device_blocks.max(device);
-                let indexes = CHUNK_INDEX_BYTES * chunk_count(*size) as usize;
-                tail = head.next_multiple_of(CHUNK_INDEX_BYTES) - head + indexes;
+                if self.device == DevicePlace::External {
+                    let indexes = CHUNK_INDEX_BYTES * chunk_count(*size) as usize;
+                    tail = head.next_multiple_of(CHUNK_INDEX_BYTES) - head + indexes;
+                }
             }
             _ => {}
         }
@@ -135,9 +158,21 @@ impl Plan {
         [self.inodes_end, self.inodes_end.next_multiple_of(BLOCK)].into_iter().find(fits)
     }
 
+    fn metadata_blocks(&self) -> usize {
+        self.inodes_end.div_ceil(BLOCK) + self.blocks
+    }
+
+    /// All that the image's own block addresses reach.
+    fn image_blocks(&self) -> usize {
+        match self.device {
+            DevicePlace::External => self.metadata_blocks(),
+            DevicePlace::Behind => self.metadata_blocks() + self.device_blocks as usize,
+        }
+    }
+
     fn image_bytes(&self) -> Result<usize, WriteError> {
-        let bytes = self.inodes_end.next_multiple_of(BLOCK) + self.blocks * BLOCK;
-        match u32::try_from(bytes / BLOCK) {
+        let bytes = self.metadata_blocks() * BLOCK;
+        match u32::try_from(self.image_blocks()) {
             Ok(_) => Ok(bytes),
             Err(_) => Err(WriteError::TooLarge(bytes as u64)),
         }
@@ -210,7 +245,7 @@ fn directory_bytes(tree: &Tree, id: NodeId) -> usize {
 }
 
 fn write_super(image: &mut [u8], plan: &Plan, uuid: ImageUuid) {
-    let blocks = (image.len() / BLOCK) as u32;
+    let blocks = plan.image_blocks() as u32;
     let root = plan.get(NodeId::ROOT).nid() as u16;
     let mut put = |at: usize, value: &[u8]| image[SUPER_OFFSET + at..][..value.len()].copy_from_slice(value);
     put(0, &MAGIC.to_le_bytes());
@@ -220,10 +255,12 @@ fn write_super(image: &mut [u8], plan: &Plan, uuid: ImageUuid) {
     put(16, &(plan.order.len() as u64).to_le_bytes());
     put(36, &blocks.to_le_bytes());
     put(48, &uuid.0);
-    put(80, &INCOMPAT.to_le_bytes());
-    put(86, &1u16.to_le_bytes());
-    put(88, &((SLOT_OFFSET / SLOT_BYTES) as u16).to_le_bytes());
-    put(SUPER_BYTES + 64, &plan.device_blocks.to_le_bytes());
+    if plan.device == DevicePlace::External {
+        put(80, &INCOMPAT.to_le_bytes());
+        put(86, &1u16.to_le_bytes());
+        put(88, &((SLOT_OFFSET / SLOT_BYTES) as u16).to_le_bytes());
+        put(SUPER_BYTES + 64, &plan.device_blocks.to_le_bytes());
+    }
 }
 
 fn write_node(tree: &Tree, plan: &Plan, id: NodeId, order: usize, image: &mut [u8]) {
@@ -251,7 +288,7 @@ fn write_node(tree: &Tree, plan: &Plan, id: NodeId, order: usize, image: &mut [u
             let at = if place.inline { tail } else { plan.block_address(place) * BLOCK };
             image[at..at + target.len()].copy_from_slice(target);
         }
-        NodeKind::Regular { device_offset, size } => {
+        NodeKind::Regular { device_offset, size } if layout == LAYOUT_CHUNKED => {
             let at = tail.next_multiple_of(CHUNK_INDEX_BYTES);
             write_chunk_indexes(*device_offset, *size, &mut image[at..]);
         }
@@ -271,6 +308,10 @@ fn shape(node: &Node, plan: &Plan, place: &Place) -> (u16, u16, u64, u32) {
         NodeKind::Directory { .. } => in_image(TYPE_DIRECTORY),
         NodeKind::Symlink(_) => in_image(TYPE_SYMLINK),
         NodeKind::Regular { size: 0, .. } => (TYPE_REGULAR, LAYOUT_PLAIN, 0, 0),
+        NodeKind::Regular { device_offset, size } if plan.device == DevicePlace::Behind => {
+            let block = plan.metadata_blocks() as u64 + device_offset / BLOCK as u64;
+            (TYPE_REGULAR, LAYOUT_PLAIN, *size, block as u32)
+        }
         NodeKind::Regular { size, .. } => {
             (TYPE_REGULAR, LAYOUT_CHUNKED, *size, CHUNK_INDEXES | (chunk_bits(*size) - BLOCK_BITS))
         }
