@@ -1,7 +1,9 @@
+mod erofs_cache;
 mod mirror;
 mod proxy;
 mod s3;
 
+pub use erofs_cache::ErofsCacheConfig;
 pub use mirror::{MirrorConfig, OfflineConfig};
 pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
@@ -72,6 +74,7 @@ pub struct Config {
     pub proxy: ProxyConfig,
     pub hub: HubConfig,
     pub s3: S3Config,
+    pub erofs_cache: ErofsCacheConfig,
     pub index_trust: IndexTrustConfig,
     pub access: AccessConfig,
     pub fetch: FetchConfig,

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
-use crate::care::{load, written};
+use crate::care::{erofs_cache, load, written};
 use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::config::{Config, FileTrust, IndexTrustConfig, Role, origin_faults};
@@ -150,6 +150,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     supervise(&tasks, "scrub", Scrubber::new(engine.clone(), scrub).run());
     supervise(&tasks, "load", load::watch(engine.clone(), shedding));
     supervise(&tasks, "written", written::watch(engine.clone()));
+    supervise(&tasks, "erofs cache", erofs_cache::keep(engine.clone(), config.erofs_cache.clone()));
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, uploads(&peer_id, &engine, &spans));
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));

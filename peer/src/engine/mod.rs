@@ -46,3 +46,5 @@ pub mod starts;
 pub mod tally;
 pub mod traces;
 pub mod trust;
+
+pub use content::is_named_by_diff_id;

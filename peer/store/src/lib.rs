@@ -62,7 +62,7 @@ pub use disk::stored_format;
 pub use error::StoreError;
 pub use layer::{Layer, LayerPaths};
 pub use reference::FrameLocation;
-pub use room::{RESERVE_BYTES, Shortage, file_system_bytes};
+pub use room::{RESERVE_BYTES, Shortage, file_system_bytes, free_bytes};
 pub use scrub::{Scrub, Scrubbed};
 pub use segment::SMALL_FILE_BYTES;
 pub use staging::Staging;

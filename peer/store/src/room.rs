@@ -171,7 +171,8 @@ pub fn file_system_bytes(directory: &Path) -> Option<u64> {
     stat.f_blocks.checked_mul(stat.f_frsize)
 }
 
-pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+/// The bytes that can still be written to the file system of a path.
+pub fn free_bytes(path: &Path) -> Option<u64> {
     let stat = rustix::fs::statvfs(path).ok()?;
     stat.f_bavail.checked_mul(stat.f_frsize)
 }

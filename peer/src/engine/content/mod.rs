@@ -157,6 +157,11 @@ pub fn blob_of(content: &Content) -> Option<LayerRef> {
     }
 }
 
+/// True when the content's digest in its index is a diff id that was checked.
+pub fn is_named_by_diff_id(content: &Content) -> bool {
+    matches!(content, Content::Layer(layer) if layer.format.is_tar())
+}
+
 /// Makes the task's directory, for which the disk may take its time.
 pub async fn stage(store: &Arc<Store>, content: &Content) -> Result<Arc<Staging>, OpenFailure> {
     let (store, content) = (store.clone(), content.clone());

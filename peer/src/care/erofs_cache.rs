@@ -1,0 +1,174 @@
+//! Whole layers as entries of `layer_content_caches`, for the erofs snapshotter of containerd 2.4: it mounts one instead of downloading and
+//! converting the layer (`docs/adr/0027`).
+//!
+//! An entry is written when its layer is whole, and goes when the layer has gone from the store and none of containerd's snapshots names it.
+//! containerd finds an entry before it lists the snapshot, so an entry is hidden at one look and deleted at the next, or shown again.
+//! The directory is all the state there is.
+
+use std::collections::{BTreeSet, HashSet};
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use containerd_client::services::v1::ListNamespacesRequest;
+use containerd_client::services::v1::namespaces_client::NamespacesClient;
+use containerd_client::services::v1::snapshots::ListSnapshotsRequest;
+use containerd_client::services::v1::snapshots::snapshots_client::SnapshotsClient;
+use d7y_image::{Codec, ImageUuid, layer_tree, open_unchanged, write_image_head};
+use d7y_store::{Layer, RESERVE_BYTES, free_bytes};
+use tokio::task::spawn_blocking;
+
+use crate::config::ErofsCacheConfig;
+use crate::engine::entry::Engine;
+use crate::engine::is_named_by_diff_id;
+
+/// Between two looks at the store, which read no disk.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// While the store is as it was: what has failed is tried again, and containerd may have removed images.
+const TEND_EVERY: Duration = Duration::from_secs(60);
+/// For containerd to list all its snapshots.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The label in which a snapshot has the path of its entry.
+const ENTRY_LABEL: &str = "io.containerd.erofs.v1/blob.ref";
+const ENTRY: &str = "erofs";
+const HIDDEN: &str = "hidden";
+const UNFINISHED: &str = "new";
+
+/// Never ends.
+pub async fn keep(engine: Arc<Engine>, config: ErofsCacheConfig) {
+    let Some(containerd) = config.containerd else { return std::future::pending().await };
+    let directory = engine.store.directory().join("erofs/sha256");
+    let (mut tended, mut due) = (BTreeSet::new(), Instant::now());
+    loop {
+        let mut layers = engine.store.layers();
+        layers.retain(|layer| is_named_by_diff_id(layer.reference()));
+        let state = layers.iter().map(|layer| (layer.digest(), layer.readable().is_full())).collect();
+        if state != tended || Instant::now() >= due {
+            let hidden = sweep(&directory, &layers, &containerd).await.unwrap_or_else(|error| {
+                tracing::warn!("no entry of erofsCache is removed: {error:#}");
+                0
+            });
+            for layer in layers.into_iter().filter(|layer| layer.readable().is_full()) {
+                let digest = layer.digest();
+                if let Err(error) = add(&engine, &directory, layer).await {
+                    tracing::warn!(layer = %digest, "containerd will download it, it is not in erofsCache: {error:#}");
+                }
+            }
+            (tended, due) = (state, Instant::now() + if hidden > 0 { Duration::ZERO } else { TEND_EVERY });
+        } else {
+            // An evicted layer keeps its room while anybody has it.
+            drop(layers);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn add(engine: &Engine, directory: &Path, layer: Arc<Layer>) -> Result<()> {
+    let name = layer.content_digest().to_hex();
+    let entry = directory.join(&name[..2]).join(&name).with_extension(ENTRY);
+    // Every image that names its diff id has an entry, and nobody is asked for a proof.
+    if tokio::fs::try_exists(&entry).await?
+        || (engine.access.asks_for_tickets && !engine.access.is_public(&layer).await)
+    {
+        return Ok(());
+    }
+    spawn_blocking(move || {
+        let unfinished = entry.with_extension(UNFINISHED);
+        let written = write(&layer, &unfinished).and_then(|()| Ok(fs::rename(&unfinished, &entry)?));
+        written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
+    })
+    .await?
+}
+
+/// Checks each chunk once more: no scrub looks at an entry.
+fn write(layer: &Layer, path: &Path) -> Result<()> {
+    let index = open_unchanged(&layer.sealed_index()?)?;
+    let head =
+        write_image_head(&layer_tree(&index)?, ImageUuid::derived(index.diff_id, index.diff_id, None))?;
+    let stored = || index.chunks.iter().filter(|chunk| chunk.codec != Codec::Zero);
+    let directory = path.parent().context("it has no directory")?;
+    fs::create_dir_all(directory)?;
+    let needed = stored().map(|chunk| chunk.device_range().length).sum::<u64>() + RESERVE_BYTES;
+    ensure!(free_bytes(directory).is_none_or(|free| free >= needed), "the disk is too full");
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let (start, mut data) = (head.len() as u64, Vec::new());
+    file.write_all_at(&head, 0)?;
+    file.set_len(start + index.device_bytes())?;
+    for chunk in stored() {
+        let range = chunk.device_range();
+        data.resize(range.length as usize, 0);
+        layer.read_device(&mut data, range.offset)?;
+        ensure!(blake3::hash(&data) == chunk.hash.0, "the chunk at byte {} is damaged", range.offset);
+        file.write_all_at(&data, start + range.offset)?;
+    }
+    Ok(file.sync_all()?)
+}
+
+/// Takes each file that is no entry of one of these layers a step further. Says how many are hidden now.
+async fn sweep(directory: &Path, layers: &[Arc<Layer>], containerd: &Path) -> Result<usize> {
+    let mut wanted: HashSet<_> = layers.iter().map(|layer| layer.content_digest().to_hex()).collect();
+    let directory = directory.to_owned();
+    let mut files = spawn_blocking(move || files_below(&directory)).await??;
+    files.retain(|file| !matches!(parts(file), (name, ENTRY) if wanted.contains(name)));
+    if files.is_empty() {
+        return Ok(0);
+    }
+    let named = tokio::time::timeout(LIST_TIMEOUT, named_by_snapshots(containerd)).await;
+    let named = named.map_err(anyhow::Error::from).flatten();
+    wanted
+        .extend(named.context("containerd does not list its erofs snapshots; check erofsCache.containerd")?);
+    spawn_blocking(move || {
+        let mut hidden = 0;
+        for file in files {
+            let (name, state) = parts(&file);
+            match (state, wanted.contains(name)) {
+                (ENTRY, true) => {}
+                (ENTRY, false) => {
+                    fs::rename(&file, file.with_extension(HIDDEN))?;
+                    hidden += 1;
+                }
+                (HIDDEN, true) => fs::rename(&file, file.with_extension(ENTRY))?,
+                _ => fs::remove_file(&file)?,
+            }
+        }
+        Ok(hidden)
+    })
+    .await?
+}
+
+/// The diff ids of the entries that are in use, in whatever namespace.
+async fn named_by_snapshots(containerd: &Path) -> Result<Vec<String>> {
+    let (channel, mut named) = (containerd_client::connect(containerd).await?, Vec::new());
+    let namespaces = NamespacesClient::new(channel.clone()).list(ListNamespacesRequest::default()).await?;
+    for namespace in namespaces.into_inner().namespaces {
+        let mut list =
+            tonic::Request::new(ListSnapshotsRequest { snapshotter: "erofs".into(), filters: Vec::new() });
+        list.metadata_mut().insert("containerd-namespace", namespace.name.parse()?);
+        let mut pages = SnapshotsClient::new(channel.clone()).list(list).await?.into_inner();
+        while let Some(page) = pages.message().await? {
+            let entries = page.info.iter().filter_map(|snapshot| snapshot.labels.get(ENTRY_LABEL));
+            named.extend(entries.map(|entry| parts(Path::new(entry)).0.to_owned()));
+        }
+    }
+    Ok(named)
+}
+
+/// The diff id of a file, in hex, and its state.
+fn parts(file: &Path) -> (&str, &str) {
+    file.file_name().and_then(|name| name.to_str()?.split_once('.')).unwrap_or_default()
+}
+
+fn files_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::create_dir_all(directory)?;
+    let mut files = Vec::new();
+    for shard in fs::read_dir(directory)? {
+        for file in fs::read_dir(shard?.path())? {
+            files.push(file?.path());
+        }
+    }
+    Ok(files)
+}
