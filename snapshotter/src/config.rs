@@ -58,6 +58,9 @@ pub struct ContainerdConfig {
     /// containerd's own socket, whose content store tells which image a layer belongs to. Without it every layer is
     /// an ordinary one.
     pub socket: Option<PathBuf>,
+    /// containerd's namespaces in which every image gets its layers after its pull, as with `d7y image fetch`: for nodes that export, push
+    /// or build.
+    pub fetch_layers_in: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
@@ -113,7 +116,7 @@ impl Config {
 
 impl Default for ContainerdConfig {
     fn default() -> Self {
-        Self { socket: Some("/run/containerd/containerd.sock".into()) }
+        Self { socket: Some("/run/containerd/containerd.sock".into()), fetch_layers_in: Vec::new() }
     }
 }
 
@@ -161,6 +164,9 @@ impl Validate for Config {
                     "must not contain a comma, colon or backslash: mount options cannot",
                 ));
             }
+        }
+        if self.containerd.socket.is_none() && !self.containerd.fetch_layers_in.is_empty() {
+            faults.push(Fault::new("containerd.fetchLayersIn", "takes containerd.socket"));
         }
         let run_bytes = self.run_directory.as_os_str().len();
         if run_bytes > MAX_RUN_DIRECTORY_BYTES {

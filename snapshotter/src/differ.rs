@@ -50,7 +50,7 @@ pub struct Lease<'a> {
 }
 
 impl Lease<'_> {
-    fn request<T>(&self, message: T) -> Result<Request<T>, Status> {
+    pub fn request<T>(&self, message: T) -> Result<Request<T>, Status> {
         let refused = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
         let mut request = in_namespace(self.namespace, message).map_err(|error| refused(&error))?;
         let id: MetadataValue<Ascii> = self.id.parse().map_err(|error| refused(&error))?;

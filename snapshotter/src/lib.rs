@@ -9,6 +9,7 @@
 
 mod access;
 mod announce;
+pub mod blobs;
 mod claims;
 pub mod config;
 mod daemon;

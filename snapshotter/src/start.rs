@@ -25,6 +25,7 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
 use crate::announce::Announcer;
+use crate::blobs::Blobs;
 use crate::config::Config;
 use crate::daemon::DAEMON;
 use crate::differ::Differ;
@@ -91,6 +92,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     let peer = LocalClient::new(&config.peer.socket);
     let (snapshotter, session) = take_over(&config, &tasks, place, &peer, watched).await?;
 
+    fetch_layers(&config, &tasks, &peer);
     let image_peer = peer.clone();
     let layers = Arc::clone(&snapshotter.layers);
     let (starts, named) = (Arc::clone(&snapshotter.starts), Arc::clone(&layers));
@@ -127,6 +129,13 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied));
     }
     Ok(())
+}
+
+fn fetch_layers(config: &Config, tasks: &Tasks, peer: &LocalClient) {
+    let namespaces = config.containerd.fetch_layers_in.clone();
+    if let Some(containerd) = config.containerd.socket.as_ref().filter(|_| !namespaces.is_empty()) {
+        supervise(tasks, "layers for containerd", Blobs::new(containerd, peer.clone()).keep(namespaces));
+    }
 }
 
 /// Where it is told what the snapshotter does, and what makes it the only one.

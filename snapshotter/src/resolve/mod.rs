@@ -16,4 +16,5 @@ pub(crate) use content::{containerd, in_namespace};
 #[cfg(feature = "fuzzing")]
 pub use documents::exercise as exercise_document;
 pub use labels::{Hints, SNAPSHOT_REF, namespace_of, split_reference};
+pub(crate) use resolver::SOURCE_LABEL;
 pub use resolver::{Claimants, Image, Resolver, Source, Unresolved};

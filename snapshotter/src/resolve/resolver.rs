@@ -1,3 +1,4 @@
+use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
@@ -19,7 +20,11 @@ const MAX_SEARCHED: usize = 4096;
 /// containerd labels manifests with the blobs that they keep alive.
 const CONFIG_LABEL: &str = "containerd.io/gc.ref.content.config";
 /// Which registry and repositories a blob came from: `containerd.io/distribution.source.<registry>=<repository>,..`.
-const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
+pub const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
+/// The beginning of the labels in which an index names its manifests.
+const MANIFEST_LABEL: &str = "containerd.io/gc.ref.content.m.";
+/// The beginning of the label that a config has once its image is unpacked, with the name of the snapshotter.
+const UNPACKED_LABEL: &str = "containerd.io/gc.ref.snapshot.";
 /// Sources that are tried: each costs a pull a refusal.
 const MAX_SOURCES: usize = 4;
 
@@ -173,6 +178,57 @@ impl Resolver {
             }
         }
         Ok(found)
+    }
+
+    /// The images below a manifest or an index that are unpacked and lack blobs, with those layers only. Of other platforms containerd may have
+    /// manifest and config, too.
+    pub async fn lacking(
+        &self,
+        namespace: &str,
+        name: &str,
+        target: Sha256Digest,
+    ) -> Result<Vec<Image>, Unresolved> {
+        let (mut open, mut images) = (vec![target], Vec::new());
+        for _ in 0..MAX_SEARCHED {
+            let Some(digest) = open.pop() else { break };
+            let Some(blob) = self.content.info(namespace, digest).await? else { continue };
+            let below = blob.labels.iter().filter(|(key, _)| key.starts_with(MANIFEST_LABEL));
+            open.extend(below.filter_map(|(_, manifest)| manifest.parse::<Sha256Digest>().ok()));
+            images.extend(self.lacking_in(namespace, name, &blob).await?);
+        }
+        Ok(images)
+    }
+
+    async fn lacking_in(
+        &self,
+        namespace: &str,
+        name: &str,
+        blob: &BlobInfo,
+    ) -> Result<Option<Image>, Unresolved> {
+        let document = self.document(namespace, blob.digest).await?;
+        let Some(Document::Manifest(manifest)) = document.as_deref() else { return Ok(None) };
+        let config = self.content.info(namespace, manifest.config).await?;
+        if !config.is_some_and(|config| config.labels.keys().any(|key| key.starts_with(UNPACKED_LABEL))) {
+            return Ok(None);
+        }
+        let mut lacking = HashSet::new();
+        for layer in &manifest.layers {
+            if self.content.info(namespace, layer.digest).await?.is_none() {
+                lacking.insert(layer.digest);
+            }
+        }
+        if lacking.is_empty() {
+            return Ok(None);
+        }
+        let top = self.claimed_by(namespace, blob).await?.and_then(|mut chain_ids| chain_ids.pop());
+        let chain_id = top.ok_or(Unresolved::NoImage)?;
+        let hints = Hints { chain_id, manifest: None, layer: None, reference: Some(name.into()) };
+        let mut image = self.image(namespace, blob, &hints).await?.ok_or(Unresolved::NoImage)?;
+        for layer in &mut image.layers {
+            // A layer that the image has twice is lacking once.
+            layer.take_if(|layer| !lacking.remove(&layer.digest));
+        }
+        Ok(Some(image))
     }
 
     /// The chain ids of a manifest's config; nothing where that is here and is not understood.

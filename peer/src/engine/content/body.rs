@@ -95,6 +95,11 @@ impl Parts {
 }
 
 impl Stream {
+    pub fn parts(self) -> BoxStream<'static, io::Result<Bytes>> {
+        let next = async |mut stream: Self| Some((stream.next().await?.map_err(io::Error::other), stream));
+        futures_util::stream::unfold(self, next).boxed()
+    }
+
     async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         match self {
             Self::Blob(blob) => blob.next().await,
