@@ -1,67 +1,227 @@
 //! Images that are to leave the node: what docs/operations.md says about them is what is done here.
 
+use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::Cluster;
+use d7y_bench::rig::client::{Client, Cri, Nerdctl, PAUSE, Wanted};
+use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::{output, run};
+use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::host::Link;
+use d7y_bench::rig::image::Image;
+use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Node;
+use d7y_bench::rig::registry::Second;
+use http::StatusCode;
 
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without};
+use super::status::d7y;
 use crate::images::Data;
-use crate::stage::{UNLIMITED, in_lab, node, push, start};
+use crate::stage::{
+    SOON, UNLIMITED, in_lab, layer_bytes, node, options, push, start, start_with, wait_until,
+};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
 const SECTION: &str = "Take an image elsewhere\n";
 
-/// The section's commands, for this image, this file and this node.
-fn commands(node: &Node, image: &str, file: &Path) -> Result<Vec<Command>> {
+/// The words of the section's command that begins so, for this image and this file.
+fn documented<'a>(beginning: &str, image: &'a str, file: &'a Path) -> Result<Vec<&'a str>> {
     let section = PAGE.split("\n## ").find_map(|section| section.strip_prefix(SECTION));
-    let lines = section.context("no such section")?.lines();
-    let lines = lines.filter_map(|line| line.strip_prefix("    ctr -n k8s.io "));
+    let line = section.context("no such section")?.lines().find_map(|line| line.strip_prefix(beginning));
     let file = file.to_str().context("no UTF-8")?;
-    let commands = lines.map(|line| {
-        let words = line.split(" #").next().unwrap_or(line).split_whitespace();
-        let words = words.flat_map(|word| match word {
-            // The lab's registry has no certificate.
-            "fetch" => vec!["fetch", "--plain-http"],
-            "IMAGE" => vec![image],
-            "image.tar" => vec![file],
-            word => vec![word],
-        });
-        node.ctr(&words.collect::<Vec<_>>())
+    let words = line.context("no such command")?.split_whitespace().map(|word| match word {
+        "IMAGE" => image,
+        "image.tar" => file,
+        word => word,
     });
-    Ok(commands.collect())
+    Ok(words.collect())
+}
+
+fn export(node: &Node, image: &str) -> Result<Command> {
+    Ok(node.ctr(&documented("    ctr -n k8s.io ", image, &node.host.dir.join("image.tar"))?))
+}
+
+/// Says what it has printed.
+fn fetch(lab: &Lab, node: &D7yNode, namespace: &str, image: &str) -> Result<String> {
+    let words = documented("    d7y ", image, Path::new(""))?;
+    let words: Vec<_> =
+        words.into_iter().map(|word| if word == "k8s.io" { namespace } else { word }).collect();
+    let ended = d7y(lab, node, &words)?;
+    ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    Ok(String::from_utf8(ended.stdout)?)
+}
+
+fn fails_with<T>(outcome: Result<T>, words: &str) -> Result<()> {
+    let error = format!("{:#}", outcome.err().with_context(|| format!("no failure with {words:?}"))?);
+    ensure!(error.contains(words), "{error}");
+    Ok(())
+}
+
+/// Those of the image's layers that containerd has in a namespace.
+fn blobs_in(node: &Node, namespace: &str, image: &Image) -> Result<usize> {
+    let listed = output(&mut node.ctr(&["--namespace", namespace, "content", "ls", "-q"]))?;
+    Ok(image.layers.iter().filter(|(digest, _)| listed.contains(digest)).count())
+}
+
+/// Export, push to another registry, and convert.
+fn leaves(lab: &Lab, node: &Node, name: &str, image: &Image) -> Result<()> {
+    run(&mut export(node, name)?)?;
+    run(&mut node.ctr(&["images", "convert", "--uncompress", name, "converted:1"]))?;
+    let second = Second::start(lab)?;
+    run(&mut node.ctr(&["images", "push", "--plain-http", &format!("{}/copy:1", second.address), name]))?;
+    for digest in image.layers.iter().map(|(digest, _)| digest).chain([&image.digest]) {
+        let original = fs::read(image.layout.join("blobs").join(digest.replace(':', "/")))?;
+        ensure!(second.blob(digest)? == original, "{digest} has other bytes at the second registry");
+    }
+    Ok(())
 }
 
 #[test]
-fn a_lazy_image_is_exported_once_its_layers_were_fetched() -> Result<()> {
+fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
+        let data = Data::summing(lab, "data", 4, 400_000)?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let wanted = push(&cluster, &data.image)?;
-        let node = node(&cluster, lab, "node", &[], &[])?;
-        let (_running, line) = start(&node, &wanted, "first")?;
+        let mut lazy = node(&cluster, lab, "node", &[], &[])?;
+        let (_running, line) = start(&lazy, &wanted, "first")?;
         ensure!(line == data.sum(), "the container read {line}");
+        let (image, namespace) = (wanted.reference.to_string(), lazy.node.namespace.clone());
+        fails_with(run(&mut export(&lazy.node, &image)?), "not found")?;
+        fails_with(fetch(lab, &lazy, "other", &image), "no image")?;
+        lazy.peer.service.daemon.stop(SOON)?;
+        fails_with(fetch(lab, &lazy, &namespace, &image), "ctr content fetch")?;
+        lazy.peer.service.restart(lab)?;
 
-        let (image, file) = (wanted.reference.to_string(), lab.dir().join("image.tar"));
-        let mut commands = commands(&node.node, &image, &file)?;
-        let [fetch, export] = commands.as_mut_slice() else { anyhow::bail!("{commands:?}") };
-        let refused = run(export).err().context("it works at once: the section is out of date")?;
-        ensure!(format!("{refused:#}").contains("not found"), "{refused:#}");
-        run(fetch)?;
-        run(export)?;
-        let copy = format!("{}/copy:1", cluster.registry.name());
-        run(&mut node.node.ctr(&["images", "push", "--plain-http", &copy, &image]))?;
-        run(&mut node.node.ctr(&["images", "convert", "--oci", &image, "converted:1"]))?;
+        cluster.registry.counter.set_rule(Some(Arc::new(|_| Answer::Flip(100))));
+        fails_with(fetch(lab, &lazy, &namespace, &image), "unexpected commit digest")?;
+        ensure!(blobs_in(&lazy.node, &namespace, &data.image)? == 0);
+        ensure!(!output(&mut lazy.node.ctr(&["leases", "ls", "-q"]))?.contains("d7y-"), "a lease is left");
+        cluster.registry.counter.set_rule(None);
+        ensure!(fetch(lab, &lazy, &namespace, &image)?.contains("2 fetched"));
+        ensure!(fetch(lab, &lazy, &namespace, &image)?.contains("lacks no layer"));
 
+        // Nothing of what follows needs the registry, or the peer.
+        cluster
+            .registry
+            .counter
+            .set_rule(Some(Arc::new(|_| Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()))));
+        collect_garbage(&lazy.node)?;
+        leaves(lab, &lazy.node, &image, &data.image)?;
+        is_mounted(&lazy.node, &image)?;
         let other = Node::start(lab, lab.host("other", Link(None))?, None)?;
-        let file = file.to_str().context("no UTF-8")?;
         // Unpacks it too, and checks every digest.
-        run(&mut other.ctr(&["images", "import", file]))?;
+        run(other.ctr(&["images", "import"]).arg(lazy.node.host.dir.join("image.tar")))?;
         let images = output(&mut other.ctr(&["images", "ls", "-q"]))?;
         ensure!(images.lines().any(|line| line == image), "{image} is not in {images}");
         Ok(())
+    })
+}
+
+fn collect_garbage(node: &Node) -> Result<()> {
+    run(&mut node.ctr(&["leases", "create", "--id", "collect"]))?;
+    run(&mut node.ctr(&["leases", "delete", "--sync", "collect"]))
+}
+
+/// `ctr` of 1.6 unpacks it for overlayfs, whatever it is told.
+fn is_mounted(node: &Node, image: &str) -> Result<()> {
+    let target = node.host.dir.join("mounted");
+    fs::create_dir(&target)?;
+    output(node.ctr(&["images", "mount", image]).arg(&target))?;
+    let files = fs::read_dir(target.join("data")).map(Iterator::count);
+    output(node.ctr(&["images", "unmount", "--rm"]).arg(&target))?;
+    ensure!(files? == 4);
+    Ok(())
+}
+
+#[test]
+fn namespaces_that_ask_for_it_get_layers_by_themselves_and_from_the_swarm() -> Result<()> {
+    on_containerd_2(|lab, containerd| {
+        let data = Data::summing(lab, "data", 4, 400_000)?;
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let wanted = push(&cluster, &data.image)?;
+        let (image, layers) = (wanted.reference.to_string(), data.image.layers.len());
+        let snapshotter = options(&[&format!("containerd.fetchLayersIn=[\"{}\"]", lab.id())]);
+        let extra = Extra { containerd, snapshotter, ..Extra::default() };
+        let pull = |name| {
+            let node = cluster.node(lab, name, UNLIMITED, &extra)?;
+            for namespace in ["other", lab.id()] {
+                let pull = ["--namespace", namespace, "images", "pull", "--plain-http", "--snapshotter=d7y"];
+                output(node.node.ctr(&pull).arg(&image))?;
+            }
+            all_was_prepared_lazily(&node, layers)?;
+            wait_until("containerd has the layers", || {
+                Ok(blobs_in(&node.node, lab.id(), &data.image)? == layers)
+            })?;
+            ensure!(blobs_in(&node.node, "other", &data.image)? == 0, "another namespace has them");
+            Ok(node)
+        };
+        let (_first, sent) = (pull("first")?, layer_bytes(&cluster, &data.image));
+        let second = pull("second")?;
+        let sent = layer_bytes(&cluster, &data.image) - sent;
+        // busybox's layer may be too small to be shared.
+        ensure!(sent < data.image.layers[1].1, "the registry has sent {sent} bytes for the second node");
+
+        collect_garbage(&second.node)?;
+        leaves(lab, &second.node, &image, &data.image)?;
+        by_nerdctl(lab, &cluster, &second, &wanted)?;
+        let names = output(&mut second.node.ctr(&["images", "ls", "-q"]))?;
+        output(second.node.ctr(&["images", "rm", "--sync"]).args(names.lines()))?;
+        ensure!(blobs_in(&second.node, lab.id(), &data.image)? == 0, "they outlive the image");
+        Ok(())
+    })
+}
+
+/// Commit, save, convert and push, for none of which the registry sends a layer.
+fn by_nerdctl(lab: &Lab, cluster: &Cluster, node: &D7yNode, wanted: &Wanted) -> Result<()> {
+    let Some(nerdctl) = lab.places.nerdctl().map(Nerdctl::new) else {
+        d7y_skip::part(format_args!("nerdctl, which needs Go"));
+        return Ok(());
+    };
+    let (running, _) = start_with(&nerdctl, node, wanted, "app")?;
+    let sent = || cluster.registry.counter.of(node.node.host.address).body_bytes;
+    let (before, file) = (sent(), node.node.host.dir.join("saved.tar").display().to_string());
+    let new = format!("{}/committed:1", cluster.registry.name());
+    for words in [
+        &["commit", "--pause=false", &running.id, &new][..],
+        &["save", "--output", &file, &new],
+        &["image", "convert", "--uncompress", &new, "plain:1"],
+        &["push", "--quiet", &new],
+    ] {
+        output(nerdctl.command(&node.node).arg("--snapshotter=d7y").args(words))?;
+    }
+    ensure!(sent() - before < 100_000, "the registry has sent {} bytes", sent() - before);
+    running.end();
+    Ok(())
+}
+
+/// The blob is on the node both times, and a container could have been started from its layer the first time only.
+#[test]
+fn a_private_layer_is_given_while_a_proof_of_access_stands() -> Result<()> {
+    on_containerd_2(|lab, containerd| {
+        let (pause, data) = (pause(lab)?, Data::idle(lab, "data", 4, 400_000)?);
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let wanted = push(&cluster, &data.image)?;
+        cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+        let cri = Cri { secret: Some(SECRET), ..Cri::default() };
+        cri.pull(&node.node, &wanted)?;
+        let (image, large) = (wanted.reference.to_string(), &data.image.layers[1].0);
+        let forget = || output(&mut node.node.ctr(&["--namespace", "k8s.io", "content", "rm", large]));
+        ensure!(fetch(lab, &node, "k8s.io", &image)?.contains("2 fetched"));
+
+        cluster.registry.counter.set_rule(Some(closed_without(NEXT_BASIC)));
+        forget()?;
+        ensure!(fetch(lab, &node, "k8s.io", &image)?.contains("1 fetched"));
+        forget()?;
+        for layer in fs::read_dir(node.peer.store().join("layers"))? {
+            File::open(layer?.path().join("reference.json"))?.set_modified(SystemTime::UNIX_EPOCH)?;
+        }
+        fails_with(fetch(lab, &node, "k8s.io", &image), "401")
     })
 }

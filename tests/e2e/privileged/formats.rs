@@ -49,7 +49,7 @@ fn lazily(reference: Reference) -> Wanted {
 }
 
 /// `d7y image VERB`.
-fn d7y_image(lab: &Lab, verb: &str, image: &Reference) -> Result<Command> {
+pub fn d7y_image(lab: &Lab, verb: &str, image: &Reference) -> Result<Command> {
     let config = lab.dir().join("cli.yaml");
     fs::write(&config, format!("origin: {{registries: [{{host: {}, scheme: http}}]}}", image.registry))?;
     let mut d7y = Command::new(lab.places.daemon("d7y")?);

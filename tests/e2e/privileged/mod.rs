@@ -10,6 +10,7 @@ mod deleted;
 mod doctor;
 mod doors;
 mod drivers;
+mod erofs;
 mod export;
 mod fallback;
 mod faults;

@@ -15,11 +15,11 @@ use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
 use crate::images::Data;
 use crate::stage::{UNLIMITED, push, start_with};
 
-const SECRET: (&str, &str) = ("robot", "hunter2");
+pub const SECRET: (&str, &str) = ("robot", "hunter2");
 /// The same in an Authorization header (RFC 7617).
-const BASIC: &str = "Basic cm9ib3Q6aHVudGVyMg==";
+pub const BASIC: &str = "Basic cm9ib3Q6aHVudGVyMg==";
 const NEXT_SECRET: (&str, &str) = ("robot", "hunter3");
-const NEXT_BASIC: &str = "Basic cm9ib3Q6aHVudGVyMw==";
+pub const NEXT_BASIC: &str = "Basic cm9ib3Q6aHVudGVyMw==";
 
 #[test]
 fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
@@ -70,7 +70,7 @@ fn after_a_login_has_ended_containers_run_on_and_new_ones_start_with_the_next_lo
     })
 }
 
-fn closed_without(login: &'static str) -> Rule {
+pub fn closed_without(login: &'static str) -> Rule {
     Arc::new(move |asked| {
         let is_known = asked.headers.get(AUTHORIZATION).is_some_and(|value| value == login);
         match is_known || !asked.path.starts_with("/v2/app/") {

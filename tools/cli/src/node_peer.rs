@@ -9,7 +9,7 @@ use d7y_chassis::config::{self, DaemonArgs};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::Reason;
 
-const USUAL: &str = "/etc/d7y/peer.yaml";
+pub const USUAL: &str = "/etc/d7y/peer.yaml";
 /// A peer that is being restarted is back by then.
 const RESTARTED: Duration = Duration::from_secs(1);
 /// Beginnings and ends of connections during one call: a restart of the peer makes two.

@@ -97,7 +97,30 @@ impl Origin {
         kind: &str,
         layers: Vec<Value>,
     ) -> Result<Sha256Digest, OriginError> {
-        let (config, _) = self.push_missing(name, "{}".into()).await?;
+        self.push_manifest(name, kind, "{}".into(), layers).await
+    }
+
+    /// The same with the config of an image.
+    ///
+    /// # Errors
+    /// As [`Self::push_blob`].
+    pub async fn push_image(
+        &self,
+        name: &ImageName,
+        config: Vec<u8>,
+        layers: Vec<Value>,
+    ) -> Result<Sha256Digest, OriginError> {
+        self.push_manifest(name, "application/vnd.oci.image.config.v1+json", config, layers).await
+    }
+
+    async fn push_manifest(
+        &self,
+        name: &ImageName,
+        kind: &str,
+        config: Vec<u8>,
+        layers: Vec<Value>,
+    ) -> Result<Sha256Digest, OriginError> {
+        let (config, _) = self.push_missing(name, config).await?;
         let config = json!({ "mediaType": kind, "digest": config.digest, "size": config.bytes });
         let manifest =
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers })

@@ -74,6 +74,16 @@ impl Origin {
         Ok(Image { manifest: digest, layers })
     }
 
+    /// The config of an image that was found under this name, whatever the name means by now.
+    ///
+    /// # Errors
+    /// As [`Self::image`].
+    pub async fn config_of(&self, name: &ImageName, image: &Image) -> Result<Vec<u8>, ImageError> {
+        let name = ImageName { version: Version::Digest(image.manifest), ..name.clone() };
+        let (_, manifest, _) = self.find(&name, &Platform::own()).await?;
+        self.config(&name, &manifest.config).await
+    }
+
     /// The manifest for the platform, through indexes of indexes, depth first and in the order in which
     /// [`documents::candidates`] has the entries; and its config, where that had to tell the platform.
     pub(super) async fn find(

@@ -49,17 +49,7 @@ impl Registry {
     /// As [`Registry::start`].
     pub fn start_at(lab: &Lab, port: u16) -> Result<Self> {
         let behind = SocketAddr::new(lab.address().into(), BEHIND);
-        let storage = lab.dir().join("registry");
-        make_dir(&storage)?;
-        let config = storage.join("config.yml");
-        // JSON is YAML; Debian's own configuration switches basic authentication on.
-        let text = serde_json::json!({
-            "version": 0.1,
-            "log": {"level": "warn", "accesslog": {"disabled": true}},
-            "storage": {"filesystem": {"rootdirectory": storage.join("data")}, "delete": {"enabled": true}},
-            "http": {"addr": behind.to_string()},
-        });
-        std::fs::write(&config, text.to_string()).context("cannot write the registry's configuration")?;
+        let config = configure(&lab.dir().join("registry"), behind)?;
         let daemon = launch(lab, &config, behind)?;
         let machine = lab.host("registry", Link(None))?;
         let address = (machine.address, port);
@@ -148,6 +138,47 @@ impl Registry {
         run(&mut command("skopeo", ["copy", "--quiet", "--dest-tls-verify=false", from, &to]))?;
         Ok(format!("{}/{repository}:{tag}", self.name()))
     }
+}
+
+/// Another registry, which counts nothing.
+pub struct Second {
+    pub address: SocketAddr,
+    storage: PathBuf,
+}
+
+impl Second {
+    /// # Errors
+    /// As [`Registry::start`].
+    pub fn start(lab: &Lab) -> Result<Self> {
+        let (address, storage) =
+            (SocketAddr::new(lab.address().into(), BEHIND + 1), lab.dir().join("second-registry"));
+        launch(lab, &configure(&storage, address)?, address)?;
+        Ok(Self { address, storage })
+    }
+
+    /// A blob or manifest as it lies on its disk.
+    ///
+    /// # Errors
+    /// It has none of this digest.
+    pub fn blob(&self, digest: &str) -> Result<Vec<u8>> {
+        let hex = digest.trim_start_matches("sha256:");
+        let path = format!("data/docker/registry/v2/blobs/sha256/{hex:.2}/{hex}/data");
+        std::fs::read(self.storage.join(path)).with_context(|| format!("the second registry has no {digest}"))
+    }
+}
+
+fn configure(storage: &Path, behind: SocketAddr) -> Result<PathBuf> {
+    make_dir(storage)?;
+    let config = storage.join("config.yml");
+    // JSON is YAML; Debian's own configuration switches basic authentication on.
+    let text = serde_json::json!({
+        "version": 0.1,
+        "log": {"level": "warn", "accesslog": {"disabled": true}},
+        "storage": {"filesystem": {"rootdirectory": storage.join("data")}, "delete": {"enabled": true}},
+        "http": {"addr": behind.to_string()},
+    });
+    std::fs::write(&config, text.to_string()).context("cannot write the registry's configuration")?;
+    Ok(config)
 }
 
 fn launch(lab: &Lab, config: &Path, behind: SocketAddr) -> Result<Daemon> {

@@ -32,6 +32,15 @@ impl Settings {
         (settings, checks)
     }
 
+    /// The same for a command that cannot go on with a faulty file.
+    pub fn sound(peer: &Path, snapshotter: &Path) -> anyhow::Result<Self> {
+        let (settings, checks) = Self::load(peer, snapshotter);
+        match checks.iter().find(|check| check.mend.is_some()) {
+            Some(check) => anyhow::bail!("{}", check.detail),
+            None => Ok(settings),
+        }
+    }
+
     /// Whether containers are to start here: a seed has neither snapshotter nor containerd.
     pub fn mounts(&self) -> bool {
         self.peer.role == Role::Node

@@ -1,5 +1,7 @@
 //! `d7y image`: an image on this node, or in its registry. The registry is asked as the peer asks it; no daemon is needed for that.
 
+mod convert;
+mod fetch;
 mod listing;
 mod publish;
 mod registry;
@@ -19,12 +21,15 @@ use crate::node_peer::NodePeer;
 use crate::output::Output;
 use crate::status;
 use crate::status::table::{Table, amount, short};
+use convert::TargetFormat;
 use listing::Listing;
 use publish::Existing;
 use registry::Registry;
 
 /// For one part of a pack: enough at 500 kbit/s.
 const UPLOAD: Duration = Duration::from_secs(300);
+/// For a converted layer: enough for the largest at 10 Mbit/s.
+const LAYER_UPLOAD: Duration = Duration::from_secs(1800);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -36,6 +41,18 @@ pub struct Args {
 enum Command {
     /// Show how much of each layer of an image is on this node, and who gave it
     Status(status::ImageArgs),
+    /// Give containerd the layers of a lazy image on this node, from peers or its registry, so that it can be exported, converted, pushed or
+    /// built on
+    Fetch(fetch::FetchArgs),
+    /// Push an image with the same files in layers of another format; unpacks into $TMPDIR
+    Convert {
+        #[command(flatten)]
+        image: Named,
+        /// REGISTRY/REPOSITORY:TAG of the new image
+        target: ImageName,
+        #[arg(long, value_enum)]
+        format: TargetFormat,
+    },
     /// Show the format of each layer of an image in its registry, and how d7y reads it; downloads metadata only
     Inspect {
         #[command(flatten)]
@@ -79,11 +96,20 @@ impl Named {
         let image = registry.image(&self.image, &self.platform)?;
         Ok((registry, image))
     }
+
+    /// The same for a command whose pushes may take so long each.
+    fn open_to_push(&self, upload: Duration) -> Result<(Registry, Image)> {
+        let ((_, image), mut config) = (self.open()?, self.peer.config()?.origins());
+        (config.timeouts.response, config.timeouts.no_progress) = (upload, 2 * upload);
+        Ok((Registry::new(config)?, image))
+    }
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
     let done = match &args.command {
         Command::Status(args) => status::image(args),
+        Command::Fetch(args) => fetch::fetch(args),
+        Command::Convert { image, target, format: TargetFormat::Erofs } => convert(image, target),
         Command::Inspect { image, output } => inspect(image, *output),
         Command::Tree(image) => tree(image),
         Command::Check(image) => {
@@ -144,6 +170,13 @@ fn tree(named: &Named) -> Result<ExitCode> {
     Ok(out.flush().map(|()| ExitCode::SUCCESS)?)
 }
 
+fn convert(named: &Named, target: &ImageName) -> Result<ExitCode> {
+    let (registry, image) = named.open_to_push(LAYER_UPLOAD)?;
+    let manifest = convert::to_erofs(&registry, &named.image, &image, target)?;
+    writeln!(io::stdout(), "{target}@{manifest}")?;
+    Ok(ExitCode::SUCCESS)
+}
+
 fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
     let no_key = || {
         format!(
@@ -153,9 +186,7 @@ fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
     };
     let signer =
         IndexSigner::from_hex(&std::fs::read_to_string(key).with_context(no_key)?).with_context(no_key)?;
-    let ((_, image), mut config) = (named.open()?, named.peer.config()?.origins());
-    (config.timeouts.response, config.timeouts.no_progress) = (UPLOAD, 2 * UPLOAD);
-    let registry = Registry::new(config)?;
+    let (registry, image) = named.open_to_push(UPLOAD)?;
     let code = each_layer(&image, |layer| publish::publish(&registry, layer, &signer, existing));
     if code == ExitCode::SUCCESS {
         let public_key = publish::public_key(&signer);

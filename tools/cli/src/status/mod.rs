@@ -154,10 +154,7 @@ pub fn not_lazy(left: Vec<LeftView>, output: Output, unknown: anyhow::Error) -> 
 
 impl CommonArgs {
     fn places(&self) -> Result<Places> {
-        let (settings, checks) = Settings::load(&self.peer, &self.snapshotter);
-        if let Some(check) = checks.iter().find(|check| check.mend.is_some()) {
-            bail!("{}", check.detail);
-        }
+        let settings = Settings::sound(&self.peer, &self.snapshotter)?;
         let peer = settings.peer.observability.listen.first().copied();
         let peer =
             peer.context("the peer serves no metrics: set observability.listen in its configuration")?;

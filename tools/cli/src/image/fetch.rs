@@ -1,0 +1,50 @@
+//! `d7y image fetch`: the layers of a lazy image into containerd's content store.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, anyhow};
+use d7y_origin::image::ImageName;
+use d7y_snapshotter::blobs::Blobs;
+
+use crate::doctor::DEFAULT_SNAPSHOTTER;
+use crate::doctor::settings::Settings;
+use crate::node_peer;
+use crate::status::table::amount;
+
+#[derive(clap::Args, Debug)]
+pub struct FetchArgs {
+    /// As `ctr images ls` or `nerdctl images` shows it
+    image: String,
+    /// containerd's; that of Kubernetes is k8s.io
+    #[arg(short, long, default_value = "default")]
+    namespace: String,
+    /// The peer's configuration file, which says where its socket is
+    #[arg(long, value_name = "PATH", default_value = node_peer::USUAL)]
+    peer: PathBuf,
+    /// The snapshotter's configuration file, which says where containerd is
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_SNAPSHOTTER)]
+    snapshotter: PathBuf,
+}
+
+pub fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs) -> Result<ExitCode> {
+    let settings = Settings::sound(peer, snapshotter)?;
+    let containerd = settings.snapshotter.containerd.socket.as_ref();
+    let containerd =
+        containerd.context("the snapshotter is not told where containerd is: set containerd.socket")?;
+    let mut names = vec![image.clone()];
+    names.extend(image.parse::<ImageName>().map(|whole| whole.to_string()));
+    let layers = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let peer = node_peer::connect(&settings.peer.local.socket).await;
+        let peer = peer.map_err(|why| anyhow!("{why}; start d7y-peer, or use `ctr content fetch`"))?;
+        anyhow::Ok(Blobs::new(containerd, peer).fetch(namespace, &names).await?)
+    })?;
+    match layers.len() {
+        0 => println!("containerd lacks no layer of what it has unpacked of {image}"),
+        count => {
+            let bytes = amount(layers.iter().map(|layer| layer.size).sum());
+            println!("containerd has the layers of {image}: {count} fetched, {bytes}");
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
