@@ -1,9 +1,11 @@
 use d7y_chassis::config::ByteSize;
 use d7y_chassis::{HumanDuration, Secret};
 use d7y_peer::{Config, ProxyRule, Role};
+use futures_util::future::join_all;
 
 use super::site::{Site, tool};
 use crate::files::content;
+use crate::scheduled::{Scheduler, any};
 
 const MISS: &str = "200 d7y; fwd=miss; stored";
 const HEDGED: &str = "d7y_peer_hedged_downloads_total";
@@ -29,6 +31,21 @@ async fn curl_wget_aria2_and_d7y_get_on_two_nodes_cost_the_origin_one_copy() {
         assert_eq!(site.curl(&one, &format!("$HTTP/{name}")).await, "200 d7y; hit");
         assert_eq!(site.sent(name).await, bytes, "{name}");
     }
+}
+
+/// The seed is slow, so that all are at the same place of the file, also on a busy machine. It used to send four copies.
+#[tokio::test(flavor = "multi_thread")]
+async fn four_nodes_that_download_what_their_seed_has_take_it_from_each_other() {
+    let (site, scheduler) = (Site::start().await, Scheduler::start_with(any(), |_| {}).await);
+    let bytes = site.serve("a.bin", content(16 << 20)).len() as f64;
+    let slow = |config: &mut Config| (config.role, config.rates.upload) = (Role::Seed, ByteSize::mib(4));
+    let seed = site.join(&scheduler, "seed", slow).await;
+    let nodes = join_all(["a", "b", "c", "d"].map(|name| site.join(&scheduler, name, |_| {}))).await;
+    let curl = |peer| site.sh(Some(peer), "curl -fs $HTTP/a.bin | cmp - www/a.bin");
+    curl(&seed).await;
+    join_all(nodes.iter().map(curl)).await;
+    let copies = seed.metric("d7y_peer_uploaded_bytes_total").await / bytes;
+    assert!((1.0..2.0).contains(&copies), "{copies}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

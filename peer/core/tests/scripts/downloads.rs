@@ -17,16 +17,18 @@ fn a_download_gets_its_piece_before_the_others() {
 
 #[test]
 fn a_download_has_the_origin_read_for_a_piece_that_nobody_holds() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 has 1 to 16
-        0 ms seed-0 drips
-        0 ms me has the table
-        0 ms me wants all
-        0 ms me downloads 0
-        by 4000 ms asks seed-0",
-    );
+    for (piece, others) in [(0, "1 to 16"), (15, "0 to 15")] {
+        play(&format!(
+            "node
+            0 ms scheduler names seed-0
+            0 ms seed-0 has {others}
+            0 ms seed-0 drips
+            0 ms me has the table
+            0 ms me wants all
+            0 ms me downloads {piece}
+            by 4000 ms asks seed-0"
+        ));
+    }
 }
 
 #[test]
