@@ -281,10 +281,10 @@ pub(crate) const STREAM_WINDOW: u32 = 128;
 pub(crate) const ROUNDS_BEHIND: u32 = 4;
 /// A download waits so long to hear what the nodes hold that were named with it: until then each would take all pieces for its own.
 pub(crate) const GATHERING: Duration = Duration::from_millis(100);
-/// A read of a download that has waited for as long as a slow piece takes, within these limits, becomes a demand: before its
-/// program's patience ends ([`Policy::patience_of_programs`]).
-pub(crate) const DOWNLOAD_WAITS: Range<Duration> = Duration::from_secs(2)..Duration::from_millis(3500);
-/// And so are the next ones, for this long.
+/// A read of a download that has waited this long, and as long as a slow piece takes, is held up unless other pieces of its task come. If they do, it has
+/// twice the time: on a slow link that several files share a round takes seconds, and demands would only make it longer for all.
+pub(crate) const DOWNLOAD_WAITS: Duration = Duration::from_millis(2250);
+/// After a read that was held up the next ones are demands, for this long.
 pub(crate) const DEMANDS_FOR: Duration = Duration::from_secs(5);
 /// When no download has waited for this long, their programs are slow or gone, and the rest comes in any order.
 pub(crate) const STREAM_LASTS: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use d7y_types::{Lane, Moment, TaskId};
 
-use super::Core;
+use super::{Core, Task};
 use crate::action::Action;
 use crate::policy::{DEMANDS_FOR, STREAM_LASTS};
 use crate::readers::{ReaderId, Since};
@@ -38,14 +38,21 @@ impl Core {
     }
 
     pub(super) fn watch_downloads(&mut self, id: TaskId) {
-        let Some(downloads) = self.tasks.get_mut(&id).map(|task| &mut task.downloads) else { return };
+        let Some(Task { downloads, last_piece, .. }) = self.tasks.get_mut(&id) else { return };
         let (now, patience) = (self.now, self.planner.patience_of_downloads());
-        downloads.waits.retain(|reader, _| self.readers.is_waiting(*reader));
-        for (_, (pieces, _)) in downloads.waits.extract_if(.., |_, (_, began)| now.since(*began) >= patience)
-        {
-            downloads.demands_until = now + DEMANDS_FOR;
-            self.planner.hurry(id, pieces, now);
-        }
+        downloads.waits.retain(|reader, (pieces, began)| {
+            let (waited, is_nowhere) = (now.since(*began), |piece: &u32| self.planner.is_nowhere(id, *piece));
+            if !self.readers.is_waiting(*reader) {
+                return false;
+            }
+            if waited >= patience && (now.since(*last_piece) >= patience || pieces.iter().any(is_nowhere)) {
+                downloads.demands_until = now + DEMANDS_FOR;
+            } else if waited < patience * 2 {
+                return true;
+            }
+            self.planner.hurry(id, std::mem::take(pieces), now);
+            false
+        });
         // A window moves past pieces that nobody holds for a moment.
         for first in downloads.waits.values().filter_map(|(pieces, _)| pieces.iter().min()) {
             downloads.waited_at = now;

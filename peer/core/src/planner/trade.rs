@@ -27,7 +27,7 @@ impl Planner {
     }
 
     pub fn patience_of_downloads(&self) -> Duration {
-        self.slow_after().clamp(DOWNLOAD_WAITS.start, DOWNLOAD_WAITS.end)
+        self.slow_after().max(DOWNLOAD_WAITS)
     }
 
     /// Makes demands of pieces. Those at a parent that has long brought nothing are asked for anew: only so does its silence count.

@@ -43,9 +43,9 @@ fn a_node_behind_relays_that_bring_nothing_asks_the_seed_for_its_download() {
         0 ms me wants all
         0 ms me downloads 0
         until 1900 ms never gets
-        by 2300 ms serves 0
-        2300 ms me downloads 15
-        by 2310 ms serves 15",
+        by 2600 ms serves 0
+        2600 ms me downloads 15
+        by 2610 ms serves 15",
         relays.join(" ")
     ));
 }
