@@ -1,4 +1,4 @@
-//! Pieces of tasks with an upload rate of their own. They wait here, each task in its own line, and not in the lanes: there they would hold up
+//! Pieces of tasks with an upload rate of their own. They wait here, each task in lines of its own, and not in the lanes: there they would hold up
 //! all else on their connection.
 
 use std::collections::HashMap;
@@ -11,11 +11,12 @@ use tokio::task::JoinSet;
 use crate::lanes::{Lanes, Stored};
 use crate::throttle::Throttles;
 
-/// The lines of one connection, by stream. Only the first piece of each is paid for, so a client that leaves has used up little of a rate.
+/// The lines of one connection, by stream and lane: a demand does not wait behind the background of its layer.
+/// Only the first piece of each is paid for, so a client that leaves has used up little of a rate.
 #[derive(Default)]
 pub(crate) struct Paced {
     /// Bounded by the quota that each piece holds.
-    lines: HashMap<u32, mpsc::UnboundedSender<Waiting>>,
+    lines: HashMap<(u32, Lane), mpsc::UnboundedSender<Waiting>>,
     senders: JoinSet<()>,
 }
 
@@ -29,12 +30,12 @@ struct Waiting {
 impl Paced {
     /// As [`Lanes::send_stored`], once the piece is within these rates.
     pub async fn send(&mut self, lanes: &Lanes, lane: Lane, stored: Stored, rates: &Throttles) -> bool {
-        let stream = stored.header.stream;
-        if rates.is_empty() && !self.lines.contains_key(&stream) {
+        let key = (stored.header.stream, lane);
+        if rates.is_empty() && !self.lines.contains_key(&key) {
             return lanes.send_stored(lane, stored).await;
         }
         let _quota = lanes.paced.wait_for(size_of::<Waiting>()).await;
-        let line = self.lines.entry(stream).or_insert_with(|| {
+        let line = self.lines.entry(key).or_insert_with(|| {
             let (line, waiting) = mpsc::unbounded_channel();
             self.senders.spawn(send_in_turn(waiting, lanes.clone()));
             line

@@ -30,7 +30,8 @@ pub struct Stop {
     pub closing: CancellationToken,
     /// Requests from now on are not answered; answers to earlier ones are written, and each connection ends.
     pub stopping: CancellationToken,
-    /// Dropped once all that was asked for before `closing` has been handed to the sockets.
+    /// Dropped once all that was asked for before `closing` has been handed to the sockets. Pieces that still wait for the upload rate of
+    /// their task do not count: those left at `stopping` are not sent.
     pub under_way: UnderWay,
 }
 
