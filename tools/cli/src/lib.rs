@@ -120,6 +120,7 @@ pub fn main() -> ExitCode {
         Command::Status(args) => status::node(&args),
         Command::Why(args) => why::run(&args),
     };
+    source::end_ssh();
     done.unwrap_or_else(|error| {
         eprintln!("d7y: {error:#}");
         ExitCode::FAILURE

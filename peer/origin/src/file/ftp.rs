@@ -38,6 +38,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Lower ones are those of other services (RFC 2577, section 3).
 const LEAST_DATA_PORT: u16 = 1024;
 const ANONYMOUS: &str = "anonymous:d7y@";
+const TLS_ADVICE: &str = "an authority of your own is a caFile under origin.registries, ftps:// begins with TLS, and ftpes:// asks for it";
 
 type Transfer = TransferStream<AsyncRustlsStream>;
 
@@ -86,7 +87,14 @@ impl FtpPath {
         Ok(TlsConnector::from(Arc::new(config)).into())
     }
 
-    async fn connect(&self) -> Result<FtpControl, OriginError> {
+    /// A certificate that is not trusted looks here like a handshake that is cut: either is `of_tls`, which is final until one has worked.
+    async fn connect(&self, of_tls: TreeFault) -> Result<FtpControl, OriginError> {
+        let failed = |of: &str, error: FtpError| match error {
+            FtpError::SecureError(problem) => {
+                of_tls.at(&self.url, format!("TLS fails: {problem}; {TLS_ADVICE}"))
+            }
+            error => failure(&self.url, of, error),
+        };
         let server = format!("ftp://{}", self.url.server).parse();
         let server = server.map_err(|_| TreeFault::Absent.at(&self.url, "it names no host"))?;
         let connecting = self.connector.clone().call(server);
@@ -106,10 +114,10 @@ impl FtpPath {
             }
             Some(FtpTls::Explicit) | None => AsyncRustlsFtpStream::connect_with_stream(stream).await,
         };
-        let mut stream = greeted.map_err(|error| failure(&self.url, "the connection", error))?;
+        let mut stream = greeted.map_err(|error| failed("the connection", error))?;
         if self.tls == Some(FtpTls::Explicit) {
             let secured = stream.into_secure(self.tls_connector()?, host).await;
-            stream = secured.map_err(|error| failure(&self.url, "AUTH TLS", error))?;
+            stream = secured.map_err(|error| failed("AUTH TLS", error))?;
         }
         stream.set_encoding(Octets).await;
         // Always to the address that was admitted: the server chooses no more than the port.
@@ -126,8 +134,8 @@ impl FtpPath {
         Ok(FtpControl { stream, url: self.url.clone() })
     }
 
-    async fn log_in(&self) -> Result<FtpControl, OriginError> {
-        let mut control = self.connect().await?;
+    async fn log_in(&self, of_tls: TreeFault) -> Result<FtpControl, OriginError> {
+        let mut control = self.connect(of_tls).await?;
         let (user, password) = self.user_and_password();
         let code = match control.ask("USER", user.as_bytes()).await?.0 {
             331 => control.ask("PASS", password.as_bytes()).await?.0,
@@ -165,14 +173,22 @@ impl FtpPath {
         })
     }
 
+    async fn look(&self, of_tls: TreeFault) -> Result<FileVersion, OriginError> {
+        self.version_at(&mut self.log_in(of_tls).await?).await
+    }
+
     async fn retrieve(&self, version: &FileVersion, range: Range<u64>) -> Result<FtpRead, OriginError> {
-        let mut control = self.log_in().await?;
+        let mut control = self.log_in(TreeFault::Passing).await?;
         expect_version(&self.url, &self.version_at(&mut control).await?, version)?;
         control.choose_mode().await?;
         let (path, failed) = (text(&self.url, &self.path())?, |error| failure(&self.url, "RETR", error));
         control.stream.resume_transfer(range.start as usize).await.map_err(failed)?;
         let (data, skip) = match control.stream.retr_as_stream(&path).await {
-            Err(error) if range.start > 0 && is_unknown(&error) => {
+            Err(error @ FtpError::UnexpectedResponse(_)) if range.start > 0 => {
+                // The refusal does not tell its command, and a server that has taken REST may still begin there.
+                if control.ask("REST", range.start.to_string().as_bytes()).await?.0 == 350 {
+                    return Err(failed(error));
+                }
                 (control.stream.retr_as_stream(&path).await, range.start)
             }
             data => (data, 0),
@@ -182,7 +198,7 @@ impl FtpPath {
     }
 
     async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let mut control = self.log_in().await?;
+        let mut control = self.log_in(TreeFault::Unusable).await?;
         if !self.url.names.is_empty() {
             control.demand("CWD", &self.path()).await?;
         }
@@ -209,10 +225,11 @@ impl FtpPath {
 #[async_trait]
 impl TreePath for FtpPath {
     async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, async {
-            self.version_at(&mut self.log_in().await?).await
-        })
-        .await
+        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Passing)).await
+    }
+
+    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
+        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Unusable)).await
     }
 
     async fn read(
@@ -308,9 +325,8 @@ fn failure(url: &TreeUrl, of: &str, error: FtpError) -> OriginError {
         FtpError::ConnectionError(error) if error.kind() != io::ErrorKind::InvalidData => {
             return broken(url, &error);
         }
-        FtpError::SecureError(problem) => format!(
-            "TLS fails: {problem}; an authority of your own is a caFile under origin.registries, ftps:// begins with TLS, and ftpes:// asks for it"
-        ),
+        // Of a connection for data: the control connection's handshake has worked.
+        FtpError::SecureError(problem) => return broken(url, &io::Error::other(problem)),
         _ => "its server does not answer as by FTP".to_owned(),
     };
     TreeFault::Unusable.at(url, problem)

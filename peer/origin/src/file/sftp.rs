@@ -82,7 +82,9 @@ impl SftpPath {
         Ok(Self { url, path, socket, timeouts })
     }
 
-    async fn session(&self) -> Result<RawSftpSession, OriginError> {
+    /// A login that is refused looks here like a server that is away: either is `fault`. It is final until a login has worked, for servers
+    /// lock out whose logins fail.
+    async fn session(&self, fault: TreeFault) -> Result<RawSftpSession, OriginError> {
         let gone = || {
             TreeFault::Unusable
                 .at(&self.url, "the command whose ssh reads it has ended, or has another network namespace")
@@ -90,10 +92,9 @@ impl SftpPath {
         let session = RawSftpSession::new(self.socket.connect().await.ok_or_else(gone)?);
         // The waits are those of `Patience`.
         session.set_timeout(u32::MAX.into());
-        // Not tried again: servers lock out whose logins fail.
         let refused =
             "ssh gives no session of SFTP, and has said why; `sftp` has to get there without a question";
-        session.init().await.map_err(|_| TreeFault::Denied.at(&self.url, refused))?;
+        session.init().await.map_err(|_| fault.at(&self.url, refused))?;
         Ok(session)
     }
 
@@ -113,8 +114,12 @@ impl SftpPath {
         Ok((handle, FileVersion { entity_tag, bytes, ..FileVersion::default() }))
     }
 
+    async fn look(&self, fault: TreeFault) -> Result<FileVersion, OriginError> {
+        Ok(self.open(&self.session(fault).await?).await?.1)
+    }
+
     async fn retrieve(&self, version: &FileVersion, range: Range<u64>) -> Result<SftpRead, OriginError> {
-        let session = Arc::new(self.session().await?);
+        let session = Arc::new(self.session(TreeFault::Passing).await?);
         let (handle, found) = self.open(&session).await?;
         expect_version(&self.url, &found, version)?;
         let end = range.end;
@@ -127,7 +132,7 @@ impl SftpPath {
     }
 
     async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let (session, refused) = (self.session().await?, |error| refusal(&self.url, &error));
+        let (session, refused) = (self.session(TreeFault::Denied).await?, |error| refusal(&self.url, &error));
         let handle = session.opendir(&self.path).await.map_err(refused)?.handle;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while entries.len() <= MAX_ENTRIES && bytes <= MAX_LISTING_BYTES {
@@ -152,8 +157,11 @@ impl SftpPath {
 #[async_trait]
 impl TreePath for SftpPath {
     async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, async { Ok(self.open(&self.session().await?).await?.1) })
-            .await
+        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Passing)).await
+    }
+
+    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
+        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Denied)).await
     }
 
     async fn read(

@@ -44,6 +44,8 @@ class Handler(TLS_FTPHandler if sys.argv[1].startswith("ftp") else FTPHandler):
             self.respond("229 Entering Extended Passive Mode (|||25|)")
         elif (cmd, self.asked) == ("REST", "cut-without-rest"):
             self.respond("502 Not here.")
+        elif (cmd, self.asked) == ("REST", "cut-with-rest-refused"):
+            self.respond("550 Not for this file.")
         elif cmd == "RETR" and arg.startswith("cut") and not os.path.exists(arg):
             open(arg, "w").close()
             with open("www/" + arg, "rb") as file:

@@ -99,11 +99,12 @@ async fn a_login_opens_its_own_files_and_stays_with_its_node() {
 async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
     let site = site().await;
     let ((_server, host), origin) = (pyftpdlib(&site, "new").await, origin(|_| {}));
-    for name in ["cut", "cut-without-rest"] {
+    for name in ["cut", "cut-without-rest", "cut-with-rest-refused"] {
         let file = site.serve(name, content(300_000));
         assert!(get(&origin, &format!("ftp://{host}/{name}")).await.unwrap() == file, "{name}");
     }
-    assert_eq!(commands(&site, "REST"), ["REST 100000"; 2]);
+    // One that is refused is asked twice.
+    assert_eq!(commands(&site, "REST"), ["REST 100000"; 5]);
     let (file, access) =
         (find(&origin, &format!("ftp://{host}//m/large")).await.unwrap(), FileAccess::default());
     let part = origin.read_file_part(&file.url, file.version.clone(), &access, ByteRange::new(7, 70_000));

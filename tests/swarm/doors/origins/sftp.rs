@@ -33,7 +33,12 @@ async fn a_server_is_read_by_the_callers_ssh_and_by_nobody_who_has_no_key() {
         "{WORDS}
         as key known get --peer one.yaml --disable-back-to-source {url}/; diff -r m www/m
         as key known get --peer two.yaml --disable-back-to-source {url}/large; cmp large www/m/large
-        as key known get --peer alone.yaml {url}/large -o - | cmp - www/m/large"
+        # The second login fails.
+        sed -i '1a case $* in *-G*) ;; *) echo >> logins; [ $(wc -l < logins) = 2 ] && exit 255;; esac' bin/ssh
+        as key known get --peer alone.yaml {url}/large -o - | cmp - www/m/large; test $(wc -l < logins) -gt 2
+        # One that hangs does not keep the command's standard error open.
+        sed -i '1a case $* in *-G*) ;; *) exec sleep 60;; esac' bin/ssh
+        (as key known get --peer alone.yaml --timeout 2s {url}/large -o late 2>&1 || test $? = 3) | timeout 40 cat"
     );
     site.sh(None, &script).await;
     assert_eq!(read_by(&peers).await, [0, ALL_BYTES]);

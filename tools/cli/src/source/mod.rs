@@ -14,6 +14,7 @@ mod tree;
 mod vendor;
 
 pub use download::{Download, pairs};
+pub use ssh::end_ssh;
 
 use std::sync::Arc;
 

@@ -11,19 +11,26 @@ use anyhow::{Context, Result, ensure};
 use d7y_origin::SshSocket;
 use d7y_proto::local::Header;
 use d7y_types::Sha256Digest;
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
+use rustix::process::{Pid, Signal, kill_process};
 use url::Url;
 
-/// As `sftp` has them, and no questions: several run side by side.
-const OPTIONS: [&str; 7] = [
+/// As `sftp` has them, and no questions: several run side by side. None waits for ever for a server that is silent.
+const OPTIONS: [&str; 9] = [
     "-oBatchMode=yes",
     "-oClearAllForwardings=yes",
+    "-oConnectTimeout=20",
     "-oForwardAgent=no",
     "-oForwardX11=no",
     "-oPermitLocalCommand=no",
     "-oRemoteCommand=none",
     "-oRequestTTY=no",
+    "-oServerAliveInterval=15",
 ];
+
+/// The children that have not been waited for; nothing once the command ends.
+static RUNNING: Mutex<Option<Vec<Child>>> = Mutex::new(Some(Vec::new()));
 
 /// Listens until this process ends; the header says where.
 pub fn lend(url: &str) -> Result<Header> {
@@ -38,6 +45,15 @@ pub fn lend(url: &str) -> Result<Header> {
     let owner = socket.owner;
     std::thread::spawn(move || serve(&listener, owner, &destination));
     Ok(Header { name: SshSocket::HEADER.into(), value: socket.to_string() })
+}
+
+/// Ends each `ssh` of this command, and lets no more start: they would hold its standard error open.
+pub fn end_ssh() {
+    let running = RUNNING.lock().take();
+    for ssh in running.iter().flatten() {
+        // Not SIGKILL: it has its ProxyCommand and the socket of its ControlMaster to clear away.
+        let _ = kill_process(Pid::from_child(ssh), Signal::TERM);
+    }
 }
 
 /// The arguments of `ssh` that say whom it reaches as whom.
@@ -73,8 +89,9 @@ fn account(destination: &[String]) -> Result<String> {
 
 /// Anybody on this machine can connect; only the user himself and root are served.
 fn serve(listener: &UnixListener, owner: u32, destination: &[String]) {
-    let mut running: Vec<Child> = Vec::new();
     for stream in listener.incoming().map_while(Result::ok) {
+        let mut running = RUNNING.lock();
+        let Some(running) = running.as_mut() else { return };
         running.retain_mut(|ssh| matches!(ssh.try_wait(), Ok(None)));
         let other = rustix::net::sockopt::socket_peercred(&stream);
         if other.is_ok_and(|other| [0, owner].contains(&other.uid.as_raw())) {
