@@ -10,7 +10,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -19,7 +19,9 @@ use containerd_client::services::v1::namespaces_client::NamespacesClient;
 use containerd_client::services::v1::snapshots::ListSnapshotsRequest;
 use containerd_client::services::v1::snapshots::snapshots_client::SnapshotsClient;
 use d7y_image::{Codec, ImageUuid, layer_tree, open_unchanged, write_image_head};
-use d7y_store::{Layer, RESERVE_BYTES, free_bytes};
+use d7y_store::{Layer, Store, free_bytes};
+use d7y_types::Sha256Digest;
+use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use crate::config::ErofsCacheConfig;
@@ -37,6 +39,8 @@ const ENTRY_LABEL: &str = "io.containerd.erofs.v1/blob.ref";
 const ENTRY: &str = "erofs";
 const HIDDEN: &str = "hidden";
 const UNFINISHED: &str = "new";
+/// The usual layer without files: the end of an archive and nothing else.
+const EMPTY_TAR: [u8; 1024] = [0; 1024];
 
 /// Never ends.
 pub async fn keep(engine: Arc<Engine>, config: ErofsCacheConfig) {
@@ -44,26 +48,55 @@ pub async fn keep(engine: Arc<Engine>, config: ErofsCacheConfig) {
     let directory = engine.store.directory().join("erofs/sha256");
     let (mut tended, mut due) = (BTreeSet::new(), Instant::now());
     loop {
-        let mut layers = engine.store.layers();
-        layers.retain(|layer| is_named_by_diff_id(layer.reference()));
-        let state = layers.iter().map(|layer| (layer.digest(), layer.readable().is_full())).collect();
+        let Candidates { state, names, whole } = Candidates::of(&engine.store);
         if state != tended || Instant::now() >= due {
-            let hidden = sweep(&directory, &layers, &containerd).await.unwrap_or_else(|error| {
-                tracing::warn!("no entry of erofsCache is removed: {error:#}");
-                0
-            });
-            for layer in layers.into_iter().filter(|layer| layer.readable().is_full()) {
-                let digest = layer.digest();
-                if let Err(error) = add(&engine, &directory, layer).await {
-                    tracing::warn!(layer = %digest, "containerd will download it, it is not in erofsCache: {error:#}");
+            let hidden = match sweep(&directory, names, &containerd).await {
+                Ok(hidden) => {
+                    add_all(&engine, &directory, whole).await;
+                    hidden
                 }
-            }
+                Err(error) => {
+                    tracing::warn!("no entry of erofsCache is removed, and so none is added: {error:#}");
+                    0
+                }
+            };
             (tended, due) = (state, Instant::now() + if hidden > 0 { Duration::ZERO } else { TEND_EVERY });
-        } else {
-            // An evicted layer keeps its room while anybody has it.
-            drop(layers);
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// The layers of the store that may have an entry.
+#[derive(Default)]
+struct Candidates {
+    /// Of each: its task, whether it is whole, and whether it yields to pods.
+    state: BTreeSet<(Sha256Digest, bool, bool)>,
+    /// Their diff ids, in hex.
+    names: HashSet<String>,
+    /// Weak, because an evicted layer keeps its room while anybody has it.
+    whole: Vec<Weak<Layer>>,
+}
+
+impl Candidates {
+    fn of(store: &Store) -> Self {
+        let mut found = Self::default();
+        for layer in store.layers().iter().filter(|layer| is_named_by_diff_id(layer.reference())) {
+            let is_whole = layer.readable().is_full();
+            found.state.insert((layer.digest(), is_whole, store.yields_to_pods(layer.digest())));
+            found.names.insert(layer.content_digest().to_hex());
+            found.whole.extend(is_whole.then(|| Arc::downgrade(layer)));
+        }
+        found
+    }
+}
+
+async fn add_all(engine: &Engine, directory: &Path, layers: Vec<Weak<Layer>>) {
+    for layer in layers {
+        let Some(layer) = layer.upgrade().filter(|layer| engine.store.holds(layer)) else { continue };
+        let digest = layer.digest();
+        if let Err(error) = add(engine, directory, layer).await {
+            tracing::warn!(layer = %digest, "containerd will download it, it is not in erofsCache: {error:#}");
+        }
     }
 }
 
@@ -76,25 +109,29 @@ async fn add(engine: &Engine, directory: &Path, layer: Arc<Layer>) -> Result<()>
     {
         return Ok(());
     }
+    let store = engine.store.clone();
     spawn_blocking(move || {
-        let unfinished = entry.with_extension(UNFINISHED);
-        let written = write(&layer, &unfinished).and_then(|()| Ok(fs::rename(&unfinished, &entry)?));
-        written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
+        let written = write(&layer, &entry, store.floor_bytes(layer.digest()));
+        written.inspect_err(|_| drop(fs::remove_file(entry.with_extension(UNFINISHED))))
     })
     .await?
 }
 
 /// Checks each chunk once more: no scrub looks at an entry.
-fn write(layer: &Layer, path: &Path) -> Result<()> {
+fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
     let index = open_unchanged(&layer.sealed_index()?)?;
-    let head =
-        write_image_head(&layer_tree(&index)?, ImageUuid::derived(index.diff_id, index.diff_id, None))?;
+    let tree = layer_tree(&index)?;
+    if may_be_erofs(tree.node_count(), index.diff_id) {
+        return Ok(());
+    }
+    let head = write_image_head(&tree, ImageUuid::derived(index.diff_id, index.diff_id, None))?;
     let stored = || index.chunks.iter().filter(|chunk| chunk.codec != Codec::Zero);
-    let directory = path.parent().context("it has no directory")?;
+    let directory = entry.parent().context("it has no directory")?;
     fs::create_dir_all(directory)?;
-    let needed = stored().map(|chunk| chunk.device_range().length).sum::<u64>() + RESERVE_BYTES;
+    let needed = stored().map(|chunk| chunk.device_range().length).sum::<u64>() + floor_bytes;
     ensure!(free_bytes(directory).is_none_or(|free| free >= needed), "the disk is too full");
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let unfinished = entry.with_extension(UNFINISHED);
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
     let (start, mut data) = (head.len() as u64, Vec::new());
     file.write_all_at(&head, 0)?;
     file.set_len(start + index.device_bytes())?;
@@ -105,12 +142,18 @@ fn write(layer: &Layer, path: &Path) -> Result<()> {
         ensure!(blake3::hash(&data) == chunk.hash.0, "the chunk at byte {} is damaged", range.offset);
         file.write_all_at(&data, start + range.offset)?;
     }
-    Ok(file.sync_all()?)
+    file.sync_all()?;
+    Ok(fs::rename(&unfinished, entry)?)
 }
 
-/// Takes each file that is no entry of one of these layers a step further. Says how many are hidden now.
-async fn sweep(directory: &Path, layers: &[Arc<Layer>], containerd: &Path) -> Result<usize> {
-    let mut wanted: HashSet<_> = layers.iter().map(|layer| layer.content_digest().to_hex()).collect();
+/// True for a tar whose diff id may be that of a native EROFS layer, which its entry would hide. Such a layer begins with 1024 zeros, so anybody
+/// can push it as a tar of nothing but the root. Tar headers in their place change the diff id: only who makes a layer can put them there.
+fn may_be_erofs(nodes: usize, diff_id: Sha256Digest) -> bool {
+    nodes == 1 && diff_id != Sha256Digest(Sha256::digest(EMPTY_TAR).into())
+}
+
+/// Takes each file that is no entry of one of these diff ids a step further. Says how many are hidden now.
+async fn sweep(directory: &Path, mut wanted: HashSet<String>, containerd: &Path) -> Result<usize> {
     let directory = directory.to_owned();
     let mut files = spawn_blocking(move || files_below(&directory)).await??;
     files.retain(|file| !matches!(parts(file), (name, ENTRY) if wanted.contains(name)));
@@ -171,4 +214,17 @@ fn files_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_tars_without_files_only_the_usual_one_gets_an_entry() {
+        let usual = "sha256:5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef";
+        assert!(!may_be_erofs(1, usual.parse().unwrap()));
+        assert!(may_be_erofs(1, Sha256Digest([7; 32])));
+        assert!(!may_be_erofs(2, Sha256Digest([7; 32])));
+    }
 }

@@ -105,6 +105,8 @@ fn what_no_image_has_goes_before_the_kubelet_evicts_pods() {
         let filler = fs::File::create(scratch.mounted.join(format!("{percent} percent"))).unwrap();
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
     };
+    assert_eq!(store.floor_bytes(of_image.digest()), d7y_store::RESERVE_BYTES);
+    assert!((500 << 20..620 << 20).contains(&store.floor_bytes(preheated.digest())), "15 % of the disk");
     fill(84);
     store.relieve_disk();
     assert!(store.holds(&preheated));

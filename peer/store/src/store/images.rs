@@ -10,7 +10,7 @@ use std::path::Path;
 use d7y_types::Sha256Digest;
 
 use super::Store;
-use crate::room::{Idle, Shortage};
+use crate::room::{Idle, RESERVE_BYTES, Shortage, file_system_bytes};
 
 /// The kubelet removes images while less than this is free (`imageGCHighThresholdPercent`, 85)...
 const CROWDED_PERCENT: u64 = 15;
@@ -28,6 +28,17 @@ impl Store {
     pub fn spare_images(&self, spared: bool) {
         self.images.spare(spared);
         self.count_anew();
+    }
+
+    /// True for a layer that goes before the kubelet begins to remove images.
+    pub fn yields_to_pods(&self, layer: Sha256Digest) -> bool {
+        self.images.are_spared() && !self.images.spares(layer)
+    }
+
+    /// The free bytes of the file system below which a layer goes. Whoever keeps a copy of it there leaves as many.
+    pub fn floor_bytes(&self, layer: Sha256Digest) -> u64 {
+        let all = file_system_bytes(&self.options.directory).filter(|_| self.yields_to_pods(layer));
+        (all.unwrap_or(0) / 100 * CROWDED_PERCENT).max(RESERVE_BYTES)
     }
 
     /// Gives the kubelet back what it cannot remove itself.
