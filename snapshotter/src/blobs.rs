@@ -2,13 +2,14 @@
 //! (`docs/adr/0027`).
 //!
 //! The peer gives a blob, containerd checks its digest, and the image's manifest keeps it from containerd's collector. Nothing is noted
-//! here: a fetch that was cut off is made again.
+//! on disk: a fetch that was cut off is made again.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::events_client::EventsClient;
@@ -16,9 +17,11 @@ use containerd_client::services::v1::images_client::ImagesClient;
 use containerd_client::services::v1::{
     Image as Named, Info, ListImagesRequest, SubscribeRequest, UpdateRequest,
 };
+use d7y_chassis::Backoff;
 use d7y_peer_client::LocalClient;
 use d7y_types::{LayerRef, Sha256Digest, registry_host};
 use futures_util::{StreamExt, stream};
+use lru::LruCache;
 use prost_types::FieldMask;
 use tokio::sync::Notify;
 use tonic::Status;
@@ -37,6 +40,11 @@ const AT_ONCE: usize = 3;
 const ANSWER: Duration = Duration::from_secs(60);
 /// Between two looks at namespaces in which nothing has changed: what has failed is tried again.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// After a layer of an image has failed, doubling: each try may cost the registry a download.
+const FIRST_PAUSE: Duration = Duration::from_secs(60);
+const LONGEST_PAUSE: Duration = Duration::from_secs(6 * 3600);
+/// Images whose failure is remembered.
+const MAX_PAUSED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// Before containerd is asked for its events again.
 const RESUBSCRIBE: Duration = Duration::from_secs(5);
 /// A manifest keeps the blob that a label of this name and the layer's number names.
@@ -86,9 +94,10 @@ impl Blobs {
     pub(crate) async fn keep(self, namespaces: Vec<String>) {
         let changed = Notify::new();
         let fetching = async {
+            let mut pauses = Pauses(LruCache::new(MAX_PAUSED));
             loop {
                 for namespace in &namespaces {
-                    self.complete_all(namespace).await;
+                    self.complete_all(namespace, &mut pauses).await;
                 }
                 let _ = tokio::time::timeout(LOOK_AGAIN, changed.notified()).await;
             }
@@ -117,11 +126,23 @@ impl Blobs {
         Ok(())
     }
 
-    async fn complete_all(&self, namespace: &str) {
+    async fn complete_all(&self, namespace: &str, pauses: &mut Pauses) {
         // Whoever runs containerd knows when it is down.
         for named in self.images(namespace).await.unwrap_or_default() {
             let image = &named.name;
-            match self.complete(namespace, &named).await {
+            let Some(target) = &named.target else { continue };
+            let key = (namespace.to_owned(), target.digest.clone());
+            if pauses.holds_back(&key, Instant::now()) {
+                continue;
+            }
+            let outcome = self.complete(namespace, &named).await;
+            match &outcome {
+                Ok(_) => pauses.end(&key),
+                Err(BlobsError::Layer { .. }) => pauses.lengthen(key, Instant::now()),
+                // Only containerd was asked.
+                Err(_) => {}
+            }
+            match outcome {
                 Ok(layers) if layers.is_empty() => {}
                 Ok(layers) => {
                     tracing::info!(namespace, image, layers = layers.len(), "containerd has its layers")
@@ -207,5 +228,48 @@ impl Blobs {
             Info { digest: blob.to_string(), labels: HashMap::from([(key, value)]), ..Info::default() };
         let update = lease.request(UpdateRequest { info: Some(info), update_mask })?;
         ContentClient::new(self.channel.clone()).update(update).await.map(drop)
+    }
+}
+
+/// The images of which a layer has failed, each with the time of its next try.
+struct Pauses(LruCache<ImageKey, (Instant, Backoff)>);
+
+/// The namespace and the digest of the target: all names of an image wait together.
+type ImageKey = (String, String);
+
+impl Pauses {
+    fn holds_back(&self, image: &ImageKey, now: Instant) -> bool {
+        self.0.peek(image).is_some_and(|(next_try, _)| now < *next_try)
+    }
+
+    fn lengthen(&mut self, image: ImageKey, now: Instant) {
+        let (next_try, backoff) =
+            self.0.get_or_insert_mut(image, || (now, Backoff::new(FIRST_PAUSE, LONGEST_PAUSE)));
+        *next_try = now + backoff.next_delay();
+    }
+
+    fn end(&mut self, image: &ImageKey) {
+        self.0.pop(image);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_that_fails_again_and_again_waits_longer_and_not_for_ever() {
+        let (mut pauses, now) = (Pauses(LruCache::new(MAX_PAUSED)), Instant::now());
+        let [image, other] = ["one", "other"].map(|name| (name.to_owned(), "digest".to_owned()));
+        pauses.lengthen(image.clone(), now);
+        assert!(pauses.holds_back(&image, now) && !pauses.holds_back(&other, now));
+        assert!(!pauses.holds_back(&image, now + FIRST_PAUSE));
+        for _ in 0..20 {
+            pauses.lengthen(image.clone(), now);
+        }
+        assert!(pauses.holds_back(&image, now + LONGEST_PAUSE / 3));
+        assert!(!pauses.holds_back(&image, now + LONGEST_PAUSE));
+        pauses.end(&image);
+        assert!(!pauses.holds_back(&image, now));
     }
 }

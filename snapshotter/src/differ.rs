@@ -108,6 +108,10 @@ impl Differ {
         let (received, stored) = tokio::join!(feed(lease, layer, blob, parts), stored);
         match stored {
             Err::<(), Status>(status) if status.code() == Code::AlreadyExists => Ok(()),
+            // containerd says only "EOF" to a write without a message.
+            Err(_) if received == 0 && layer.size > 0 => {
+                Err(UnpackError::Cut { received, expected: layer.size })
+            }
             Err(status) => Err(status.into()),
             Ok(()) if received < layer.size => Err(UnpackError::Cut { received, expected: layer.size }),
             Ok(()) => Ok(()),

@@ -189,11 +189,14 @@ impl Resolver {
         target: Sha256Digest,
     ) -> Result<Vec<Image>, Unresolved> {
         let (mut open, mut images) = (vec![target], Vec::new());
+        let mut seen = HashSet::from([target]);
         for _ in 0..MAX_SEARCHED {
             let Some(digest) = open.pop() else { break };
             let Some(blob) = self.content.info(namespace, digest).await? else { continue };
             let below = blob.labels.iter().filter(|(key, _)| key.starts_with(MANIFEST_LABEL));
-            open.extend(below.filter_map(|(_, manifest)| manifest.parse::<Sha256Digest>().ok()));
+            open.extend(below.filter_map(|(_, manifest)| {
+                manifest.parse::<Sha256Digest>().ok().filter(|manifest| seen.insert(*manifest))
+            }));
             images.extend(self.lacking_in(namespace, name, &blob).await?);
         }
         Ok(images)
