@@ -45,6 +45,9 @@ fn a_converted_image_has_the_tree_of_its_tars() -> Result<()> {
         let convert =
             || output(d7y_image(lab, "convert", &source)?.args([target.as_str(), "--format", "erofs"]));
         ensure!(convert()? == convert()?, "the same image becomes another one");
+        let in_place =
+            output(d7y_image(lab, "convert", &target.parse()?)?.args([target.as_str(), "--format", "erofs"]));
+        ensure!(in_place.is_err(), "an image is replaced by its own conversion");
         let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         pull(&node.node, "d7y", &target)?;
         shows(&node.node, "d7y", &target, &expected)?;

@@ -32,6 +32,10 @@ pub fn to_erofs(
     let Registry { origin, runtime } = registry;
     ensure!(matches!(target.version, Version::Tag(_)), "{target} has a digest; give the new image a tag");
     ensure!(
+        source != target,
+        "{target} would be replaced, with all its platforms; give the new image another tag"
+    );
+    ensure!(
         image.layers.iter().all(|layer| layer.format.unpacks() || layer.format == Format::Erofs),
         "{source} has layers that are neither tar nor EROFS; convert the image that it was made of"
     );
