@@ -30,6 +30,7 @@ pub fn layer_to_wire(layer: &LayerRef) -> local::Layer {
         Format::ZstdChunked { toc, offset, length } => {
             (local::Format::ZstdChunked, Some(toc), offset, length)
         }
+        Format::Soci { index } => (local::Format::Soci, Some(index), 0, 0),
         Format::NydusBlob => (local::Format::NydusBlob, None, 0, 0),
         Format::NydusBootstrap => (local::Format::NydusBootstrap, None, 0, 0),
         Format::File => (local::Format::File, None, 0, 0),
@@ -64,6 +65,7 @@ pub fn layer_from_wire(layer: local::Layer) -> Result<LayerRef, ConvertError> {
             local::Format::Tar => Format::Tar,
             local::Format::Estargz => Format::Estargz { toc: toc? },
             local::Format::ZstdChunked => Format::ZstdChunked { toc: toc?, offset, length },
+            local::Format::Soci => Format::Soci { index: toc? },
             local::Format::NydusBlob => Format::NydusBlob,
             local::Format::NydusBootstrap => Format::NydusBootstrap,
             local::Format::Erofs => Format::Erofs,

@@ -26,7 +26,7 @@ pub struct ImageView {
 pub struct ImageLayerView {
     /// Of its task, `sha256:...`.
     pub digest: String,
-    /// `tar`, `estargz`, `zstd:chunked`, `nydus` or `erofs`.
+    /// `tar`, `estargz`, `zstd:chunked`, `soci`, `nydus` or `erofs`.
     #[serde(default)]
     pub format: String,
     pub mounted: bool,

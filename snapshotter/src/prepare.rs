@@ -214,7 +214,8 @@ impl Snapshotter {
         pulling: Pulling,
     ) -> Result<(LayerRef, bool), NotLazy> {
         let Some(layer) = &image.layers[position] else {
-            return Err(fallback(PrepareOutcome::MediaType, "its media type is not that of a tar layer"));
+            let why = image.unreadable.as_ref().map(ToString::to_string);
+            return Err(fallback(PrepareOutcome::MediaType, why.unwrap_or_default()));
         };
         let mut layers: Vec<_> = image.layers.iter().flatten().cloned().collect();
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));

@@ -9,6 +9,11 @@ const NYDUS_BOOTSTRAP: &str = "containerd.io/snapshot/nydus-bootstrap";
 const ESTARGZ_TOC: &str = "containerd.io/snapshot/stargz/toc.digest";
 /// Of containers/storage, and of stargz-snapshotter.
 const ZSTD_CHUNKED: [&str; 2] = ["io.github.containers.zstd-chunked", "io.containers.zstd-chunked"];
+/// Of an image's manifest.
+const SOCI_INDEX: &str = "com.amazon.soci.index-digest";
+/// SOCI gives smaller layers no table unless it is told to; as tars they are read at once, and are one task for all images.
+const SOCI_FROM_BYTES: u64 = 10 << 20;
+const OVERLAYBD: &str = "containerd.io/snapshot/overlaybd/blob-digest";
 
 /// The format of a layer's blob, by its descriptor in the manifest (`docs/formats`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -20,6 +25,8 @@ pub enum Format {
     Estargz { toc: Sha256Digest },
     /// A tar with a table of contents in a zstd frame: its digest, and its place in the blob in bytes.
     ZstdChunked { toc: Sha256Digest, offset: u64, length: u64 },
+    /// A tar whose table of contents is a blob of its own, listed in the SOCI index that has this digest.
+    Soci { index: Sha256Digest },
     /// Data of a Nydus image. Never a task: the bootstrap above it has the files.
     NydusBlob,
     /// A tar that holds the metadata of a whole Nydus image.
@@ -40,6 +47,8 @@ impl Format {
             NYDUS_BLOB => return Ok((Self::NydusBlob, Compression::None)),
             "application/vnd.erofs.layer.v1" => return Ok((Self::Erofs, Compression::None)),
             "application/vnd.erofs.layer.v1+zstd" => return Ok((Self::Erofs, Compression::Zstd)),
+            _ if media_type.ends_with("+encrypted") => return Err(MediaTypeError::Encrypted),
+            _ if annotation(OVERLAYBD).is_some() => return Err(MediaTypeError::Overlaybd),
             tar => Compression::from_media_type(tar)?,
         };
         let chunked = |prefix: &&str| {
@@ -61,13 +70,28 @@ impl Format {
         Ok((format.unwrap_or_default(), compression))
     }
 
+    /// The format of a layer of so many bytes, once the annotations of its image's manifest are looked at too.
+    pub fn in_image<'a>(
+        self,
+        compression: Compression,
+        size: u64,
+        annotation: impl Fn(&str) -> Option<&'a String>,
+    ) -> Self {
+        match (self, compression, annotation(SOCI_INDEX).map(|index| index.parse())) {
+            (Self::Tar, Compression::Gzip, Some(Ok(index))) if size >= SOCI_FROM_BYTES => {
+                Self::Soci { index }
+            }
+            _ => self,
+        }
+    }
+
     pub fn is_tar(&self) -> bool {
         *self == Self::Tar
     }
 
     /// True for a tar that is read by its table of contents. Nothing ties that table to the diff id.
     pub fn has_toc(self) -> bool {
-        matches!(self, Self::Estargz { .. } | Self::ZstdChunked { .. })
+        matches!(self, Self::Estargz { .. } | Self::ZstdChunked { .. } | Self::Soci { .. })
     }
 
     /// True where the image says in which bytes of its blobs each file lies.
@@ -92,6 +116,7 @@ impl fmt::Display for Format {
             Self::Tar => "tar",
             Self::Estargz { .. } => "estargz",
             Self::ZstdChunked { .. } => "zstd:chunked",
+            Self::Soci { .. } => "soci",
             Self::NydusBlob => "nydus blob",
             Self::NydusBootstrap => "nydus",
             Self::Erofs => "erofs",
@@ -110,8 +135,16 @@ pub enum Compression {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("media type {0:?} is not a layer that d7y can mount")]
-pub struct MediaTypeError(String);
+pub enum MediaTypeError {
+    #[error("media type {0:?} is not a layer that d7y can mount")]
+    Unknown(String),
+    #[error("a layer is encrypted, and only containerd has the keys")]
+    Encrypted,
+    #[error(
+        "a layer is a block device of overlaybd, which d7y does not read; run the image that it was made of"
+    )]
+    Overlaybd,
+}
 
 impl Compression {
     /// From a layer's media type (OCI image specification, media-types.md; Docker image manifest v2, schema 2).
@@ -127,7 +160,7 @@ impl Compression {
             "application/vnd.oci.image.layer.v1.tar+zstd"
             | "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd"
             | "application/vnd.docker.image.rootfs.diff.tar.zstd" => Ok(Self::Zstd),
-            other => Err(MediaTypeError(other.chars().take(128).collect())),
+            other => Err(MediaTypeError::Unknown(other.chars().take(128).collect())),
         }
     }
 }

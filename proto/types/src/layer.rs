@@ -26,7 +26,9 @@ impl LayerRef {
     pub fn task(&self) -> Sha256Digest {
         let toc = match self.format {
             Format::Tar => return self.digest,
-            Format::Estargz { toc } | Format::ZstdChunked { toc, .. } => toc.to_string(),
+            Format::Estargz { toc } | Format::ZstdChunked { toc, .. } | Format::Soci { index: toc } => {
+                toc.to_string()
+            }
             Format::NydusBlob | Format::NydusBootstrap | Format::Erofs | Format::File => String::new(),
         };
         let Self { format, digest, diff_id, size, registry, .. } = self;

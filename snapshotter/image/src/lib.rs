@@ -35,7 +35,7 @@ pub use index::{
 pub use layer::LayerError;
 pub use recipe::decode_span;
 pub use samples::Samples;
-pub use seekable::{ReadRange, index_of_rafs, index_of_toc, read_index};
+pub use seekable::{ReadRange, index_of_rafs, index_of_toc, index_of_ztoc, read_index};
 pub use spans::Spans;
 pub use tar::{
     Entry, EntryKind, Extent, MAX_EXTENSION_BYTES, MAX_PATH_BYTES, MAX_SPARSE_EXTENTS, TarError, TarReader,

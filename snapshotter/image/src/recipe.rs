@@ -7,8 +7,10 @@
 //! A recipe is a row of *members*, each decoded by itself: coding u8, bit u8, byte before u8, then u32 each: start in the span, bytes
 //! stored, bytes decoded, bytes of the window, number of slices; the window; the *slices*. A slice is: offset in what is decoded u32,
 //! bytes u32, offset in the chunk i32, algorithm u8, digest 32. What of a slice lies outside the chunk is hashed and dropped.
+//! A member without slices goes on in the next, whose slices count from the beginning of both.
 
-use std::io::{self, Read};
+use std::cell::LazyCell;
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use d7y_types::{ChunkHash, Span};
@@ -31,6 +33,9 @@ pub(crate) enum Coding {
     Zstd = 3,
     /// Gzip from a [`Resume`] on.
     Deflate = 4,
+    /// The same, as SOCI has it: the member begins with the byte that is partly used up, and decodes to the window and then its own
+    /// bytes. Each slice has the digest of the member as it is stored.
+    Checkpoint = 5,
 }
 
 /// The state of a gzip decoder between two blocks.
@@ -62,10 +67,33 @@ pub(crate) enum Algorithm {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Slice {
     pub member: Member,
+    /// The member in which it ends, where that is another.
+    pub next: Option<Box<Member>>,
     pub inner_offset: u32,
     pub bytes: u32,
     pub algorithm: Algorithm,
     pub digest: [u8; 32],
+}
+
+impl Member {
+    /// Gives its work, in bytes.
+    fn encode(&self, slices: usize, blob_offset: u64, out: &mut Vec<u8>) -> Option<u64> {
+        let (range, decoded, none) = (self.span.range, u64::from(self.decoded_bytes), Resume::default());
+        let Resume { bit, byte, window } = self.resume.as_deref().unwrap_or(&none);
+        out.extend([self.coding as u8, *bit, *byte]);
+        for number in [range.offset - blob_offset, range.length, decoded, window.len() as u64, slices as u64]
+        {
+            out.extend(u32::try_from(number).ok()?.to_le_bytes());
+        }
+        out.extend(window);
+        Some(decoded + self.coding.hashed_bytes(range.length))
+    }
+}
+
+impl Slice {
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        std::iter::once(&self.member).chain(self.next.as_deref())
+    }
 }
 
 impl Algorithm {
@@ -83,11 +111,18 @@ impl Algorithm {
 
 impl Coding {
     pub fn numbered(number: u32) -> Option<Self> {
-        [Self::Stored, Self::Lz4Block, Self::Gzip, Self::Zstd, Self::Deflate].get(number as usize).copied()
+        [Self::Stored, Self::Lz4Block, Self::Gzip, Self::Zstd, Self::Deflate, Self::Checkpoint]
+            .get(number as usize)
+            .copied()
+    }
+
+    /// The work of a member of so many bytes beside decoding it and hashing its slices.
+    fn hashed_bytes(self, stored_bytes: u64) -> u64 {
+        if self == Self::Checkpoint { stored_bytes } else { 0 }
     }
 
     /// Fills `out` with the first bytes that `stored` decodes to.
-    pub fn decode(self, mut stored: &[u8], resume: Resume, out: &mut [u8]) -> io::Result<()> {
+    pub fn decode(self, mut stored: &[u8], resume: Resume, mut out: &mut [u8]) -> io::Result<()> {
         match self {
             Self::Stored => stored.read_exact(out),
             Self::Lz4Block => match lz4_flex::block::decompress_into(stored, out) {
@@ -101,6 +136,11 @@ impl Coding {
                 let before = &[byte][..usize::from(bit > 0)];
                 Gzip::begin_at(before.chain(stored), &Inlet { blob_offset: 0, bit, offset: 0, window })?
                     .read_exact(out)
+            }
+            Self::Checkpoint => {
+                let Resume { bit, window, .. } = resume;
+                out.write_all(&window)?;
+                Gzip::begin_at(stored, &Inlet { blob_offset: 0, bit, offset: 0, window })?.read_exact(out)
             }
         }
     }
@@ -118,19 +158,14 @@ pub(crate) fn encode(
     device_offset: u64,
     blob_offset: u64,
 ) -> Option<(Vec<u8>, u64)> {
-    let (mut out, mut work, none) = (Vec::new(), 0, Resume::default());
+    let (mut out, mut work) = (Vec::new(), 0);
     for slices in slices.chunk_by(|(_, one), (_, next)| one.member == next.member) {
-        let Member { span: Span { range, .. }, coding, decoded_bytes, resume } = &slices[0].1.member;
-        let Resume { bit, byte, window } = resume.as_deref().unwrap_or(&none);
-        out.extend([*coding as u8, *bit, *byte]);
-        let decoded = u64::from(*decoded_bytes);
-        for number in
-            [range.offset - blob_offset, range.length, decoded, window.len() as u64, slices.len() as u64]
-        {
-            out.extend(u32::try_from(number).ok()?.to_le_bytes());
+        let mut last = &slices[0].1.member;
+        if let Some(next) = slices.iter().find_map(|(_, slice)| slice.next.as_deref()) {
+            work += last.encode(0, blob_offset, &mut out)?;
+            last = next;
         }
-        out.extend(window);
-        work += decoded;
+        work += last.encode(slices.len(), blob_offset, &mut out)?;
         for (at, slice) in slices {
             out.extend(slice.inner_offset.to_le_bytes());
             out.extend(slice.bytes.to_le_bytes());
@@ -151,6 +186,7 @@ pub fn decode_span(chunk: &Chunk, mut frame: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let (mut data, mut decoded, mut work) = (vec![0; chunk.bytes() as usize], Vec::new(), MAX_WORK_BYTES);
+    let mut kept = 0;
     while !rest.is_empty() {
         let member = Fields::take(rest, MEMBER_BYTES)?;
         let [coding, bit, byte] = member.array(0);
@@ -158,13 +194,21 @@ pub fn decode_span(chunk: &Chunk, mut frame: &[u8]) -> Option<Vec<u8>> {
         let resume =
             Resume { bit: bit % 8, byte, window: Fields::take(rest, member.u32(15) as usize)?.0.into() };
         work = work.checked_sub(member.u32(11).into())?;
-        decoded.resize(member.u32(11) as usize, 0);
-        Coding::numbered(coding.into())?.decode(stored.0, resume, &mut decoded).ok()?;
+        decoded.resize(kept + member.u32(11) as usize, 0);
+        let coding = Coding::numbered(coding.into())?;
+        coding.decode(stored.0, resume, &mut decoded[kept..]).ok()?;
+        kept = if member.u32(19) == 0 { decoded.len() } else { 0 };
+        work = work.checked_sub(coding.hashed_bytes(stored.0.len() as u64))?;
+        let of_member = LazyCell::new(|| Algorithm::Sha256.digest(stored.0));
         for _ in 0..member.u32(19) {
             let slice = Fields::take(rest, SLICE_BYTES)?;
             work = work.checked_sub(slice.u32(4).into())?;
             let bytes = Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0;
-            if Algorithm::numbered(slice.0[12].into())?.digest(bytes) != slice.array(13) {
+            let found = match coding {
+                Coding::Checkpoint => *of_member,
+                _ => Algorithm::numbered(slice.0[12].into())?.digest(bytes),
+            };
+            if found != slice.array(13) {
                 return None;
             }
             let at = slice.u32(8).cast_signed();

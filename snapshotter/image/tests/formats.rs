@@ -3,11 +3,12 @@
 
 mod fixture;
 
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 
 use d7y_image::{
     BuildError, BuildOptions, Codec, Fault, IndexSigner, LayerIndex, NodeKind, build_erofs_layer,
-    decode_span, index_of_rafs, index_of_toc, layer_tree,
+    decode_span, index_of_rafs, index_of_toc, index_of_ztoc, layer_tree, read_index,
 };
 use d7y_types::{ByteRange, Compression, Format, LayerRef};
 use fixture::{Built, Store, build, compress, layer_ref, listing, sha256};
@@ -19,13 +20,14 @@ const BOOTSTRAP: &[u8] = include_bytes!("foreign/batch.boot");
 const BLOB: &[u8] = include_bytes!("foreign/batch.blob");
 
 /// As a node has it: from the sealed index, frame by frame.
-fn unpacked(index: &LayerIndex, blob: &[u8]) -> Option<Built> {
+fn unpacked(index: &LayerIndex, blobs: &[&[u8]]) -> Option<Built> {
     let sealed = IndexSigner::from_hex(&"1".repeat(64)).unwrap().seal(index).unwrap();
     let (index, spans, store) =
         (LayerIndex::decode(&sealed).unwrap(), LayerIndex::spans_in(&sealed), Store::new());
     store.device.set_len(index.device_bytes()).unwrap();
     for (number, chunk) in (0..).zip(&index.chunks).filter(|(_, chunk)| chunk.codec != Codec::Zero) {
-        let frame = spans.as_ref().unwrap().frame(number, 0, blob).unwrap();
+        let spans = spans.as_ref().unwrap();
+        let frame = spans.frame(number, 0, blobs[usize::from(spans.places[number as usize].blob)]).unwrap();
         assert_eq!(frame.len(), chunk.frame_bytes as usize);
         store.device.write_all_at(&decode_span(chunk, &frame)?, chunk.device_range().offset).unwrap();
     }
@@ -60,6 +62,34 @@ fn of_toc(entries: &Value, blob_bytes: u64) -> Result<LayerIndex, BuildError> {
     )
 }
 
+fn gunzipped(name: &str) -> Vec<u8> {
+    let file =
+        std::fs::File::open(format!("{}/tests/foreign/{name}.gz", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let mut bytes = Vec::new();
+    flate2::read::GzDecoder::new(file).read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+/// From the layer of a bootstrap. Nothing else is asked for.
+fn of_nydus(tar: &[u8], diff: &[u8]) -> Result<LayerIndex, BuildError> {
+    let spec = LayerRef { format: Format::NydusBootstrap, ..layer_ref(tar, diff, Compression::None) };
+    read_index(&spec, &mut |_, _| Ok(tar.to_vec()), &BuildOptions::default())
+}
+
+fn of_ztoc(ztoc: &[u8], blob: &[u8]) -> Result<LayerIndex, BuildError> {
+    let spec =
+        LayerRef { format: Format::Soci { index: sha256(b"") }, ..layer_ref(blob, b"", Compression::Gzip) };
+    index_of_ztoc(&spec, ztoc, &BuildOptions::default())
+}
+
+fn last_place(bytes: &[u8], of: &[u8]) -> usize {
+    bytes.windows(of.len()).rposition(|window| window == of).unwrap()
+}
+
+fn patched(bytes: &[u8], at: usize, new: &[u8]) -> Vec<u8> {
+    [&bytes[..at], new, &bytes[at + new.len()..]].concat()
+}
+
 fn content(built: &Built, path: &str) -> Vec<u8> {
     let tree = layer_tree(&built.index).unwrap();
     let NodeKind::Regular { device_offset, size } = tree.node(tree.lookup(path.as_bytes()).unwrap()).kind
@@ -80,10 +110,132 @@ fn assert_is_the_tar(built: &Built) {
 
 #[test]
 fn batches_of_nydus_and_an_erofs_image_have_the_files_of_their_tar() {
-    assert_is_the_tar(&unpacked(&of_rafs(BOOTSTRAP).unwrap(), BLOB).unwrap());
+    assert_is_the_tar(&unpacked(&of_rafs(BOOTSTRAP).unwrap(), &[BLOB]).unwrap());
     let image = include_bytes!("foreign/files.erofs");
     assert_is_the_tar(&of_erofs(image, image).unwrap());
     assert_eq!(of_erofs(image, TAR).err().unwrap().fault(), Fault::Content);
+}
+
+/// It has `files.tar`, and the files that `sums` lists.
+fn assert_has_its_sums(built: &Built) {
+    let sums = String::from_utf8(content(built, "sums")).unwrap();
+    assert_eq!(sums.lines().count(), 3);
+    for (sum, path) in sums.lines().map(|line| line.split_once("  ").unwrap()) {
+        assert_eq!(sha256(&content(built, path)).to_hex(), sum, "{path}");
+    }
+    let mut lines = listing(built);
+    lines.retain(|line| !line.starts_with("/text/") && !line.starts_with("/sums"));
+    assert_eq!(lines[1..], listing(&build(TAR).unwrap())[1..]);
+}
+
+#[test]
+fn nydus_v3_has_its_files_whichever_of_its_groups_are_compressed() {
+    let [tar, first, second] = ["v3.tar", "v3-0.blob", "v3-1.blob"].map(gunzipped);
+    let index = of_nydus(&tar, &tar).unwrap();
+    assert_eq!(index.spans.blobs, [sha256(&first), sha256(&second)]);
+    assert_has_its_sums(&unpacked(&index, &[&first, &second]).unwrap());
+    let tree = layer_tree(&index).unwrap();
+    let root = tree.node(d7y_image::NodeId::ROOT);
+    assert!(root.is_opaque() && root.xattrs.len() == 1, "{root:?}");
+    // The second blob anew, with each choice of its three groups stored. Chunks reach from each into the next.
+    let number = |at: usize| u32::from_le_bytes(tar[at..at + 4].try_into().unwrap()) as usize;
+    let table = last_place(&tar, b"LPBLMETA");
+    assert_eq!(number(table + 44), 3);
+    for choice in 0..8 {
+        let (mut tar, mut blob) = (tar.clone(), Vec::new());
+        for group in 0..3 {
+            let record = table + number(table + 32) + 40 * group;
+            let stored = &second[number(record + 8)..][..number(record + 20)];
+            let data = zstd::decode_all(stored).unwrap_or_else(|_| stored.into());
+            let stored =
+                if choice >> group & 1 == 1 { data } else { zstd::bulk::compress(&data, 1).unwrap() };
+            tar = patched(&tar, record + 8, &(blob.len() as u64).to_le_bytes());
+            tar = patched(&tar, record + 20, &(stored.len() as u32).to_le_bytes());
+            blob.extend(stored);
+        }
+        assert_has_its_sums(&unpacked(&of_nydus(&tar, &tar).unwrap(), &[&first, &blob]).unwrap());
+    }
+}
+
+#[test]
+fn nydus_v3_is_held_to_its_diff_id_and_its_blake3() {
+    let [tar, first, second] = ["v3.tar", "v3-0.blob", "v3-1.blob"].map(gunzipped);
+    let table = last_place(&tar, b"LPBLMETA");
+    let forged = patched(&tar, table + 4096, b"another digest");
+    assert_eq!(of_nydus(&forged, &tar).err().unwrap().fault(), Fault::Content);
+    assert!(unpacked(&of_nydus(&forged, &forged).unwrap(), &[&first, &second]).is_none());
+    assert!(unpacked(&of_nydus(&tar, &tar).unwrap(), &[&patched(&first, 0, b"?"), &second]).is_none());
+    let faults: [(usize, &[u8], &str); 6] = [
+        (0, b"?", "lacks the table of a blob"),
+        (12, &[1], "no BLAKE3"),
+        (12, &[7], "features that d7y does not know"),
+        (40, &[1], "a chunk without a digest"),
+        (40, &[0xff; 4], "malformed"),
+        (44, &[2], "malformed"),
+    ];
+    for (at, bytes, words) in faults {
+        let tar = patched(&tar, table + at, bytes);
+        let error = of_nydus(&tar, &tar).expect_err(words);
+        assert!(error.fault() == Fault::NotTaken && error.to_string().contains(words), "{words}: {error}");
+    }
+}
+
+#[test]
+fn a_ztoc_gives_the_tree_of_its_tar_and_no_chunk_needs_two_spans() {
+    let [ztoc, blob] = ["soci.ztoc", "soci.blob"].map(gunzipped);
+    let index = of_ztoc(&ztoc, &blob).unwrap();
+    let mut tar = Vec::new();
+    flate2::read::MultiGzDecoder::new(&*blob).read_to_end(&mut tar).unwrap();
+    let (built, expected) = (unpacked(&index, &[&blob]).unwrap(), build(&tar).unwrap());
+    assert_eq!(listing(&built), listing(&expected));
+    assert!(layer_tree(&built.index).unwrap() == layer_tree(&expected.index).unwrap());
+    // Neighbours share the byte in which a checkpoint lies.
+    let fetched: u64 = index.spans.places.iter().map(|span| span.range.length).sum();
+    assert!(index.chunks.len() == 5 && fetched <= blob.len() as u64 + 5, "{fetched}");
+    // Stored blocks of gzip decode whatever they hold.
+    assert!(unpacked(&index, &[&patched(&blob, blob.len() / 2, b"?")]).is_none());
+}
+
+#[test]
+fn a_ztoc_that_cannot_be_followed_is_refused() {
+    let [ztoc, blob] = ["soci.ztoc", "soci.blob"].map(gunzipped);
+    let (size, record) =
+        (last_place(&ztoc, &3_000_001_u64.to_le_bytes()), last_place(&ztoc, b"SCHILY.xattr."));
+    let table = [
+        (of_ztoc(&ztoc, &blob[1..]), "malformed"),
+        (of_ztoc(&ztoc[..ztoc.len() / 2], &blob), "malformed"),
+        (of_ztoc(&patched(&ztoc, size, &4_000_000_u64.to_le_bytes()), &blob), "malformed"),
+        (of_ztoc(&patched(&ztoc, size, &[0xff; 8]), &blob), "malformed"),
+        (of_ztoc(&patched(&ztoc, last_place(&ztoc, b"text/a"), b"../../"), &blob), "out of its root"),
+        (of_ztoc(&patched(&ztoc, record, b"GNU.sparse."), &blob), "sparse"),
+    ];
+    for (index, words) in table {
+        let error = index.expect_err(words);
+        assert!(error.fault() == Fault::NotTaken && error.to_string().contains(words), "{words}: {error}");
+    }
+}
+
+#[test]
+fn a_manifest_says_which_layers_are_soci_and_which_are_not_for_d7y() {
+    const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+    let (index, soci) = (sha256(b"").to_string(), "com.amazon.soci.index-digest");
+    let table = [
+        (GZIP, 10 << 20, soci, "soci"),
+        (GZIP, 9 << 20, soci, "tar"),
+        (GZIP, 10 << 20, "other", "tar"),
+        (GZIP, 10 << 20, "containerd.io/snapshot/stargz/toc.digest", "estargz"),
+        ("application/vnd.oci.image.layer.v1.tar+zstd", 10 << 20, soci, "tar"),
+        ("application/vnd.oci.image.layer.v1.tar+gzip+encrypted", 1, "other", "a layer is encrypted"),
+        (GZIP, 1, "containerd.io/snapshot/overlaybd/blob-digest", "a layer is a block device of overlaybd"),
+    ];
+    for (media_type, size, annotated, expected) in table {
+        let annotation = |name: &str| (name == annotated).then_some(&index);
+        let said = match Format::of(media_type, annotation) {
+            Ok((format, compression)) => format.in_image(compression, size, annotation).to_string(),
+            Err(error) => error.to_string(),
+        };
+        assert!(said.starts_with(expected), "{said}");
+    }
 }
 
 #[test]
@@ -173,7 +325,7 @@ proptest! {
         let (entries, blob, contents) = chunked(&files);
         let index = of_toc(&entries, blob.len() as u64).unwrap();
         prop_assert!(index == of_toc(&entries, blob.len() as u64).unwrap());
-        let built = unpacked(&index, &blob).unwrap();
+        let built = unpacked(&index, &[&blob]).unwrap();
         for (name, expected) in contents.iter().enumerate() {
             prop_assert!(content(&built, &name.to_string()) == *expected, "file {name}");
         }

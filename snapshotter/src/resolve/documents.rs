@@ -1,4 +1,4 @@
-use d7y_types::{Compression, Format, Sha256Digest};
+use d7y_types::{Compression, Format, MediaTypeError, Sha256Digest};
 use oci_spec::image::{Descriptor, ImageManifest};
 use serde::Deserialize;
 
@@ -29,8 +29,7 @@ pub(super) struct Manifest {
 pub(super) struct LayerBlob {
     pub digest: Sha256Digest,
     pub size: u64,
-    /// None for a media type that is unknown.
-    pub format: Option<(Format, Compression)>,
+    pub format: Result<(Format, Compression), MediaTypeError>,
 }
 
 /// An image's config (OCI image specification, config.md): only what names its layers, so that a config that lacks
@@ -81,7 +80,11 @@ impl Manifest {
         let digest = |descriptor: &Descriptor| descriptor.digest().to_string().parse().ok();
         let layer = |descriptor: &Descriptor| {
             let annotation = |name: &str| descriptor.annotations().as_ref()?.get(name);
-            let format = Format::of(descriptor.media_type().as_ref(), annotation).ok();
+            let format =
+                Format::of(descriptor.media_type().as_ref(), annotation).map(|(format, compression)| {
+                    let of_image = |name: &str| manifest.annotations().as_ref()?.get(name);
+                    (format.in_image(compression, descriptor.size(), of_image), compression)
+                });
             Some(LayerBlob { digest: digest(descriptor)?, size: descriptor.size(), format })
         };
         let layers = layers.iter().map(layer).collect::<Option<Vec<_>>>()?;
@@ -118,7 +121,10 @@ mod tests {
             Document::Manifest(m) => {
                 format!(
                     "manifest {:?}",
-                    m.layers.iter().map(|l| l.format.map(|(_, compression)| compression)).collect::<Vec<_>>()
+                    m.layers
+                        .iter()
+                        .map(|l| l.format.clone().ok().map(|(_, compression)| compression))
+                        .collect::<Vec<_>>()
                 )
             }
             Document::Config(c) => format!("config {}", c.diff_ids.len()),

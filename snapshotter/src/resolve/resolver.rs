@@ -2,7 +2,7 @@ use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use d7y_types::{LayerRef, Sha256Digest, registry_host};
+use d7y_types::{LayerRef, MediaTypeError, Sha256Digest, registry_host};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -36,6 +36,8 @@ pub struct Image {
     pub reference: String,
     /// Bottom first, at the first of the sources; none for one of an unknown media type.
     pub layers: Vec<Option<LayerRef>>,
+    /// The reason for the lowest of those that are none.
+    pub unreadable: Option<MediaTypeError>,
     /// Where the layers are to be had: where the user asked for the image first. Never empty.
     pub sources: Vec<Source>,
     /// One for each layer.
@@ -288,7 +290,8 @@ impl Resolver {
         let Source { registry, repository } = source;
         let reference =
             reference.map_or_else(|| format!("{registry}/{repository}@{}", blob.digest), str::to_owned);
-        Ok(Some(Image { manifest: blob.digest, reference, layers, sources, chain_ids }))
+        let unreadable = manifest.layers.iter().find_map(|layer| layer.format.clone().err());
+        Ok(Some(Image { manifest: blob.digest, reference, layers, unreadable, sources, chain_ids }))
     }
 
     async fn document(
@@ -317,14 +320,15 @@ fn layers(
     Source { registry, repository }: &Source,
 ) -> Vec<Option<LayerRef>> {
     let layer = |(blob, diff_id): (&LayerBlob, &Sha256Digest)| {
+        let (format, compression) = *blob.format.as_ref().ok()?;
         Some(LayerRef {
             registry: registry.clone(),
             repository: repository.clone(),
             digest: blob.digest,
             diff_id: *diff_id,
             size: blob.size,
-            compression: blob.format?.1,
-            format: blob.format?.0,
+            compression,
+            format,
         })
     };
     manifest.layers.iter().zip(diff_ids).map(layer).collect()

@@ -44,7 +44,7 @@ fn with_converter(test: impl FnOnce(&Lab, &Converter, &Nerdctl) -> Result<()>) -
     })
 }
 
-fn lazily(reference: Reference) -> Wanted {
+pub fn lazily(reference: Reference) -> Wanted {
     Wanted { reference, snapshotter: Snapshotter::D7y }
 }
 

@@ -14,6 +14,7 @@ mod erofs;
 mod export;
 mod fallback;
 mod faults;
+mod fixtures;
 mod formats;
 mod full;
 mod gone;

@@ -1,4 +1,4 @@
-//! Nydus bootstraps, tables of contents, EROFS images, recipes: whatever is taken gives an index that every node can open.
+//! Nydus bootstraps, tables of contents, ztocs, EROFS images, recipes: whatever is taken gives an index that every node can open.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use d7y_image::{
     BuildOptions, Chunk, ChunkSink, Codec, LayerIndex, Limits, build_erofs_layer, decode_span, index_of_rafs,
-    index_of_toc, layer_tree,
+    index_of_toc, index_of_ztoc, layer_tree, read_index,
 };
 use d7y_types::{ByteRange, ChunkHash, Compression, Format, LayerRef};
 
@@ -16,6 +16,31 @@ use crate::seeds::Seeds;
 const BOOTSTRAP: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/batch.boot");
 const BLOB: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/batch.blob");
 const EROFS: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/files.erofs");
+const NYDUS_V3: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/v3.tar.gz");
+const ZTOC: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/files.ztoc.gz");
+const ZTOC_BLOB_BYTES: u64 = 684;
+
+/// In an input the first stands for the second: blocks and windows are mostly zeros, and longer than the fuzzer's inputs.
+const ZEROS: [&[u8]; 2] = [b"ZERO", &[0; 256]];
+
+fn replaced(mut bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    while let Some((first, rest)) = bytes.split_at_checked(1) {
+        let (part, rest) = bytes.strip_prefix(old).map_or((first, rest), |rest| (new, rest));
+        out.extend(part);
+        bytes = rest;
+    }
+    out
+}
+
+/// The seed of a fixture in gzip, which the parser takes.
+fn squeezed(gzip: &[u8], parse: fn(&[u8]) -> Option<LayerIndex>) -> Seeds {
+    let mut bytes = Vec::new();
+    flate2::read::GzDecoder::new(gzip).read_to_end(&mut bytes).expect("it is a gzip");
+    let seed = replaced(&bytes, ZEROS[1], ZEROS[0]);
+    assert!(parse(&seed).is_some());
+    vec![seed]
+}
 
 fn options() -> BuildOptions {
     let limits = Limits { metadata_bytes: 1 << 20, uncompressed_bytes: 64 << 20, ..Limits::default() };
@@ -48,6 +73,35 @@ pub fn rafs(data: &[u8]) {
         .and_then(|(blob, bootstrap)| of_rafs(blob, bootstrap))
         .into_iter()
         .for_each(assert_opens);
+}
+
+fn of_nydus_v3(data: &[u8]) -> Option<LayerIndex> {
+    let tar = replaced(data, ZEROS[0], ZEROS[1]);
+    let spec = LayerRef { format: Format::NydusBootstrap, ..layer_ref(&tar, &tar, Compression::None) };
+    read_index(&spec, &mut |_, _| Ok(tar.clone()), &options()).ok()
+}
+
+pub fn nydus_v3_seeds() -> Seeds {
+    squeezed(NYDUS_V3, of_nydus_v3)
+}
+
+/// The layer of a bootstrap.
+pub fn nydus_v3(data: &[u8]) {
+    of_nydus_v3(data).into_iter().for_each(assert_opens);
+}
+
+fn of_ztoc(data: &[u8]) -> Option<LayerIndex> {
+    let format = Format::Soci { index: sha256(b"") };
+    let spec = LayerRef { format, size: ZTOC_BLOB_BYTES, ..layer_ref(b"", b"", Compression::Gzip) };
+    index_of_ztoc(&spec, &replaced(data, ZEROS[0], ZEROS[1]), &options()).ok()
+}
+
+pub fn ztoc_seeds() -> Seeds {
+    squeezed(ZTOC, of_ztoc)
+}
+
+pub fn ztoc(data: &[u8]) {
+    of_ztoc(data).into_iter().for_each(assert_opens);
 }
 
 pub fn toc_seeds() -> Seeds {

@@ -31,6 +31,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "rebuild", seeds: seeds::rebuild, run: rebuild },
     Target { name: "chunk", seeds: seeds::chunk, run: chunk },
     Target { name: "rafs", seeds: foreign::rafs_seeds, run: foreign::rafs },
+    Target { name: "nydus-v3", seeds: foreign::nydus_v3_seeds, run: foreign::nydus_v3 },
+    Target { name: "ztoc", seeds: foreign::ztoc_seeds, run: foreign::ztoc },
     Target { name: "toc", seeds: foreign::toc_seeds, run: foreign::toc },
     Target { name: "erofs", seeds: foreign::erofs_seeds, run: foreign::erofs },
     Target { name: "recipe", seeds: foreign::recipe_seeds, run: foreign::recipe },

@@ -8,13 +8,15 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 26] = [
+const TARGETS: [&str; 28] = [
     "tar",
     "bootstrap",
     "index",
     "rebuild",
     "chunk",
     "rafs",
+    "nydus-v3",
+    "ztoc",
     "toc",
     "erofs",
     "recipe",

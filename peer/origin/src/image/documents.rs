@@ -40,6 +40,7 @@ pub(super) struct IndexEntry {
 pub(super) struct Manifest {
     pub config: Descriptor,
     pub layers: Vec<Descriptor>,
+    pub annotations: HashMap<String, String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -66,6 +67,7 @@ struct DocumentJson {
     manifests: Option<Vec<IndexEntry>>,
     config: Option<Descriptor>,
     layers: Option<Vec<Descriptor>>,
+    annotations: Option<HashMap<String, String>>,
 }
 
 #[derive(Deserialize)]
@@ -101,8 +103,14 @@ impl Document {
         let document: DocumentJson = serde_json::from_slice(bytes).ok()?;
         match document {
             DocumentJson { manifests: Some(entries), .. } => Some(Self::Index(entries)),
-            DocumentJson { config: Some(config), layers: Some(layers), .. } if layers.len() <= MAX_LAYERS => {
-                Some(Self::Manifest(Manifest { config, layers }))
+            DocumentJson { config: Some(config), layers: Some(layers), annotations, .. }
+                if layers.len() <= MAX_LAYERS =>
+            {
+                Some(Self::Manifest(Manifest {
+                    config,
+                    layers,
+                    annotations: annotations.unwrap_or_default(),
+                }))
             }
             _ => None,
         }

@@ -8,6 +8,7 @@ mod documents;
 mod name;
 mod published;
 mod resolve;
+mod soci;
 
 pub use artifact::{ArtifactLayer, TITLE};
 pub use documents::{Platform, PlatformError};

@@ -57,7 +57,8 @@ impl Origin {
     /// A refusal by the registry, or a fault of the image.
     pub async fn image(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
-        let (digest, Manifest { config, layers }, config_text) = self.find(name, platform).await?;
+        let (digest, Manifest { config, layers, annotations }, config_text) =
+            self.find(name, platform).await?;
         let diff_ids = documents::diff_ids(&match config_text {
             Some(text) => text,
             None => self.config(name, &config).await?,
@@ -67,6 +68,7 @@ impl Origin {
             let found = Format::of(&layer.media_type, |name| layer.annotations.as_ref()?.get(name));
             let (format, compression) =
                 found.map_err(|source| ImageError::Layer { image: name.to_string(), source })?;
+            let format = format.in_image(compression, layer.size, |name| annotations.get(name));
             Ok(LayerRef { compression, format, diff_id, ..blob(name, &layer) })
         });
         let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
@@ -127,7 +129,7 @@ impl Origin {
         Err(ImageError::Platform { image: name.to_string(), platform: platform.clone(), known })
     }
 
-    async fn document(
+    pub(super) async fn document(
         &self,
         name: &ImageName,
         version: &Version,
@@ -175,20 +177,26 @@ impl Origin {
     }
 
     async fn config(&self, name: &ImageName, config: &Descriptor) -> Result<Vec<u8>, ImageError> {
-        self.until_sound(|| self.config_once(name, config)).await
-    }
-
-    async fn config_once(&self, name: &ImageName, config: &Descriptor) -> Result<Vec<u8>, ImageError> {
         let document = "config";
         if config.size > MAX_DOCUMENT_BYTES as u64 {
             return Err(ImageError::TooLarge { image: name.to_string(), document });
         }
-        let mut stream = self.open_blob(&blob(name, config), 0).await?;
+        self.until_sound(|| self.verified(name, config, document)).await
+    }
+
+    /// A blob whose size the caller has bounded.
+    pub(super) async fn verified(
+        &self,
+        name: &ImageName,
+        descriptor: &Descriptor,
+        document: &'static str,
+    ) -> Result<Vec<u8>, ImageError> {
+        let mut stream = self.open_blob(&blob(name, descriptor), 0).await?;
         let mut bytes = Vec::new();
         while let Some(part) = stream.next().await {
             bytes.extend_from_slice(&part?);
         }
-        if Sha256Digest(Sha256::digest(&bytes).into()) != config.digest {
+        if Sha256Digest(Sha256::digest(&bytes).into()) != descriptor.digest {
             return Err(ImageError::Digest { image: name.to_string(), document });
         }
         Ok(bytes)

@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use d7y_image::{BuildError, BuildOptions, LayerIndex, read_index};
+use d7y_image::{BuildError, BuildOptions, LayerIndex, index_of_ztoc, read_index};
 use d7y_origin::{Origin, OriginError, ProtocolFault};
-use d7y_types::{ByteRange, Content, FailureCode, LayerRef, Sha256Digest};
+use d7y_types::{ByteRange, Content, FailureCode, Format, LayerRef, Sha256Digest};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::answers::{Answers, id_of};
@@ -34,10 +34,14 @@ impl Ranges {
         range: ByteRange,
     ) -> Result<Vec<u8>, OriginError> {
         let bytes = self.origin.read_part(&LayerRef { digest: blob, ..layer.clone() }, range).await?;
+        self.count(layer, &bytes).await;
+        Ok(bytes)
+    }
+
+    async fn count(&self, layer: &LayerRef, bytes: &[u8]) {
         self.metrics.received(Source::origin, bytes.len() as u64);
         self.metrics.tally.received(layer.task(), Source::origin, bytes.len() as u64);
         self.rates.back_to_source.pay(bytes.len()).await;
-        Ok(bytes)
     }
 
     /// The same from the first repository of its registry that gives it, of those that the task was asked for in.
@@ -90,6 +94,9 @@ impl Ranges {
         layer: &LayerRef,
         options: BuildOptions,
     ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
+        if let Format::Soci { index } = layer.format {
+            return self.read_ztoc(layer, index, options).await;
+        }
         let ((ask, mut asked), spec) = (mpsc::channel(1), layer.clone());
         let mut read = move |blob, range| {
             let (reply, answer) = oneshot::channel();
@@ -106,6 +113,22 @@ impl Ranges {
                 Err(error) => return Err(failure::of_origin(&error)),
             }
         }
+        parser.await.map_err(|panic| OpenFailure::internal(&panic))
+    }
+
+    async fn read_ztoc(
+        &self,
+        layer: &LayerRef,
+        index: Sha256Digest,
+        options: BuildOptions,
+    ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
+        let ztoc = match self.origin.ztoc(layer, index).await.map_err(|error| failure::of_origin(&error))? {
+            Ok(ztoc) => ztoc,
+            Err(why) => return Ok(Err(BuildError::Metadata(why))),
+        };
+        self.count(layer, &ztoc).await;
+        let spec = layer.clone();
+        let parser = tokio::task::spawn_blocking(move || index_of_ztoc(&spec, &ztoc, &options));
         parser.await.map_err(|panic| OpenFailure::internal(&panic))
     }
 }

@@ -19,7 +19,7 @@ use crate::checkpoints::{CHECKPOINT_EVERY, Checkpoint, Inlets, Place, Places, Re
 use crate::index::{Chunk, LayerIndex, MAX_BOOTSTRAP_BYTES, MAX_CHUNK_BYTES};
 use crate::layer::{LayerBuilder, LayerError, TreeLimits};
 use crate::samples::Samples;
-use crate::tar::{Entry, EntryKind, Extent, RECORD, TarError, TarReader};
+use crate::tar::{Entry, EntryKind, Extent, FoundFile, MAX_PATH_BYTES, RECORD, TarError, TarReader};
 use crate::tree::{NodeKind, Tree};
 use device::Device;
 use encode::Before;
@@ -368,16 +368,24 @@ fn copy_content<R: Read>(
     device.end_file().map_err(Stop::Build)
 }
 
-/// One file of a layer, if size, digest and diff id are those of `spec`.
-pub(crate) fn read_file_of(
+/// The wanted files of a layer, as far as they fit into `most_bytes`, if size, digest and diff id are those of `spec`.
+pub(crate) fn read_files_of(
     spec: &LayerRef,
     compressed: impl Read,
-    name: &[u8],
-    most_bytes: u64,
+    is_wanted: fn(&[u8]) -> bool,
+    mut most_bytes: u64,
     options: &BuildOptions,
-) -> Result<Option<Vec<u8>>, BuildError> {
+) -> Result<Vec<FoundFile>, BuildError> {
     let mut tar = TarReader::new(Plain::new(spec, compressed, options).map_err(BuildError::Decompress)?);
-    let (found, failed_at) = (tar.find_file(name, most_bytes).map_err(Stop::Tar), tar.entry_offset());
+    let next = || {
+        let found = tar.find_file(is_wanted, most_bytes).transpose()?;
+        // Names take memory too.
+        Some(found.inspect(|(_, content)| {
+            most_bytes = most_bytes.saturating_sub(content.len() as u64 + 2 * MAX_PATH_BYTES as u64)
+        }))
+    };
+    let found = std::iter::from_fn(next).collect::<Result<Vec<_>, _>>().map_err(Stop::Tar);
+    let failed_at = tar.entry_offset();
     tar.into_inner().finish(spec, found, failed_at).map(|(found, ..)| found)
 }
 

@@ -43,10 +43,16 @@ pub(super) fn read_metadata(
     if found == expected { Ok(bytes) } else { Err(BuildError::Truncated { expected, found }) }
 }
 
+/// The most bytes of a member that so many of its first decoded ones take: those, an eighth more, and a block, of which zstd decodes
+/// only whole ones.
+pub(super) fn most_stored(decoded_bytes: u32) -> u64 {
+    u64::from(decoded_bytes) / 8 * 9 + (132 << 10)
+}
+
 /// The content of a regular file. What no slice covers is zeros.
 pub(super) struct File<'a> {
     pub size: u64,
-    /// Ascending and within the size, each with its offset in the file.
+    /// Ascending and within its blocks, each with its offset in the file.
     pub slices: Vec<(u64, &'a Slice)>,
     pub is_prefetched: bool,
 }
@@ -135,7 +141,7 @@ impl<'a> Layout<'a> {
         let slices = &self.open[..self.open.partition_point(|(at, _)| *at < end)];
         if let Some(last) = slices.last() {
             let data_end = end_of(last).next_multiple_of(BLOCK_BYTES).min(end);
-            let mut spans = slices.iter().map(|(_, slice)| slice.member.span);
+            let mut spans = slices.iter().flat_map(|(_, slice)| slice.members()).map(|member| member.span);
             let span = spans.try_fold(last.1.member.span, Span::join).ok_or(TOO_LARGE)?;
             let (recipe, work) = recipe::encode(slices, start, span.range.offset).ok_or(TOO_LARGE)?;
             let left = (self.work_bytes + (data_end - start) * WORK_PER_BYTE).checked_sub(work);

@@ -4,18 +4,21 @@
 
 use std::collections::{HashMap, HashSet};
 
-use d7y_types::{BLOCK_BYTES, ByteRange, LayerRef};
+use d7y_types::{BLOCK_BYTES, ByteRange, LayerRef, Sha256Digest};
 
 use super::layout::{File, Layout, MAX_SLICES, ReadRange, read_metadata};
+use super::nydus_v3;
 use super::rafs_blob::{BLOB_BYTES, Blob, CHUNK_INFO_BYTES, MALFORMED};
 use crate::bootstrap::{FileExtent, Foreign, read_foreign};
-use crate::build::{BuildError, BuildOptions, Limit, assemble, read_file_of};
+use crate::build::{BuildError, BuildOptions, Limit, assemble, read_files_of};
 use crate::fields::Fields;
 use crate::index::{LayerIndex, MAX_BOOTSTRAP_BYTES};
 use crate::layer::escape_xattrs;
 use crate::recipe::{Algorithm, Slice};
+use crate::tar::FoundFile;
 use crate::tree::{NodeId, OPAQUE_XATTR, Tree};
 
+const BOOTSTRAP: &[u8] = b"image/image.boot";
 const V5_MAGIC: &[u8] = b"SFAR";
 /// Among the compatible features of the superblock.
 const RAFS_V6: u32 = 0x4000_0000;
@@ -23,19 +26,35 @@ const TARFS: u64 = 0x200;
 const MAX_CHUNK_BYTES: u32 = 16 << 20;
 
 /// The chunks of all blobs, by device and offset there.
-type Slices = HashMap<(u8, u64), Slice>;
+pub(super) type Slices = HashMap<(u8, u64), Slice>;
 
-/// The bootstrap in a layer, proven by the layer's digest and diff id.
+/// The tables of an image of either version.
+pub(super) struct Tables<'a> {
+    pub blobs: Vec<Sha256Digest>,
+    pub slices: Slices,
+    /// The last chunk of a file is filled up to a multiple of this.
+    pub padding_bytes: u64,
+    /// A chunk of so many zeros is not fetched.
+    pub zeros_bytes: u32,
+    /// Numbers of inodes.
+    pub prefetch: &'a [u8],
+}
+
+/// The bootstrap in a layer, and the tables of blobs that stand beside one of Nydus v3; proven by the layer's digest and diff id.
 pub(super) fn unwrap(
     spec: &LayerRef,
     read: ReadRange<'_>,
     options: &BuildOptions,
-) -> Result<Vec<u8>, BuildError> {
+) -> Result<(Vec<u8>, Vec<FoundFile>), BuildError> {
     let blob = read_metadata(read, spec.digest, ByteRange::new(0, spec.size))?;
-    let found = read_file_of(spec, &*blob, b"image/image.boot", MAX_BOOTSTRAP_BYTES as u64, options)?;
-    found.ok_or(BuildError::Metadata(
+    let is_wanted = |name: &[u8]| name == BOOTSTRAP || name.ends_with(nydus_v3::TABLE_SUFFIX.as_bytes());
+    let mut files = read_files_of(spec, &*blob, is_wanted, MAX_BOOTSTRAP_BYTES as u64, options)?;
+    let at = files.iter().position(|(name, _)| name == BOOTSTRAP).ok_or(BuildError::Metadata(
         "it is called a Nydus bootstrap and has no image/image.boot of 256 MiB at most",
-    ))
+    ))?;
+    let (_, image) = files.remove(at);
+    files.retain(|(_, content)| content.starts_with(nydus_v3::TABLE_MAGIC));
+    Ok((image, files))
 }
 
 /// The index of an image from its bootstrap, which the caller has verified. Blobs with batches, and those that refer to gzip layers,
@@ -51,23 +70,40 @@ pub fn index_of_rafs(
     let records = table(8, head.u32(16).into())?.chunks_exact(BLOB_BYTES).take(u8::MAX.into());
     let blobs = (0..).zip(records).map(|(number, record)| Blob::parse(number, Fields(record)));
     let blobs = blobs.collect::<Result<Vec<_>, _>>()?;
-    let slices = slices(&blobs, table(24, head.u64(32))?, read)?;
+    let tables = Tables {
+        blobs: blobs.iter().map(|blob| blob.digest).collect(),
+        slices: slices(&blobs, table(24, head.u64(32))?, read)?,
+        padding_bytes: 1,
+        zeros_bytes: head.u32(20),
+        prefetch: table(40, head.u32(48).into())?,
+    };
+    index_of_tables(spec, image, &tables, options)
+}
+
+/// The tree of a bootstrap with the chunks of its tables.
+pub(super) fn index_of_tables(
+    spec: &LayerRef,
+    image: &[u8],
+    tables: &Tables<'_>,
+    options: &BuildOptions,
+) -> Result<LayerIndex, BuildError> {
     let read_at = |at, out: &mut [u8]| {
         Fields::within(image, at, out.len() as u64).map(|part| out.copy_from_slice(part.0))
     };
     let Foreign { mut tree, files } =
         read_foreign(&read_at, options.limits.of_tree()).map_err(BuildError::Metadata)?;
-    let prefetched = prefetched(&tree, table(40, head.u32(48).into())?);
-    let zeros = vec![0; head.u32(20) as usize];
+    let prefetched = prefetched(&tree, tables.prefetch);
+    let zeros = vec![0; tables.zeros_bytes as usize];
     let zeros = [Algorithm::Blake3, Algorithm::Sha256].map(|algorithm| algorithm.digest(&zeros));
-    let mut layout = Layout::new(blobs.iter().map(|blob| blob.digest).collect(), &options.limits);
+    let mut layout = Layout::new(tables.blobs.clone(), &options.limits);
     let mut left = MAX_SLICES;
     for (extents, nodes) in files {
-        let mut file = file(&extents, &slices, &mut left)?;
+        let mut file = file(&extents, tables, &mut left)?;
         file.slices.retain(|(_, slice)| slice.digest != zeros[slice.algorithm as usize]);
         file.is_prefetched = nodes.iter().any(|node| prefetched.contains(node));
         tree.place(&nodes, layout.add(&file)?);
     }
+    tree.node_mut(NodeId::ROOT).xattrs.retain(|(name, _)| name != nydus_v3::PREFETCH_XATTR);
     tree.nodes.iter_mut().for_each(escape_xattrs);
     tree.node_mut(NodeId::ROOT).set_xattr(OPAQUE_XATTR, b"y");
     let (chunks, spans) = layout.finish()?;
@@ -82,7 +118,7 @@ fn extended_superblock(image: &[u8]) -> Result<Fields<'_>, BuildError> {
     let head = Fields::within(image, 1152, 256).ok_or(MALFORMED)?;
     if Fields(image).u32(1024 + 8) & RAFS_V6 == 0 {
         return refuse(
-            "its bootstrap is not RAFS version 6, as those of Nydus v3 are not; run the image that it was made of",
+            "its bootstrap is neither RAFS version 6 nor Nydus v3 with the tables of its blobs; run the image that it was made of",
         );
     }
     if head.u64(0) & TARFS != 0 {
@@ -109,14 +145,20 @@ fn slices(blobs: &[Blob<'_>], table: &[u8], read: ReadRange<'_>) -> Result<Slice
 }
 
 /// One extent stands for all chunks of a file where they lie one after another.
-fn file<'a>(extents: &[FileExtent], all: &'a Slices, left: &mut usize) -> Result<File<'a>, BuildError> {
+fn file<'a>(
+    extents: &[FileExtent],
+    tables: &'a Tables<'_>,
+    left: &mut usize,
+) -> Result<File<'a>, BuildError> {
     let mut file = File { size: 0, slices: Vec::new(), is_prefetched: false };
     for extent in extents {
         let mut done = 0;
         while let Some((device, offset)) = extent.place.filter(|_| done < extent.bytes) {
-            let slice = all.get(&(device, offset + done));
+            let slice = tables.slices.get(&(device, offset + done));
             let slice = slice.ok_or(BuildError::Metadata("its bootstrap has a chunk without a digest"))?;
-            if !(1..=extent.bytes - done).contains(&slice.bytes.into()) || !done.is_multiple_of(BLOCK_BYTES) {
+            let room =
+                (extent.bytes - done).checked_next_multiple_of(tables.padding_bytes).ok_or(MALFORMED)?;
+            if !(1..=room).contains(&slice.bytes.into()) || !done.is_multiple_of(BLOCK_BYTES) {
                 return Err(MALFORMED);
             }
             *left = left.checked_sub(1).ok_or(BuildError::Limit(Limit::Chunks(MAX_SLICES as u32)))?;

@@ -46,6 +46,11 @@ pub(super) struct Contexts {
     members: Vec<Member>,
 }
 
+/// The digest that a record of a blob begins with, in hex digits.
+pub(super) fn blob_named(record: Fields<'_>) -> Result<Sha256Digest, BuildError> {
+    format!("sha256:{}", String::from_utf8_lossy(&record.0[..64])).parse().map_err(|_| MALFORMED)
+}
+
 impl<'a> Blob<'a> {
     pub fn parse(number: u16, record: Fields<'a>) -> Result<Self, BuildError> {
         if record.u32(84) & ENCRYPTED != 0 {
@@ -58,8 +63,7 @@ impl<'a> Blob<'a> {
                 "its Nydus blobs lie outside the registry, or have features that d7y does not know",
             ));
         }
-        let digest =
-            format!("sha256:{}", String::from_utf8_lossy(&record.0[..64])).parse().map_err(|_| MALFORMED)?;
+        let digest = blob_named(record)?;
         let coding = Coding::numbered(record.u32(76)).ok_or(MALFORMED)?;
         let algorithm = Algorithm::numbered(record.u32(80)).ok_or(MALFORMED)?;
         Ok(Self { digest, number, coding, algorithm, record })
@@ -120,7 +124,7 @@ impl<'a> Blob<'a> {
     pub fn slice(&self, info: Fields<'_>, contexts: &Contexts) -> Option<Slice> {
         let (algorithm, digest, bytes) = (self.algorithm, info.array(0), info.u32(44));
         let member = self.member(info.u64(48), info.u32(40), bytes);
-        let mut slice = Slice { member, inner_offset: 0, bytes, algorithm, digest };
+        let mut slice = Slice { member, next: None, inner_offset: 0, bytes, algorithm, digest };
         if self.has(ZRAN | BATCH) {
             let entry =
                 Fields::within(&contexts.entries, u64::from(info.u32(72)) * ENTRY_BYTES, ENTRY_BYTES)?;

@@ -10,14 +10,14 @@ use d7y_types::{ByteRange, Format, LayerRef, Sha256Digest, Span};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::layout::{File, Layout, MAX_METADATA_BYTES, ReadRange, TOO_LARGE, read_metadata};
+use super::layout::{File, Layout, MAX_METADATA_BYTES, ReadRange, TOO_LARGE, most_stored, read_metadata};
+use super::listed::{Kind, Listed};
 use crate::build::gzip::Gzip;
 use crate::build::{BuildError, BuildOptions, Limits, assemble};
 use crate::index::LayerIndex;
 use crate::layer::LayerBuilder;
 use crate::recipe::{Algorithm, Coding, Member, Slice};
-use crate::tar::{Entry, EntryKind, MAX_PATH_BYTES, TarReader};
-use crate::tree::MODE_MASK;
+use crate::tar::{Entry, TarReader};
 
 /// An empty gzip member whose extra field has the table's offset.
 const FOOTER_BYTES: u64 = 51;
@@ -25,13 +25,11 @@ const TOC_NAME: &[u8] = b"stargz.index.json";
 /// What stands before it is to be prefetched.
 const LANDMARK: &str = ".prefetch.landmark";
 const NO_LANDMARK: &str = ".no.prefetch.landmark";
-/// A member is no longer than its data, an eighth of that, and this: zstd decodes whole blocks only.
-const SLACK_BYTES: u64 = 132 << 10;
 
-const MALFORMED: BuildError = BuildError::Metadata("its table of contents is malformed");
+pub(super) const MALFORMED: BuildError = BuildError::Metadata("its table of contents is malformed");
 
 /// Of one file.
-const MAX_XATTRS: usize = 1024;
+pub(super) const MAX_XATTRS: usize = 1024;
 
 /// Values in base64.
 type Xattrs = BTreeMap<String, Option<String>>;
@@ -67,20 +65,6 @@ struct TocEntry {
     chunk_type: String,
 }
 
-#[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-enum Kind {
-    Dir,
-    Reg,
-    Symlink,
-    Hardlink,
-    Char,
-    Block,
-    Fifo,
-    /// A further part of the file before.
-    Chunk,
-}
-
 /// The JSON of a layer's table, proven by the digest in its manifest.
 pub(super) fn read(spec: &LayerRef, read: ReadRange<'_>) -> Result<Vec<u8>, BuildError> {
     let check = |bytes: &[u8], expected| match Sha256Digest(Algorithm::Sha256.digest(bytes)) {
@@ -96,7 +80,8 @@ pub(super) fn read(spec: &LayerRef, read: ReadRange<'_>) -> Result<Vec<u8>, Buil
                 .ok_or(BuildError::Metadata("its footer names no table of contents within the blob"))?;
             let stored = read_metadata(read, spec.digest, ByteRange::new(offset, end - offset))?;
             let mut tar = TarReader::new(Gzip::new(&*stored, u64::MAX).take(MAX_METADATA_BYTES));
-            let json = tar.find_file(TOC_NAME, MAX_METADATA_BYTES).ok().flatten().ok_or(MALFORMED)?;
+            let (_, json) =
+                tar.find_file(|name| name == TOC_NAME, MAX_METADATA_BYTES).ok().flatten().ok_or(MALFORMED)?;
             check(&json, toc).map(|()| json)
         }
         Format::ZstdChunked { toc, offset, length } if offset.saturating_add(length) <= spec.size => {
@@ -165,7 +150,7 @@ fn members(spec: &LayerRef, files: &[&[TocEntry]]) -> Result<BTreeMap<u64, Membe
     let member = |((offset, reach), end): ((&u64, &u64), &u64)| {
         let decoded_bytes = u32::try_from(*reach).unwrap_or(u32::MAX);
         let stored = end.checked_sub(*offset).filter(|bytes| *bytes > 0).ok_or(MALFORMED)?;
-        let range = ByteRange::new(*offset, stored.min(u64::from(decoded_bytes) / 8 * 9 + SLACK_BYTES));
+        let range = ByteRange::new(*offset, stored.min(most_stored(decoded_bytes)));
         Ok((*offset, Member { span: Span { blob: 0, range }, coding, decoded_bytes, resume: None }))
     };
     reaches.iter().zip(ends).map(member).collect()
@@ -176,6 +161,7 @@ fn slices(file: &[TocEntry], members: &BTreeMap<u64, Member>) -> Result<Vec<(u64
         let digest = part.chunk_digest.or(part.digest.filter(|_| file.len() == 1));
         let slice = Slice {
             member: members[&part.offset].clone(),
+            next: None,
             inner_offset: part.inner_offset,
             bytes: bytes.and_then(|bytes| bytes.try_into().ok()).ok_or(TOO_LARGE)?,
             algorithm: Algorithm::Sha256,
@@ -191,40 +177,21 @@ fn slices(file: &[TocEntry], members: &BTreeMap<u64, Member>) -> Result<Vec<(u64
 impl TocEntry {
     /// As the tar has it.
     fn entry(&self) -> Option<Entry> {
-        if self.name.len().max(self.link_name.len()) > MAX_PATH_BYTES || self.chunk_offset > 0 {
-            return None;
-        }
-        let (major, minor, link) = (self.dev_major, self.dev_minor, self.link_name.clone().into());
-        let device =
-            (major < 1 << 12 && minor < 1 << 20).then_some(minor & 0xff | major << 8 | (minor & !0xff) << 12);
-        let kind = match self.kind? {
-            Kind::Dir => EntryKind::Directory,
-            Kind::Reg => EntryKind::Regular { size: self.size },
-            Kind::Symlink => EntryKind::Symlink(link),
-            Kind::Hardlink => EntryKind::HardLink(link),
-            Kind::Char => EntryKind::CharDevice(device?),
-            Kind::Block => EntryKind::BlockDevice(device?),
-            Kind::Fifo => EntryKind::Fifo,
-            Kind::Chunk => return None,
-        };
-        let time = self.modtime.as_deref().map(chrono::DateTime::parse_from_rfc3339).transpose().ok()?;
-        // A leap second has more nanoseconds than a second.
-        let mtime =
-            time.map_or((0, 0), |time| (time.timestamp(), time.timestamp_subsec_nanos() % 1_000_000_000));
         let xattr = |(name, value): (&String, &Option<String>)| {
             Some((name.clone().into(), BASE64_STANDARD.decode(value.as_deref().unwrap_or_default()).ok()?))
         };
-        let xattrs = self.xattrs.iter().map(xattr).collect::<Option<_>>()?;
-        let [uid, gid] = [self.uid, self.gid].map(|id| if id == u32::MAX { 0 } else { id });
-        Some(Entry {
-            path: self.name.clone().into(),
-            kind,
-            mode: self.mode as u16 & MODE_MASK,
-            uid,
-            gid,
-            mtime,
-            xattrs,
-        })
+        let listed = Listed {
+            name: self.name.as_bytes(),
+            kind: self.kind.filter(|_| self.chunk_offset == 0)?,
+            size: self.size,
+            link_name: self.link_name.as_bytes(),
+            mode: self.mode,
+            owner: [self.uid, self.gid],
+            device: [self.dev_major, self.dev_minor],
+            time: self.modtime.as_deref(),
+            xattrs: self.xattrs.iter().map(xattr).collect::<Option<_>>()?,
+        };
+        listed.entry()
     }
 }
 

@@ -66,6 +66,9 @@ pub enum EntryKind {
     Fifo,
 }
 
+/// A name and a content.
+pub(crate) type FoundFile = (Vec<u8>, Vec<u8>);
+
 /// Reads entries, and the content of the one read last.
 pub struct TarReader<R> {
     input: R,
@@ -130,16 +133,21 @@ impl<R: Read> TarReader<R> {
         Ok(None)
     }
 
-    /// The content of the next file of this name; `None` without one, and for one that is sparse or longer than `most_bytes`.
-    pub(crate) fn find_file(&mut self, name: &[u8], most_bytes: u64) -> Result<Option<Vec<u8>>, TarError> {
+    /// The next file whose name is wanted; those that are sparse or longer than `most_bytes` are passed over.
+    pub(crate) fn find_file(
+        &mut self,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        most_bytes: u64,
+    ) -> Result<Option<FoundFile>, TarError> {
         while let Some(Entry { path, .. }) = self.next_entry()? {
-            if path.strip_prefix(b"./").unwrap_or(&path) == name
+            let name = path.strip_prefix(b"./").unwrap_or(&path);
+            if is_wanted(name)
                 && let Some(Extent::Data(bytes)) = self.next_extent()
                 && self.is_last_extent()
                 && bytes <= most_bytes
             {
                 let mut content = vec![0; bytes as usize];
-                return self.read_data(&mut content).map(|()| Some(content));
+                return self.read_data(&mut content).map(|()| Some((name.into(), content)));
             }
         }
         Ok(None)

@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result};
 use d7y_image::{
-    BuildOptions, Chunk, ChunkSink, Codec, Fault, LayerIndex, MAX_INDEX_BYTES, build_erofs_layer,
-    build_layer, open_unchanged, read_index, signer_of,
+    BuildError, BuildOptions, Chunk, ChunkSink, Codec, Fault, LayerIndex, MAX_INDEX_BYTES, build_erofs_layer,
+    build_layer, index_of_ztoc, open_unchanged, read_index, signer_of,
 };
 use d7y_origin::image::{Image, ImageName, Platform};
 use d7y_origin::{BlobStream, Origin, OriginConfig};
@@ -42,7 +42,15 @@ impl Registry {
         if !layer.format.is_seekable() {
             return Ok(Err("its parts have no digests".into()));
         }
-        match read_index(layer, &mut |blob, range| self.range(layer, blob, range), &BuildOptions::default()) {
+        let options = BuildOptions::default();
+        let index = match layer.format {
+            Format::Soci { index } => {
+                let ztoc = self.runtime.block_on(self.origin.ztoc(layer, index))?;
+                ztoc.map_err(BuildError::Metadata).and_then(|ztoc| index_of_ztoc(layer, &ztoc, &options))
+            }
+            _ => read_index(layer, &mut |blob, range| self.range(layer, blob, range), &options),
+        };
+        match index {
             Err(error) if layer.format.has_toc() && error.fault() != Fault::Builder => {
                 Ok(Err(error.clause()))
             }

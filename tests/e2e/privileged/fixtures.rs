@@ -1,0 +1,203 @@
+//! SOCI and Nydus v3, whose tools the tests cannot install: images around what those made (`snapshotter/image/tests/foreign`).
+
+use std::fs;
+use std::io::Read;
+
+use anyhow::{Result, ensure};
+use d7y_bench::rig::client::Wanted;
+use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::image::{Content, Layout, assemble, busybox};
+use d7y_bench::rig::lab::Lab;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::formats::{d7y_image, lazily};
+use crate::stage::{UNLIMITED, in_lab, metric, node, options, start};
+
+const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+/// Says how many files have their sums, and which are there of `d/1` and `d/9`.
+const SCRIPT: &str = "echo $(busybox sha256sum -c sums | busybox grep -c OK) d/[19]; exec sleep 600";
+
+fn gunzipped(gzip: &[u8]) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    flate2::read::MultiGzDecoder::new(gzip).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn fixture(name: &str) -> Result<Vec<u8>> {
+    gunzipped(&fs::read(format!(
+        "{}/../snapshotter/image/tests/foreign/{name}.gz",
+        env!("CARGO_MANIFEST_DIR")
+    ))?)
+}
+
+fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+}
+
+/// The same bytes with the file `d/1` called `d/9`: `name` is how they have it.
+fn renamed(bytes: &[u8], name: &[u8]) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    let at = bytes.windows(name.len()).position(|window| window == name).expect("the fixture has it");
+    bytes[at + name.iter().position(|byte| *byte == b'1').expect("it has the digit")] = b'9';
+    bytes
+}
+
+/// A descriptor and a diff id.
+type Layer = (Value, String);
+
+/// Pushes into one repository.
+struct Author<'a> {
+    lab: &'a Lab,
+    cluster: &'a Cluster,
+    layout: Layout,
+    /// Lies on top of each image.
+    busybox: Layer,
+}
+
+impl<'a> Author<'a> {
+    fn new(lab: &'a Lab, cluster: &'a Cluster) -> Result<Self> {
+        let image = assemble(lab, "busybox", &[], &[Content::Tree(&busybox(lab, "busybox")?)])?;
+        let (digest, size) = &image.layers[0];
+        let busybox =
+            (json!({ "mediaType": GZIP, "digest": digest, "size": size }), image.diff_ids()?.remove(0));
+        Ok(Self { lab, cluster, layout: Layout::create(&image.layout)?, busybox })
+    }
+
+    fn blob(&self, media_type: &str, bytes: &[u8], annotations: &Value) -> Result<Value> {
+        fs::write(self.layout.blob(&digest(bytes)), bytes)?;
+        Ok(
+            json!({ "mediaType": media_type, "digest": digest(bytes), "size": bytes.len(), "annotations": annotations }),
+        )
+    }
+
+    /// Gives the manifest's digest.
+    fn push(&self, tag: &str, config: &Value, layers: &[Value], annotations: &Value) -> Result<String> {
+        let manifest = json!({
+            "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers, "annotations": annotations,
+        });
+        let manifest = manifest.to_string();
+        let entry =
+            self.blob(MANIFEST, manifest.as_bytes(), &json!({ "org.opencontainers.image.ref.name": tag }))?;
+        let directory = self.lab.dir().join("images/busybox");
+        fs::write(
+            directory.join("index.json"),
+            json!({ "schemaVersion": 2, "manifests": [entry] }).to_string(),
+        )?;
+        let places = [
+            format!("oci:{}:{tag}", directory.display()),
+            format!("docker://{}", self.named(tag)?.reference),
+        ];
+        run(command("skopeo", ["copy", "--quiet", "--preserve-digests", "--dest-tls-verify=false"])
+            .args(places))?;
+        Ok(digest(manifest.as_bytes()))
+    }
+
+    fn named(&self, tag: &str) -> Result<Wanted> {
+        Ok(lazily(format!("{}/app:{tag}", self.cluster.registry.name()).parse()?))
+    }
+
+    fn image(&self, tag: &str, layers: &[Layer], annotations: &Value) -> Result<Wanted> {
+        let (layers, diff_ids): (Vec<_>, Vec<_>) = layers.iter().chain([&self.busybox]).cloned().unzip();
+        let config = json!({
+            "architecture": d7y_origin::image::Platform::own().architecture, "os": "linux",
+            "config": { "Cmd": ["sh", "-c", SCRIPT], "Env": ["PATH=/bin:/usr/bin"] },
+            "rootfs": { "type": "layers", "diff_ids": diff_ids },
+        });
+        let config =
+            self.blob("application/vnd.oci.image.config.v1+json", config.to_string().as_bytes(), &json!({}))?;
+        self.push(tag, &config, &layers, annotations).and_then(|_| self.named(tag))
+    }
+
+    /// As `soci convert` leaves it; without a ztoc, as a copy of one platform does.
+    fn soci(&self, tag: &str, layer: &Layer, ztoc: Option<&[u8]>) -> Result<Wanted> {
+        let of_layer = json!({ "com.amazon.soci.image-layer-digest": layer.0["digest"] });
+        let config = self.blob("application/vnd.amazon.soci.index.v2+json", b"{}", &json!({}))?;
+        let index = ztoc.map(|ztoc| {
+            let ztoc = self.blob("application/octet-stream", ztoc, &of_layer)?;
+            self.push(&format!("{tag}-index"), &config, &[ztoc], &json!({}))
+        });
+        let index = index.transpose()?.unwrap_or_else(|| digest(b"lost"));
+        self.image(tag, std::slice::from_ref(layer), &json!({ "com.amazon.soci.index-digest": index }))
+    }
+
+    fn nydus_v3(&self, tag: &str, tar: &[u8], diff_id: String) -> Result<Wanted> {
+        let mut layers = Vec::new();
+        for blob in [fixture("v3-0.blob")?, fixture("v3-1.blob")?] {
+            layers.push((
+                self.blob("application/vnd.oci.image.layer.nydus.blob.v1", &blob, &json!({}))?,
+                digest(&blob),
+            ));
+        }
+        let marks = json!({ "containerd.io/snapshot/nydus-bootstrap": "true", "containerd.io/snapshot/nydus-fs-version": "7" });
+        layers.push((self.blob("application/vnd.oci.image.layer.v1.tar", tar, &marks)?, diff_id));
+        self.image(tag, &layers, &json!({}))
+    }
+
+    fn assert_is_read_on_demand(&self, image: &Wanted, format: &str) -> Result<()> {
+        let said = |verb| output(&mut d7y_image(self.lab, verb, &image.reference)?);
+        let inspected = said("inspect")?;
+        ensure!(
+            inspected.lines().any(|line| line.contains(format) && line.contains("on demand")),
+            "{inspected}"
+        );
+        ensure!(
+            said("tree")?.contains(" /d/+link -> 1\n")
+                && said("check")?.contains("chunks have their digests")
+        );
+        Ok(())
+    }
+}
+
+fn says(node: &D7yNode, image: &Wanted, container: &str, expected: &str) -> Result<()> {
+    let (_, line) = start(node, image, container)?;
+    ensure!(line == expected, "{container}: {line}");
+    Ok(())
+}
+
+#[test]
+fn soci_starts_without_its_layer_and_a_forged_ztoc_harms_only_its_image() -> Result<()> {
+    in_lab(|lab| {
+        let mut cluster = Cluster::start(lab, UNLIMITED)?;
+        let settings = ["fetch.background=false"];
+        cluster.seed.service.restart_with(lab, &options(&settings))?;
+        let (author, blob, ztoc) =
+            (Author::new(lab, &cluster)?, fixture("soci.blob")?, fixture("soci.ztoc")?);
+        let layer = (author.blob(GZIP, &blob, &json!({}))?, digest(&gunzipped(&blob)?));
+        let honest = author.soci("honest", &layer, Some(&ztoc))?;
+        let forged = author.soci("forged", &layer, Some(&renamed(&ztoc, b"d/1\0")))?;
+        let lost = author.soci("lost", &layer, None)?;
+        let [first, second] = ["first", "second"].map(|name| node(&cluster, lab, name, &settings, &[]));
+        let (first, second, before) = (first?, second?, cluster.registry.counter.total());
+        says(&first, &honest, "honest", "3 d/1")?;
+        let sent = cluster.registry.counter.total().since(&before).blobs[&digest(&blob)].body_bytes;
+        ensure!(sent < blob.len() as u64 / 2, "{sent} bytes");
+        says(&second, &forged, "forged", "3 d/9")?;
+        says(&second, &honest, "victim", "3 d/1")?;
+        author.assert_is_read_on_demand(&honest, "soci")?;
+        let checked = d7y_image(lab, "check", &forged.reference)?.output()?;
+        ensure!(String::from_utf8_lossy(&checked.stdout).contains("its tar differ in /d/9"), "{checked:?}");
+        says(&node(&cluster, lab, "third", &[], &[])?, &lost, "lost", "3 d/1")?;
+        ensure!(
+            metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "without_toc")])?
+                == 1
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn nydus_v3_runs_and_a_forged_bootstrap_is_not_taken_for_it() -> Result<()> {
+    in_lab(|lab| {
+        let (cluster, tar) = (Cluster::start(lab, UNLIMITED)?, fixture("v3.tar")?);
+        let (author, node) = (Author::new(lab, &cluster)?, node(&cluster, lab, "node", &[], &[])?);
+        let honest = author.nydus_v3("honest", &tar, digest(&tar))?;
+        let forged = author.nydus_v3("forged", &renamed(&tar, b"+link12345"), digest(&tar))?;
+        let refusal = start(&node, &forged, "forged").err().map(|error| format!("{error:#}"));
+        ensure!(refusal.as_ref().is_some_and(|why| why.contains("do not trust the image")), "{refusal:?}");
+        says(&node, &honest, "honest", "3 d/1")?;
+        author.assert_is_read_on_demand(&honest, "nydus")
+    })
+}
