@@ -34,6 +34,9 @@ pub struct Config {
     /// finds them, and the kernel's caches of them. Meanwhile the peer does not evict them, unless nothing else can make
     /// room for what is wanted. 0s unmounts at once.
     pub idle_mounts: HumanDuration,
+    /// Whether images of `soci convert` are read by their index. Their first start in a cluster is then lazy, but a layer that two
+    /// of them share is fetched again, whole, before the second starts, and preheats and published indexes are of no use to them.
+    pub soci_indexes: SociIndexes,
     pub trace: TraceConfig,
     pub metrics: MetricsConfig,
     pub log: LogConfig,
@@ -50,6 +53,16 @@ pub enum DriverChoice {
     Auto,
     Erofs,
     Fuse,
+}
+
+/// The use of the index that a SOCI image names (`docs/formats/soci.md`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SociIndexes {
+    /// The image is an ordinary one.
+    #[default]
+    Ignore,
+    Read,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
@@ -98,6 +111,7 @@ impl Default for Config {
             start_deadline: HumanDuration::from_secs(600),
             read_deadline: HumanDuration::from_secs(60),
             idle_mounts: HumanDuration::from_secs(60),
+            soci_indexes: SociIndexes::default(),
             trace: TraceConfig::default(),
             metrics: MetricsConfig::default(),
             log: LogConfig::default(),

@@ -192,7 +192,7 @@ async fn take_over(
         image_layers: Arc::new(Pins::new(KeptFor::Images)),
         place,
         id_mapped,
-        resolver: content.map(|content| Resolver::new(Arc::new(content))),
+        resolver: content.map(|content| Resolver::new(Arc::new(content)).with_soci(config.soci_indexes)),
         differ: differ.map(Arc::new),
         unpackings: Default::default(),
         peer: peer.clone(),

@@ -6,7 +6,7 @@
 //! | Offset | Size | Field |
 //! |---|---|---|
 //! | 0 | 8 | magic `D7YINDEX` |
-//! | 8 | 4 | version, 1 |
+//! | 8 | 4 | version: 1, or 2 where a recipe needs it (`recipe`) |
 //! | 12 | 4 | number of chunks |
 //! | 16 | 32 | sha256 of the layer blob |
 //! | 48 | 32 | sha256 of the uncompressed tar |
@@ -22,12 +22,13 @@
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Sha256Digest};
 
 use crate::checkpoints::Checkpoints;
+use crate::recipe::{self, index_version};
 use crate::samples::Samples;
 use crate::spans::Spans;
 use crate::trust::TRAILER_BYTES;
 
 const MAGIC: &[u8; 8] = b"D7YINDEX";
-const VERSION: u32 = 1;
+const VERSIONS: [u32; 2] = [1, 2];
 /// Size of what stands before the first chunk's record, in bytes.
 pub const INDEX_HEADER_BYTES: usize = 96;
 /// Size of a chunk's record, in bytes.
@@ -132,7 +133,7 @@ pub struct LayerIndex {
 pub enum IndexError {
     #[error("the layer index is cut short or has bytes too many: {0}")]
     Length(&'static str),
-    #[error("not a layer index of version 1")]
+    #[error("not a layer index of version 1 or 2")]
     Magic,
     #[error("the layer index breaks a limit: {0}")]
     Limit(&'static str),
@@ -197,7 +198,9 @@ impl LayerIndex {
         let mut out =
             Vec::with_capacity(INDEX_HEADER_BYTES + self.chunks.len() * CHUNK_RECORD_BYTES + stored.len());
         out.extend_from_slice(MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        let version =
+            self.spans.recipes.iter().map(|recipe| index_version(recipe)).fold(VERSIONS[0], u32::max);
+        out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&size(self.chunks.len(), "chunks")?.to_le_bytes());
         out.extend_from_slice(&self.layer.0);
         out.extend_from_slice(&self.diff_id.0);
@@ -230,7 +233,7 @@ impl LayerIndex {
         let mut input = Input(sealed);
         let header: [u8; INDEX_HEADER_BYTES] = input.array()?;
         let (words, _) = header.as_chunks::<4>();
-        if &header[..8] != MAGIC || u32::from_le_bytes(words[2]) != VERSION {
+        if &header[..8] != MAGIC || !VERSIONS.contains(&u32::from_le_bytes(words[2])) {
             return Err(IndexError::Magic);
         }
         decode_chunks(&mut input, u32::from_le_bytes(words[3]) as usize)
@@ -268,7 +271,7 @@ impl LayerIndex {
         }
         let body = sealed.len().checked_sub(TRAILER_BYTES).ok_or(IndexError::Length("trailer"))?;
         let mut input = Input(&sealed[..body]);
-        if input.take(8)? != MAGIC || input.u32()? != VERSION {
+        if input.take(8)? != MAGIC || !VERSIONS.contains(&input.u32()?) {
             return Err(IndexError::Magic);
         }
         let chunk_count = input.u32()? as usize;
@@ -308,6 +311,11 @@ impl LayerIndex {
             spans: Spans::default(),
         })
     }
+}
+
+/// The bytes of a chunk of [`Codec::Span`], verified; `None` for a frame that is not the chunk's.
+pub fn decode_span(chunk: &Chunk, frame: &[u8]) -> Option<Vec<u8>> {
+    recipe::decode(chunk.hash, chunk.bytes(), frame)
 }
 
 /// The bootstrap as it is stored, with the frames behind it.

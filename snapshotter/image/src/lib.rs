@@ -30,10 +30,9 @@ pub use build::{
 pub use checkpoints::{Checkpoint, Checkpoints};
 pub use index::{
     CHUNK_RECORD_BYTES, Chunk, Codec, INDEX_HEADER_BYTES, IndexError, LayerIndex, MAX_CHUNK_BYTES,
-    MAX_INDEX_BYTES, MAX_SPAN_BYTES,
+    MAX_INDEX_BYTES, MAX_SPAN_BYTES, decode_span,
 };
 pub use layer::LayerError;
-pub use recipe::decode_span;
 pub use samples::Samples;
 pub use seekable::{ReadRange, index_of_rafs, index_of_toc, index_of_ztoc, read_index};
 pub use spans::Spans;

@@ -18,7 +18,6 @@ use sha2::Digest as _;
 
 use crate::build::gzip::{Gzip, Inlet};
 use crate::fields::Fields;
-use crate::index::Chunk;
 
 const MEMBER_BYTES: usize = 23;
 const SLICE_BYTES: usize = 45;
@@ -178,14 +177,26 @@ pub(crate) fn encode(
     (work <= MAX_WORK_BYTES).then_some((out, work))
 }
 
-/// The bytes of a chunk of [`Codec::Span`](crate::Codec), verified; `None` for a frame that is not the chunk's.
-pub fn decode_span(chunk: &Chunk, mut frame: &[u8]) -> Option<Vec<u8>> {
+/// The lowest version of an index whose readers all follow the recipe: 2 has brought checkpoints and members without slices.
+pub(crate) fn index_version(mut recipe: &[u8]) -> u32 {
+    while let Some(member) = Fields::take(&mut recipe, MEMBER_BYTES) {
+        let (window, slices) = (member.u32(15) as usize, member.u32(19) as usize);
+        if slices == 0 || member.0[0] == Coding::Checkpoint as u8 {
+            return 2;
+        }
+        recipe = recipe.get(window + slices * SLICE_BYTES..).unwrap_or_default();
+    }
+    1
+}
+
+/// The bytes of a chunk of this size, from a frame whose recipe has the hash.
+pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> Option<Vec<u8>> {
     let length = Fields::take(&mut frame, 4)?.u32(0);
     let rest = &mut Fields::take(&mut frame, length as usize)?.0;
-    if hash(rest) != chunk.hash {
+    if hash(rest) != wanted {
         return None;
     }
-    let (mut data, mut decoded, mut work) = (vec![0; chunk.bytes() as usize], Vec::new(), MAX_WORK_BYTES);
+    let (mut data, mut decoded, mut work) = (vec![0; chunk_bytes as usize], Vec::new(), MAX_WORK_BYTES);
     let mut kept = 0;
     while !rest.is_empty() {
         let member = Fields::take(rest, MEMBER_BYTES)?;

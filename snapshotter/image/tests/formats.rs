@@ -197,6 +197,25 @@ fn a_ztoc_gives_the_tree_of_its_tar_and_no_chunk_needs_two_spans() {
 }
 
 #[test]
+fn only_an_index_whose_recipes_older_peers_cannot_follow_has_version_2() {
+    let [tar, ztoc, blob] = ["v3.tar", "soci.ztoc", "soci.blob"].map(gunzipped);
+    let table = [(of_rafs(BOOTSTRAP), 1), (of_nydus(&tar, &tar), 2), (of_ztoc(&ztoc, &blob), 2)];
+    for (index, version) in table {
+        assert_eq!(index.unwrap().encode().unwrap()[8..12], [version, 0, 0, 0]);
+    }
+}
+
+#[test]
+fn the_chunks_of_nydus_v3_take_at_most_twice_their_groups() {
+    let [tar, blob] = ["v3.tar", "v3-1.blob"].map(gunzipped);
+    let places = of_nydus(&tar, &tar).unwrap().spans.places;
+    let ranges = || places.iter().filter(|span| span.blob == 1).map(|span| span.range);
+    let (fetched, groups) =
+        (ranges().map(|range| range.length).sum::<u64>(), ranges().map(|range| range.end()).max().unwrap());
+    assert!(groups <= blob.len() as u64 && fetched <= 2 * groups, "{fetched} of {groups}");
+}
+
+#[test]
 fn a_ztoc_that_cannot_be_followed_is_refused() {
     let [ztoc, blob] = ["soci.ztoc", "soci.blob"].map(gunzipped);
     let (size, record) =

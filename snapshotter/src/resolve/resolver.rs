@@ -2,10 +2,11 @@ use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use d7y_types::{LayerRef, MediaTypeError, Sha256Digest, registry_host};
+use d7y_types::{Format, LayerRef, MediaTypeError, Sha256Digest, registry_host};
 use lru::LruCache;
 use parking_lot::Mutex;
 
+use crate::config::SociIndexes;
 use crate::resolve::chain::{chain_ids, sha256};
 use crate::resolve::content::{BlobInfo, Content, ContentError};
 use crate::resolve::documents::{Document, LayerBlob, MAX_LAYERS, Manifest, diff_ids};
@@ -101,11 +102,17 @@ pub enum Unresolved {
 pub struct Resolver {
     content: Arc<dyn Content>,
     documents: Mutex<LruCache<Sha256Digest, Arc<Document>>>,
+    soci: SociIndexes,
 }
 
 impl Resolver {
     pub fn new(content: Arc<dyn Content>) -> Self {
-        Self { content, documents: Mutex::new(LruCache::new(REMEMBERED)) }
+        Self { content, documents: Mutex::new(LruCache::new(REMEMBERED)), soci: SociIndexes::default() }
+    }
+
+    #[must_use]
+    pub fn with_soci(self, soci: SociIndexes) -> Self {
+        Self { soci, ..self }
     }
 
     /// The image that has the chain id. `likely` is the image of the layer below: several images share a layer, and
@@ -286,7 +293,7 @@ impl Resolver {
         let reference = hints.reference.as_deref().filter(|reference| is_believed(reference, &noted));
         let sources = sources(reference, noted);
         let source = sources.first().ok_or(Unresolved::NoSource)?;
-        let layers = layers(manifest, &config.diff_ids, source);
+        let layers = layers(manifest, &config.diff_ids, source, self.soci);
         let Source { registry, repository } = source;
         let reference =
             reference.map_or_else(|| format!("{registry}/{repository}@{}", blob.digest), str::to_owned);
@@ -318,9 +325,14 @@ fn layers(
     manifest: &Manifest,
     diff_ids: &[Sha256Digest],
     Source { registry, repository }: &Source,
+    soci: SociIndexes,
 ) -> Vec<Option<LayerRef>> {
     let layer = |(blob, diff_id): (&LayerBlob, &Sha256Digest)| {
         let (format, compression) = *blob.format.as_ref().ok()?;
+        let format = match (format, soci) {
+            (Format::Soci { .. }, SociIndexes::Ignore) => Format::Tar,
+            _ => format,
+        };
         Some(LayerRef {
             registry: registry.clone(),
             repository: repository.clone(),

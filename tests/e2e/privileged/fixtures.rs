@@ -13,10 +13,11 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::formats::{d7y_image, lazily};
-use crate::stage::{UNLIMITED, in_lab, metric, node, options, start};
+use crate::stage::{UNLIMITED, ctr, in_lab, metric, node, options, start};
 
 const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const READ_SOCI: [&str; 1] = ["sociIndexes=read"];
 /// Says how many files have their sums, and which are there of `d/1` and `d/9`.
 const SCRIPT: &str = "echo $(busybox sha256sum -c sums | busybox grep -c OK) d/[19]; exec sleep 600";
 
@@ -111,7 +112,7 @@ impl<'a> Author<'a> {
         self.push(tag, &config, &layers, annotations).and_then(|_| self.named(tag))
     }
 
-    /// As `soci convert` leaves it; without a ztoc, as a copy of one platform does.
+    /// The two manifests of `soci convert`, each under a tag; without a ztoc, the one that a copy of one platform leaves.
     fn soci(&self, tag: &str, layer: &Layer, ztoc: Option<&[u8]>) -> Result<Wanted> {
         let of_layer = json!({ "com.amazon.soci.image-layer-digest": layer.0["digest"] });
         let config = self.blob("application/vnd.amazon.soci.index.v2+json", b"{}", &json!({}))?;
@@ -137,7 +138,7 @@ impl<'a> Author<'a> {
     }
 
     fn assert_is_read_on_demand(&self, image: &Wanted, format: &str) -> Result<()> {
-        let said = |verb| output(&mut d7y_image(self.lab, verb, &image.reference)?);
+        let said = |verb| output(d7y_image(self.lab, verb, &image.reference)?.arg("--soci"));
         let inspected = said("inspect")?;
         ensure!(
             inspected.lines().any(|line| line.contains(format) && line.contains("on demand")),
@@ -169,21 +170,52 @@ fn soci_starts_without_its_layer_and_a_forged_ztoc_harms_only_its_image() -> Res
         let honest = author.soci("honest", &layer, Some(&ztoc))?;
         let forged = author.soci("forged", &layer, Some(&renamed(&ztoc, b"d/1\0")))?;
         let lost = author.soci("lost", &layer, None)?;
-        let [first, second] = ["first", "second"].map(|name| node(&cluster, lab, name, &settings, &[]));
+        let [first, second] =
+            ["first", "second"].map(|name| node(&cluster, lab, name, &settings, &READ_SOCI));
         let (first, second, before) = (first?, second?, cluster.registry.counter.total());
+        // containerd may fetch it with the image, whose platform it has in the index of `soci convert`. It is to put no claim in doubt.
+        let index = author.named("honest-index")?.reference.to_string();
+        run(&mut ctr(&first, &["content", "fetch", "--plain-http", &index]))?;
         says(&first, &honest, "honest", "3 d/1")?;
         let sent = cluster.registry.counter.total().since(&before).blobs[&digest(&blob)].body_bytes;
         ensure!(sent < blob.len() as u64 / 2, "{sent} bytes");
         says(&second, &forged, "forged", "3 d/9")?;
         says(&second, &honest, "victim", "3 d/1")?;
         author.assert_is_read_on_demand(&honest, "soci")?;
-        let checked = d7y_image(lab, "check", &forged.reference)?.output()?;
+        let checked = d7y_image(lab, "check", &forged.reference)?.arg("--soci").output()?;
         ensure!(String::from_utf8_lossy(&checked.stdout).contains("its tar differ in /d/9"), "{checked:?}");
-        says(&node(&cluster, lab, "third", &[], &[])?, &lost, "lost", "3 d/1")?;
+        says(&node(&cluster, lab, "third", &[], &READ_SOCI)?, &lost, "lost", "3 d/1")?;
         ensure!(
             metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "without_toc")])?
                 == 1
         );
+        Ok(())
+    })
+}
+
+#[test]
+fn by_default_soci_images_are_ordinary_ones_that_share_a_layer_and_its_published_index() -> Result<()> {
+    in_lab(|lab| {
+        let mut cluster = Cluster::start(lab, UNLIMITED)?;
+        let published = format!("indexTrust.publishedAt=[{}]", cluster.registry.name());
+        cluster.seed.service.restart_with(lab, &options(&[&published]))?;
+        let (author, blob, ztoc) =
+            (Author::new(lab, &cluster)?, fixture("soci.blob")?, fixture("soci.ztoc")?);
+        let layer = (author.blob(GZIP, &blob, &json!({}))?, digest(&gunzipped(&blob)?));
+        let one = author.soci("one", &layer, Some(&renamed(&ztoc, b"d/1\0")))?;
+        let two = author.soci("two", &layer, Some(&ztoc))?;
+        run(d7y_image(lab, "index", &one.reference)?.arg("--key").arg(lab.dir().join("index.key")))?;
+        let (node, before) = (node(&cluster, lab, "node", &[], &[])?, cluster.registry.counter.total());
+        says(&node, &one, "one", "3 d/1")?;
+        says(&node, &two, "two", "3 d/1")?;
+        let sent = cluster.registry.counter.total().since(&before).blobs[&digest(&blob)].body_bytes;
+        ensure!(sent < blob.len() as u64 / 10, "{sent} bytes");
+        ensure!(
+            metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "published")])? == 2
+        );
+        // Preheats name the layers as this does.
+        let inspected = output(&mut d7y_image(lab, "inspect", &two.reference)?)?;
+        ensure!(inspected.matches("published by").count() == 2 && !inspected.contains("soci"), "{inspected}");
         Ok(())
     })
 }

@@ -49,7 +49,11 @@ impl Origin {
             return Err(no_image);
         }
         let files = layers.into_iter().map(|layer| LayerRef { format: Format::File, ..layer.blob });
-        Ok(Image { manifest, layers: files.filter(|file| file.size > 0).collect() })
+        Ok(Image {
+            manifest,
+            layers: files.filter(|file| file.size > 0).collect(),
+            annotations: HashMap::new(),
+        })
     }
 
     /// The digest of the manifest that a name means now, and its layers: 500 at most.

@@ -1,4 +1,4 @@
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use d7y_types::{Compression, Format, LayerRef, MediaTypeError, Sha256Digest};
 use sha2::{Digest, Sha256};
@@ -31,6 +31,8 @@ pub struct Image {
     pub manifest: Sha256Digest,
     /// Bottom layer first; without those below a Nydus bootstrap, which stands for them.
     pub layers: Vec<LayerRef>,
+    /// Of the manifest.
+    pub annotations: HashMap<String, String>,
 }
 
 /// The reason that an image's layers cannot be listed. Fit to be shown to whoever named the image.
@@ -68,12 +70,11 @@ impl Origin {
             let found = Format::of(&layer.media_type, |name| layer.annotations.as_ref()?.get(name));
             let (format, compression) =
                 found.map_err(|source| ImageError::Layer { image: name.to_string(), source })?;
-            let format = format.in_image(compression, layer.size, |name| annotations.get(name));
             Ok(LayerRef { compression, format, diff_id, ..blob(name, &layer) })
         });
         let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
-        Ok(Image { manifest: digest, layers })
+        Ok(Image { manifest: digest, layers, annotations })
     }
 
     /// The config of an image that was found under this name, whatever the name means by now.
@@ -181,11 +182,20 @@ impl Origin {
         if config.size > MAX_DOCUMENT_BYTES as u64 {
             return Err(ImageError::TooLarge { image: name.to_string(), document });
         }
-        self.until_sound(|| self.verified(name, config, document)).await
+        self.verified(name, config, document).await
     }
 
     /// A blob whose size the caller has bounded.
     pub(super) async fn verified(
+        &self,
+        name: &ImageName,
+        descriptor: &Descriptor,
+        document: &'static str,
+    ) -> Result<Vec<u8>, ImageError> {
+        self.until_sound(|| self.verified_once(name, descriptor, document)).await
+    }
+
+    async fn verified_once(
         &self,
         name: &ImageName,
         descriptor: &Descriptor,

@@ -4,7 +4,7 @@ use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 
 use super::documents::{Descriptor, Document};
 use super::name::{ImageName, Version};
-use super::resolve::ImageError;
+use super::resolve::{Image, ImageError};
 use crate::error::{OriginError, ProtocolFault};
 use crate::origin::Origin;
 
@@ -14,11 +14,23 @@ const OF_LAYER: &str = "com.amazon.soci.image-layer-digest";
 /// With a window of 32 KiB for each 4 MiB: a tar of 16 GiB.
 const MAX_ZTOC_BYTES: u64 = 128 << 20;
 
+impl Image {
+    /// The same, with its layers as a node has them that reads SOCI indexes.
+    #[must_use]
+    pub fn with_soci(mut self) -> Self {
+        for layer in &mut self.layers {
+            layer.format =
+                layer.format.in_image(layer.compression, layer.size, |name| self.annotations.get(name));
+        }
+        self
+    }
+}
+
 impl Origin {
     /// The ztoc of a layer, proven by the digest of the index; else the reason why there is none, as a clause about the layer.
     ///
     /// # Errors
-    /// Those that may be gone a little later.
+    /// Those of the registry that say nothing about the index, such as a refused login.
     pub async fn ztoc(
         &self,
         layer: &LayerRef,
@@ -29,10 +41,10 @@ impl Origin {
                 Ok(Err("its registry does not give ranges of blobs"))
             }
             Ok(ztoc) => Ok(ztoc.ok_or("its SOCI index has no table of 128 MiB at most for it")),
-            Err(ImageError::Origin(error)) if error.is_transient() => Err(error),
-            Err(ImageError::Origin(_)) => Ok(Err(
+            Err(ImageError::Origin(OriginError::NotFound { .. } | OriginError::NoImage { .. })) => Ok(Err(
                 "its repository does not give it with its SOCI index; copy the image with all its manifests",
             )),
+            Err(ImageError::Origin(error)) if !matches!(error, OriginError::TooLong { .. }) => Err(error),
             Err(_) => Ok(Err("its SOCI index is malformed or does not match its digest")),
         }
     }

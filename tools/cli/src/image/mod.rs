@@ -56,15 +56,15 @@ enum Command {
     /// Show the format of each layer of an image in its registry, and how d7y reads it; downloads metadata only
     Inspect {
         #[command(flatten)]
-        image: Named,
+        image: Viewed,
         /// Text for people, or JSON
         #[arg(short, long, value_enum, default_value_t = Output::Text)]
         output: Output,
     },
     /// List the files of each layer as d7y mounts them; downloads the layers that have no metadata of their own
-    Tree(Named),
+    Tree(Viewed),
     /// Download all of an image, check every digest, and that a table of contents says what its tar says; unpacks into $TMPDIR
-    Check(Named),
+    Check(Viewed),
     /// Push an index and a pack beside each layer of an image, so that its first start ever downloads only what it touches; the image stays
     /// as it is, and takes about twice the room in its registry
     Index {
@@ -88,6 +88,22 @@ struct Named {
     platform: Platform,
     #[command(flatten)]
     peer: NodePeer,
+}
+
+#[derive(clap::Args, Debug)]
+struct Viewed {
+    #[command(flatten)]
+    named: Named,
+    /// Read a SOCI image by its index, as a snapshotter with `sociIndexes: read` does
+    #[arg(long)]
+    soci: bool,
+}
+
+impl Viewed {
+    fn open(&self) -> Result<(Registry, Image)> {
+        let (registry, image) = self.named.open()?;
+        Ok((registry, if self.soci { image.with_soci() } else { image }))
+    }
 }
 
 impl Named {
@@ -125,8 +141,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     )
 }
 
-fn inspect(named: &Named, output: Output) -> Result<ExitCode> {
-    let (registry, image) = named.open()?;
+fn inspect(viewed: &Viewed, output: Output) -> Result<ExitCode> {
+    let ((registry, image), named) = (viewed.open()?, &viewed.named);
     let (mut table, mut layers) =
         (Table::new(["LAYER", "TASK", "FORMAT", "SIZE", "CHUNKS", "PREFETCH", "READ"]), Vec::new());
     for layer in &image.layers {
@@ -161,8 +177,8 @@ fn inspect(named: &Named, output: Output) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn tree(named: &Named) -> Result<ExitCode> {
-    let ((registry, image), mut out) = (named.open()?, io::BufWriter::new(io::stdout()));
+fn tree(viewed: &Viewed) -> Result<ExitCode> {
+    let ((registry, image), mut out) = (viewed.open()?, io::BufWriter::new(io::stdout()));
     for layer in &image.layers {
         let index = registry.metadata(layer)?.or_else(|_| registry.read_whole(layer, None))?;
         write!(out, "# {} ({})\n{}", layer.digest, layer.format, Listing::of(&index, None)?)?;
