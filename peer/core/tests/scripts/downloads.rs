@@ -32,6 +32,34 @@ fn a_download_has_the_origin_read_for_a_piece_that_nobody_holds() {
 }
 
 #[test]
+fn a_download_does_not_wait_for_a_node_that_stands_still() {
+    play(
+        "node
+        0 ms scheduler names node-1 seed-0
+        0 ms me has the table
+        0 ms me reads 15
+        100 ms node-1 stops
+        100 ms me wants all
+        100 ms me downloads 0
+        by 3000 ms serves 0",
+    );
+}
+
+#[test]
+fn a_download_leaves_its_only_parent_when_that_stands_still() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms me has the table
+        0 ms me reads 15
+        100 ms seed-0 stops
+        100 ms me wants all
+        100 ms me downloads 0
+        by 6000 ms drops seed-0",
+    );
+}
+
+#[test]
 fn a_node_behind_relays_that_bring_nothing_asks_the_seed_for_its_download() {
     let relays: Vec<String> = (0..11).map(|number| format!("node-{number}")).collect();
     let idle: String = relays.iter().map(|name| format!("0 ms {name} has 0 to 0\n")).collect();

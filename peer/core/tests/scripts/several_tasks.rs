@@ -41,6 +41,39 @@ impl Rig {
         self.feed([stored, wanted, assigned].map(|event| Event::Task(task(number), event)))
     }
 
+    /// The same in the preheat lane, with pieces of which one fills a window.
+    fn want_large(&mut self, number: u32, ask: Vec<Parent>) -> Vec<Action> {
+        let (frame_bytes, present) = (vec![1 << 20; PIECES as usize], Bits::new(PIECES));
+        let events = [
+            TaskEvent::Stored { frame_bytes, present, layout: Layout::Stream },
+            TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect()),
+            TaskEvent::Assigned(Plan { leased: true, ask, ..Plan::default() }),
+        ];
+        self.feed(events.map(|event| Event::Task(task(number), event)))
+    }
+
+    /// With a download of task 0 from the seed alone, whose first piece is under way.
+    fn downloading() -> Self {
+        let mut rig = Self::new();
+        let actions = rig.want_large(0, vec![seed()]);
+        rig.connect(actions);
+        rig.feed([download(0, 0), seed_holds(0)]);
+        assert_eq!(rig.asked_after(20, []), [(Lane::Preheat, 0)]);
+        rig
+    }
+
+    /// The pieces that are asked for when these events come so many milliseconds later, and stock is taken of task 0.
+    fn asked_after(&mut self, ms: u64, events: impl IntoIterator<Item = Event>) -> Vec<(Lane, u32)> {
+        self.now += Duration::from_millis(ms);
+        let stock = Event::Stock(vec![(task(0), Stock::default())]);
+        let requests =
+            self.feed(events.into_iter().chain([stock])).into_iter().filter_map(|action| match action {
+                Action::Get(request) => Some((request.lane, request.pieces[0])),
+                _ => None,
+            });
+        requests.collect()
+    }
+
     /// Lets all who were dialled answer.
     fn connect(&mut self, actions: Vec<Action>) -> Vec<Action> {
         let connected = dialled(actions)
@@ -58,6 +91,24 @@ fn task(number: u32) -> TaskId {
 
 fn node(number: usize) -> Parent {
     Parent { address: format!("node-{number}").into(), seed: false }
+}
+
+/// The first link is to it.
+fn seed() -> Parent {
+    Parent { seed: true, ..node(1) }
+}
+
+fn seed_holds(number: u32) -> Event {
+    Event::Link(ParentId(1), LinkEvent::Holds(task(number), Some(Bits::all(PIECES))))
+}
+
+fn arrived(task: TaskId, piece: u32) -> Event {
+    Event::Task(task, TaskEvent::Arrived { piece, from: Some(ParentId(1)), arrival: Arrival::Kept })
+}
+
+fn download(number: u32, piece: u32) -> Event {
+    let reader = ReaderId((number * PIECES + piece).into());
+    Event::Task(task(number), TaskEvent::Download { reader, pieces: vec![piece] })
 }
 
 fn dialled(actions: Vec<Action>) -> Vec<(ParentId, Parent)> {
@@ -126,38 +177,65 @@ fn only_the_task_that_is_whole_on_the_disk_is_let_go() {
 #[test]
 fn downloads_and_a_preheat_take_turns_at_their_seed() {
     let mut rig = Rig::new();
-    let mut actions = Vec::new();
-    for number in 0..3 {
-        let (frame_bytes, present) = (vec![1 << 20; PIECES as usize], Bits::new(PIECES));
-        let ask = vec![Parent { seed: true, ..node(1) }];
-        let events = [
-            TaskEvent::Stored { frame_bytes, present, layout: Layout::Stream },
-            TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect()),
-            TaskEvent::Assigned(Plan { leased: true, ask, ..Plan::default() }),
-        ];
-        let download =
-            (number != 1).then(|| TaskEvent::Download { reader: ReaderId(number.into()), pieces: vec![0] });
-        actions.extend(
-            rig.feed(events.into_iter().chain(download).map(|event| Event::Task(task(number), event))),
-        );
-    }
+    let actions: Vec<_> = (0..3).flat_map(|number| rig.want_large(number, vec![seed()])).collect();
     rig.connect(actions);
-    let holds = |number| Event::Link(ParentId(1), LinkEvent::Holds(task(number), Some(Bits::all(PIECES))));
-    rig.feed((0..3).map(holds));
+    rig.feed([download(0, 0), download(2, 0)].into_iter().chain((0..3).map(seed_holds)));
     let (mut asked, mut under_way) = (Vec::new(), Vec::new());
     while asked.len() < 9 {
         rig.now += Duration::from_millis(15);
         for action in rig.feed(std::mem::take(&mut under_way)) {
             let Action::Get(request) = action else { continue };
-            let (piece, from) = (request.pieces[0], Some(request.parent));
-            under_way
-                .push(Event::Task(request.task, TaskEvent::Arrived { piece, from, arrival: Arrival::Kept }));
+            let piece = request.pieces[0];
+            under_way.push(arrived(request.task, piece));
             asked.push((request.task, piece));
         }
     }
     let of =
         |number| Vec::from_iter(asked.iter().filter(|(of, _)| *of == task(number)).map(|(_, piece)| *piece));
     assert_eq!((of(0), of(1).len(), of(2)), (vec![0, 1, 2], 3, vec![0, 1, 2]));
+}
+
+#[test]
+fn a_download_goes_on_while_a_container_waits() {
+    let mut rig = Rig::downloading();
+    let read = TaskEvent::Read { reader: ReaderId(99), lane: Lane::Demand, pieces: vec![30] };
+    assert_eq!(rig.asked_after(1, [Event::Task(task(0), read)]), [(Lane::Demand, 30)]);
+    assert_eq!(rig.asked_after(1, [arrived(task(0), 0)]), [(Lane::Preheat, 1)]);
+}
+
+/// Demands of nodes that were only slow starved the trade of all others, who then made demands too.
+#[test]
+fn a_download_makes_demands_only_once_nothing_of_its_task_comes() {
+    let next_read = |has_progress: bool| {
+        let mut rig = Rig::downloading();
+        for round in 0..30 {
+            let other = has_progress.then(|| arrived(task(0), 20 + round / 3));
+            rig.asked_after(100, other);
+        }
+        rig.asked_after(1, [arrived(task(0), 0), download(0, 5)])[0]
+    };
+    assert_eq!([true, false].map(next_read), [(Lane::Preheat, 1), (Lane::Demand, 5)]);
+}
+
+#[test]
+fn a_read_that_all_others_overtake_becomes_a_demand_in_the_end() {
+    let mut rig = Rig::downloading();
+    let round = |round: u32| rig.asked_after(100, [arrived(task(0), 10 + round / 3)]);
+    let asked: Vec<_> = (0..48).map(round).collect();
+    assert!(asked[..43].iter().all(Vec::is_empty), "{asked:?}");
+    assert!(asked[43..].concat().contains(&(Lane::Demand, 0)), "{asked:?}");
+}
+
+#[test]
+fn a_download_waits_a_moment_for_the_nodes_that_are_named_with_it() {
+    let mut rig = Rig::new();
+    let actions = rig.want_large(0, vec![seed()]);
+    rig.connect(actions);
+    let plan = Plan { leased: true, ask: vec![node(2), seed()], ..Plan::default() };
+    let first = [Event::Task(task(0), TaskEvent::Assigned(plan)), download(0, 0), seed_holds(0)];
+    assert_eq!(rig.asked_after(0, first), []);
+    assert_eq!(rig.asked_after(90, []), []);
+    assert_eq!(rig.asked_after(10, []), [(Lane::Preheat, 0)]);
 }
 
 #[test]
