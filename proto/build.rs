@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin", ".d7y.manager.v1.Token"];
     tonic_prost_build::configure()
         .skip_debug(masked)
-        .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize)]")
+        .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize, schemars::JsonSchema)]")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
         .compile_fds(descriptors)?;
     Ok(())

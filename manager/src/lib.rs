@@ -20,6 +20,7 @@ mod metrics;
 mod preheat;
 mod program;
 mod rest;
+mod searcher;
 mod secrets;
 pub mod settings;
 mod survey;
@@ -57,6 +58,7 @@ use manager::{Manager, Settings};
 use members::Members;
 pub use metrics::described as described_metrics;
 pub use program::main;
+pub use rest::openapi;
 pub use secrets::reset_root_password;
 
 pub const DAEMON: Daemon = Daemon {
@@ -141,6 +143,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         metrics,
         health: health.clone(),
         logins: rest::Logins::default(),
+        searcher: searcher::Searcher::default(),
         new_job: Notify::new(),
         db: db.clone(),
         _lock: lock,

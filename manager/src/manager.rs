@@ -14,6 +14,7 @@ use crate::clock::Clock;
 use crate::issuing::Issuing;
 use crate::metrics::Metrics;
 use crate::rest::Logins;
+use crate::searcher::Searcher;
 use crate::survey::{self, Survey};
 
 /// Intervals without a word after which a member is in no view.
@@ -39,6 +40,7 @@ pub(crate) struct Manager {
     pub logins: Logins,
     pub spans: Spans,
     pub survey: Survey,
+    pub searcher: Searcher,
     /// There is a new job.
     pub new_job: Notify,
     /// Held by whatever still uses the database.

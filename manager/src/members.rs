@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::manager::Manager;
+use crate::searcher::Whereabouts;
 
 /// How long a new stream may take to register.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,8 +76,15 @@ impl manager_server::Manager for Members {
         &self,
         request: Request<wire::DiscoverRequest>,
     ) -> Result<Response<wire::Discovery>, Status> {
+        let seen = d7y_identity::caller(&request).and_then(|caller| caller.address).map(|from| from.ip());
         let asked = request.into_inner();
-        let cluster = self.cluster(&asked.cluster).await?;
+        let cluster = match asked.whereabouts.clone().filter(|_| asked.cluster.is_empty()) {
+            Some(wire::Whereabouts { ip, idc, location }) => {
+                let hostname = asked.peer_id.chars().take(MAX_NAME_BYTES).collect();
+                self.search(&Whereabouts { ip: ip.parse().ok().or(seen), hostname, idc, location }).await?
+            }
+            None => self.cluster(&asked.cluster).await?,
+        };
         let addresses = async |kind| {
             let alive = self.manager.alive(kind).await.map_err(|error| internal(&error))?;
             let here = alive.into_iter().filter(|row| row.cluster_id == cluster.id);
@@ -198,6 +206,14 @@ impl Members {
                     self.manager.health.fail(DATABASE, problem);
                 }
             }
+        }
+    }
+
+    async fn search(&self, node: &Whereabouts) -> Result<cluster::Model, Status> {
+        let clusters = self.manager.db.clusters().await.map_err(|error| internal(&error))?;
+        match self.manager.searcher.rank(&clusters, node).first() {
+            Some((best, _)) => Ok((*best).clone()),
+            None => self.cluster("").await,
         }
     }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d7y_chassis::config::{ApplicationConfig, OriginBudgetConfig, check_value};
-use d7y_chassis::{ByteSize, HumanDuration, LogConfig, Validate};
+use d7y_chassis::{ByteSize, Fault, HumanDuration, LogConfig, Validate};
+use serde::Deserialize;
 use serde_json::Value;
 
 /// As the peer has it.
@@ -27,6 +28,7 @@ const PEER: &[Setting] = &[
     ("store.scrub.interval", scrub_interval),
     ("shedding.delay", duration),
     ("applications", check_value::<Vec<ApplicationConfig>>),
+    ("proxy.block", check_value::<Patterns>),
 ];
 const SCHEDULER: &[Setting] =
     &[("log.level", log_level), ("originBudgets", check_value::<Vec<OriginBudgetConfig>>)];
@@ -81,6 +83,17 @@ pub(crate) fn parse(
         parsed.insert((*key).to_owned(), value);
     }
     Ok(parsed)
+}
+
+/// Regular expressions.
+#[derive(Deserialize)]
+struct Patterns(Vec<String>);
+
+impl Validate for Patterns {
+    fn validate(&self) -> Vec<Fault> {
+        let error = regex::RegexSet::new(&self.0).err();
+        error.map(|error| Fault::new("a pattern", error.to_string())).into_iter().collect()
+    }
 }
 
 fn log_level(text: &str) -> Result<(), String> {
@@ -166,6 +179,8 @@ mod tests {
             (Of::Scheduler, json!({ "originBudgets": [{"host": "a.example:443"}] }), Err("not a host")),
             (Of::Scheduler, json!({ "originBudgets": [{"connections": 1}] }), Err("not a host")),
             (Of::Scheduler, json!({ "originBudgets": [{"host": "a", "requests": 1}] }), Err("unknown field")),
+            (Of::Peer, json!({ "proxy.block": ["^https://a\\.example/"] }), Ok(1)),
+            (Of::Peer, json!({ "proxy.block": ["("] }), Err("unclosed group")),
             (Of::Scheduler, json!({ "log.level": "warn" }), Ok(1)),
             (Of::Scheduler, json!({ "store.limit": "1GiB" }), Err("what can is log.level")),
         ];

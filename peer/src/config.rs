@@ -1,4 +1,5 @@
 mod erofs_cache;
+mod member;
 mod mirror;
 mod proxy;
 mod s3;
@@ -339,6 +340,7 @@ impl DaemonConfig for Config {
             "store.scrub.interval",
             "shedding.delay",
             "applications",
+            "proxy.block",
         ]
     }
 

@@ -3,7 +3,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use d7y_chassis::Reloads;
 use d7y_chassis::config::ConfigError;
 use d7y_chassis::listen;
@@ -262,17 +261,9 @@ fn run(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send 
     });
 }
 
-fn peer_id(config: &Config) -> anyhow::Result<String> {
-    if !config.peer_id.is_empty() {
-        return Ok(config.peer_id.clone());
-    }
-    let name = nix::unistd::gethostname().context("cannot read the host's name; set peerId")?;
-    Ok(name.to_string_lossy().into_owned())
-}
-
 /// The identity that this peer presents to others.
 fn identity(config: &Config) -> anyhow::Result<Identity> {
-    let identity = config.identity(&peer_id(config)?).map_err(Obstacle::configured)?;
+    let identity = config.identity(&config.name()?).map_err(Obstacle::configured)?;
     if !config.peer_id.is_empty() && **identity.name() != config.peer_id {
         tracing::warn!(
             name = &**identity.name(),

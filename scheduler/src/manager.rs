@@ -72,12 +72,8 @@ pub(crate) fn discover(
     }
     let asking = Asking {
         kind: Kind::Scheduler,
-        config: config.manager.clone(),
-        identity,
-        version: crate::DAEMON.version,
-        file: None,
         is_member: true,
-        again: Arc::default(),
+        ..Asking::new(&config.manager, &identity, crate::DAEMON.version)
     };
     let (known, discovered) = watch::channel(Discovered::default());
     let closing = tasks.shutdown().closing();

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
@@ -168,15 +167,7 @@ impl Site {
     /// A node that does nothing but keep its certificate.
     fn idle(&self, host: &str, running: &mut JoinSet<()>) -> Identity {
         let identity = self.identity(host, &[Component::Peer]);
-        let asking = Asking {
-            kind: Kind::Unspecified,
-            config: at(self.grpc()),
-            identity: identity.clone(),
-            version: "",
-            file: None,
-            is_member: false,
-            again: Arc::default(),
-        };
+        let asking = Asking::new(&at(self.grpc()), &identity, "");
         running.spawn(d7y_manager_client::discover(
             asking,
             tokio::sync::watch::Sender::new(Discovered::default()),
@@ -185,7 +176,7 @@ impl Site {
     }
 
     async fn is_heard(&self, host: &Identity) -> bool {
-        d7y_manager_client::look(&at(self.grpc()), host, "").await.is_ok()
+        d7y_manager_client::ask(&Asking::new(&at(self.grpc()), host, "")).await.is_ok()
     }
 }
 

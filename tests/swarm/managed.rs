@@ -111,7 +111,7 @@ async fn scheduler_named(name: &str, manager: SocketAddr, listen: SocketAddr) ->
 }
 
 pub fn at(manager: SocketAddr) -> ManagerConfig {
-    ManagerConfig { address: manager.to_string(), cluster: String::new() }
+    ManagerConfig { address: manager.to_string(), ..ManagerConfig::default() }
 }
 
 impl Site {

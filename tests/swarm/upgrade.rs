@@ -89,7 +89,7 @@ impl Drop for Control {
 }
 
 fn at(manager: SocketAddr) -> ManagerConfig {
-    ManagerConfig { address: manager.to_string(), cluster: String::new() }
+    ManagerConfig { address: manager.to_string(), ..ManagerConfig::default() }
 }
 
 /// Layers that nobody has yet.

@@ -9,8 +9,12 @@ use serde::{Deserialize, Serialize};
 pub struct ManagerConfig {
     /// host:port of the manager's gRPC; without a manager when empty.
     pub address: String,
-    /// Name of the cluster that this belongs to; the manager's default one when empty.
+    /// Name of the cluster that this belongs to. When empty, a node gets the one whose scopes fit it best, all others the default one.
     pub cluster: String,
+    /// The data centre of this node, for clusters' scopes.
+    pub idc: String,
+    /// The place of this node for clusters' scopes, from the largest area down: `europe|de|fra`.
+    pub location: String,
 }
 
 impl ManagerConfig {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use d7y_chassis::durable::{self, Readers};
 use d7y_identity::{Bulletin, Identity, PublicKey};
 use d7y_proto::manager::manager_client::ManagerClient;
-use d7y_proto::manager::{self as wire, DiscoverRequest, Discovery, Kind};
+use d7y_proto::manager::{self as wire, DiscoverRequest, Discovery, Kind, Whereabouts};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -23,6 +23,8 @@ const LEAST_REFRESH: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Discovered {
+    /// Its name.
+    pub cluster: String,
     /// host:port, in the order in which to try them.
     pub schedulers: Vec<String>,
     pub seeds: Vec<String>,
@@ -37,12 +39,30 @@ pub struct Asking {
     pub config: ManagerConfig,
     pub identity: Identity,
     pub version: &'static str,
+    /// Of a node, which is looked for in the clusters' scopes when it names no cluster.
+    pub whereabouts: Option<Whereabouts>,
     /// Where the last answer is kept, by whoever has a place for it.
     pub file: Option<PathBuf>,
     /// Whether it also stays alive with the manager: then that says, and not this, when the manager is away.
     pub is_member: bool,
     /// Asks at once when notified: what is known turned out to be wrong.
     pub again: Arc<Notify>,
+}
+
+impl Asking {
+    /// For a peer's settings, keeping nothing.
+    pub fn new(config: &ManagerConfig, identity: &Identity, version: &'static str) -> Self {
+        Self {
+            kind: Kind::Unspecified,
+            config: config.clone(),
+            identity: identity.clone(),
+            version,
+            whereabouts: None,
+            file: None,
+            is_member: false,
+            again: Arc::default(),
+        }
+    }
 }
 
 /// Asks for as long as the peer runs, beginning with what was known when it last ran. Beside that it keeps the certificate of a
@@ -114,34 +134,17 @@ impl fmt::Display for AskError {
     }
 }
 
-/// Asks once, for somebody who looks whether the manager is there.
-pub async fn look(config: &ManagerConfig, identity: &Identity, version: &str) -> Result<Discovery, AskError> {
+/// Asks once, also for somebody who only looks whether the manager is there.
+pub async fn ask(asking: &Asking) -> Result<Discovery, AskError> {
+    let Asking { config, identity, .. } = asking;
     let request = DiscoverRequest {
         cluster: config.cluster.clone(),
         peer_id: identity.name().to_string(),
-        version: version.to_owned(),
-        kind: Kind::Unspecified.into(),
-        revoked_digest: identity.revoked_digest().into(),
-    };
-    send(config, identity, request).await
-}
-
-async fn ask(asking: &Asking) -> Result<Discovery, AskError> {
-    let request = DiscoverRequest {
-        cluster: asking.config.cluster.clone(),
-        peer_id: asking.identity.name().to_string(),
         version: asking.version.to_owned(),
         kind: asking.kind.into(),
-        revoked_digest: asking.identity.revoked_digest().into(),
+        revoked_digest: identity.revoked_digest().into(),
+        whereabouts: asking.whereabouts.clone(),
     };
-    send(&asking.config, &asking.identity, request).await
-}
-
-async fn send(
-    config: &ManagerConfig,
-    identity: &Identity,
-    request: DiscoverRequest,
-) -> Result<Discovery, AskError> {
     let channel = connect(&config.address, identity).await.map_err(AskError::Other)?;
     let mut client = ManagerClient::new(channel);
     let answer = client.discover(request).await.map_err(|status| match status.code() {
@@ -172,9 +175,12 @@ const MAX_AUTHORITIES: usize = 16;
 const MAX_HOSTS: usize = 1024;
 
 /// What is known with this answer, where that is something else. Settings are what they are, none too. An empty list is no
-/// news: a manager that has just started has not heard of anybody yet, and whom it forgot may still be there.
+/// news: a manager that has just started has not heard of anybody yet, and whom it forgot may still be there. Of another
+/// cluster nobody is kept.
 fn learn(known: &Discovered, answer: Discovery) -> Option<Discovered> {
-    let mut now = known.clone();
+    let has_moved = !known.cluster.is_empty() && known.cluster != answer.cluster;
+    let mut now = if has_moved { Discovered::default() } else { known.clone() };
+    now.cluster = answer.cluster;
     for (known, mut told) in [(&mut now.schedulers, answer.schedulers), (&mut now.seeds, answer.seeds)] {
         told.truncate(MAX_HOSTS);
         if !told.is_empty() {
@@ -185,7 +191,7 @@ fn learn(known: &Discovered, answer: Discovery) -> Option<Discovered> {
     if *known == now {
         return None;
     }
-    tracing::info!(schedulers = ?now.schedulers, seeds = ?now.seeds, config = ?now.config, "the manager says where the cluster is");
+    tracing::info!(cluster = now.cluster, schedulers = ?now.schedulers, seeds = ?now.seeds, config = ?now.config, "the manager says where the cluster is");
     Some(now)
 }
 
@@ -248,5 +254,14 @@ mod tests {
         assert!(kept(&file).config.is_empty(), "what is no longer set is forgotten");
         fs::write(&file, "{\"schedulers\":").unwrap();
         assert_eq!(kept(&file), Discovered::default(), "a damaged file is an empty one");
+    }
+
+    #[test]
+    fn a_node_that_is_sent_to_another_cluster_keeps_nobody_of_the_last() {
+        let of = |cluster: &str| Discovery { cluster: cluster.into(), ..Discovery::default() };
+        let known = Discovered { seeds: vec!["a:1".into()], ..Discovered::default() };
+        let known = learn(&known, of("east")).unwrap();
+        assert_eq!(known.seeds, ["a:1"], "an older version has kept no name");
+        assert!(learn(&known, of("west")).unwrap().seeds.is_empty());
     }
 }

@@ -14,6 +14,6 @@ pub mod testing;
 
 pub use config::ManagerConfig;
 pub use connect::connect;
-pub use discover::{AskError, Asking, Discovered, discover, kept, look};
+pub use discover::{AskError, Asking, Discovered, ask, discover, kept};
 pub use keep_alive::{Crowd, Member, keep_alive};
 pub use settings::settings;

@@ -1,13 +1,11 @@
 use std::time::Duration;
 
 use sea_orm::ActiveValue::{NotSet, Set};
-use sea_orm::{
-    ColumnTrait, Condition, EntityTrait, IntoActiveModel, PaginatorTrait, QueryFilter, QueryOrder,
-    QuerySelect, QueryTrait,
-};
+use sea_orm::{ColumnTrait, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder, QuerySelect, QueryTrait};
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::audit::{ActiveModel, Column, Entity, Model};
+use crate::selection::Selection;
 
 impl Database {
     /// Returns its id. Each takes two with it that are older than `keep`: no more, because the clock may be wrong.
@@ -38,25 +36,19 @@ impl Database {
         Ok(())
     }
 
-    /// A page, from 1, of the records that have `search` in them, the newest first; and how many those are.
-    pub async fn audits(
-        &self,
-        search: Option<&str>,
-        page: u64,
-        size: u64,
-    ) -> Result<(Vec<Model>, u64), DbError> {
-        let columns = [
-            Column::Actor,
-            Column::Credential,
-            Column::Address,
-            Column::Method,
-            Column::Path,
-            Column::Change,
+    /// A page of the records, the newest first; and how many all pages have.
+    pub async fn audits(&self, selection: &Selection) -> Result<(Vec<Model>, u64), DbError> {
+        let fields = [
+            ("id", Column::Id),
+            ("actor", Column::Actor),
+            ("credential", Column::Credential),
+            ("address", Column::Address),
+            ("method", Column::Method),
+            ("path", Column::Path),
+            ("status", Column::Status),
+            ("change", Column::Change),
+            ("created_at", Column::CreatedAt),
         ];
-        let anywhere =
-            |text| columns.iter().fold(Condition::any(), |any, column| any.add(column.contains(text)));
-        let found = Entity::find().apply_if(search, |all, text| all.filter(anywhere(text)));
-        let pages = found.order_by_desc(Column::Id).paginate(&self.connection, size.max(1));
-        Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
+        self.select(Entity::find(), &fields, selection).await
     }
 }

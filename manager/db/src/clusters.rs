@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
 use sea_orm::{
-    ActiveModelTrait, ActiveValue::Set, ColumnTrait, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder,
-    QuerySelect, TransactionTrait,
+    ActiveModelTrait, ActiveValue::NotSet, ColumnTrait, EntityTrait, IntoActiveModel, QueryFilter,
+    QueryOrder, QuerySelect,
 };
 
-use crate::database::{Database, DbError, Timestamp, taken};
+use crate::database::{Database, DbError, Timestamp, taken, unchanged};
 use crate::entity::cluster::{ActiveModel, Column, Entity, Model};
 
 /// What the first cluster is called, and who names no cluster belongs to.
@@ -21,6 +21,10 @@ pub struct ClusterChange {
     /// Keys to set, or with None to leave to each peer again.
     pub peer_config: Settings,
     pub scheduler_config: Settings,
+    /// In JSON.
+    pub scopes: Option<String>,
+    pub preheats: Option<bool>,
+    pub warm_up: Option<Vec<String>>,
 }
 
 type Settings = BTreeMap<String, Option<String>>;
@@ -34,6 +38,43 @@ impl Model {
     /// What its schedulers are set to.
     pub fn scheduler_settings(&self) -> BTreeMap<String, String> {
         serde_json::from_str(&self.scheduler_config).unwrap_or_default()
+    }
+
+    /// The images that a node takes before it is ready.
+    pub fn warm_up_images(&self) -> Vec<String> {
+        serde_json::from_str(&self.warm_up).unwrap_or_default()
+    }
+
+    /// A row that is not kept yet.
+    fn named(name: &str, now: Timestamp) -> Self {
+        Self {
+            id: 0,
+            name: name.to_owned(),
+            bio: String::new(),
+            is_default: false,
+            peer_config: "{}".to_owned(),
+            scheduler_config: "{}".to_owned(),
+            scopes: "{}".to_owned(),
+            preheats: true,
+            warm_up: "[]".to_owned(),
+            created_at: now.0,
+            updated_at: now.0,
+        }
+    }
+
+    fn with(self, change: ClusterChange, now: Timestamp) -> Result<ActiveModel, DbError> {
+        let warm_up = change.warm_up.map(|images| serde_json::Value::from(images).to_string());
+        let changed = Self {
+            bio: change.bio.unwrap_or(self.bio),
+            peer_config: merged(&self.peer_config, change.peer_config)?,
+            scheduler_config: merged(&self.scheduler_config, change.scheduler_config)?,
+            scopes: change.scopes.unwrap_or(self.scopes),
+            preheats: change.preheats.unwrap_or(self.preheats),
+            warm_up: warm_up.unwrap_or(self.warm_up),
+            updated_at: now.0,
+            ..self
+        };
+        Ok(changed.into_active_model().reset_all())
     }
 }
 
@@ -78,55 +119,55 @@ impl Database {
         if let Some(known) = Entity::find().filter(Column::IsDefault.eq(true)).one(&self.connection).await? {
             return Ok(known);
         }
-        self.insert_cluster(DEFAULT_CLUSTER, "", true, now).await
+        let first = Model { is_default: true, ..Model::named(DEFAULT_CLUSTER, now) };
+        self.insert_cluster(first.with(ClusterChange::default(), now)?).await
     }
 
     /// # Errors
     /// [`DbError::Taken`] when there is one of this name.
-    pub async fn add_cluster(&self, name: &str, bio: &str, now: Timestamp) -> Result<Model, DbError> {
-        self.insert_cluster(name, bio, false, now).await
+    pub async fn add_cluster(
+        &self,
+        name: &str,
+        with: ClusterChange,
+        now: Timestamp,
+    ) -> Result<Model, DbError> {
+        self.insert_cluster(Model::named(name, now).with(with, now)?).await
     }
 
     /// Changes what is not the cluster's name; None when there is no such cluster.
+    ///
+    /// # Errors
+    /// [`DbError::Changed`] when it is not as it was `seen`.
     pub async fn change_cluster(
         &self,
         id: i64,
+        seen: Option<&Model>,
         change: ClusterChange,
         now: Timestamp,
     ) -> Result<Option<Model>, DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
-        let peer_config = merged(&row.peer_config, change.peer_config)?;
-        let scheduler_config = merged(&row.scheduler_config, change.scheduler_config)?;
-        let mut row = row.into_active_model();
-        row.peer_config = Set(peer_config);
-        row.scheduler_config = Set(scheduler_config);
-        if let Some(bio) = change.bio {
-            row.bio = Set(bio);
-        }
-        row.updated_at = Set(now.0);
-        let row = row.update(&transaction).await?;
+        unchanged(&row, seen)?;
+        let row = row.with(change, now)?.update(&transaction).await?;
         transaction.commit().await?;
         Ok(Some(row))
     }
 
-    async fn insert_cluster(
-        &self,
-        name: &str,
-        bio: &str,
-        is_default: bool,
-        now: Timestamp,
-    ) -> Result<Model, DbError> {
-        let row = ActiveModel {
-            name: Set(name.to_owned()),
-            bio: Set(bio.to_owned()),
-            is_default: Set(is_default),
-            peer_config: Set("{}".to_owned()),
-            scheduler_config: Set("{}".to_owned()),
-            created_at: Set(now.0),
-            updated_at: Set(now.0),
-            ..Default::default()
-        };
+    /// With its members and their peers. False when there was none.
+    ///
+    /// # Errors
+    /// [`DbError::Changed`] when it is not as it was `seen`.
+    pub async fn remove_cluster(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
+        let transaction = self.begin().await?;
+        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
+        unchanged(&row, seen)?;
+        Entity::delete_by_id(id).exec(&transaction).await?;
+        transaction.commit().await?;
+        Ok(true)
+    }
+
+    async fn insert_cluster(&self, row: ActiveModel) -> Result<Model, DbError> {
+        let row = ActiveModel { id: NotSet, ..row };
         Entity::insert(row).exec_with_returning(&self.connection).await.map_err(taken)
     }
 }

@@ -2,7 +2,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sea_orm::sqlx::sqlite::{SqliteJournalMode, SqliteSynchronous};
-use sea_orm::{ConnectOptions, DatabaseConnection, DbErr};
+use sea_orm::{ConnectOptions, DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 use sea_orm_migration::MigratorTrait;
 
 use crate::migration::Migrator;
@@ -55,6 +55,8 @@ pub enum DbError {
     Revoked,
     #[error("nobody else may do everything; make another root user first")]
     LastRoot,
+    #[error("somebody has changed it meanwhile; look at it again")]
+    Changed,
 }
 
 /// The manager's memory; clones are the same database.
@@ -93,6 +95,11 @@ impl Database {
         u32::try_from(Migrator::migrations().len()).unwrap_or(u32::MAX)
     }
 
+    /// A transaction beside which no other one runs: what it has read holds until its end.
+    pub(crate) async fn begin(&self) -> Result<DatabaseTransaction, DbError> {
+        Ok(self.connection.begin().await?)
+    }
+
     /// Waits for what is under way and closes the file.
     pub async fn close(self) -> Result<(), DbError> {
         Ok(self.connection.close().await?)
@@ -105,4 +112,9 @@ pub(crate) fn taken(error: DbErr) -> DbError {
         Some(sea_orm::SqlErr::UniqueConstraintViolation(_)) => DbError::Taken,
         _ => error.into(),
     }
+}
+
+/// Optimistic concurrency: a row that is to be changed is still as it was `seen`, where somebody insists on that.
+pub(crate) fn unchanged<M: PartialEq>(row: &M, seen: Option<&M>) -> Result<(), DbError> {
+    if seen.is_none_or(|seen| seen == row) { Ok(()) } else { Err(DbError::Changed) }
 }

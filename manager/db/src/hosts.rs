@@ -6,7 +6,7 @@ use std::time::Duration;
 use sea_orm::ActiveValue::{NotSet, Set};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, Condition, ConnectionTrait, DbErr, EntityTrait, IntoActiveModel,
-    QueryFilter, QueryOrder, QuerySelect, TransactionTrait,
+    QueryFilter, QueryOrder, QuerySelect,
 };
 
 use crate::database::{Database, DbError, Timestamp};
@@ -70,7 +70,7 @@ impl Database {
     /// secret never is. Only a token made for one name takes it all the same. Whoever had it is revoked.
     pub async fn admit_host(&self, new: NewHost<'_>) -> Result<Result<host::Model, Unadmitted>, DbError> {
         let NewHost { token_hash, key, name, life, gone_before } = new;
-        let (transaction, now) = (self.connection.begin().await?, life.start);
+        let (transaction, now) = (self.begin().await?, life.start);
         let token = usable(now).filter(join_token::Column::Hash.eq(token_hash)).one(&transaction).await?;
         let Some(token) = token else { return Ok(Err(Unadmitted::Token)) };
         let name = token.name.as_deref().unwrap_or(name);
@@ -114,7 +114,7 @@ impl Database {
         key: &str,
         until: Timestamp,
     ) -> Result<Result<host::Model, Unadmitted>, DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         let found = host::Entity::find().filter(host::Column::Key.eq(key)).one(&transaction).await?;
         let Some(found) = found else { return Ok(Err(Unadmitted::Unknown)) };
         if found.revoked_at.is_some() {

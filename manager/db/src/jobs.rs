@@ -7,7 +7,6 @@ use d7y_types::Content;
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
     ActiveValue::Set, ColumnTrait, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, QuerySelect,
-    TransactionTrait,
 };
 
 use crate::credentials::AnyJob;
@@ -102,7 +101,7 @@ impl Database {
         let held = rows.into_iter().map(|(job, holder, renewed)| Held { job, holder, renewed }).collect();
         let mut claimed = Vec::new();
         // Together, so that the disk is waited for once.
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         for held in lease.free(held, now).into_iter().take(most) {
             let until = at.plus(lease.duration()).0.max(held.renewed.saturating_add(1));
             // Only one of two replicas that see the same row is told that it changed it.
@@ -180,7 +179,7 @@ impl Database {
         // A row that cannot be read keeps no job from its end.
         let tasks = self.layers(job).await.unwrap_or_default();
         // Together: nobody looks after a job that has ended.
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         update.exec(&transaction).await?;
         Self::remove_credentials_of(&transaction, job).await?;
         for (number, task) in (0..).zip(tasks) {
@@ -221,7 +220,7 @@ impl Database {
         layers: &[Content],
         now: Timestamp,
     ) -> Result<(), DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         layer::Entity::delete_many().filter(layer::Column::JobId.eq(job)).exec(&transaction).await?;
         let rows: Vec<_> = (0..).zip(layers).map(|(number, task)| layer_row(job, number, task)).collect();
         for rows in rows.chunks(ROWS_PER_INSERT) {
@@ -261,7 +260,7 @@ impl Database {
             .update_columns([P::State, P::BytesDone, P::BytesTotal, P::Error, P::UpdatedAt])
             .to_owned();
         let rows: Vec<placement::ActiveModel> = changed.into_iter().map(all_set).collect();
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         for rows in rows.chunks(ROWS_PER_INSERT) {
             let insert = placement::Entity::insert_many(rows.iter().cloned()).on_conflict(same.clone());
             insert.exec_without_returning(&transaction).await?;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use sea_orm::sea_query::{Expr, ExprTrait, OnConflict};
-use sea_orm::{ActiveValue::Set, ColumnTrait, EntityTrait, QueryFilter, QueryOrder, TransactionTrait};
+use sea_orm::{ActiveValue::Set, ColumnTrait, EntityTrait, QueryFilter, QueryOrder};
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::member::{ActiveModel, Column, Entity, Kind, Model};
@@ -105,7 +105,7 @@ impl Database {
         seen: Vec<SeenPeer>,
         now: Timestamp,
     ) -> Result<(), DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         let known =
             peer::Entity::find().filter(peer::Column::SchedulerId.eq(scheduler.id)).all(&transaction).await?;
         let mut known: HashMap<String, peer::Model> =

@@ -5,6 +5,8 @@
     reason = "async_trait binds a named lifetime elsewhere than the trait does"
 )]
 
+mod scopes;
+
 use sea_orm::DatabaseConnection;
 use sea_orm_migration::prelude::*;
 use sea_orm_migration::schema::{
@@ -23,6 +25,7 @@ impl MigratorTrait for Migrator {
             Box::new(TokensOfTokens),
             Box::new(SessionsAndAudit),
             Box::new(Hosts),
+            Box::new(scopes::Scopes),
         ]
     }
 }
@@ -186,9 +189,8 @@ impl MigrationTrait for SessionsAndAudit {
                 text("change"),
             ],
         );
-        // A manager that was killed in the middle of this begins it anew.
-        for mut table in [part_of(session, "user_id", "user"), audit] {
-            manager.create_table(table.if_not_exists().take()).await?;
+        for table in [part_of(session, "user_id", "user"), audit] {
+            create(manager, table).await?;
         }
         manager
             .create_index(
@@ -245,8 +247,8 @@ impl MigrationTrait for Hosts {
                 big_integer_null("revoked_at"),
             ],
         );
-        for mut table in [token, host] {
-            manager.create_table(table.if_not_exists().take()).await?;
+        for table in [token, host] {
+            create(manager, table).await?;
         }
         manager
             .create_index(Index::create().if_not_exists().name("host_name").table("host").col("name").take())
@@ -257,6 +259,19 @@ impl MigrationTrait for Hosts {
         manager.drop_table(Table::drop().table("host").take()).await?;
         manager.drop_table(Table::drop().table("join_token").take()).await
     }
+}
+
+/// Makes a table, unless a manager that was killed in the middle of this step has.
+async fn create(manager: &SchemaManager<'_>, mut table: TableCreateStatement) -> Result<(), DbErr> {
+    manager.create_table(table.if_not_exists().take()).await
+}
+
+/// The same for a column.
+async fn add(manager: &SchemaManager<'_>, table: &'static str, mut column: ColumnDef) -> Result<(), DbErr> {
+    if manager.has_column(table, column.get_column_name()).await? {
+        return Ok(());
+    }
+    manager.alter_table(Table::alter().table(table).add_column(&mut column).take()).await
 }
 
 fn table(name: &'static str, columns: impl IntoIterator<Item = ColumnDef>) -> TableCreateStatement {

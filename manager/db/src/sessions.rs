@@ -2,7 +2,6 @@ use std::ops::Range;
 
 use sea_orm::{
     ActiveValue::Set, ColumnTrait, ConnectionTrait, DbErr, EntityTrait, QueryFilter, QueryOrder, QueryTrait,
-    TransactionTrait,
 };
 
 use crate::database::{Database, DbError, Timestamp};
@@ -21,7 +20,7 @@ impl Database {
         address: String,
         life: Range<Timestamp>,
     ) -> Result<Option<Model>, DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         if user::Entity::find_by_id(user.id).one(&transaction).await?.as_ref() != Some(user) {
             return Ok(None);
         }

@@ -1,7 +1,7 @@
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
     ActiveModelTrait, ActiveValue::Set, ColumnTrait, EntityTrait, IntoActiveModel, PaginatorTrait,
-    QueryFilter, QueryOrder, TransactionTrait, TryIntoModel,
+    QueryFilter, QueryOrder, TryIntoModel,
 };
 
 use crate::database::{Database, DbError, Timestamp, taken};
@@ -64,7 +64,7 @@ impl Database {
         role: Option<user::Role>,
         disabled: Option<bool>,
     ) -> Result<Option<user::Model>, DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         let Some(row) = user::Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
         let mut row = row.into_active_model();
         role.into_iter().for_each(|role| row.role = Set(role));
@@ -83,12 +83,20 @@ impl Database {
         Ok(Some(row))
     }
 
+    /// Makes a user a tenant of these clusters, or with None one of all.
+    pub async fn confine_user(&self, id: i64, clusters: Option<&[i64]>) -> Result<(), DbError> {
+        let clusters = clusters.map(|ids| serde_json::Value::from(ids).to_string());
+        let update = user::Entity::update_many().col_expr(user::Column::Clusters, Expr::value(clusters));
+        update.filter(user::Column::Id.eq(id)).exec(&self.connection).await?;
+        Ok(())
+    }
+
     /// Ends the user's sessions. Whether there was such a user.
     pub async fn set_password(&self, id: i64, password_hash: &str) -> Result<bool, DbError> {
         let update = user::Entity::update_many()
             .col_expr(user::Column::PasswordHash, Expr::value(password_hash))
             .filter(user::Column::Id.eq(id));
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         sessions::end(&transaction, id, None).await?;
         let changed = update.exec(&transaction).await?.rows_affected == 1;
         transaction.commit().await?;
@@ -120,7 +128,7 @@ impl Database {
     /// # Errors
     /// [`DbError::Revoked`] when the token that it is made with has gone meanwhile.
     pub async fn add_token(&self, new: NewToken, now: Timestamp) -> Result<token::Model, DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         if let Some(with) = new.made_with
             && token::Entity::find_by_id(with).one(&transaction).await?.is_none()
         {
@@ -178,7 +186,7 @@ impl Database {
 
     /// With those that were made with it. Whether there was one, of this user where one is named.
     pub async fn remove_token(&self, id: i64, of: Option<i64>) -> Result<bool, DbError> {
-        let transaction = self.connection.begin().await?;
+        let transaction = self.begin().await?;
         let mut remove = token::Entity::delete_many().filter(token::Column::Id.eq(id));
         if let Some(user) = of {
             remove = remove.filter(token::Column::UserId.eq(user));

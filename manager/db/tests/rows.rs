@@ -58,8 +58,8 @@ async fn the_default_cluster_is_made_once_and_names_are_unique() {
     let fixture = Fixture::new().await;
     let first = fixture.db.default_cluster(T).await.unwrap();
     assert_eq!(fixture.again().await.default_cluster(T).await.unwrap(), first);
-    assert_eq!(fixture.db.add_cluster("prod", "", T).await.unwrap().name, "prod");
-    assert!(matches!(fixture.db.add_cluster("prod", "", T).await, Err(DbError::Taken)));
+    assert_eq!(fixture.db.add_cluster("prod", Default::default(), T).await.unwrap().name, "prod");
+    assert!(matches!(fixture.db.add_cluster("prod", Default::default(), T).await, Err(DbError::Taken)));
     assert_eq!(fixture.db.clusters().await.unwrap().len(), 2);
 }
 

@@ -18,6 +18,7 @@ use super::error::ApiError;
 use super::login;
 use super::pace::{Cost, Payer};
 use super::permission::{Permission, Resource};
+use super::reach::Reach;
 use crate::identity;
 use crate::manager::App;
 use crate::metrics::ByStatus;
@@ -58,6 +59,7 @@ pub(super) struct Caller {
     pub user_id: i64,
     pub name: String,
     pub role: UserRole,
+    pub reach: Reach,
     /// What the token is good for; empty for everything that the user may do.
     pub scopes: Vec<Resource>,
     /// When the token ends, where it does.
@@ -70,6 +72,7 @@ impl Caller {
     fn new(user: user::Model, credential: Credential, address: IpAddr) -> Self {
         Self {
             user_id: user.id,
+            reach: Reach::of(&user),
             name: user.name,
             role: user.role,
             scopes: Vec::new(),
@@ -132,7 +135,9 @@ impl Guard {
         let record =
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
         let (may, payer) = (
-            self.permission.is_given_to(caller.role) && self.permission.is_in(&caller.scopes),
+            self.permission.is_given_to(caller.role)
+                && self.permission.is_in(&caller.scopes)
+                && (caller.reach == Reach::Whole || self.permission.is_for_tenants()),
             caller.payer(),
         );
         request.extensions_mut().insert(caller);

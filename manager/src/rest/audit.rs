@@ -3,15 +3,17 @@
 use std::net::IpAddr;
 
 use axum::Extension;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::response::Response;
 use d7y_manager_db::entity::audit;
-use http::{Method, StatusCode, Uri};
-use serde::{Deserialize, Serialize};
+use http::{Method, StatusCode};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::error::{ApiError, internal};
-use super::pages::{PageQuery, time};
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
 use crate::manager::{App, KEEP_AUDITS, Manager};
 
 const MAX_PATH_CHARS: usize = 255;
@@ -80,36 +82,50 @@ impl Record {
     }
 }
 
-#[derive(Deserialize)]
-pub(super) struct Which {
-    search: Option<String>,
+/// A change that somebody asked for, or a refusal.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Audit")]
+pub(super) struct AuditView {
+    id: i64,
+    created_at: String,
+    /// A user's name; empty for a stranger.
+    actor: String,
+    /// `password`, `session 3` or `token 5`.
+    credential: String,
+    address: String,
+    method: String,
+    path: String,
+    /// Of the answer; null while there is none.
+    status: Option<i32>,
+    before: Value,
+    after: Value,
 }
 
+impl Listed for AuditView {
+    const FIELDS: &'static [&'static str] =
+        &["id", "actor", "credential", "address", "method", "path", "status"];
+}
+
+/// `search` also looks at what was changed.
 pub(super) async fn list(
     State(app): State<App>,
-    Query(which): Query<Which>,
-    page: PageQuery,
-    uri: Uri,
-) -> Result<Response, ApiError> {
-    let search = which
-        .search
-        .filter(|text| !text.is_empty())
-        .map(|text| text.chars().take(MAX_PATH_CHARS).collect::<String>());
-    let (rows, total) = app.db.audits(search.as_deref(), page.number(), page.size()).await?;
+    listing: Listing<AuditView>,
+) -> Result<Page<AuditView>, ApiError> {
+    let (rows, total) = app.db.audits(listing.selection()).await?;
     let view = |row: audit::Model| {
         let change: Value = serde_json::from_str(&row.change).unwrap_or_default();
-        json!({
-            "id": row.id,
-            "created_at": time(row.created_at),
-            "actor": row.actor,
-            "credential": row.credential,
-            "address": row.address,
-            "method": row.method,
-            "path": row.path,
-            "status": Some(row.status).filter(|status| *status != 0),
-            "before": change["before"],
-            "after": change["after"],
-        })
+        AuditView {
+            id: row.id,
+            created_at: time(row.created_at),
+            actor: row.actor,
+            credential: row.credential,
+            address: row.address,
+            method: row.method,
+            path: row.path,
+            status: Some(row.status).filter(|status| *status != 0),
+            before: change["before"].clone(),
+            after: change["after"].clone(),
+        }
     };
-    Ok(page.answer(&uri, &rows.into_iter().map(view).collect::<Vec<_>>(), total))
+    Ok(listing.answer(rows.into_iter().map(view), total))
 }

@@ -1,214 +1,289 @@
-//! Clusters and who is in them.
+//! Clusters: their scopes, switches and settings.
 
 use std::collections::BTreeMap;
 
-use axum::Json;
-use axum::extract::{Path, State};
-use axum::response::Response;
-use d7y_manager_db::entity::{cluster, member, peer};
-use d7y_manager_db::{ClusterChange, Kind, PeerRole, Timestamp};
-use http::Uri;
+use axum::extract::{Path, Query, State};
+use axum::{Extension, Json};
+use d7y_manager_db::entity::cluster;
+use d7y_manager_db::{ClusterChange, Kind};
+use d7y_origin::image::ImageName;
+use http::StatusCode;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::{PageQuery, time};
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
+use super::versions::{IfMatch, Tagged};
 use crate::manager::App;
+use crate::searcher::{Scopes, Whereabouts};
 use crate::settings::{self, Of};
 
 const MAX_NAME_CHARS: usize = 64;
 const MAX_BIO_CHARS: usize = 1024;
+const MAX_WARM_UP_IMAGES: usize = 32;
 
-#[derive(Debug, Serialize)]
-struct ClusterView {
+/// One swarm: its schedulers, its seed peers and its nodes.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
+pub(super) struct ClusterView {
     id: i64,
     name: String,
     bio: String,
+    /// Of schedulers and seed peers that name no cluster, and of nodes that no scopes fit.
     is_default: bool,
+    /// The same as `id`, for Dragonfly's clients.
     scheduler_cluster_id: i64,
     seed_peer_cluster_id: i64,
-    scopes: Value,
-    scheduler_cluster_config: Value,
-    seed_peer_cluster_config: Value,
-    peer_cluster_config: Value,
+    scopes: Scopes,
+    /// The switch without which no preheat begins in it.
+    preheats: bool,
+    /// Images that a node takes before it is ready.
+    warm_up: Vec<String>,
+    scheduler_cluster_config: BTreeMap<String, String>,
+    /// Empty: seed peers are set as all peers are.
+    seed_peer_cluster_config: BTreeMap<String, String>,
+    peer_cluster_config: BTreeMap<String, String>,
     created_at: String,
     updated_at: String,
 }
 
-#[derive(Debug, Deserialize)]
-pub(super) struct NewCluster {
-    name: String,
-    #[serde(default)]
-    bio: String,
+impl Listed for ClusterView {
+    const FIELDS: &'static [&'static str] = &["id", "name", "is_default", "preheats", "bio"];
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// Other keys, which Dragonfly's clients send, are passed over.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct NewCluster {
+    /// 1 to 64 letters, digits, '.', '_' and '-'.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
+    name: String,
+    /// For people.
+    #[serde(default)]
+    #[schemars(length(max = MAX_BIO_CHARS))]
+    bio: String,
+    /// The nodes that it is for, unless they name a cluster.
+    scopes: Option<Scopes>,
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct ClusterPatch {
+    /// For people.
+    #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
-    /// Values by key: see `settings`.
-    #[serde(default)]
+    /// The nodes that it is for, unless they name a cluster; in place of all scopes that it had.
+    scopes: Option<Scopes>,
+    /// False to refuse preheats in it.
+    preheats: Option<bool>,
+    /// Images that a node takes before it is ready.
+    #[schemars(length(max = MAX_WARM_UP_IMAGES))]
+    warm_up: Option<Vec<String>>,
+    /// Keys of its peers' configuration; null leaves one to each host again.
     peer_cluster_config: BTreeMap<String, Value>,
-    #[serde(default)]
+    /// The same for its schedulers.
     scheduler_cluster_config: BTreeMap<String, Value>,
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
-    let clusters = app.db.clusters().await?;
-    Ok(page.cut(&uri, clusters.into_iter().map(ClusterView::from)))
+/// The keys that can be set for a cluster.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ClusterKeys {
+    peer_cluster_config: Vec<&'static str>,
+    scheduler_cluster_config: Vec<&'static str>,
+}
+
+/// The points of a cluster for a node.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Fit {
+    cluster: String,
+    cidr: f64,
+    hostname: f64,
+    idc: f64,
+    location: f64,
+    default: f64,
+    sum: f64,
+    /// The node is sent here, unless it names a cluster.
+    chosen: bool,
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    listing: Listing<ClusterView>,
+) -> Result<Page<ClusterView>, ApiError> {
+    let all = app.db.clusters().await?.into_iter();
+    Ok(listing.cut(all.filter(|row| caller.reach.has(row.id)).map(|row| ClusterView::from(&row))))
 }
 
 pub(super) async fn get(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
-) -> Result<Json<impl Serialize>, ApiError> {
-    let cluster = app.db.cluster(id).await?;
-    let missing = || ApiError::not_found(format!("there is no cluster {id}"));
-    Ok(Json(cluster.map(ClusterView::from).ok_or_else(missing)?))
+) -> Result<Tagged<ClusterView>, ApiError> {
+    Ok(Tagged((&find(&app, &caller, id).await?).into()))
 }
 
 pub(super) async fn create(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Json(new): Json<NewCluster>,
-) -> Changed<Json<impl Serialize>> {
+) -> Changed<Tagged<ClusterView>> {
+    caller.reach.is_needed_whole("make a cluster")?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
         return Err(ApiError::bad("a cluster's name has 1 to 64 letters, digits, '.', '_' and '-'"));
     }
-    check_bio(&new.bio)?;
-    let cluster = app.db.add_cluster(&new.name, &new.bio, app.clock.wall()).await?;
-    Ok((audit::made(audited(&cluster)), Json(ClusterView::from(cluster))))
+    let with = ClusterPatch { bio: Some(new.bio), scopes: new.scopes, ..ClusterPatch::default() };
+    let cluster =
+        app.db.add_cluster(&new.name, with.check().map_err(ApiError::bad)?, app.clock.wall()).await?;
+    Ok((audit::made(audited(&cluster)), Tagged((&cluster).into())))
 }
 
-/// Sets what the cluster's daemons take over while they run. Keys that are not named stay as they are.
+/// Keys that are not named stay as they are.
 pub(super) async fn change(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
+    version: IfMatch,
     Json(wanted): Json<ClusterPatch>,
-) -> Changed<Json<impl Serialize>> {
-    wanted.bio.as_deref().map_or(Ok(()), check_bio)?;
-    let parse = |of, config: &BTreeMap<String, Value>| settings::parse(of, config).map_err(ApiError::bad);
-    let change = ClusterChange {
-        peer_config: parse(Of::Peer, &wanted.peer_cluster_config)?,
-        scheduler_config: parse(Of::Scheduler, &wanted.scheduler_cluster_config)?,
-        bio: wanted.bio,
-    };
-    let before = app.db.cluster(id).await?.as_ref().map(audited);
-    let changed = app.db.change_cluster(id, change, app.clock.wall()).await?;
-    let changed = changed.ok_or_else(|| ApiError::not_found(format!("there is no cluster {id}")))?;
+) -> Changed<Tagged<ClusterView>> {
+    let before = find(&app, &caller, id).await?;
+    if wanted.scopes.is_some() {
+        caller.reach.is_needed_whole("set scopes, which draw nodes from other clusters")?;
+    }
+    let change = wanted.check().map_err(ApiError::bad)?;
+    let seen = version.seen(&before, &ClusterView::from(&before))?;
+    let changed =
+        app.db.change_cluster(id, seen, change, app.clock.wall()).await?.ok_or_else(|| missing(id))?;
     tracing::info!(
         cluster = changed.name,
         peers = changed.peer_config,
         schedulers = changed.scheduler_config,
         "a cluster is set otherwise"
     );
-    Ok((audit::changed(before, audited(&changed)), Json(ClusterView::from(changed))))
+    Ok((audit::changed(audited(&before), audited(&changed)), Tagged((&changed).into())))
 }
 
-fn audited(row: &cluster::Model) -> Value {
-    json!({ "name": row.name, "bio": row.bio, "peers": row.peer_settings(), "schedulers": row.scheduler_settings() })
-}
-
-/// The keys that [`change`] takes.
-pub(super) async fn keys() -> Json<Value> {
-    let (peers, schedulers) = (settings::keys(Of::Peer), settings::keys(Of::Scheduler));
-    Json(json!({ "peer_cluster_config": peers, "scheduler_cluster_config": schedulers }))
-}
-
-fn check_bio(bio: &str) -> Result<(), ApiError> {
-    match bio.chars().count() > MAX_BIO_CHARS {
-        true => Err(ApiError::bad("bio has at most 1024 characters")),
-        false => Ok(()),
+/// For good. Its jobs stay until their time is over.
+pub(super) async fn delete(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+) -> Changed<StatusCode> {
+    let before = find(&app, &caller, id).await?;
+    caller.reach.is_needed_whole("delete a cluster")?;
+    if before.is_default {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "the default cluster stays: it is of all who name none",
+        ));
+    }
+    let members = [app.alive(Kind::Scheduler).await?, app.alive(Kind::Seed).await?].concat();
+    if let Some(member) = members.iter().find(|member| member.cluster_id == id) {
+        let problem =
+            format!("{} is still in this cluster; stop it, or give it another manager.cluster", member.name);
+        return Err(ApiError::new(StatusCode::CONFLICT, problem));
+    }
+    match app.db.remove_cluster(id, version.seen(&before, &ClusterView::from(&before))?).await? {
+        true => Ok((audit::changed(audited(&before), ()), StatusCode::OK)),
+        false => Err(missing(id)),
     }
 }
 
-pub(super) async fn schedulers(
-    State(app): State<App>,
-    page: PageQuery,
-    uri: Uri,
-) -> Result<Response, ApiError> {
-    let alive = app.alive(Kind::Scheduler).await?;
-    let view = |row: member::Model| {
-        let mut view = member_view(&app, &row);
-        view["scheduler_cluster_id"] = json!(row.cluster_id);
-        view["features"] = json!(["schedule", "preheat"]);
-        view
-    };
-    Ok(page.cut(&uri, alive.into_iter().map(view)))
-}
-
-pub(super) async fn seed_peers(
-    State(app): State<App>,
-    page: PageQuery,
-    uri: Uri,
-) -> Result<Response, ApiError> {
-    let alive = app.alive(Kind::Seed).await?;
-    let view = |row: member::Model| {
-        let mut view = member_view(&app, &row);
-        view["seed_peer_cluster_id"] = json!(row.cluster_id);
-        view["type"] = json!("super");
-        view
-    };
-    Ok(page.cut(&uri, alive.into_iter().map(view)))
-}
-
-pub(super) async fn peers(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
-    let view = |row: peer::Model| {
-        let (ip, port) = host_and_port(&row.address);
-        json!({
-            "id": row.id,
-            "host_name": row.name,
-            "ip": ip,
-            "port": port,
-            "type": match row.role { PeerRole::Node => "normal", PeerRole::Seed => "super" },
-            "state": "active",
-            "scheduler_cluster_id": row.cluster_id,
-            "created_at": time(row.created_at),
-        })
-    };
-    Ok(page.cut(&uri, app.peers().await?.into_iter().map(view)))
-}
-
-/// Only those who are active are ever shown.
-fn member_view(app: &App, row: &member::Model) -> Value {
-    let heard = app.clock.on_the_wall(Timestamp(row.last_keep_alive_at));
-    let (ip, port) = host_and_port(&row.address);
-    json!({
-        "id": row.id,
-        "host_name": row.name,
-        "ip": ip,
-        "port": port,
-        "idc": "",
-        "location": "",
-        "state": "active",
-        "version": row.version,
-        "last_keep_alive_at": time(heard.0),
-        "created_at": time(row.created_at),
-        "updated_at": time(row.updated_at),
+pub(super) async fn keys() -> Json<ClusterKeys> {
+    Json(ClusterKeys {
+        peer_cluster_config: settings::keys(Of::Peer),
+        scheduler_cluster_config: settings::keys(Of::Scheduler),
     })
 }
 
-impl From<cluster::Model> for ClusterView {
-    fn from(row: cluster::Model) -> Self {
-        Self {
-            id: row.id,
-            is_default: row.is_default,
-            scheduler_cluster_id: row.id,
-            seed_peer_cluster_id: row.id,
-            scopes: json!({}),
-            scheduler_cluster_config: json!(row.scheduler_settings()),
-            seed_peer_cluster_config: json!({}),
-            peer_cluster_config: json!(row.peer_settings()),
-            created_at: time(row.created_at),
-            updated_at: time(row.updated_at),
-            name: row.name,
-            bio: row.bio,
+/// The best first.
+pub(super) async fn explain(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Query(node): Query<Whereabouts>,
+) -> Result<Json<Vec<Fit>>, ApiError> {
+    let clusters = app.db.clusters().await?;
+    let ranked = app.searcher.rank(&clusters, &node).into_iter().enumerate();
+    let points = |thousandths: u32| f64::from(thousandths) / 1000.0;
+    let fits = ranked.filter(|(_, (row, _))| caller.reach.has(row.id)).map(|(place, (row, score))| Fit {
+        cluster: row.name.clone(),
+        cidr: points(score.cidr),
+        hostname: points(score.hostname),
+        idc: points(score.idc),
+        location: points(score.location),
+        default: points(score.default),
+        sum: points(score.sum()),
+        chosen: place == 0,
+    });
+    Ok(Json(fits.collect()))
+}
+
+/// For a tenant the clusters of others are not there.
+async fn find(app: &App, caller: &Caller, id: i64) -> Result<cluster::Model, ApiError> {
+    app.db.cluster(id).await?.filter(|_| caller.reach.has(id)).ok_or_else(|| missing(id))
+}
+
+fn missing(id: i64) -> ApiError {
+    ApiError::not_found(format!("there is no cluster {id}"))
+}
+
+fn audited(row: &cluster::Model) -> Value {
+    json!({
+        "name": row.name,
+        "bio": row.bio,
+        "scopes": Scopes::of(row),
+        "preheats": row.preheats,
+        "warm_up": row.warm_up_images(),
+        "peers": row.peer_settings(),
+        "schedulers": row.scheduler_settings(),
+    })
+}
+
+impl ClusterPatch {
+    fn check(self) -> Result<ClusterChange, String> {
+        if self.bio.as_ref().is_some_and(|bio| bio.chars().count() > MAX_BIO_CHARS) {
+            return Err("bio has at most 1024 characters".to_owned());
         }
+        if self.warm_up.as_ref().is_some_and(|images| images.len() > MAX_WARM_UP_IMAGES) {
+            return Err("warm_up has at most 32 images".to_owned());
+        }
+        let name = |image: &String| match image.parse::<ImageName>() {
+            Ok(name) => Ok(name.to_string()),
+            Err(error) => Err(format!("warm_up: {error}")),
+        };
+        Ok(ClusterChange {
+            peer_config: settings::parse(Of::Peer, &self.peer_cluster_config)?,
+            scheduler_config: settings::parse(Of::Scheduler, &self.scheduler_cluster_config)?,
+            scopes: self.scopes.map(Scopes::checked).transpose()?,
+            warm_up: self.warm_up.map(|images| images.iter().map(name).collect()).transpose()?,
+            preheats: self.preheats,
+            bio: self.bio,
+        })
     }
 }
 
-fn host_and_port(address: &str) -> (&str, u16) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
+impl From<&cluster::Model> for ClusterView {
+    fn from(row: &cluster::Model) -> Self {
+        Self {
+            id: row.id,
+            name: row.name.clone(),
+            bio: row.bio.clone(),
+            is_default: row.is_default,
+            scheduler_cluster_id: row.id,
+            seed_peer_cluster_id: row.id,
+            scopes: Scopes::of(row),
+            preheats: row.preheats,
+            warm_up: row.warm_up_images(),
+            scheduler_cluster_config: row.scheduler_settings(),
+            seed_peer_cluster_config: BTreeMap::new(),
+            peer_cluster_config: row.peer_settings(),
+            created_at: time(row.created_at),
+            updated_at: time(row.updated_at),
+        }
+    }
 }

@@ -2,29 +2,54 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::response::Response;
-use d7y_manager_db::{AnyJob, RegistryLogin};
+use d7y_manager_db::{AnyJob, CredentialName, RegistryLogin};
 use d7y_origin::image::ImageName;
-use http::{StatusCode, Uri};
-use serde::Deserialize;
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::{PageQuery, time};
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
 use crate::manager::App;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct NewCredential {
     /// `host` or `host:port` as image names have it.
     registry: String,
+    /// At the registry.
+    #[schemars(length(min = 1))]
     username: String,
+    /// Never shown again.
+    #[schemars(length(min = 1), extend("writeOnly" = true))]
     password: String,
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
-    let view = |name: d7y_manager_db::CredentialName| json!({ "id": name.id, "registry": name.registry, "updated_at": time(name.updated_at.0) });
-    Ok(page.cut(&uri, app.db.credentials().await?.into_iter().map(view)))
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RegistryCredential")]
+pub(super) struct CredentialView {
+    id: i64,
+    registry: String,
+    updated_at: String,
+}
+
+impl Listed for CredentialView {
+    const FIELDS: &'static [&'static str] = &["id", "registry"];
+    const TIMES: &'static [&'static str] = &["updated_at"];
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    listing: Listing<CredentialView>,
+) -> Result<Page<CredentialView>, ApiError> {
+    let view = |name: CredentialName| CredentialView {
+        id: name.id,
+        registry: name.registry,
+        updated_at: time(name.updated_at.0),
+    };
+    Ok(listing.cut(app.db.credentials().await?.into_iter().map(view)))
 }
 
 pub(super) async fn keep(State(app): State<App>, Json(new): Json<NewCredential>) -> Changed<StatusCode> {

@@ -1,12 +1,30 @@
 use std::time::Duration;
 
 use axum::Json;
+use axum::body::to_bytes;
 use axum::response::{IntoResponse, Response};
 use d7y_manager_db::DbError;
 use http::{HeaderValue, StatusCode, header};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::identity::IdentityError;
+
+pub(super) const PROBLEM: &str = "application/problem+json";
+/// Of what axum says about a request that it cannot parse, which may repeat a part of that.
+const MAX_REJECTION_BYTES: usize = 4096;
+
+/// The body of every refusal and failure (RFC 9457).
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ProblemDetails<'a> {
+    /// The status in words.
+    title: &'a str,
+    status: u16,
+    /// One sentence: what is wrong, and what to do.
+    detail: &'a str,
+    /// The same, where Dragonfly's clients look for it.
+    message: &'a str,
+}
 
 /// Why a request was not done: one sentence for whoever sent it.
 #[derive(Debug)]
@@ -41,7 +59,9 @@ impl ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut response = (self.status, Json(json!({ "message": self.message }))).into_response();
+        let (title, detail) = (self.status.canonical_reason().unwrap_or_default(), &*self.message);
+        let problem = ProblemDetails { title, status: self.status.as_u16(), detail, message: detail };
+        let mut response = (self.status, [(header::CONTENT_TYPE, PROBLEM)], Json(problem)).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
             let challenge = HeaderValue::from_static(r#"Basic realm="d7y", charset="UTF-8""#);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
@@ -54,10 +74,29 @@ impl IntoResponse for ApiError {
     }
 }
 
+/// Gives the refusals of axum itself the form of all others.
+pub(super) async fn as_problem(answer: Response) -> Response {
+    let is_problem = answer.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == PROBLEM);
+    if answer.status() < StatusCode::BAD_REQUEST || is_problem {
+        return answer;
+    }
+    let (mut head, body) = answer.into_parts();
+    let said = to_bytes(body, MAX_REJECTION_BYTES).await.unwrap_or_default();
+    let said = match String::from_utf8_lossy(&said) {
+        said if said.is_empty() => "this request is none of the API; see /api/v1/openapi.json".into(),
+        said => said,
+    };
+    head.headers.remove(header::CONTENT_LENGTH);
+    head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM));
+    let body = ApiError::new(head.status, said).into_response().into_body();
+    Response::from_parts(head, body)
+}
+
 impl From<DbError> for ApiError {
     fn from(error: DbError) -> Self {
         match error {
             DbError::Taken | DbError::LastRoot => Self::new(StatusCode::CONFLICT, error.to_string()),
+            DbError::Changed => Self::new(StatusCode::PRECONDITION_FAILED, error.to_string()),
             DbError::Revoked => Self::new(StatusCode::UNAUTHORIZED, error.to_string()),
             DbError::Statement(_) => Self { status: StatusCode::SERVICE_UNAVAILABLE, ..internal(&error) },
             other => internal(&other),

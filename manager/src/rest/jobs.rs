@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::response::Response;
 use axum::{Extension, Json};
 use d7y_manager_db::entity::{job, placement};
 use d7y_manager_db::{JobState, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_origin::image::{ImageName, Platform};
 use d7y_types::{Content, FileRef};
 use http::{StatusCode, Uri};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::files;
-use super::pages::{PageQuery, time};
+use super::pages::{Page, PageQuery, time};
 use crate::manager::App;
 use crate::preheat::{self, OUT_OF_TIME, PreheatArgs, Scope};
 
@@ -28,7 +28,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const MAX_BIO_CHARS: usize = 1024;
 
 /// What Harbor and others send has more keys than are known here.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct JobRequest {
     #[serde(default)]
     bio: Option<String>,
@@ -42,7 +42,7 @@ pub(super) struct JobRequest {
     clusters: Vec<String>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 struct ArgsRequest {
     #[serde(rename = "type", default)]
     kind: String,
@@ -50,6 +50,7 @@ struct ArgsRequest {
     url: String,
     /// For the type `file`; `url` is then their name for people.
     #[serde(default)]
+    #[schemars(with = "Vec<serde_json::Map<String, Value>>")]
     files: Vec<FileRef>,
     #[serde(default)]
     platform: Option<String>,
@@ -165,7 +166,7 @@ pub(super) async fn find(app: &App, id: i64) -> Result<job::Model, ApiError> {
     job.ok_or_else(|| ApiError::not_found(format!("there is no job {id}")))
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Page<Value>, ApiError> {
     let (jobs, total) = app.db.jobs(page.number(), page.size()).await?;
     let views: Vec<_> = jobs.iter().map(|job| view(job, &[])).collect();
     Ok(page.answer(&uri, &views, total))

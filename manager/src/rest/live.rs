@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use axum::extract::{Path, Query, State};
-use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use d7y_manager_db::ANY_JOB;
 use d7y_origin::image::{ImageName, Platform};
@@ -12,6 +11,7 @@ use d7y_proto::observe::{LocateRequest, Peer, Traffic};
 use d7y_types::Sha256Digest;
 use futures_util::future::join_all;
 use http::{StatusCode, Uri};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::pace::Cost;
-use super::pages::PageQuery;
+use super::pages::{Page, PageQuery};
 use crate::manager::App;
 use crate::survey::{Cluster, problems_of};
 
@@ -51,7 +51,7 @@ pub(super) async fn overview(State(app): State<App>) -> Result<Json<Value>, ApiE
     Ok(Json(json!({ "version": env!("CARGO_PKG_VERSION"), "unhealthy": unhealthy, "clusters": clusters })))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct Which {
     cluster: Option<i64>,
     #[serde(default)]
@@ -61,7 +61,7 @@ pub(super) struct Which {
 }
 
 /// By name after that.
-#[derive(Clone, Copy, Default, Deserialize)]
+#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum Sort {
     #[default]
@@ -80,12 +80,11 @@ impl Which {
 }
 
 /// Of one cluster, or the sum of all.
-pub(super) async fn throughput(State(app): State<App>, Query(which): Query<Which>) -> Response {
+pub(super) async fn throughput(State(app): State<App>, Query(which): Query<Which>) -> Json<Value> {
     let surveyed = app.survey.clusters();
-    Json(crate::survey::throughput(
+    Json(json!(crate::survey::throughput(
         surveyed.iter().filter(|(id, _)| which.has(**id)).map(|(_, cluster)| cluster),
-    ))
-    .into_response()
+    )))
 }
 
 pub(super) async fn peers(
@@ -93,7 +92,7 @@ pub(super) async fn peers(
     Query(which): Query<Which>,
     page: PageQuery,
     uri: Uri,
-) -> Response {
+) -> Page<Value> {
     let surveyed = app.survey.clusters();
     let fits = |peer: &Peer| {
         [&peer.name, &peer.address]
@@ -131,11 +130,12 @@ fn view(cluster: i64, peer: &Peer) -> Value {
     view
 }
 
-#[derive(Serialize)]
-struct Inspected {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Inspected {
     #[serde(flatten)]
     peer: Value,
     /// Not taken apart here: it is the peer's word, and could take many times its size.
+    #[schemars(with = "Option<Vec<Value>>")]
     starts: Option<Box<RawValue>>,
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn peer(
     State(app): State<App>,
     Path((id, name)): Path<(i64, String)>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<impl Serialize>, ApiError> {
+) -> Result<Json<Inspected>, ApiError> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let surveyed = app.survey.clusters();
     let missing = || ApiError::not_found("no such peer is connected to a scheduler of this cluster");
@@ -164,7 +164,7 @@ pub(super) async fn peer(
     Ok(Json(Inspected { peer, starts: RawValue::from_string(report.starts).ok() }))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct Named {
     name: String,
     platform: Option<String>,
@@ -197,7 +197,7 @@ async fn layers(app: &App, name: &ImageName, platform: &Platform) -> Result<Json
     Ok(Json(json!({ "name": name.to_string(), "manifest": image.manifest, "layers": layers })))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct Located {
     /// With commas between them.
     tasks: String,

@@ -12,24 +12,30 @@ mod credentials;
 mod error;
 mod files;
 mod jobs;
+mod listing;
 mod live;
 mod login;
+mod members;
+mod openapi;
 mod pace;
 mod pages;
 mod permission;
 mod preheats;
+mod reach;
 mod routes;
 mod serve;
 mod sessions;
 mod throttle;
 mod tokens;
 mod users;
+mod versions;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::response::Redirect;
+use axum::{Json, Router};
+use serde_json::Value;
 
 use crate::manager::Manager;
 #[cfg(feature = "fuzzing")]
@@ -46,63 +52,151 @@ pub(crate) use serve::{Door, Limits, serve};
 const MAX_BODY_BYTES: usize = 1 << 20;
 
 pub(crate) fn router(manager: Arc<Manager>) -> Router {
-    routes(manager).into_router().layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+    routes().into_router(manager).layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+}
+
+/// The REST API in OpenAPI 3.1.
+pub fn openapi() -> &'static Value {
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| openapi::document(routes().operations()));
+    &DOCUMENT
 }
 
 /// Every route with who may use it.
-fn routes(manager: Arc<Manager>) -> Routes {
-    let routes = Routes::new(manager)
-        .get("/healthy", Open, || async { "ok\n" })
-        .get("/api/v1/clusters", Read(Clusters), clusters::list)
-        .post("/api/v1/clusters", Write(Clusters), clusters::create)
-        .get("/api/v1/clusters/{id}", Read(Clusters), clusters::get)
-        .patch("/api/v1/clusters/{id}", Write(Clusters), clusters::change)
-        .get("/api/v1/schedulers", Read(Schedulers), clusters::schedulers)
-        .get("/api/v1/seed-peers", Read(SeedPeers), clusters::seed_peers)
-        .get("/api/v1/peers", Read(Peers), clusters::peers)
-        .get("/api/v1/jobs", Read(Jobs), jobs::list)
-        .post("/api/v1/jobs", Write(Jobs), jobs::create)
-        .get("/api/v1/jobs/{id}", Read(Jobs), jobs::get)
-        .delete("/api/v1/jobs/{id}", Write(Jobs), jobs::end)
-        .get("/api/v1/users", Read(Users), users::list)
-        .post("/api/v1/users", Write(Users), users::create)
-        .get("/api/v1/users/{id}", Read(Users), users::get)
-        .patch("/api/v1/users/{id}", Write(Users), users::change)
-        .post("/api/v1/users/{id}/reset_password", Own(Users), users::reset_password)
-        .get("/api/v1/personal-access-tokens", Read(Tokens), tokens::list)
-        .post("/api/v1/personal-access-tokens", Own(Tokens), tokens::create)
-        .delete("/api/v1/personal-access-tokens/{id}", Own(Tokens), tokens::delete)
-        .get("/api/v1/registry-credentials", Read(Credentials), credentials::list)
-        .post("/api/v1/registry-credentials", Write(Credentials), credentials::keep)
-        .delete("/api/v1/registry-credentials/{id}", Write(Credentials), credentials::delete)
-        .get("/", Open, || async { Redirect::temporary("/console/") })
-        .get("/console", Open, console::page)
-        .get("/console/", Open, console::page)
-        .get("/console/{*page}", Open, console::page)
-        .get("/console/assets/{id}", Open, console::asset)
-        .post("/api/v1/sessions", Open, sessions::create)
-        .get("/api/v1/sessions", Own(Users), sessions::list)
-        .delete("/api/v1/sessions/{id}", Own(Users), sessions::delete)
-        .get("/api/v1/user", Own(Users), users::own)
-        .get("/api/v1/user/personal-access-tokens", Own(Tokens), tokens::own)
-        .get("/api/v1/audits", Read(Audits), audit::list)
-        .get("/api/v1/cluster-keys", Read(Clusters), clusters::keys)
-        .get("/api/v1/images", Write(Jobs), live::image)
-        .get("/api/v1/live/overview", Read(Peers), live::overview)
-        .get("/api/v1/live/throughput", Read(Peers), live::throughput)
-        .get("/api/v1/live/peers", Read(Peers), live::peers)
-        .get("/api/v1/live/peers/{id}/{name}", Read(Tasks), live::peer)
-        .get("/api/v1/live/holders", Read(Tasks), live::holders);
-    // The same for programs, where Harbor's Dragonfly driver looks for it.
+fn routes() -> Routes {
+    let parts = [of_clusters, of_jobs, of_people, of_what_goes_on, for_programs, for_browsers];
+    parts.into_iter().fold(Routes::default(), |routes, add| add(routes))
+}
+
+fn of_clusters(routes: Routes) -> Routes {
     routes
+        .get("/api/v1/clusters", Read(Clusters), clusters::list)
+        .named("cluster.ls", "List clusters")
+        .post("/api/v1/clusters", Write(Clusters), clusters::create)
+        .named("cluster.create", "Make a cluster")
+        .get("/api/v1/clusters/{id}", Read(Clusters), clusters::get)
+        .named("cluster.get", "Show a cluster")
+        .patch("/api/v1/clusters/{id}", Write(Clusters), clusters::change)
+        .named("cluster.set", "Change a cluster; its daemons take it over while they run")
+        .delete("/api/v1/clusters/{id}", Write(Clusters), clusters::delete)
+        .named("cluster.rm", "Delete a cluster that has no scheduler and no seed peer")
+        .get("/api/v1/cluster-keys", Read(Clusters), clusters::keys)
+        .named("cluster.keys", "List the keys that can be set for a cluster's daemons")
+        .get("/api/v1/cluster-scores", Read(Clusters), clusters::explain)
+        .named("cluster.explain", "Show which cluster a node is sent to, and why")
+        .get("/api/v1/schedulers", Read(Schedulers), members::schedulers)
+        .named("scheduler.ls", "List the schedulers that are alive")
+        .get("/api/v1/seed-peers", Read(SeedPeers), members::seed_peers)
+        .named("seed-peer.ls", "List the seed peers that are alive")
+        .get("/api/v1/peers", Read(Peers), members::peers)
+        .named("peer.ls", "List the peers that are with a scheduler")
+        .get("/api/v1/registry-credentials", Read(Credentials), credentials::list)
+        .named("registry-credential.ls", "List the registries for which preheats have a login")
+        .post("/api/v1/registry-credentials", Write(Credentials), credentials::keep)
+        .named("registry-credential.create", "Keep a login for preheats, in place of the registry's last one")
+        .delete("/api/v1/registry-credentials/{id}", Write(Credentials), credentials::delete)
+        .named("registry-credential.rm", "Forget a login")
+}
+
+fn of_jobs(routes: Routes) -> Routes {
+    routes
+        .get("/api/v1/jobs", Read(Jobs), jobs::list)
+        .named("job.ls", "List jobs, the newest first")
+        .post("/api/v1/jobs", Write(Jobs), jobs::create)
+        .named("job.create", "Begin a preheat")
+        .get("/api/v1/jobs/{id}", Read(Jobs), jobs::get)
+        .named("job.get", "Show a job with its progress")
+        .delete("/api/v1/jobs/{id}", Write(Jobs), jobs::end)
+        .named("job.cancel", "End a job; peers keep what has come")
+}
+
+fn of_people(routes: Routes) -> Routes {
+    routes
+        .get("/api/v1/users", Read(Users), users::list)
+        .named("user.ls", "List users")
+        .post("/api/v1/users", Write(Users), users::create)
+        .named("user.create", "Make a user")
+        .get("/api/v1/users/{id}", Read(Users), users::get)
+        .named("user.get", "Show a user")
+        .patch("/api/v1/users/{id}", Write(Users), users::change)
+        .named("user.set", "Change a user")
+        .post("/api/v1/users/{id}/reset_password", Own(Users), users::reset_password)
+        .named("user.password", "Change your own password")
+        .get("/api/v1/user", Own(Users), users::own)
+        .named("user.me", "Show yourself")
+        .get("/api/v1/personal-access-tokens", Read(Tokens), tokens::list)
+        .named("token.ls", "List the personal access tokens of all users")
+        .post("/api/v1/personal-access-tokens", Own(Tokens), tokens::create)
+        .named("token.create", "Make a personal access token; it is shown once")
+        .delete("/api/v1/personal-access-tokens/{id}", Own(Tokens), tokens::delete)
+        .named("token.rm", "Take a token back, with those that were made with it")
+        .get("/api/v1/user/personal-access-tokens", Own(Tokens), tokens::own)
+        .named("token.mine", "List your own tokens")
+        .post("/api/v1/sessions", Open, sessions::create)
+        .named("console.sign-in", "Begin a session of the console")
+        .get("/api/v1/sessions", Own(Users), sessions::list)
+        .named("session.ls", "List your sessions of the console")
+        .delete("/api/v1/sessions/{id}", Own(Users), sessions::delete)
+        .named("session.rm", "End a session")
+        .get("/api/v1/audits", Read(Audits), audit::list)
+        .named("audit.ls", "List changes and refusals, the newest first")
+}
+
+fn of_what_goes_on(routes: Routes) -> Routes {
+    routes
+        .get("/api/v1/images", Write(Jobs), live::image)
+        .named("live.image", "Ask an image's registry for its layers")
+        .get("/api/v1/live/overview", Read(Peers), live::overview)
+        .named("live.overview", "Show each cluster with its sums and problems")
+        .get("/api/v1/live/throughput", Read(Peers), live::throughput)
+        .named("live.throughput", "Show the last hour's rates")
+        .get("/api/v1/live/peers", Read(Peers), live::peers)
+        .named("live.peers", "List peers as of their last heartbeats")
+        .get("/api/v1/live/peers/{id}/{name}", Read(Tasks), live::peer)
+        .named("live.peer", "Ask a cluster's peer for its tasks and its last starts")
+        .get("/api/v1/live/holders", Read(Tasks), live::holders)
+        .named("live.holders", "Show who holds tasks")
+}
+
+/// Where Harbor's Dragonfly driver, and other programs, look for it.
+fn for_programs(routes: Routes) -> Routes {
+    routes
+        .get("/healthy", Open, healthy)
+        .named("manager.healthy", "Answer 200")
+        .get("/api/v1/openapi.json", Open, described)
+        .named("manager.openapi", "Show this document")
         .get("/oapi/v1/clusters", Read(Clusters), clusters::list)
+        .named("oapi.clusters", "List clusters")
         .get("/oapi/v1/clusters/{id}", Read(Clusters), clusters::get)
+        .named("oapi.cluster", "Show a cluster")
         .get("/oapi/v1/jobs", Read(Jobs), jobs::list)
+        .named("oapi.jobs", "List jobs, the newest first")
         .post("/oapi/v1/jobs", Write(Jobs), jobs::create)
+        .named("oapi.preheat", "Begin a preheat, as Harbor does since 2.12")
         .get("/oapi/v1/jobs/{id}", Read(Jobs), jobs::get)
-        .get("/_ping", Open, || async { "ok\n" })
+        .named("oapi.job", "Show a job")
+        .get("/_ping", Open, healthy)
+        .named("harbor.ping", "Answer 200, for Harbor before 2.12")
         .post("/preheats", Write(Jobs), preheats::create)
+        .named("harbor.preheat", "Begin a preheat, as Harbor does before 2.12")
         .get("/preheats/{id}", Read(Jobs), preheats::get)
+        .named("harbor.job", "Show a preheat to Harbor before 2.12")
+}
+
+fn for_browsers(routes: Routes) -> Routes {
+    routes
+        .page("/", || async { Redirect::temporary("/console/") })
+        .page("/console", console::page)
+        .page("/console/", console::page)
+        .page("/console/{*page}", console::page)
+        .page("/console/assets/{id}", console::asset)
+}
+
+async fn healthy() -> &'static str {
+    "ok\n"
+}
+
+async fn described() -> Json<&'static Value> {
+    Json(openapi())
 }
 
 #[cfg(test)]

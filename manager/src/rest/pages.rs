@@ -1,13 +1,17 @@
 use std::fmt::Write;
+use std::marker::PhantomData;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Query};
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderValue, Uri, header};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::error::ApiError;
+use super::openapi::{Input, Operation, Output};
 
 const DEFAULT_PER_PAGE: u64 = 10;
 const MAX_PER_PAGE: u64 = 10_000;
@@ -30,6 +34,31 @@ struct PageParameters {
 pub(super) struct PageQuery {
     number: u64,
     size: u64,
+}
+
+/// Some rows of a list.
+pub(super) struct Page<T>(Response, PhantomData<fn() -> T>);
+
+impl<T> IntoResponse for Page<T> {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+impl<T: JsonSchema> Output for Page<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        <Json<Vec<T>> as Output>::describe(operation);
+        operation.header("Link", "The other pages (RFC 8288)");
+        operation.header("X-Total-Count", "The rows of all pages");
+    }
+}
+
+impl Input for PageQuery {
+    fn describe(operation: &mut Operation<'_>) {
+        let whole = |default: u64| json!({ "type": "integer", "minimum": 0, "default": default });
+        operation.query("page", "From 1", whole(1));
+        operation.query("per_page", "At most 10000 are given", whole(DEFAULT_PER_PAGE));
+    }
 }
 
 impl TryFrom<PageParameters> for PageQuery {
@@ -66,7 +95,7 @@ impl PageQuery {
     }
 
     /// The page of a list that is at hand.
-    pub fn cut<T: Serialize>(self, uri: &Uri, all: impl Iterator<Item = T>) -> Response {
+    pub fn cut<T: Serialize>(self, uri: &Uri, all: impl Iterator<Item = T>) -> Page<T> {
         let all: Vec<T> = all.collect();
         self.answer(uri, self.of(&all), all.len() as u64)
     }
@@ -77,13 +106,13 @@ impl PageQuery {
     }
 
     /// A page, with links to the others as GitHub has them (RFC 8288).
-    pub fn answer<T: Serialize>(self, uri: &Uri, page: &[T], total: u64) -> Response {
+    pub fn answer<T: Serialize>(self, uri: &Uri, page: &[T], total: u64) -> Page<T> {
         let mut response = Json(page).into_response();
         response.headers_mut().insert("x-total-count", total.into());
         if let Ok(links) = HeaderValue::from_str(&self.links(uri, total)) {
             response.headers_mut().insert(header::LINK, links);
         }
-        response
+        Page(response, PhantomData)
     }
 
     fn links(self, uri: &Uri, total: u64) -> String {

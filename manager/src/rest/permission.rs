@@ -67,6 +67,17 @@ impl Permission {
         }
     }
 
+    /// True for what is of a cluster, or the user's own. Handlers of these look at the caller's reach.
+    pub fn is_for_tenants(self) -> bool {
+        use Resource::{Clusters, Jobs, Peers, Schedulers, SeedPeers, Tasks};
+        match self {
+            Self::Open | Self::Own(_) => true,
+            Self::Read(resource) | Self::Write(resource) => {
+                matches!(resource, Clusters | Schedulers | SeedPeers | Peers | Jobs | Tasks)
+            }
+        }
+    }
+
     /// Whether a token that is good for these resources has it; one without scopes is good for all.
     pub fn is_in(self, scopes: &[Resource]) -> bool {
         match self {

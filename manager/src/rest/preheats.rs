@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use d7y_manager_db::JobState;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,7 +18,7 @@ use super::pages::time;
 use crate::manager::App;
 
 /// An image has more keys there: its parts, which the URL names, too.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct Image {
     /// Of its manifest.
     url: String,

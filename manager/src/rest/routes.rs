@@ -2,82 +2,114 @@
 
 use axum::Router;
 use axum::handler::Handler;
-use axum::middleware::from_fn_with_state;
-use axum::routing::{MethodFilter, on};
+use axum::middleware::{from_fn_with_state, map_response};
+use axum::routing::{MethodFilter, MethodRouter, get, on};
 use http::Method;
 
 use super::access::{Guard, guard};
-use super::error::ApiError;
+use super::error::{ApiError, as_problem};
+use super::openapi::{Operation, Signature};
 use super::permission::Permission;
 use crate::manager::App;
 
+#[derive(Default)]
 pub(super) struct Routes {
-    app: App,
-    router: Router<App>,
-    table: Vec<(Method, &'static str, Permission)>,
+    operations: Vec<Route>,
+    pages: Vec<(&'static str, MethodRouter<App>)>,
 }
 
+/// An operation of the API.
+pub(super) struct Route {
+    /// `noun.verb`: OpenAPI's `operationId`, and the command `d7y noun verb`.
+    pub name: &'static str,
+    pub summary: &'static str,
+    pub method: Method,
+    pub path: &'static str,
+    pub permission: Permission,
+    pub describe: fn(&mut Operation<'_>),
+    handler: MethodRouter<App>,
+}
+
+/// A route that still lacks its name.
+pub(super) struct Unnamed(Routes, Route);
+
 impl Routes {
-    pub fn new(app: App) -> Self {
-        Self { app, router: Router::new(), table: Vec::new() }
-    }
-
-    pub fn get<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Self
+    pub fn get<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
     where
-        H: Handler<T, App>,
+        H: Handler<T, App> + Signature<T>,
         T: 'static,
     {
-        self.add((Method::GET, MethodFilter::GET), path, permission, handler)
+        self.add(Method::GET, path, permission, handler)
     }
 
-    pub fn post<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Self
+    pub fn post<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
     where
-        H: Handler<T, App>,
+        H: Handler<T, App> + Signature<T>,
         T: 'static,
     {
-        self.add((Method::POST, MethodFilter::POST), path, permission, handler)
+        self.add(Method::POST, path, permission, handler)
     }
 
-    pub fn patch<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Self
+    pub fn patch<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
     where
-        H: Handler<T, App>,
+        H: Handler<T, App> + Signature<T>,
         T: 'static,
     {
-        self.add((Method::PATCH, MethodFilter::PATCH), path, permission, handler)
+        self.add(Method::PATCH, path, permission, handler)
     }
 
-    pub fn delete<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Self
+    pub fn delete<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
     where
-        H: Handler<T, App>,
+        H: Handler<T, App> + Signature<T>,
         T: 'static,
     {
-        self.add((Method::DELETE, MethodFilter::DELETE), path, permission, handler)
+        self.add(Method::DELETE, path, permission, handler)
     }
 
-    fn add<H, T>(
-        mut self,
-        (method, filter): (Method, MethodFilter),
-        path: &'static str,
-        permission: Permission,
-        handler: H,
-    ) -> Self
-    where
-        H: Handler<T, App>,
-        T: 'static,
-    {
-        let guarded = Guard { app: self.app.clone(), permission };
-        let route = on(filter, handler).route_layer(from_fn_with_state(guarded, guard));
-        self.router = self.router.route(path, route);
-        self.table.push((method, path, permission));
+    /// For browsers, open to all, and no part of the API.
+    pub fn page<H: Handler<T, App>, T: 'static>(mut self, path: &'static str, handler: H) -> Self {
+        self.pages.push((path, get(handler)));
         self
     }
 
-    pub fn into_router(self) -> Router {
-        self.router.fallback(|| async { ApiError::not_found("there is nothing here") }).with_state(self.app)
+    fn add<H, T>(self, method: Method, path: &'static str, permission: Permission, handler: H) -> Unnamed
+    where
+        H: Handler<T, App> + Signature<T>,
+        T: 'static,
+    {
+        let filter = MethodFilter::try_from(method.clone()).expect("the methods above are HTTP's own");
+        let (describe, handler) = (H::describe, on(filter, handler));
+        Unnamed(self, Route { name: "", summary: "", method, path, permission, describe, handler })
+    }
+
+    pub fn operations(&self) -> &[Route] {
+        &self.operations
+    }
+
+    pub fn into_router(self, app: App) -> Router {
+        let operations =
+            self.operations.into_iter().map(|route| (route.path, route.permission, route.handler));
+        let pages = self.pages.into_iter().map(|(path, handler)| (path, Permission::Open, handler));
+        let router = operations.chain(pages).fold(Router::new(), |router, (path, permission, handler)| {
+            let guarded = Guard { app: app.clone(), permission };
+            router.route(path, handler.route_layer(from_fn_with_state(guarded, guard)))
+        });
+        let router = router.fallback(|| async { ApiError::not_found("there is nothing here") });
+        router.layer(map_response(as_problem)).with_state(app)
     }
 
     #[cfg(test)]
-    pub fn table(&self) -> &[(Method, &'static str, Permission)] {
-        &self.table
+    pub fn table(&self) -> Vec<(Method, &'static str, Permission)> {
+        let operations =
+            self.operations.iter().map(|route| (route.method.clone(), route.path, route.permission));
+        operations.chain(self.pages.iter().map(|(path, _)| (Method::GET, *path, Permission::Open))).collect()
+    }
+}
+
+impl Unnamed {
+    pub fn named(self, name: &'static str, summary: &'static str) -> Routes {
+        let Self(mut routes, route) = self;
+        routes.operations.push(Route { name, summary, ..route });
+        routes
     }
 }

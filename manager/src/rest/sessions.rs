@@ -11,22 +11,24 @@ use axum::{Extension, Json};
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::user;
 use http::{HeaderMap, Method, StatusCode, Uri, header};
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::access::{COOKIE, Caller, Credential, Remote, session_hash};
 use super::audit::{self, Record};
 use super::error::ApiError;
 use super::login;
+use super::openapi::Answered;
 use super::pace::{Cost, Payer};
-use super::pages::{PageQuery, time};
+use super::pages::{Page, PageQuery, time};
 use crate::identity;
 use crate::manager::App;
 
 /// A working day.
 const LIFE: Duration = Duration::from_secs(12 * 3600);
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SignIn {
     name: String,
@@ -39,13 +41,14 @@ pub(super) async fn create(
     headers: HeaderMap,
     uri: Uri,
     Json(given): Json<SignIn>,
-) -> Result<Response, ApiError> {
+) -> Result<Answered<Json<Value>>, ApiError> {
     let user = login::check(&app, remote.0, &given.name, given.password).await?.ok_or_else(login::wrong)?;
     app.logins.pace.admit(Payer::User(user.id), Cost::Record)?;
     let record = Record::of(&Method::POST, uri.path(), remote.0).by(&user.name, Credential::Password);
     record
         .around(app.clone(), async move { begin(&app, &user, remote, &headers).await.into_response() })
         .await
+        .map(Answered::from)
 }
 
 async fn begin(
@@ -78,7 +81,7 @@ pub(super) async fn list(
     Extension(caller): Extension<Caller>,
     page: PageQuery,
     uri: Uri,
-) -> Result<Response, ApiError> {
+) -> Result<Page<Value>, ApiError> {
     let views = app.db.sessions(caller.user_id, app.clock.wall()).await?.into_iter().map(|row| {
         let (created_at, expired_at) = (time(row.created_at), time(row.expires_at));
         json!({ "id": row.id, "address": row.address, "created_at": created_at, "expired_at": expired_at })

@@ -1,3 +1,4 @@
+mod clusters;
 mod permissions;
 mod sessions;
 mod tokens;
@@ -55,6 +56,7 @@ impl Api {
             logins: Logins::default(),
             spans: Spans::default(),
             survey: crate::survey::Survey::new(Identity::unencrypted("manager")),
+            searcher: crate::searcher::Searcher::default(),
             new_job: Notify::new(),
             _lock: d7y_chassis::obstacle::lock(directory.path(), "directory").unwrap(),
         };
@@ -74,6 +76,14 @@ impl Api {
         };
         self.manager.db.add_token(new, Timestamp::now()).await.unwrap();
         format!("Bearer {}", token.expose())
+    }
+
+    /// A token of a new user who may do everything in these clusters.
+    async fn tenant(&self, clusters: &[i64]) -> String {
+        let name = format!("tenant-{}", rand::random::<u32>());
+        let user = self.manager.db.add_user(&name, "none", UserRole::Root, Timestamp::now()).await.unwrap();
+        self.manager.db.confine_user(user.id, Some(clusters)).await.unwrap();
+        self.token(user.id, &[]).await
     }
 
     async fn ask(
@@ -318,37 +328,6 @@ async fn users_are_made_changed_and_shut_out() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_set_key_by_key_and_faulty_values_change_nothing() {
-    let api = Api::new().await;
-    let (root, path) = (api.token(1, &[]).await, "/api/v1/clusters/1");
-    let patch = async |body: Value| api.ask(Method::PATCH, path, Some(&root), &body).await;
-    let peers = |config: Value| json!({ "peer_cluster_config": config });
-    let (status, set) = patch(peers(json!({ "log.level": "debug", "store.limit": "50GiB" }))).await;
-    assert_eq!(status, StatusCode::OK, "{set}");
-    for (body, part) in [
-        (peers(json!({ "log.level": "warn", "store.limit": "50KiB" })), "at least 1MiB"),
-        (peers(json!({ "store.directory": "/tmp" })), "cannot be set from here"),
-        (json!({ "scheduler_cluster_config": { "store.limit": "1GiB" } }), "what can is log.level"),
-    ] {
-        let (status, answer) = patch(body).await;
-        assert_eq!(status, StatusCode::BAD_REQUEST);
-        assert!(answer["message"].as_str().unwrap().contains(part), "{answer}");
-    }
-    let kept = json!({ "log.level": "debug", "store.limit": "50GiB" });
-    assert_eq!(api.get(path, &root).await["peer_cluster_config"], kept);
-    patch(peers(json!({ "store.limit": null }))).await;
-    patch(json!({ "bio": "ours", "scheduler_cluster_config": { "log.level": "warn" } })).await;
-    let now = api.get(path, &root).await;
-    assert_eq!(now["peer_cluster_config"], json!({ "log.level": "debug" }));
-    assert_eq!(
-        (&now["scheduler_cluster_config"]["log.level"], &now["bio"]),
-        (&json!("warn"), &json!("ours"))
-    );
-    let missing = api.ask(Method::PATCH, "/api/v1/clusters/9", Some(&root), &json!({})).await;
-    assert_eq!(missing.0, StatusCode::NOT_FOUND);
-}
-
-#[tokio::test]
 async fn nobody_gives_more_than_they_have() {
     let api = Api::new().await;
     let all_of_a_guest =
@@ -404,12 +383,12 @@ async fn nobody_gives_more_than_they_have() {
 async fn pages_that_cannot_be_are_refused_with_a_sentence() {
     let api = Api::new().await;
     let root = api.token(1, &[]).await;
-    let routes = routes(api.manager.clone());
+    let routes = routes().table();
     let lists = routes
-        .table()
         .iter()
         .filter(|(method, path, need)| *method == Method::GET && !path.contains('{') && *need != Open);
-    let no_lists = ["/user", "/cluster-keys", "/images", "/overview", "/throughput", "/holders"];
+    let no_lists =
+        ["/user", "/cluster-keys", "/cluster-scores", "/images", "/overview", "/throughput", "/holders"];
     for (_, path, _) in lists.filter(|(_, path, _)| !no_lists.iter().any(|end| path.ends_with(end))) {
         for page in ["18446744073709551615", "9223372036854775807", "922337203685477581"] {
             for query in [format!("page={page}&per_page=10000"), format!("page={page}&per_page=10")] {

@@ -1,25 +1,25 @@
 //! Personal access tokens. One is shown once, to whoever made it.
 
 use axum::extract::{Path, State};
-use axum::response::Response;
 use axum::{Extension, Json};
 use d7y_manager_db::entity::token;
 use d7y_manager_db::{NewToken, Timestamp, UserRole};
 use http::{StatusCode, Uri};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::access::{Caller, Credential};
 use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::{PageQuery, time};
+use super::pages::{Page, PageQuery, time};
 use super::permission::Resource;
 use crate::identity;
 use crate::manager::App;
 
 const MAX_NAME_CHARS: usize = 64;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct TokenRequest {
     name: String,
     /// Names of resources; none for everything that the user may do.
@@ -29,7 +29,7 @@ pub(super) struct TokenRequest {
     expired_at: Option<String>,
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Page<Value>, ApiError> {
     Ok(page.cut(&uri, app.db.tokens().await?.iter().map(view)))
 }
 
@@ -38,7 +38,7 @@ pub(super) async fn own(
     Extension(caller): Extension<Caller>,
     page: PageQuery,
     uri: Uri,
-) -> Result<Response, ApiError> {
+) -> Result<Page<Value>, ApiError> {
     let (tokens, total) = app.db.tokens_of(caller.user_id, page.number(), page.size()).await?;
     Ok(page.answer(&uri, &tokens.iter().map(view).collect::<Vec<_>>(), total))
 }

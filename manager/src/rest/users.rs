@@ -1,12 +1,12 @@
 //! Users: what they may do, whether they still may, and their passwords.
 
 use axum::extract::{Path, State};
-use axum::response::Response;
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
 use d7y_manager_db::UserRole;
 use d7y_manager_db::entity::user;
 use http::{StatusCode, Uri};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::login;
-use super::pages::{PageQuery, time};
+use super::pages::{Page, PageQuery, time};
 use crate::config::MIN_PASSWORD_CHARS;
 use crate::identity;
 use crate::manager::App;
@@ -23,7 +23,7 @@ const MAX_NAME_CHARS: usize = 64;
 /// Hashing takes as long as the password is.
 const MAX_PASSWORD_CHARS: usize = 256;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewUser {
     name: String,
@@ -33,7 +33,7 @@ pub(super) struct NewUser {
     role: Role,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UserPatch {
     state: Option<UserState>,
@@ -41,7 +41,7 @@ pub(super) struct UserPatch {
 }
 
 /// Dragonfly's roles.
-#[derive(Debug, Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Role {
     Root,
@@ -49,21 +49,21 @@ enum Role {
 }
 
 /// Dragonfly's words.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum UserState {
     Enable,
     Disable,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PasswordReset {
     old_password: Secret,
     new_password: Secret,
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Page<Value>, ApiError> {
     Ok(page.cut(&uri, app.db.users().await?.iter().map(view)))
 }
 

@@ -55,15 +55,7 @@ impl Control {
         let peer_id = identity.name();
         let announce = announce(config, peer_id, transfer);
         let manager = config.manager.is_set().then(|| Manager {
-            asking: Asking {
-                config: config.manager.clone(),
-                kind: Kind::Unspecified,
-                identity: identity.clone(),
-                version: DAEMON.version,
-                file: Some(config.discovered_file()),
-                is_member: config.role == Role::Seed,
-                again: ask_manager.clone(),
-            },
+            asking: Asking { again: ask_manager.clone(), ..config.asking(identity) },
             known,
             member: (config.role == Role::Seed)
                 .then(|| (config.manager.clone(), register(config, &announce))),

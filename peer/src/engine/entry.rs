@@ -77,6 +77,8 @@ pub struct Engine {
     pub engaged: Arc<Engaged>,
     pub rates: Arc<Rates>,
     pub priorities: Priorities,
+    /// The URLs of `proxy.block`.
+    pub blocklist: parking_lot::RwLock<regex::RegexSet>,
 }
 
 /// The parts that [`Engine::new`] puts together.
@@ -164,6 +166,7 @@ impl Engine {
             engaged,
             rates,
             priorities: Priorities::default(),
+            blocklist: parking_lot::RwLock::default(),
         });
         (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
     }

@@ -74,7 +74,7 @@ pub struct Gateway {
     pub forwarder: Arc<Forwarder>,
     deliveries: Arc<Deliveries>,
     downloads: Arc<Semaphore>,
-    engine: Arc<Engine>,
+    pub engine: Arc<Engine>,
     /// This process in `Via`, by which a request is known that comes back.
     via: String,
 }

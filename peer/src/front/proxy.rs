@@ -86,7 +86,8 @@ impl Proxy {
             refusal.headers_mut().insert(RETRY_AFTER, 1.into());
             return Some(refusal);
         }
-        self.rules.blocks(target).then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
+        let is_blocked = target.is_among(&self.gateway.engine.blocklist.read());
+        is_blocked.then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
     }
 
     async fn request(&self, mut request: Request<Incoming>, asked: &Target, visit: &Visit) -> WebAnswer {
@@ -213,7 +214,7 @@ pub(crate) fn exercise(uri: &http::Uri, mut headers: http::HeaderMap) {
     for target in [Method::GET, Method::CONNECT].iter().filter_map(|method| Target::of(method, uri)) {
         assert!(target.uri.host().is_some());
         let _ = (
-            RULES.blocks(&target),
+            target.is_among(&regex::RegexSet::empty()),
             RULES.decrypts(&target),
             RULES.apply(&Method::GET, &target, &mut headers),
         );

@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::http;
+use crate::login::Login;
 
 /// Where the manager is when nobody says.
 pub const DEFAULT: &str = "127.0.0.1:8080";
@@ -20,6 +21,7 @@ pub const DEFAULT: &str = "127.0.0.1:8080";
 const PORT: u16 = 8080;
 /// A file with the authorities that are believed for the manager.
 const AUTHORITY: &str = "D7Y_MANAGER_CA";
+const TOKEN: &str = "D7Y_TOKEN";
 
 /// Where a manager is, and what is spoken with it: HTTPS, and HTTP on this machine, unless the address begins with another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,10 +31,50 @@ pub struct Place {
     is_encrypted: bool,
 }
 
+/// The arguments that say which manager is asked, and as whom.
+#[derive(clap::Args, Debug)]
+pub struct At {
+    /// The manager's REST address; without it that of `d7y login`, else 127.0.0.1:8080
+    #[arg(long, value_name = "HOST:PORT", env = "D7Y_MANAGER")]
+    manager: Option<String>,
+    /// File with a personal access token; D7Y_TOKEN holds the token itself; without both that of `d7y login`
+    #[arg(long, value_name = "PATH")]
+    token_file: Option<PathBuf>,
+}
+
 /// The manager's REST API, as one user.
 pub struct Api {
     manager: Place,
     authorization: String,
+}
+
+impl At {
+    /// What is said here comes before what `d7y login` kept, whose token goes to its own manager only.
+    pub fn api(&self) -> Result<Api> {
+        let said = match &self.token_file {
+            Some(path) => {
+                std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?
+            }
+            None => std::env::var(TOKEN).unwrap_or_default(),
+        };
+        let said = said.trim();
+        let named = self.manager.as_deref().map(Place::parse);
+        let kept = match said.is_empty() || named.is_none() {
+            true => Login::load()?,
+            false => None,
+        };
+        let kept = kept.map(|kept| (Place::parse(&kept.manager), kept.token));
+        let known = || kept.as_ref().map(|(manager, _)| manager.clone());
+        let manager = named.or_else(known).unwrap_or_else(|| Place::parse(DEFAULT));
+        let kept = kept.filter(|(kept, _)| *kept == manager).map(|(_, token)| token);
+        match (said.is_empty(), kept) {
+            (false, _) => Ok(Api::with_token(&manager, said)),
+            (true, Some(kept)) => Ok(Api::with_token(&manager, &kept)),
+            (true, None) => {
+                bail!("a personal access token is needed: d7y login {manager}, or --token-file, or {TOKEN}")
+            }
+        }
+    }
 }
 
 impl Place {
@@ -128,7 +170,7 @@ impl Api {
         self.ask("POST", path, Some(body.to_string())).await
     }
 
-    async fn ask(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
+    pub async fn ask(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
         let authorization = Some(self.authorization.as_str());
         let request = http::Request { method, path, authorization, json: body.as_deref() };
         let answer = http::send_over(self.manager.connect(), &self.manager.address, &request)

@@ -14,6 +14,12 @@ pub struct Model {
     pub peer_config: String,
     /// The same for its schedulers.
     pub scheduler_config: String,
+    /// The nodes that it is for, in JSON.
+    pub scopes: String,
+    /// The switch for preheats.
+    pub preheats: bool,
+    /// Names of the images that a node takes before it is ready, in JSON.
+    pub warm_up: String,
     pub created_at: i64,
     pub updated_at: i64,
 }

@@ -23,6 +23,8 @@ pub struct Model {
     pub role: Role,
     /// May not log in, and neither may its tokens.
     pub disabled: bool,
+    /// Ids of the clusters that it is a tenant of, in JSON; none for all that there are and will be.
+    pub clusters: Option<String>,
     pub created_at: i64,
 }
 

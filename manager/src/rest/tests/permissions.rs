@@ -2,47 +2,50 @@ use super::*;
 
 /// The whole list: a new route stands here with its permission, or this test fails.
 const ROUTES: &[&str] = &[
-    "GET /healthy: open",
+    // of clusters
     "GET /api/v1/clusters: read clusters",
     "POST /api/v1/clusters: write clusters",
     "GET /api/v1/clusters/{id}: read clusters",
     "PATCH /api/v1/clusters/{id}: write clusters",
+    "DELETE /api/v1/clusters/{id}: write clusters",
+    "GET /api/v1/cluster-keys: read clusters",
+    "GET /api/v1/cluster-scores: read clusters",
     "GET /api/v1/schedulers: read schedulers",
     "GET /api/v1/seed-peers: read seed-peers",
     "GET /api/v1/peers: read peers",
+    "GET /api/v1/registry-credentials: read registry-credentials",
+    "POST /api/v1/registry-credentials: write registry-credentials",
+    "DELETE /api/v1/registry-credentials/{id}: write registry-credentials",
+    // of jobs
     "GET /api/v1/jobs: read jobs",
     "POST /api/v1/jobs: write jobs",
     "GET /api/v1/jobs/{id}: read jobs",
     "DELETE /api/v1/jobs/{id}: write jobs",
+    // of people
     "GET /api/v1/users: read users",
     "POST /api/v1/users: write users",
     "GET /api/v1/users/{id}: read users",
     "PATCH /api/v1/users/{id}: write users",
     "POST /api/v1/users/{id}/reset_password: keep own users",
+    "GET /api/v1/user: keep own users",
     "GET /api/v1/personal-access-tokens: read personal-access-tokens",
     "POST /api/v1/personal-access-tokens: keep own personal-access-tokens",
     "DELETE /api/v1/personal-access-tokens/{id}: keep own personal-access-tokens",
-    "GET /api/v1/registry-credentials: read registry-credentials",
-    "POST /api/v1/registry-credentials: write registry-credentials",
-    "DELETE /api/v1/registry-credentials/{id}: write registry-credentials",
-    "GET /: open",
-    "GET /console: open",
-    "GET /console/: open",
-    "GET /console/{*page}: open",
-    "GET /console/assets/{id}: open",
+    "GET /api/v1/user/personal-access-tokens: keep own personal-access-tokens",
     "POST /api/v1/sessions: open",
     "GET /api/v1/sessions: keep own users",
     "DELETE /api/v1/sessions/{id}: keep own users",
-    "GET /api/v1/user: keep own users",
-    "GET /api/v1/user/personal-access-tokens: keep own personal-access-tokens",
     "GET /api/v1/audits: read audits",
-    "GET /api/v1/cluster-keys: read clusters",
+    // of what goes on
     "GET /api/v1/images: write jobs",
     "GET /api/v1/live/overview: read peers",
     "GET /api/v1/live/throughput: read peers",
     "GET /api/v1/live/peers: read peers",
     "GET /api/v1/live/peers/{id}/{name}: read tasks",
     "GET /api/v1/live/holders: read tasks",
+    // for programs
+    "GET /healthy: open",
+    "GET /api/v1/openapi.json: open",
     "GET /oapi/v1/clusters: read clusters",
     "GET /oapi/v1/clusters/{id}: read clusters",
     "GET /oapi/v1/jobs: read jobs",
@@ -51,12 +54,18 @@ const ROUTES: &[&str] = &[
     "GET /_ping: open",
     "POST /preheats: write jobs",
     "GET /preheats/{id}: read jobs",
+    // for browsers
+    "GET /: open",
+    "GET /console: open",
+    "GET /console/: open",
+    "GET /console/{*page}: open",
+    "GET /console/assets/{id}: open",
 ];
 
 #[tokio::test]
 async fn cve_2025_59345_cve_2026_24124_every_route_has_its_permission_and_refuses_all_others() {
     let api = Api::new().await;
-    let routes = routes(api.manager.clone());
+    let routes = routes();
     let listed: Vec<_> =
         routes.table().iter().map(|(method, path, need)| format!("{method} {path}: {need}")).collect();
     assert_eq!(listed, ROUTES);
@@ -64,7 +73,7 @@ async fn cve_2025_59345_cve_2026_24124_every_route_has_its_permission_and_refuse
     let guest = api.token(2, &[]).await;
     let elsewhere = api.token(1, &["schedulers"]).await;
     let forged = format!("Bearer d7y_{}", "0".repeat(64));
-    for (method, path, need) in routes.table() {
+    for (method, path, need) in &routes.table() {
         let path = path.replace("{id}", "999");
         let status = async |login: Option<&str>| api.ask(method.clone(), &path, login, &json!({})).await.0;
         let let_in = |status: StatusCode| !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);

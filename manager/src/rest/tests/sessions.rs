@@ -149,6 +149,6 @@ async fn records_go_by_age_and_a_wrong_clock_takes_few() {
             .await
             .unwrap();
     }
-    let kept = api.manager.db.audits(None, 1, 10).await.unwrap().0;
+    let kept = api.manager.db.audits(&d7y_manager_db::Selection::page(1, 10)).await.unwrap().0;
     assert_eq!(kept.iter().map(|row| row.id).collect::<Vec<_>>(), [5, 4, 3]);
 }

@@ -32,7 +32,6 @@ pub struct Shared {
 pub struct Rules {
     config: ProxyConfig,
     rules: RegexSet,
-    block: RegexSet,
 }
 
 impl Target {
@@ -79,6 +78,10 @@ impl Target {
             && (one.port() == two.port() || one.port_or_known_default() == two.port_or_known_default())
     }
 
+    pub fn is_among(&self, patterns: &RegexSet) -> bool {
+        patterns.is_match(&self.plain()) || patterns.is_match(&self.resolved())
+    }
+
     /// As rules see it: without the query, and without what spells the same URL in another way.
     fn plain(&self) -> String {
         self.plain_with(&percent_decode_str(self.url.path()).decode_utf8_lossy())
@@ -108,11 +111,7 @@ impl Target {
 impl Rules {
     pub fn new(config: &ProxyConfig) -> Result<Self, regex::Error> {
         let rules = RegexSet::new(config.rules.iter().map(|rule| &rule.regex))?;
-        Ok(Self { config: config.clone(), rules, block: RegexSet::new(&config.block)? })
-    }
-
-    pub fn blocks(&self, target: &Target) -> bool {
-        self.block.is_match(&target.plain()) || self.block.is_match(&target.resolved())
+        Ok(Self { config: config.clone(), rules })
     }
 
     pub fn connects_to(&self, target: &Target) -> bool {
@@ -221,10 +220,11 @@ mod tests {
         let rules = rules(
             r#"{"block": ["^http://bad\\.example/x", "//10\\.0\\.0\\.1/"], "decrypt": ["A.example", "*.b.example"]}"#,
         );
+        let block = RegexSet::new(&rules.config.block).unwrap();
         for url in ["BAD.example/x", "bad.example.:80/x", "bad.example/y/../%78", "0xa.1/", "167772161/"] {
-            assert!(rules.blocks(&target(&format!("http://{url}"))), "{url}");
+            assert!(target(&format!("http://{url}")).is_among(&block), "{url}");
         }
-        assert!(!rules.blocks(&target("http://bad.example/y")));
+        assert!(!target("http://bad.example/y").is_among(&block));
         let decrypts = |host| rules.decrypts(&target(&format!("https://{host}/")));
         assert_eq!(["a.example", "x.y.b.example"].map(decrypts), [true; 2]);
         assert_eq!(["x.a.example", "b.example", "xb.example", "a.example.evil"].map(decrypts), [false; 4]);
@@ -305,9 +305,7 @@ mod tests {
 
     #[test]
     fn no_spelling_of_a_path_gets_past_the_blocklist() {
-        let config =
-            ProxyConfig { block: vec!["^http://a.example/secret/".into()], ..ProxyConfig::default() };
-        let rules = Rules::new(&config).unwrap();
+        let block = RegexSet::new(["^http://a.example/secret/"]).unwrap();
         for (path, is_blocked) in [
             ("//secret/x", true),
             ("/y/..%2fsecret/x", true),
@@ -318,7 +316,7 @@ mod tests {
         ] {
             let target =
                 Target::of(&Method::GET, &format!("http://a.example{path}").parse().unwrap()).unwrap();
-            assert_eq!(rules.blocks(&target), is_blocked, "{path}");
+            assert_eq!(target.is_among(&block), is_blocked, "{path}");
         }
     }
 }

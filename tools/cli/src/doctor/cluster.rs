@@ -15,7 +15,7 @@ const NAME: &str = "cluster.secret";
 pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
     let config = &settings.peer;
     let shown = config.cluster.secret_file.display();
-    let identity = match config.identity(&config.peer_id) {
+    let identity = match config.identity(&config.name().unwrap_or_default()) {
         Ok(identity) => identity,
         Err(error) => {
             let mend = match error {

@@ -1,7 +1,7 @@
 //! Whether the manager answers, and what it says of the cluster.
 
 use d7y_identity::Identity;
-use d7y_manager_client::{AskError, look};
+use d7y_manager_client::AskError;
 use tokio::time::timeout;
 
 use super::check::{Check, Mend};
@@ -26,7 +26,7 @@ pub async fn ask(settings: &Settings, identity: &Identity) -> Answer {
         return Answer::default();
     }
     let address = &manager.address;
-    let asked = timeout(PATIENCE, look(manager, identity, d7y_peer::DAEMON.version)).await;
+    let asked = timeout(PATIENCE, d7y_manager_client::ask(&config.asking(identity))).await;
     match asked.unwrap_or_else(|_| Err(AskError::Other(format!("no answer within {PATIENCE:?}")))) {
         Ok(found) => {
             let (schedulers, seeds) = (found.schedulers.len(), found.seeds.len());

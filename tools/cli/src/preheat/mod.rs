@@ -6,7 +6,6 @@ mod files;
 mod follow;
 
 use std::io::Read;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,11 +13,9 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{TreeProtocol, origin_url};
 use serde_json::{Value, json};
 
-use crate::login::Login;
-use crate::manager::{self, Api, Place};
+use crate::manager::At;
 use crate::source::args::Choice;
 
-const TOKEN: &str = "D7Y_TOKEN";
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -42,12 +39,8 @@ pub struct Args {
     /// Name of the cluster; all clusters that have a scheduler without it
     #[arg(long)]
     cluster: Vec<String>,
-    /// The manager's REST address; without it that of `d7y login`, else 127.0.0.1:8080
-    #[arg(long, value_name = "HOST:PORT", env = "D7Y_MANAGER")]
-    manager: Option<String>,
-    /// File with a personal access token; D7Y_TOKEN holds the token itself; without both that of `d7y login`
-    #[arg(long, value_name = "PATH")]
-    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    manager: At,
     /// User at the registry, for private images; with --password-stdin
     #[arg(long, value_name = "NAME", requires = "password_stdin")]
     username: Option<String>,
@@ -68,7 +61,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     if let Some(name) = args.images.iter().find(|name| TreeProtocol::of(name).is_some()) {
         bail!("{} cannot be preheated: run `d7y get` on a node for file://, hdfs:// and ftp://", shown(name));
     }
-    let api = api(args)?;
+    let api = args.manager.api()?;
     let login = login(args)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -146,33 +139,6 @@ fn request(args: &Args, image: &str, password: Option<&str>) -> Value {
         },
         "clusters": args.cluster,
     })
-}
-
-/// What is said here comes before what `d7y login` kept, whose token goes to its own manager only.
-fn api(args: &Args) -> Result<Api> {
-    let said = match &args.token_file {
-        Some(path) => {
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?
-        }
-        None => std::env::var(TOKEN).unwrap_or_default(),
-    };
-    let said = said.trim();
-    let named = args.manager.as_deref().map(Place::parse);
-    let kept = match said.is_empty() || named.is_none() {
-        true => Login::load()?,
-        false => None,
-    };
-    let kept = kept.map(|kept| (Place::parse(&kept.manager), kept.token));
-    let known = || kept.as_ref().map(|(manager, _)| manager.clone());
-    let manager = named.or_else(known).unwrap_or_else(|| Place::parse(manager::DEFAULT));
-    let kept = kept.filter(|(kept, _)| *kept == manager).map(|(_, token)| token);
-    match (said.is_empty(), kept) {
-        (false, _) => Ok(Api::with_token(&manager, said)),
-        (true, Some(kept)) => Ok(Api::with_token(&manager, &kept)),
-        (true, None) => {
-            bail!("a personal access token is needed: d7y login {manager}, or --token-file, or {TOKEN}")
-        }
-    }
 }
 
 fn login(args: &Args) -> Result<Option<String>> {

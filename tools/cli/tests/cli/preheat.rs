@@ -67,7 +67,11 @@ impl Site {
             post(self.rest, "clusters", &format!(r#"{{"name":"{cluster}"}}"#)).await;
         }
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-        let at = ManagerConfig { address: self.grpc.to_string(), cluster: cluster.into() };
+        let at = ManagerConfig {
+            address: self.grpc.to_string(),
+            cluster: cluster.into(),
+            ..ManagerConfig::default()
+        };
         let mut config = d7y_scheduler::Config { manager: at.clone(), ..d7y_scheduler::Config::default() };
         (config.server.listen, config.metrics.listen) = (any, any);
         config.settle = HumanDuration::from_millis(0);

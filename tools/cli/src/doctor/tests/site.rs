@@ -46,7 +46,7 @@ impl Site {
         };
         let tasks = || Tasks::new(Shutdown::default());
         let manager = d7y_manager::start(config, &tasks()).await.unwrap().grpc;
-        let at = ManagerConfig { address: manager.to_string(), cluster: String::new() };
+        let at = ManagerConfig { address: manager.to_string(), ..ManagerConfig::default() };
         let mut config = d7y_scheduler::Config { manager: at.clone(), ..d7y_scheduler::Config::default() };
         (config.server.listen, config.metrics.listen) = (any, any);
         config.settle = HumanDuration::from_millis(0);
@@ -66,7 +66,10 @@ impl Site {
 async fn joined(manager: &ManagerConfig, me: &Identity) -> SocketAddr {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     loop {
-        let found = d7y_manager_client::look(manager, me, "0").await.unwrap().schedulers;
+        let found = d7y_manager_client::ask(&d7y_manager_client::Asking::new(manager, me, "0"))
+            .await
+            .unwrap()
+            .schedulers;
         if let Some(scheduler) = found.first() {
             return scheduler.parse().unwrap();
         }

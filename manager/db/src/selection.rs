@@ -1,0 +1,80 @@
+//! One page of a long list, filtered and sorted by the database.
+
+use sea_orm::sea_query::{Expr, ExprTrait, Func, LikeExpr};
+use sea_orm::{
+    ColumnTrait, ColumnType, Condition, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, Select,
+};
+
+use crate::database::{Database, DbError};
+
+/// The rows of a list that are wanted. Fields have the names that the list's method gives them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Selection {
+    /// From 1.
+    pub page: u64,
+    pub size: u64,
+    /// A part of any field that is text, in upper or lower case.
+    pub search: Option<String>,
+    /// Fields with the value that each has to have.
+    pub equal: Vec<(&'static str, String)>,
+    /// Before the list's own order.
+    pub sort: Option<(&'static str, Order)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    Ascending,
+    Descending,
+}
+
+impl Selection {
+    /// A page of all rows.
+    pub fn page(page: u64, size: u64) -> Self {
+        Self { page, size, search: None, equal: Vec::new(), sort: None }
+    }
+}
+
+impl Database {
+    /// The page, and how many rows all pages have. The last order is by the first of the `fields`, descending.
+    pub(crate) async fn select<E: EntityTrait<Model: Sync>>(
+        &self,
+        mut rows: Select<E>,
+        fields: &[(&str, E::Column)],
+        selection: &Selection,
+    ) -> Result<(Vec<E::Model>, u64), DbError> {
+        let column = |name: &str| {
+            let known = fields.iter().find(|(field, _)| *field == name).map(|(_, column)| *column);
+            known.ok_or_else(|| sea_orm::DbErr::Custom(format!("the list has no field {name}")))
+        };
+        for (field, value) in &selection.equal {
+            rows = rows.filter(equal(column(field)?, value));
+        }
+        if let Some(text) = &selection.search {
+            let texts = fields.iter().map(|(_, column)| *column).filter(|column| is_text(*column));
+            rows = rows.filter(texts.fold(Condition::any(), |any, column| any.add(contains(column, text))));
+        }
+        rows = match selection.sort {
+            Some((field, Order::Ascending)) => rows.order_by_asc(column(field)?),
+            Some((field, Order::Descending)) => rows.order_by_desc(column(field)?),
+            None => rows,
+        };
+        let pages = rows.order_by_desc(fields[0].1).paginate(&self.connection, Ord::max(selection.size, 1));
+        Ok((pages.fetch_page(selection.page.saturating_sub(1)).await?, pages.num_items().await?))
+    }
+}
+
+fn is_text(column: impl ColumnTrait) -> bool {
+    matches!(column.def().get_column_type(), ColumnType::String(_) | ColumnType::Text)
+}
+
+fn equal(column: impl ColumnTrait, value: &str) -> Expr {
+    match is_text(column) {
+        true => ColumnTrait::eq(&column, value),
+        false => column.is_in(value.parse::<i64>().ok()),
+    }
+}
+
+fn contains(column: impl ColumnTrait, text: &str) -> Expr {
+    let plain = text.to_ascii_lowercase().replace('!', "!!").replace('%', "!%").replace('_', "!_");
+    Func::lower(Expr::col(column)).like(LikeExpr::new(format!("%{plain}%")).escape('!'))
+}

@@ -1,0 +1,133 @@
+//! Lists that are filtered, searched and sorted by the fields of their rows: `?state=enable&search=an&sort=-created_at`.
+
+use std::cmp::Ordering;
+use std::marker::PhantomData;
+
+use axum::extract::FromRequestParts;
+use d7y_manager_db::{Order, Selection};
+use http::Uri;
+use http::request::Parts;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::error::ApiError;
+use super::openapi::{Input, Operation, taken};
+use super::pages::{Page, PageQuery};
+
+const MAX_TEXT_CHARS: usize = 255;
+
+/// A row of a list.
+pub(super) trait Listed: Serialize + JsonSchema {
+    /// Texts, numbers and switches by which rows are found and sorted; in this order they are the columns of `d7y NOUN ls`.
+    const FIELDS: &'static [&'static str];
+    /// Fields by which they are only sorted; the last columns.
+    const TIMES: &'static [&'static str] = &["created_at"];
+}
+
+/// The rows that a request asks for.
+pub(super) struct Listing<T> {
+    page: PageQuery,
+    uri: Uri,
+    selection: Selection,
+    of: PhantomData<fn() -> T>,
+}
+
+impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        let page = PageQuery::from_request_parts(parts, state).await?;
+        let mut selection = Selection::page(page.number(), page.size());
+        for (key, value) in url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
+            let value: String = value.chars().take(MAX_TEXT_CHARS).collect();
+            match &*key {
+                "page" | "per_page" => {}
+                "search" => selection.search = Some(value).filter(|text| !text.is_empty()),
+                "sort" => {
+                    let (name, order) = value
+                        .strip_prefix('-')
+                        .map_or((&*value, Order::Ascending), |name| (name, Order::Descending));
+                    selection.sort = Some((known(name, &[T::FIELDS, T::TIMES].concat())?, order));
+                }
+                name => {
+                    let field = known(name, T::FIELDS)?;
+                    selection.equal.retain(|(earlier, _)| *earlier != field);
+                    selection.equal.push((field, value));
+                }
+            }
+        }
+        Ok(Self { page, uri: parts.uri.clone(), selection, of: PhantomData })
+    }
+}
+
+fn known(name: &str, fields: &[&'static str]) -> Result<&'static str, ApiError> {
+    fields.iter().copied().find(|field| *field == name).ok_or_else(|| {
+        let name: String = name.chars().take(64).collect();
+        ApiError::bad(format!("{name:?} is none of this list's fields: {}", fields.join(", ")))
+    })
+}
+
+impl<T: Listed> Listing<T> {
+    /// For a list that the database cuts.
+    pub fn selection(&self) -> &Selection {
+        &self.selection
+    }
+
+    /// The page that it has cut.
+    pub fn answer(&self, page: impl IntoIterator<Item = T>, total: u64) -> Page<T> {
+        self.page.answer(&self.uri, &page.into_iter().collect::<Vec<_>>(), total)
+    }
+
+    /// The page of a list that is at hand.
+    pub fn cut(&self, all: impl IntoIterator<Item = T>) -> Page<T> {
+        let Selection { search, equal, sort, .. } = &self.selection;
+        if search.is_none() && equal.is_empty() && sort.is_none() {
+            return self.page.cut(&self.uri, all.into_iter());
+        }
+        let search = search.as_deref().map(str::to_lowercase);
+        let fits = |row: &Value| {
+            let mut texts = T::FIELDS.iter().filter_map(|field| row[*field].as_str());
+            equal.iter().all(|(field, value)| text(&row[*field]) == *value)
+                && search.as_ref().is_none_or(|part| texts.any(|text| text.to_lowercase().contains(part)))
+        };
+        let mut found: Vec<_> =
+            all.into_iter().map(|row| (json!(row), row)).filter(|(row, _)| fits(row)).collect();
+        match *sort {
+            Some((field, Order::Ascending)) => found.sort_by(|(a, _), (b, _)| order(&a[field], &b[field])),
+            Some((field, Order::Descending)) => found.sort_by(|(a, _), (b, _)| order(&b[field], &a[field])),
+            None => {}
+        }
+        self.page.cut(&self.uri, found.into_iter().map(|(_, row)| row))
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Null first.
+fn order(a: &Value, b: &Value) -> Ordering {
+    (a.as_i64(), a.as_bool(), a.as_str()).cmp(&(b.as_i64(), b.as_bool(), b.as_str()))
+}
+
+impl<T: Listed> Input for Listing<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        let (row, columns) = (taken::<T>(), [T::FIELDS, T::TIMES].concat());
+        for field in T::FIELDS {
+            let types = &row["properties"][*field]["type"];
+            let kind = types.get(0).unwrap_or(types).as_str().unwrap_or("string");
+            operation.query(field, "Only rows with this value", json!({ "type": kind }));
+        }
+        operation.query("search", "Only rows with this in one of their texts", json!({ "type": "string" }));
+        let orders: Vec<_> =
+            columns.iter().flat_map(|field| [(*field).to_owned(), format!("-{field}")]).collect();
+        operation.query(
+            "sort",
+            "By this field; descending with - before it",
+            json!({ "type": "string", "enum": orders }),
+        );
+        PageQuery::describe(operation);
+        operation.object["x-columns"] = json!(columns);
+    }
+}

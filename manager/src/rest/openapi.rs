@@ -1,0 +1,229 @@
+//! The API in OpenAPI 3.1. It is read off the types of the handlers, so that it cannot say anything else than they do.
+
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+
+use axum::extract::{Path, Query, State};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::{Extension, Json};
+use http::{HeaderMap, StatusCode, Uri};
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Value, json};
+
+use super::error::{ApiError, PROBLEM, ProblemDetails};
+use super::permission::Permission;
+use super::routes::Route;
+
+const JSON: &str = "application/json";
+
+/// One operation while it is being described.
+pub(super) struct Operation<'a> {
+    /// Has the schemas of all answers, by name.
+    answers: &'a mut SchemaGenerator,
+    /// The Operation Object (OpenAPI 3.1, 4.8.10).
+    pub object: Value,
+}
+
+/// A handler's argument.
+pub(super) trait Input {
+    fn describe(_: &mut Operation<'_>) {}
+}
+
+/// A handler's answer.
+pub(super) trait Output {
+    fn describe(_: &mut Operation<'_>) {}
+}
+
+/// A handler; `T` are its arguments as axum has them.
+pub(super) trait Signature<T> {
+    fn describe(operation: &mut Operation<'_>);
+}
+
+/// An answer that was made of a `T`, or of an error.
+pub(super) struct Answered<T>(Response, PhantomData<fn() -> T>);
+
+pub(super) fn document(routes: &[Route]) -> Value {
+    let settings = SchemaSettings::draft2020_12().for_serialize();
+    let mut answers = settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
+    let problem = json!({
+        "description": "Problem details (RFC 9457)",
+        "content": { PROBLEM: { "schema": answers.subschema_for::<ProblemDetails>() } },
+    });
+    let mut paths: BTreeMap<&str, BTreeMap<String, Value>> = BTreeMap::new();
+    for route in routes {
+        let mut operation = Operation { answers: &mut answers, object: outline(route) };
+        for name in route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')) {
+            let schema =
+                if name == "id" { taken::<i64>() } else { json!({ "type": "string", "minLength": 1 }) };
+            operation.parameter(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
+        }
+        (route.describe)(&mut operation);
+        paths.entry(route.path).or_default().insert(route.method.as_str().to_lowercase(), operation.object);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "d7y manager", "version": env!("CARGO_PKG_VERSION") },
+        "security": [{ "token": [] }, { "password": [] }],
+        "paths": paths,
+        "components": {
+            "schemas": answers.take_definitions(true),
+            "responses": { "Problem": problem },
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer", "description": "A personal access token" },
+                "password": { "type": "http", "scheme": "basic" },
+            },
+        },
+    })
+}
+
+fn outline(route: &Route) -> Value {
+    let problem = json!({ "$ref": "#/components/responses/Problem" });
+    let mut object = json!({
+        "operationId": route.name,
+        "tags": [route.name.split('.').next()],
+        "summary": route.summary,
+        "x-permission": route.permission.to_string(),
+        "parameters": [],
+        "responses": { "200": { "description": "Done" }, "4XX": problem, "5XX": problem },
+    });
+    if route.permission == Permission::Open {
+        object["security"] = json!([]);
+    }
+    object
+}
+
+/// The schema of what is read as a `T`, whole and without references.
+pub(super) fn taken<T: JsonSchema>() -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|it| it.inline_subschemas = true);
+    settings.into_generator().subschema_for::<T>().to_value()
+}
+
+impl Operation<'_> {
+    pub fn parameter(&mut self, parameter: Value) {
+        if let Value::Array(all) = &mut self.object["parameters"] {
+            all.push(parameter);
+        }
+    }
+
+    /// One that may be left out.
+    pub fn query(&mut self, name: &str, description: &str, schema: Value) {
+        self.parameter(json!({ "name": name, "in": "query", "description": description, "schema": schema }));
+    }
+
+    pub fn answers<T: JsonSchema>(&mut self, media_type: &str) {
+        self.object["responses"]["200"]["content"][media_type] =
+            json!({ "schema": self.answers.subschema_for::<T>() });
+    }
+
+    /// Of the answer.
+    pub fn header(&mut self, name: &str, description: &str) {
+        self.object["responses"]["200"]["headers"][name] =
+            json!({ "description": description, "schema": { "type": "string" } });
+    }
+}
+
+impl<T> Input for State<T> {}
+impl<T> Input for Extension<T> {}
+impl<T> Input for Path<T> {}
+impl Input for Uri {}
+impl Input for HeaderMap {}
+
+impl<T: JsonSchema> Input for Json<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        operation.object["requestBody"] =
+            json!({ "required": true, "content": { JSON: { "schema": taken::<T>() } } });
+    }
+}
+
+impl<T: JsonSchema> Input for Query<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        let all = taken::<T>();
+        for (name, schema) in all["properties"].as_object().into_iter().flatten() {
+            let mut schema = schema.clone();
+            // A query has no null.
+            if let Some(first) = schema["type"].get(0).cloned() {
+                schema["type"] = first;
+            }
+            let is_required = all["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
+            operation.parameter(json!({
+                "name": name,
+                "in": "query",
+                "required": is_required,
+                "description": schema["description"].as_str().unwrap_or_default(),
+                "schema": schema,
+            }));
+        }
+    }
+}
+
+impl Output for StatusCode {}
+
+impl Output for &'static str {
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers::<String>("text/plain");
+    }
+}
+
+impl Output for Redirect {
+    fn describe(operation: &mut Operation<'_>) {
+        if let Value::Object(responses) = &mut operation.object["responses"] {
+            responses.remove("200");
+            responses.insert("3XX".to_owned(), json!({ "description": "See Location" }));
+        }
+    }
+}
+
+impl<T: JsonSchema> Output for Json<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers::<T>(JSON);
+    }
+}
+
+impl<T: Output> Output for Result<T, ApiError> {
+    fn describe(operation: &mut Operation<'_>) {
+        T::describe(operation);
+    }
+}
+
+/// With headers or an extension.
+impl<Parts, T: Output> Output for (Parts, T) {
+    fn describe(operation: &mut Operation<'_>) {
+        T::describe(operation);
+    }
+}
+
+impl<T: Output> Output for Answered<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        T::describe(operation);
+    }
+}
+
+impl<T> From<Response> for Answered<T> {
+    fn from(response: Response) -> Self {
+        Self(response, PhantomData)
+    }
+}
+
+impl<T> IntoResponse for Answered<T> {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+macro_rules! signatures {
+    ($([$($argument:ident)*])*) => {$(
+        impl<Handler, Answer, Mark, $($argument: Input),*> Signature<(Mark, $($argument,)*)> for Handler
+        where
+            Handler: FnOnce($($argument),*) -> Answer,
+            Answer: Future<Output: Output>,
+        {
+            fn describe(operation: &mut Operation<'_>) {
+                $(<$argument as Input>::describe(operation);)*
+                <Answer::Output as Output>::describe(operation);
+            }
+        }
+    )*};
+}
+
+signatures!([] [A] [A B] [A B C] [A B C D] [A B C D E]);

@@ -1,0 +1,41 @@
+//! Tenants: users for whom only some clusters are there.
+
+use d7y_manager_db::entity::user;
+use http::StatusCode;
+
+use super::error::ApiError;
+
+/// The clusters that a user's permissions hold in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// All that there are and will be, and what is of no cluster.
+    Whole,
+    /// A tenant's, by id.
+    Only(Vec<i64>),
+}
+
+impl Reach {
+    /// A row that cannot be read reaches nothing.
+    pub fn of(user: &user::Model) -> Self {
+        let ids = |text: &String| Self::Only(serde_json::from_str(text).unwrap_or_default());
+        user.clusters.as_ref().map_or(Self::Whole, ids)
+    }
+
+    pub fn has(&self, cluster: i64) -> bool {
+        match self {
+            Self::Whole => true,
+            Self::Only(ids) => ids.contains(&cluster),
+        }
+    }
+
+    /// Refuses a tenant who wants `to` do this.
+    pub(super) fn is_needed_whole(&self, to: &str) -> Result<(), ApiError> {
+        match self {
+            Self::Whole => Ok(()),
+            Self::Only(_) => Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                format!("a tenant may not {to}; ask a user of all clusters"),
+            )),
+        }
+    }
+}
