@@ -23,7 +23,7 @@ pub(super) struct NewCredential {
     #[schemars(length(min = 1))]
     username: String,
     /// Never shown again.
-    #[schemars(length(min = 1), extend("writeOnly" = true))]
+    #[schemars(with = "d7y_chassis::Secret")]
     password: String,
 }
 

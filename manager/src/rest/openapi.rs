@@ -48,7 +48,7 @@ pub(super) fn document(routes: &[Route]) -> Value {
     let mut answers = settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
     let problem = json!({
         "description": "Problem details (RFC 9457)",
-        "content": { PROBLEM: { "schema": answers.subschema_for::<ProblemDetails>() } },
+        "content": { PROBLEM: { "schema": answers.subschema_for::<ProblemDetails<'_>>() } },
     });
     let mut paths: BTreeMap<&str, BTreeMap<String, Value>> = BTreeMap::new();
     for route in routes {

@@ -1,4 +1,5 @@
 mod clusters;
+mod contract;
 mod permissions;
 mod sessions;
 mod tokens;
@@ -97,12 +98,16 @@ impl Api {
         if let Some(login) = login {
             request = request.header(header::AUTHORIZATION, login);
         }
+        let (head, body) = self.exchange(request, &body.to_string()).await;
+        (head.status, body)
+    }
+
+    async fn exchange(&self, request: http::request::Builder, body: &str) -> (http::response::Parts, Value) {
         let request = request.header(header::CONTENT_TYPE, "application/json");
-        let request = request.body(Body::from(body.to_string())).unwrap();
-        let response = router(self.manager.clone()).oneshot(request).await.unwrap();
-        let status = response.status();
-        let bytes = to_bytes(response.into_body(), 1 << 20).await.unwrap();
-        (status, serde_json::from_slice(&bytes).unwrap_or_default())
+        let request = request.body(Body::from(body.to_owned())).unwrap();
+        let (head, body) = router(self.manager.clone()).oneshot(request).await.unwrap().into_parts();
+        let bytes = to_bytes(body, 1 << 20).await.unwrap();
+        (head, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
     async fn get(&self, path: &str, login: &str) -> Value {

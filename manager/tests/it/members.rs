@@ -77,6 +77,31 @@ async fn discover(grpc: SocketAddr, cluster: &str) -> Result<Discovery, Status> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_names_no_cluster_is_sent_to_the_one_that_fits() {
+    let directory = tempfile::tempdir().unwrap();
+    let manager = Manager::start(directory.path()).await;
+    for (name, scopes) in [("here", r#"{"cidrs": ["127.0.0.0/8"]}"#), ("gpu", r#"{"hostnames": ["^gpu"]}"#)] {
+        let scopes: serde_json::Value = serde_json::from_str(scopes).unwrap();
+        manager.post("/api/v1/clusters", &serde_json::json!({ "name": name, "scopes": scopes })).await;
+    }
+    for (cluster, name, ip, expected) in [
+        ("", "web", Some(""), "here"),
+        ("", "web", Some("10.0.0.1"), "default"),
+        ("", "gpu-1", Some("10.0.0.1"), "gpu"),
+        ("default", "gpu-1", Some(""), "default"),
+        // A seed, a scheduler, or a node of the version before.
+        ("", "gpu-1", None, "default"),
+    ] {
+        let whereabouts =
+            ip.map(|ip| d7y_proto::manager::Whereabouts { ip: ip.into(), ..Default::default() });
+        let (cluster, peer_id) = (cluster.into(), name.into());
+        let request = DiscoverRequest { cluster, peer_id, whereabouts, ..DiscoverRequest::default() };
+        let found = connect(manager.running.grpc).await.discover(request).await.unwrap();
+        assert_eq!(found.get_ref().cluster, expected, "{name} at {ip:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_silent_or_gone_leaves_every_view() {
     let directory = tempfile::tempdir().unwrap();
     let manager = Manager::start(directory.path()).await;

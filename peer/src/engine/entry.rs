@@ -145,8 +145,8 @@ impl Engine {
             background: config.background,
             turn: Arc::new(Semaphore::new(1)),
         };
-        let dedup = Dedup::new(store.clone(), upstream.trust.clone(), config.background);
         let this = Arc::new(Self {
+            dedup: Dedup::new(store.clone(), upstream.trust.clone(), config.background),
             config,
             store,
             openings: Openings::default(),
@@ -155,7 +155,6 @@ impl Engine {
             origin_reads,
             upstream,
             rechecker,
-            dedup,
             haves,
             metrics,
             tasks,
