@@ -1,6 +1,7 @@
 //! Lists that are filtered, searched and sorted by the fields of their rows: `?state=enable&search=an&sort=-created_at`.
 
 use std::cmp::Ordering;
+use std::collections::HashSet;
 use std::marker::PhantomData;
 
 use axum::extract::FromRequestParts;
@@ -39,7 +40,11 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let page = PageQuery::from_request_parts(parts, state).await?;
         let mut selection = Selection::page(page.number(), page.size());
+        let mut named = HashSet::new();
         for (key, value) in url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
+            if !named.insert(key.clone()) {
+                return Err(ApiError::bad("a list's query names nothing twice"));
+            }
             let value: String = value.chars().take(MAX_TEXT_CHARS).collect();
             match &*key {
                 "page" | "per_page" => {}
@@ -52,13 +57,26 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
                 }
                 name => {
                     let field = known(name, T::FIELDS)?;
-                    selection.equal.retain(|(earlier, _)| *earlier != field);
+                    let is_sound = match &*kind::<T>(field) {
+                        "integer" => value.parse::<i64>().is_ok(),
+                        "boolean" => value.parse::<bool>().is_ok(),
+                        _ => true,
+                    };
+                    if !is_sound {
+                        return Err(ApiError::bad(format!("{field} is of the type {}", kind::<T>(field))));
+                    }
                     selection.equal.push((field, value));
                 }
             }
         }
         Ok(Self { page, uri: parts.uri.clone(), selection, of: PhantomData })
     }
+}
+
+/// In the words of JSON Schema.
+fn kind<T: Listed>(field: &str) -> String {
+    let types = &taken::<T>()["properties"][field]["type"];
+    types.get(0).unwrap_or(types).as_str().unwrap_or("string").to_owned()
 }
 
 fn known(name: &str, fields: &[&'static str]) -> Result<&'static str, ApiError> {
@@ -113,11 +131,9 @@ fn order(a: &Value, b: &Value) -> Ordering {
 
 impl<T: Listed> Input for Listing<T> {
     fn describe(operation: &mut Operation<'_>) {
-        let (row, columns) = (taken::<T>(), [T::FIELDS, T::TIMES].concat());
+        let columns = [T::FIELDS, T::TIMES].concat();
         for field in T::FIELDS {
-            let types = &row["properties"][*field]["type"];
-            let kind = types.get(0).unwrap_or(types).as_str().unwrap_or("string");
-            operation.query(field, "Only rows with this value", json!({ "type": kind }));
+            operation.query(field, "Only rows with this value", json!({ "type": kind::<T>(field) }));
         }
         operation.query("search", "Only rows with this in one of their texts", json!({ "type": "string" }));
         let orders: Vec<_> =

@@ -15,6 +15,7 @@ use super::error::{ApiError, PROBLEM, ProblemDetails};
 use super::permission::Permission;
 use super::routes::Route;
 
+const TOKENS: &str = "A personal access token. To make the first one, name and password are taken too (Basic); they are slow and throttled";
 const JSON: &str = "application/json";
 
 /// One operation while it is being described.
@@ -64,15 +65,12 @@ pub(super) fn document(routes: &[Route]) -> Value {
     json!({
         "openapi": "3.1.0",
         "info": { "title": "d7y manager", "version": env!("CARGO_PKG_VERSION") },
-        "security": [{ "token": [] }, { "password": [] }],
+        "security": [{ "token": [] }],
         "paths": paths,
         "components": {
             "schemas": answers.take_definitions(true),
             "responses": { "Problem": problem },
-            "securitySchemes": {
-                "token": { "type": "http", "scheme": "bearer", "description": "A personal access token" },
-                "password": { "type": "http", "scheme": "basic" },
-            },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": TOKENS } },
         },
     })
 }

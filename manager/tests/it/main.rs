@@ -3,6 +3,7 @@
 
 mod backup;
 mod clock;
+mod contract;
 mod login;
 mod manager;
 mod members;

@@ -1,7 +1,7 @@
 //! `d7y`, the command line for people: one module per subcommand, each with its `Args` and a `run`.
 //!
-//! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not done within `--timeout` (get, preheat). What a command prints for
-//! programs or for pipes goes to standard output, everything said to the person goes to standard error.
+//! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not done within `--timeout` (get, preheat); of the manager's resources
+//! also 4 not there, 5 not allowed, 6 in conflict. What a command prints for programs or for pipes goes to standard output, everything said to the person goes to standard error.
 
 mod cache;
 mod cluster;
@@ -16,6 +16,7 @@ mod image;
 mod image_name;
 mod login;
 mod manager;
+mod manuals;
 mod metrics_reference;
 mod mirror;
 mod mount;
@@ -23,6 +24,7 @@ mod node_peer;
 mod output;
 mod preheat;
 mod proxy;
+mod resource;
 mod setup;
 mod signals;
 mod source;
@@ -30,9 +32,10 @@ mod status;
 mod task;
 mod why;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 #[derive(Parser, Debug)]
 #[command(name = "d7y", version, about = "Starts containers before their images have been downloaded")]
@@ -43,8 +46,14 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Make a cluster's secret; let hosts join, list and revoke them
+    /// Print docs/openapi.json, the manager's REST API
+    #[command(hide = true)]
+    ApiReference,
     Cluster(cluster::Args),
+    /// Print the script with which a shell completes d7y's commands
+    Completions {
+        shell: clap_complete::Shell,
+    },
     /// Connect this node's containerd with d7y
     Containerd(containerd::Args),
     /// Have CRI-O pull through this node's peer
@@ -67,6 +76,11 @@ enum Command {
     Get(Box<get::Args>),
     /// Log in to a manager, for preheats; the token is kept in a file that only you can read
     Login(login::Args),
+    /// Write a manual page for each command
+    Man {
+        /// Such as /usr/local/share/man/man1
+        directory: PathBuf,
+    },
     /// Have other programs of this node pull whole images through its peer
     #[command(subcommand)]
     Mirror(mirror::OfAll),
@@ -98,7 +112,27 @@ pub fn main() -> ExitCode {
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
         words = dfget::words(words.into_iter().skip(1));
     }
-    let done = match Cli::parse_from(words).command {
+    let matches = command().get_matches_from(words);
+    let done = match resource::Call::meant(&matches) {
+        Some((call, matches)) => call.run(matches),
+        None => run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command),
+    };
+    source::end_ssh();
+    done.unwrap_or_else(|error| {
+        eprintln!("d7y: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn command() -> clap::Command {
+    resource::augment(Cli::command())
+}
+
+fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::ApiReference => resource::print_document(),
+        Command::Completions { shell } => manuals::completions(shell),
+        Command::Man { directory } => manuals::pages(&directory),
         Command::Cluster(args) => cluster::run(&args),
         Command::Containerd(args) => containerd::run(args),
         Command::ConfigReference => config_reference::run(),
@@ -119,10 +153,5 @@ pub fn main() -> ExitCode {
         Command::Image(args) => image::run(&args),
         Command::Status(args) => status::node(&args),
         Command::Why(args) => why::run(&args),
-    };
-    source::end_ssh();
-    done.unwrap_or_else(|error| {
-        eprintln!("d7y: {error:#}");
-        ExitCode::FAILURE
-    })
+    }
 }

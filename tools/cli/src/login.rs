@@ -1,7 +1,7 @@
 //! `d7y login`: a personal access token of the manager, kept for the commands that need one.
 //!
-//! The password is asked for, sent once and forgotten. What stays is a token that is good for some days and for preheats
-//! only, in a file that nobody else may read.
+//! The password is asked for, sent once and forgotten. What stays is a token that is good for some days and, unless more is
+//! asked for, for preheats only, in a file that nobody else may read.
 
 use std::fs;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -30,7 +30,7 @@ pub struct Args {
     /// Read the password from standard input instead of asking for it
     #[arg(long)]
     password_stdin: bool,
-    /// What the token is good for; may be given many times
+    /// What the token is good for, such as jobs or clusters; may be given many times. all: whatever you may do
     #[arg(long, value_name = "RESOURCE", default_value = "jobs")]
     scope: Vec<String>,
     /// How long the token is good
@@ -55,7 +55,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = format!("d7y login {}", host.trim());
     let name: String = name.trim_end().chars().take(64).collect();
-    let wanted = json!({ "name": name, "scopes": args.scope, "expired_at": until });
+    let scopes = if args.scope == ["all"] { &[][..] } else { &args.scope };
+    let wanted = json!({ "name": name, "scopes": scopes, "expired_at": until });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let made = runtime.block_on(api.post(TOKENS, &wanted)).context("the login failed")?;
     let token = made["token"].as_str().context("the manager's answer has no token")?.to_owned();

@@ -48,6 +48,14 @@ pub struct Api {
     authorization: String,
 }
 
+/// The manager's no, with its sentence.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Refused {
+    pub status: u16,
+    pub message: String,
+}
+
 impl At {
     /// What is said here comes before what `d7y login` kept, whose token goes to its own manager only.
     pub fn api(&self) -> Result<Api> {
@@ -179,7 +187,7 @@ impl Api {
         let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
         match (answer.status, body["message"].as_str()) {
             (200, _) => Ok(body),
-            (_, Some(message)) => bail!("{message}"),
+            (status, Some(message)) => Err(Refused { status, message: message.to_owned() }.into()),
             (status, None) => bail!("the manager at {} answered with status {status}", self.manager),
         }
     }

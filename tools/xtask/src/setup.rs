@@ -16,8 +16,8 @@ const CONTAINERD: &str = "2.4.2+unknown";
 const RUNC: &str = "1.3.3";
 
 const NYDUS: &str = "nydus-rs@2.2.0";
-/// The clients of hubs and of S3, and the loaders of models.
-const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0";
+/// The clients of hubs and of S3, the loaders of models, and the fuzzer of the manager's API.
+const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5";
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
 const OF_CONDA: [(&str, &str); 5] =
     [("crane", "0.21"), ("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];

@@ -79,14 +79,16 @@ async fn lists_are_filtered_searched_and_sorted() {
         ("search=TWIN", json!([3])),
         ("search=tw_n", json!([])),
         ("search=%25", json!([])),
-        ("status=x", json!([])),
+        ("status=403", json!([])),
     ] {
         assert_eq!(each(&api.get(&format!("/api/v1/audits?{query}"), &root).await, "id"), ids, "{query}");
     }
-    for query in ["nmae=gpu", "sort=scopes"] {
+    for (query, part) in
+        [("nmae=gpu", "id, name"), ("sort=scopes", "id, name"), ("id=x", "integer"), ("id=1&id=2", "twice")]
+    {
         let (status, answer) =
             api.ask(Method::GET, &format!("{CLUSTERS}?{query}"), Some(&root), &Value::Null).await;
-        assert!(status == 400 && answer["detail"].as_str().unwrap().contains("id, name"), "{answer}");
+        assert!(status == 400 && answer["detail"].as_str().unwrap().contains(part), "{answer}");
     }
 }
 

@@ -10,6 +10,7 @@ mod mirror;
 mod preheat;
 mod program;
 mod reference;
+mod resources;
 mod units;
 mod watch;
 mod why;

@@ -17,11 +17,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const PASSWORD: &str = "correct horse battery";
 
-struct Site {
-    rest: SocketAddr,
+pub struct Site {
+    pub rest: SocketAddr,
     grpc: SocketAddr,
     token: String,
-    directory: tempfile::TempDir,
+    pub directory: tempfile::TempDir,
 }
 
 fn tasks() -> Tasks {
@@ -30,7 +30,7 @@ fn tasks() -> Tasks {
 
 impl Site {
     /// One cluster, the default one, with one node.
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         let site = Self::alone().await;
         site.populate("").await;
         site
@@ -121,7 +121,7 @@ impl Site {
 }
 
 /// As root.
-async fn post(rest: SocketAddr, what: &str, body: &str) -> serde_json::Value {
+pub async fn post(rest: SocketAddr, what: &str, body: &str) -> serde_json::Value {
     // "root:correct horse battery"
     let login = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
     let request = format!(

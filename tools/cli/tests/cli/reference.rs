@@ -10,12 +10,14 @@ fn kept(path: &str) -> String {
 
 #[test]
 fn the_references_are_up_to_date() {
-    for (path, command) in
-        [("docs/configuration.md", "config-reference"), ("docs/metrics.md", "metrics-reference")]
-    {
+    for (path, command) in [
+        ("docs/configuration.md", "config-reference"),
+        ("docs/metrics.md", "metrics-reference"),
+        ("docs/openapi.json", "api-reference"),
+    ] {
         let (kept, made) = (kept(path), d7y([command]).stdout);
         let differs = made.lines().zip(kept.lines()).find(|(made, kept)| made != kept);
-        assert!(made == kept, "{path} is out of date at {differs:?}: it says how it is made");
+        assert!(made == kept, "{path} is out of date at {differs:?}: d7y {command} prints it");
     }
 }
 

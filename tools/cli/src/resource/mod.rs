@@ -1,0 +1,238 @@
+//! `d7y NOUN VERB`: a command for each operation of the manager's API, made from its OpenAPI document.
+//!
+//! A path's parameters and a required `name` are the command's words; a query's parameters and a body's fields are its flags.
+
+mod field;
+mod show;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use clap::{ArgMatches, Args as _, Command, FromArgMatches};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use crate::manager::{Api, At, Refused};
+use field::{Field, Part};
+use show::Form;
+
+/// The nouns that are commands. Their verbs are looked up only when one is used: other commands begin sooner.
+const NOUNS: &[(&str, &str)] = &[
+    ("audit", "List what was changed at the manager, and who was refused"),
+    ("cluster", "Make a cluster's secret, let hosts join; list, make and set the manager's clusters"),
+    ("job", "List, show and end the manager's jobs"),
+    ("live", "Show what goes on in the manager's clusters now"),
+    ("peer", "List the peers of the manager's clusters"),
+    ("registry-credential", "Keep logins of registries at the manager, for preheats"),
+    ("scheduler", "List the schedulers of the manager's clusters"),
+    ("seed-peer", "List the seed peers of the manager's clusters"),
+    ("session", "List and end sessions of the manager's console"),
+    ("token", "List, make and take back personal access tokens"),
+    ("user", "List, make and change the manager's users"),
+];
+/// Rows of a list that are asked for at once, and in all, unless a page is named.
+const PAGE_ROWS: usize = 500;
+const MOST_ROWS: usize = 100_000;
+
+#[derive(clap::Args, Debug)]
+struct Common {
+    /// For people, or for programs
+    #[arg(short, long, value_enum, default_value = "text")]
+    output: Form,
+    #[command(flatten)]
+    at: At,
+}
+
+#[derive(clap::Args, Debug)]
+struct WithBody {
+    /// All fields at once, in YAML or JSON; - for standard input. Flags come before it
+    #[arg(short, long, value_name = "PATH")]
+    file: Option<PathBuf>,
+}
+
+/// One operation of the document.
+#[derive(Clone, Copy)]
+pub struct Call {
+    noun: &'static str,
+    verb: &'static str,
+    method: &'static str,
+    path: &'static str,
+    object: &'static Value,
+}
+
+/// `d7y` with these commands beside its own.
+pub fn augment(mut d7y: Command) -> Command {
+    for (noun, about) in NOUNS {
+        if d7y.find_subcommand(noun).is_none() {
+            d7y = d7y.subcommand(Command::new(noun).subcommand_required(true).arg_required_else_help(true));
+        }
+        d7y = d7y.mut_subcommand(noun, |command| command.about(about).defer(with_verbs));
+    }
+    d7y.mut_subcommands(|command| command.display_order(0))
+}
+
+pub fn print_document() -> Result<ExitCode> {
+    show::print(d7y_manager::openapi(), Form::Json, &[])
+}
+
+fn with_verbs(command: Command) -> Command {
+    let verbs: Vec<_> =
+        Call::all().filter(|call| call.noun == command.get_name()).map(Call::command).collect();
+    command.subcommands(verbs)
+}
+
+impl Call {
+    /// The one that a command line means, with its arguments; none for the other commands.
+    pub fn meant(matches: &ArgMatches) -> Option<(Self, &ArgMatches)> {
+        let (noun, matches) =
+            matches.subcommand().filter(|(word, _)| NOUNS.iter().any(|(noun, _)| noun == word))?;
+        let (verb, matches) = matches.subcommand()?;
+        Some((Self::named(noun, verb)?, matches))
+    }
+
+    /// Exit codes: 4 for what is not there, 5 for who may not, 6 for a conflict.
+    pub fn run(self, matches: &ArgMatches) -> Result<ExitCode> {
+        let Common { output, at } = Common::from_arg_matches(matches)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let error = match runtime.block_on(self.ask(&at.api()?, matches)) {
+            Ok(answer) => return show::print(&answer, output, &self.columns()),
+            Err(error) => error,
+        };
+        let (code, hint) = match error.downcast_ref().map(|Refused { status, .. }| *status) {
+            Some(404) => (4, ""),
+            Some(401 | 403) => (5, ". `d7y login --scope all` makes a token for all that you may do"),
+            Some(409 | 412) => (6, ""),
+            _ => return Err(error),
+        };
+        eprintln!("d7y: {error:#}{hint}");
+        Ok(ExitCode::from(code))
+    }
+
+    fn all() -> impl Iterator<Item = Self> {
+        entries(&d7y_manager::openapi()["paths"]).flat_map(|(path, methods)| {
+            entries(methods).filter_map(move |(method, object)| {
+                let (noun, verb) = object["operationId"].as_str()?.split_once('.')?;
+                Some(Self { noun, verb, method, path, object })
+            })
+        })
+    }
+
+    fn named(noun: &str, verb: &str) -> Option<Self> {
+        Self::all().find(|call| (call.noun, call.verb) == (noun, verb))
+    }
+
+    fn command(self) -> Command {
+        let command = Command::new(self.verb).args(self.fields().iter().map(Field::arg));
+        let command = if self.body().is_null() { command } else { WithBody::augment_args(command) };
+        Common::augment_args(command).about(self.object["summary"].as_str())
+    }
+
+    fn body(self) -> &'static Value {
+        &self.object["requestBody"]["content"]["application/json"]["schema"]
+    }
+
+    fn fields(self) -> Vec<Field> {
+        let parameters = self.object["parameters"].as_array().into_iter().flatten();
+        parameters.filter_map(Field::of_parameter).chain(Field::of_body(self.body())).collect()
+    }
+
+    /// Those of a list: the ones that it names, else the fields of its rows in their order.
+    fn columns(self) -> Vec<&'static str> {
+        let row = &self.object["responses"]["200"]["content"]["application/json"]["schema"]["items"]["$ref"];
+        let row = row.as_str().and_then(|place| d7y_manager::openapi().pointer(place.strip_prefix('#')?));
+        let names = self.object.get("x-columns").or_else(|| row?.get("required"));
+        names.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect()
+    }
+
+    async fn ask(self, api: &Api, matches: &ArgMatches) -> Result<Value> {
+        let (mut path, mut query) = (self.path.to_owned(), Vec::new());
+        let mut body = (!self.body().is_null()).then(|| file(matches)).transpose()?;
+        for field in self.fields() {
+            let Some(first) = field.given(matches).next() else { continue };
+            match (field.part, &mut body) {
+                (Part::Path, _) => {
+                    let value = if field.name == "id" { self.id(api, first).await? } else { encoded(first) };
+                    path = path.replace(&format!("{{{}}}", field.name), &value);
+                }
+                (Part::Query, _) => query.push(format!("{}={}", field.name, encoded(first))),
+                (Part::Body, Some(body)) => body[field.name] = field.value(matches)?,
+                (Part::Body, None) => {}
+            }
+        }
+        let is_paged = ["page", "per_page"].map(|name| matches.try_contains_id(name).ok());
+        if is_paged == [Some(false); 2] && self.object["responses"]["200"]["headers"].get("Link").is_some() {
+            return every_page(api, &path, query).await;
+        }
+        let body = body.map(|body| body.to_string());
+        api.ask(&self.method.to_uppercase(), &format!("{path}?{}", query.join("&")), body).await
+    }
+
+    /// A number as it is; anything else is looked for in the second column of the noun's list.
+    async fn id(self, api: &Api, given: &str) -> Result<String> {
+        if given.parse::<i64>().is_ok() {
+            return Ok(given.to_owned());
+        }
+        let list = Self::named(self.noun, "ls").and_then(|list| Some((list.path, *list.columns().get(1)?)));
+        let (path, column) = list.with_context(|| format!("{given:?} is no id: that is a number"))?;
+        let found = api.get(&format!("{path}?{column}={}", encoded(given))).await?;
+        match found.as_array().map(Vec::as_slice) {
+            Some([one]) => Ok(one["id"].to_string()),
+            Some([]) => {
+                Err(Refused { status: 404, message: format!("there is no {} {given:?}", self.noun) }.into())
+            }
+            _ => bail!("several have the {column} {given:?}; `d7y {} ls` shows their ids", self.noun),
+        }
+    }
+}
+
+async fn every_page(api: &Api, path: &str, mut query: Vec<String>) -> Result<Value> {
+    query.push(format!("per_page={PAGE_ROWS}"));
+    let mut all = Vec::new();
+    for page in 1..=MOST_ROWS / PAGE_ROWS {
+        let Value::Array(rows) = api.get(&format!("{path}?{}&page={page}", query.join("&"))).await? else {
+            bail!("the manager's answer is no list")
+        };
+        let is_last = rows.len() < PAGE_ROWS;
+        all.extend(rows);
+        if is_last {
+            return Ok(all.into());
+        }
+    }
+    eprintln!("d7y: these are the first {MOST_ROWS} rows; --page and --per-page give the others");
+    Ok(all.into())
+}
+
+/// The fields of `--file`, or none.
+fn file(matches: &ArgMatches) -> Result<Value> {
+    let Some(path) = WithBody::from_arg_matches(matches)?.file else { return Ok(json!({})) };
+    let fields: serde_json::Map<_, _> = serde_saphyr::from_str(&field::read(&path)?)
+        .with_context(|| format!("{} has no fields in YAML or JSON", path.display()))?;
+    Ok(fields.into())
+}
+
+fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+fn entries(object: &'static Value) -> impl Iterator<Item = (&'static str, &'static Value)> {
+    object.as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_operation_is_a_command_or_is_for_another_program() {
+        let for_programs = ["console", "harbor", "manager", "oapi"];
+        for Call { noun, verb, .. } in Call::all() {
+            let is_command = NOUNS.iter().any(|(known, _)| *known == noun);
+            assert_ne!(is_command, for_programs.contains(&noun), "{noun}.{verb}");
+        }
+        let mut d7y = crate::command();
+        d7y.build();
+        assert!(NOUNS.iter().all(|(noun, _)| d7y.find_subcommand(noun).unwrap().has_subcommands()));
+        d7y.debug_assert();
+    }
+}
