@@ -97,12 +97,16 @@ async fn scheduler(manager: SocketAddr, listen: SocketAddr) -> Daemon {
 }
 
 async fn scheduler_named(name: &str, manager: SocketAddr, listen: SocketAddr) -> Daemon {
+    scheduler_of(at(manager), name, listen).await
+}
+
+async fn scheduler_of(manager: ManagerConfig, name: &str, listen: SocketAddr) -> Daemon {
     let mut config = d7y_scheduler::Config::default();
     config.server.listen = listen;
     config.metrics.listen = any();
     (config.settle, config.cluster) = (HumanDuration::from_millis(0), in_cluster());
     config.name = name.into();
-    config.manager = at(manager);
+    config.manager = manager;
     let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
     Daemon::run(async move {
         vec![d7y_scheduler::run(config, &tasks).await.expect("the scheduler starts").server]
@@ -248,6 +252,24 @@ pub fn layer_requests(registry: &FakeRegistry, layers: &[(LayerRef, TestLayer)])
     let of_layers =
         |target: &str| layers.iter().any(|(layer, _)| target.ends_with(&layer.digest.to_string()));
     seen.iter().filter(|seen| of_layers(&seen.target)).count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_node_moves_to_the_cluster_whose_scopes_fit_it_and_a_seed_stays() {
+    let site = Site::new().await;
+    let in_east = |config: &mut Config| config.manager.idc = "east".into();
+    let _peers = [
+        site.start_with("seed", Role::Seed, in_east).await,
+        site.start_with("node", Role::Node, in_east).await,
+    ];
+    let of = |cluster: i64| format!("/api/v1/peers?scheduler_cluster_id={cluster}");
+    site.wait(&of(1), |peers| peers.as_array().unwrap().len() == 2).await;
+    site.ask("POST", "/api/v1/clusters", &json!({ "name": "east", "scopes": { "idc": "east" } })).await;
+    let at = ManagerConfig { cluster: "east".into(), ..at(site.manager.addresses[1]) };
+    let _scheduler = scheduler_of(at, "east", any()).await;
+    let only = |name| move |peers: &Value| peers[0]["host_name"] == name && peers[1].is_null();
+    site.wait(&of(2), only("node")).await;
+    site.wait(&of(1), only("seed")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,12 +1,13 @@
-//! Budgets, applications and shedding are set at the manager, and taken over by daemons that run.
+//! Budgets, applications, shedding and the blocklist are set at the manager, and taken over by daemons that run.
 
 use std::fs;
 use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::Cluster;
+use d7y_bench::rig::cluster::{Cluster, Peer};
 use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::host::Link;
+use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::metrics::Samples;
 use d7y_bench::rig::service::Service;
 use nix::sys::signal::Signal;
@@ -25,7 +26,11 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         let mut cluster = Cluster::managed(lab, Link(None))?;
         let manager = cluster.manager.as_ref().context("no manager")?;
         let patch = json!({
-            "peer_cluster_config": {"shedding.delay": "1ns", "applications": [{"name": "serving", "priority": "high"}]},
+            "peer_cluster_config": {
+                "shedding.delay": "1ns",
+                "applications": [{"name": "serving", "priority": "high"}],
+                "proxy.block": ["/files/"],
+            },
             "scheduler_cluster_config": {"originBudgets": "[{host: Budget.example, connections: 2}]"},
         });
         let mut curl = command("curl", ["-fsS", "--noproxy", "*", "-XPATCH", "--json", &patch.to_string()]);
@@ -37,7 +42,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         // They ask the manager as soon as they run, and then only after half a minute.
         cluster.scheduler.daemon.kill()?;
         cluster.scheduler.restart(lab)?;
-        let (scheduler, node) = (&cluster.scheduler, cluster.peer(lab, "node", Link(None))?);
+        let (scheduler, mut node) = (&cluster.scheduler, cluster.peer(lab, "node", Link(None))?);
 
         let metrics = || d7y_bench::rig::http::get(scheduler.address(), "/metrics");
         let has_budget = || Ok(metrics()?.contains(r#"budget_connections{host="budget.example"}"#));
@@ -52,6 +57,22 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         set_on_host(scheduler, "originBudgets: [{host: other.example}]")?;
         set_on_host(&node.service, "shedding: {delay: 0s}")?;
         wait_until("the budget is gone", || Ok(!has_budget()?))?;
-        wait_until("nothing is shed", || Ok(shed()? == 0.0))
+        wait_until("nothing is shed", || Ok(shed()? == 0.0))?;
+        the_blocklist_holds_until_the_host_has_its_own(lab, &mut node, &url)
     })
+}
+
+fn the_blocklist_holds_until_the_host_has_its_own(lab: &Lab, node: &mut Peer, url: &str) -> Result<()> {
+    set_on_host(&node.service, "proxy:\n  listen: 127.0.0.1:4001")?;
+    node.service.daemon.kill()?;
+    node.service.restart(lab)?;
+    let is_blocked = || {
+        let mut curl = node.host.command("curl");
+        let said = curl.args(["-sS", "--noproxy", "", "--proxy", "127.0.0.1:4001", url]).output()?;
+        ensure!(said.status.success(), "{said:?}");
+        Ok(String::from_utf8_lossy(&said.stdout).contains("proxy.block"))
+    };
+    ensure!(is_blocked()?, "the cluster's blocklist does not hold");
+    set_on_host(&node.service, "  block: ['/other/']")?;
+    wait_until("the URL is free", || Ok(!is_blocked()?))
 }
