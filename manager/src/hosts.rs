@@ -46,6 +46,26 @@ enum Refusal {
     Stopped(#[from] tokio::task::JoinError),
 }
 
+/// The terms of a new join token.
+#[derive(Debug)]
+pub(crate) struct TokenTerms {
+    pub roles: Vec<String>,
+    pub name: Option<String>,
+    pub uses: u32,
+    pub life: Duration,
+}
+
+/// The reason why no token was made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unissued {
+    #[error("{0}")]
+    Terms(&'static str),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Database(#[from] DbError),
+}
+
 impl Registrar for Hosts {
     fn decide(&self, application: Application, from: IpAddr) -> BoxFuture<'_, Result<Admission, String>> {
         Box::pin(async move {
@@ -70,6 +90,39 @@ impl Registrar for Hosts {
 }
 
 impl Hosts {
+    /// The audit record is the caller's to write.
+    pub async fn issue_token(&self, terms: TokenTerms) -> Result<(join_token::Model, JoinToken), Unissued> {
+        let TokenTerms { roles, name, uses, life } = terms;
+        if let Some(fault) = fault_of_token(&roles, name.as_deref(), uses, life) {
+            return Err(Unissued::Terms(fault));
+        }
+        let authority = self.0.identity.authorities().first().copied().ok_or(IdentityError::NoAuthority)?;
+        let (token, now) = (JoinToken::generate(authority), self.0.clock.wall());
+        let roles: Vec<_> =
+            ROLES.iter().map(|role| role.0).filter(|role| roles.iter().any(|asked| asked == role)).collect();
+        let row = join_token::Model {
+            id: 0,
+            hash: token_hash(&token.secret()),
+            roles: roles.join(","),
+            name,
+            uses_left: uses.into(),
+            created_at: now.0,
+            expires_at: now.plus(life).0,
+        };
+        Ok((self.0.db.add_join_token(row).await?, token))
+    }
+
+    /// None when no host of this name is left to revoke. The audit record is the caller's to write.
+    pub async fn revoke_named(&self, name: &str) -> Result<Option<host::Model>, DbError> {
+        if !is_host_name(name) {
+            return Ok(None);
+        }
+        let found = self.0.db.revoke_host(name, self.0.clock.wall()).await?;
+        // Also without one: the attempt before may have failed just here.
+        self.0.issuing.list_revoked(&self.0.db).await?;
+        Ok(found.inspect(|_| tracing::info!(name, "a host is revoked")))
+    }
+
     async fn certify(self, application: Application, from: IpAddr) -> Result<Admission, Refusal> {
         let (manager, key) = (&self.0, application.key.to_string());
         let now = manager.clock.wall();
@@ -111,8 +164,7 @@ impl Hosts {
             credential: format!("join token {}", host.token_id),
             address: Some(from),
         };
-        let joined = json!({ "name": host.name, "roles": host.roles, "key": host.key });
-        self.record(by, "Join", json!({ "after": joined })).await?;
+        self.record(by, "Join", json!({ "after": audited_host(&host) })).await?;
         Ok(host)
     }
 
@@ -136,17 +188,8 @@ impl Hosts {
     }
 
     async fn revoke_host(self, name: String, by: Actor<'_>) -> Result<bool, DbError> {
-        let found = self.0.db.revoke_host(&name, self.0.clock.wall()).await?;
-        // Also without one: the attempt before may have failed just here.
-        self.0.issuing.list_revoked(&self.0.db).await?;
-        let Some(host) = found else { return Ok(false) };
-        tracing::info!(name, "a host is revoked");
-        self.record(
-            by,
-            "Revoke",
-            json!({ "before": { "name": name, "roles": host.roles, "key": host.key } }),
-        )
-        .await?;
+        let Some(host) = self.revoke_named(&name).await? else { return Ok(false) };
+        self.record(by, "Revoke", json!({ "before": audited_host(&host) })).await?;
         Ok(true)
     }
 }
@@ -172,28 +215,13 @@ impl hosts_server::Hosts for Hosts {
     ) -> Result<Response<wire::Token>, Status> {
         let by = operator(&request)?;
         let wire::TokenRequest { roles, name, uses, life_ms } = request.into_inner();
-        let life = Duration::from_millis(life_ms);
-        if let Some(fault) = fault_of_token(&roles, name.as_deref(), uses, life) {
-            return Err(Status::invalid_argument(fault));
-        }
-        let authority = self.0.identity.authorities().first().copied();
-        let authority =
-            authority.ok_or_else(|| Status::failed_precondition(IdentityError::NoAuthority.to_string()))?;
-        let (token, now) = (JoinToken::generate(authority), self.0.clock.wall());
-        let roles: Vec<_> =
-            ROLES.iter().map(|role| role.0).filter(|role| roles.iter().any(|asked| asked == role)).collect();
-        let row = join_token::Model {
-            id: 0,
-            hash: token_hash(&token.secret()),
-            roles: roles.join(","),
-            name,
-            uses_left: uses.into(),
-            created_at: now.0,
-            expires_at: now.plus(life).0,
-        };
-        let row = self.0.db.add_join_token(row).await.map_err(|error| internal(&error))?;
-        let made =
-            json!({ "id": row.id, "roles": row.roles, "name": row.name, "uses": uses, "life_ms": life_ms });
+        let terms = TokenTerms { roles, name, uses, life: Duration::from_millis(life_ms) };
+        let (row, token) = self.issue_token(terms).await.map_err(|error| match error {
+            Unissued::Terms(fault) => Status::invalid_argument(fault),
+            Unissued::Identity(error) => Status::failed_precondition(error.to_string()),
+            Unissued::Database(error) => internal(&error),
+        })?;
+        let made = audited_token(&row);
         self.record(by, "MakeToken", json!({ "after": made })).await.map_err(|error| internal(&error))?;
         Ok(Response::new(wire::Token { token: token.expose(), ..token_view(row) }))
     }
@@ -233,6 +261,15 @@ impl hosts_server::Hosts for Hosts {
             )),
         }
     }
+}
+
+pub(crate) fn audited_host(host: &host::Model) -> Value {
+    json!({ "name": host.name, "roles": host.roles, "key": host.key })
+}
+
+pub(crate) fn audited_token(row: &join_token::Model) -> Value {
+    let life_ms = row.expires_at - row.created_at;
+    json!({ "id": row.id, "roles": row.roles, "name": row.name, "uses": row.uses_left, "life_ms": life_ms })
 }
 
 fn fault_of_token(roles: &[String], name: Option<&str>, uses: u32, life: Duration) -> Option<&'static str> {

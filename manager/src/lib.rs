@@ -6,6 +6,8 @@
 //! members end without a word about their members, requests under way are answered, drivers of jobs stop between two
 //! steps, and the database is closed last.
 
+mod about;
+mod changes;
 mod channels;
 mod clock;
 mod config;
@@ -129,6 +131,8 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         issuing: Issuing::new(config.hosts.certificate_life.get(), identity.clone(), clock.clone()),
         clock,
         survey: survey::Survey::new(identity.clone()),
+        changes: changes::Changes::default(),
+        about: about::About::new(&config, registry),
         identity,
         spans: Spans::start(&config.tracing, &DAEMON, &grpc_address.to_string(), counts, tasks)?,
         vault: secrets::vault(&config)?,
@@ -154,7 +158,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     manager.db.free_leases().await?;
     manager.db.take_over_jobs(manager.settings.keep_for, manager.clock.steady()).await?;
     manager.db.take_over_members(manager.settings.patience(), manager.clock.steady()).await?;
-    d7y_chassis::metrics::serve(tasks, vec![metrics_listener], Arc::new(registry), health);
+    d7y_chassis::metrics::serve(tasks, vec![metrics_listener], manager.about.registry.clone(), health);
     serve_grpc(tasks, manager.clone(), grpc);
     serve_rest(tasks, manager.clone(), rest, door);
     let carry_on = preheat::CarryOn::new(manager.clone(), tasks.clone());
@@ -221,6 +225,11 @@ fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, door:
     let (surveyor, closing) = (manager.clone(), tasks.shutdown().closing());
     tasks.spawn("survey", OnEnd::Fatal, async move {
         closing.run_until_cancelled(surveyor.keep_surveying()).await;
+        Ok::<_, Infallible>(())
+    });
+    let (watcher, closing) = (manager.clone(), tasks.shutdown().closing());
+    tasks.spawn("changes", OnEnd::Fatal, async move {
+        closing.run_until_cancelled(watcher.changes.keep_looking(&watcher.db)).await;
         Ok::<_, Infallible>(())
     });
     let serving = rest::serve(listener, rest::router(manager), door, rest::Limits::default(), tasks.clone());

@@ -10,6 +10,8 @@ use d7y_manager_db::{Database, DbError, Kind, Timestamp, Vault};
 use d7y_origin::Origin;
 use tokio::sync::Notify;
 
+use crate::about::About;
+use crate::changes::{Audience, Changes, Topic};
 use crate::clock::Clock;
 use crate::issuing::Issuing;
 use crate::metrics::Metrics;
@@ -40,6 +42,8 @@ pub(crate) struct Manager {
     pub logins: Logins,
     pub spans: Spans,
     pub survey: Survey,
+    pub changes: Changes,
+    pub about: About,
     pub searcher: Searcher,
     /// There is a new job.
     pub new_job: Notify,
@@ -85,9 +89,12 @@ impl Manager {
             // A start with a clock that was ahead has listed too few.
             let _ = self.issuing.list_revoked(&self.db).await;
             // Whoever asks for a view learns of the database's fault himself.
-            if let Ok(schedulers) = self.alive(Kind::Scheduler).await {
-                self.survey.look(schedulers, self.clock.wall()).await;
+            if let (Ok(schedulers), Ok(clusters)) =
+                (self.alive(Kind::Scheduler).await, self.db.clusters().await)
+            {
+                self.survey.look(clusters, schedulers, self.clock.wall()).await;
             }
+            self.changes.tell([(Topic::Survey, Audience::All)].into());
         }
     }
 

@@ -1,19 +1,22 @@
 //! What the schedulers say of their peers, asked again and again, and the last hour of each cluster's traffic. In memory only.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use d7y_identity::Identity;
 use d7y_manager_db::Timestamp;
-use d7y_manager_db::entity::member;
+use d7y_manager_db::entity::{cluster, member};
 use d7y_proto::observe::observation_client::ObservationClient;
 use d7y_proto::observe::{
     Census, Holder, InspectRequest, LocateRequest, Peer, Report, SurveyRequest, Traffic,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 
@@ -31,7 +34,36 @@ pub(crate) struct Survey {
     channels: Channels,
     questions: Semaphore,
     began: Instant,
-    clusters: Mutex<Arc<BTreeMap<i64, Cluster>>>,
+    clusters: Mutex<Arc<Surveyed>>,
+}
+
+/// The last look: by id, the clusters that have had a scheduler since the start.
+#[derive(Debug, Default)]
+pub(crate) struct Surveyed {
+    clusters: BTreeMap<i64, Cluster>,
+    /// All clusters, as the database had them.
+    pub rows: Vec<cluster::Model>,
+    /// For each [`PeerOrder`]; made when the first asks for it.
+    orders: [OnceLock<Vec<PeerPlace>>; PeerOrder::Waiting as usize + 1],
+}
+
+/// A peer of a [`Surveyed`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PeerPlace {
+    pub cluster: i64,
+    index: usize,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PeerOrder {
+    #[default]
+    Health,
+    Name,
+    Store,
+    Download,
+    Upload,
+    Waiting,
 }
 
 /// A cluster at the last look.
@@ -47,7 +79,7 @@ pub(crate) struct Cluster {
 }
 
 /// Of all connected peers of a role; `traffic` is since their schedulers started.
-#[derive(Debug, Clone, Copy, Default, Serialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
 pub(crate) struct Sum {
     count: u64,
     store_bytes: u64,
@@ -56,10 +88,12 @@ pub(crate) struct Sum {
 }
 
 /// Unix milliseconds; bytes a second from origins, from seeds, from nodes.
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
 pub(crate) struct Sample(i64, u64, u64, u64);
 
-#[derive(Debug, Serialize)]
+/// Something that is wrong now.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "LiveProblem")]
 pub(crate) struct Problem {
     pub kind: Trouble,
     pub peer: Option<String>,
@@ -67,9 +101,10 @@ pub(crate) struct Problem {
 }
 
 /// The worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Trouble {
+    UnhealthyManager,
     NoScheduler,
     SchedulerUnreachable,
     NoSeed,
@@ -89,8 +124,7 @@ impl Survey {
         }
     }
 
-    /// By id: those that have had a scheduler since the start.
-    pub fn clusters(&self) -> Arc<BTreeMap<i64, Cluster>> {
+    pub fn clusters(&self) -> Arc<Surveyed> {
         self.clusters.lock().clone()
     }
 
@@ -99,17 +133,29 @@ impl Survey {
         self.began.elapsed() < EVERY * 3
     }
 
-    pub async fn look(&self, schedulers: Vec<member::Model>, now: Timestamp) {
+    pub async fn look(&self, rows: Vec<cluster::Model>, schedulers: Vec<member::Model>, now: Timestamp) {
         let answers = join_all(schedulers.iter().map(|scheduler| self.census(scheduler))).await;
+        self.take(rows, schedulers.into_iter().zip(answers).collect(), now);
+    }
+
+    /// Puts the schedulers' answers in the place of the last ones.
+    pub fn take(
+        &self,
+        rows: Vec<cluster::Model>,
+        answers: Vec<(member::Model, Result<Census, String>)>,
+        now: Timestamp,
+    ) {
         let anew = |(id, before): (&i64, &Cluster)| {
             (*id, Cluster { history: before.history.clone(), ..Cluster::default() })
         };
         let mut clusters: BTreeMap<_, _> = self.clusters().iter().map(anew).collect();
-        for (scheduler, answer) in schedulers.into_iter().zip(answers) {
+        for (scheduler, answer) in answers {
             clusters.entry(scheduler.cluster_id).or_default().hear(scheduler, answer);
         }
+        clusters.retain(|id, _| rows.iter().any(|row| row.id == *id));
         clusters.values_mut().for_each(|cluster| cluster.sum_up(now));
-        let _before = std::mem::replace(&mut *self.clusters.lock(), Arc::new(clusters));
+        let surveyed = Arc::new(Surveyed { clusters, rows, ..Surveyed::default() });
+        let _before = std::mem::replace(&mut *self.clusters.lock(), surveyed);
     }
 
     pub async fn inspect(&self, scheduler: &member::Model, peer: String) -> Result<Report, String> {
@@ -151,6 +197,50 @@ impl Survey {
     fn client(&self, scheduler: &member::Model) -> Result<ObservationClient<Channel>, String> {
         Ok(ObservationClient::new(self.channels.to(&scheduler.address)?)
             .max_decoding_message_size(MAX_ANSWER_BYTES))
+    }
+}
+
+impl Surveyed {
+    /// The peers of all clusters.
+    pub fn order(&self, by: PeerOrder) -> &[PeerPlace] {
+        self.orders[by as usize].get_or_init(|| {
+            let places = |(&cluster, seen): (&i64, &Cluster)| {
+                (0..seen.peers.len()).map(move |index| PeerPlace { cluster, index })
+            };
+            let mut all: Vec<_> = self.clusters.iter().flat_map(places).collect();
+            all.sort_by_cached_key(|place| {
+                let peer = self.peer_at(*place);
+                (Reverse(by.rank(peer)), &peer.name)
+            });
+            all
+        })
+    }
+
+    pub fn peer_at(&self, place: PeerPlace) -> &Peer {
+        &self.clusters[&place.cluster].peers[place.index].0
+    }
+}
+
+impl Deref for Surveyed {
+    type Target = BTreeMap<i64, Cluster>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.clusters
+    }
+}
+
+impl PeerOrder {
+    fn rank(self, peer: &Peer) -> u64 {
+        let Traffic { origin_bytes, seed_bytes, node_bytes, uploaded_bytes } =
+            peer.per_second.unwrap_or_default();
+        match (self, &peer.vitals) {
+            (Self::Name, _) | (_, None) => 0,
+            (Self::Health, _) => problems_of(peer).len() as u64 * 2 + u64::from(peer.is_seed),
+            (Self::Store, Some(vitals)) => vitals.store_bytes,
+            (Self::Waiting, Some(vitals)) => vitals.waiting_reads,
+            (Self::Download, _) => origin_bytes.saturating_add(seed_bytes).saturating_add(node_bytes),
+            (Self::Upload, _) => uploaded_bytes,
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use sea_orm::{
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::{host, join_token, member};
+use crate::selection::Selection;
 
 /// A host is forgotten this long after its last certificate has ended, and has to join again.
 const KEEP_HOSTS: Duration = Duration::from_secs(400 * 24 * 3600);
@@ -136,6 +137,21 @@ impl Database {
     pub async fn hosts(&self) -> Result<Vec<host::Model>, DbError> {
         let all = host::Entity::find().order_by_asc(host::Column::Name).order_by_asc(host::Column::Id);
         Ok(all.all(&self.connection).await?)
+    }
+
+    /// A page of the hosts, the last one first; and how many all pages have.
+    pub async fn select_hosts(&self, selection: &Selection) -> Result<(Vec<host::Model>, u64), DbError> {
+        use host::Column;
+        let fields = [
+            ("id", Column::Id),
+            ("name", Column::Name),
+            ("roles", Column::Roles),
+            ("token_id", Column::TokenId),
+            ("created_at", Column::CreatedAt),
+            ("expired_at", Column::ExpiresAt),
+            ("revoked_at", Column::RevokedAt),
+        ];
+        self.select(host::Entity::find(), &fields, selection).await
     }
 
     /// The keys that all daemons have to refuse.

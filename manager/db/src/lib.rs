@@ -8,6 +8,7 @@
 //! No clock of its own: callers say what time it is. What the wall's clock says is for people; what is decided by time is
 //! decided by clocks that only go forward.
 
+mod activity;
 mod audits;
 mod clusters;
 mod credentials;

@@ -155,7 +155,7 @@ impl Guard {
         ))
     }
 
-    async fn caller(&self, headers: &HeaderMap, address: IpAddr) -> Result<Caller, ApiError> {
+    pub async fn caller(&self, headers: &HeaderMap, address: IpAddr) -> Result<Caller, ApiError> {
         if let Some(csrf_token) = headers.get(CSRF_TOKEN) {
             return self.by_session(headers, csrf_token, address).await;
         }

@@ -1,14 +1,14 @@
-//! What goes on in the clusters now.
+//! What goes on in the clusters now. A tenant is shown the tenant's clusters only.
 
-use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
 use d7y_manager_db::ANY_JOB;
+use d7y_manager_db::entity::member;
 use d7y_origin::image::{ImageName, Platform};
-use d7y_proto::observe::{LocateRequest, Peer, Traffic};
-use d7y_types::Sha256Digest;
+use d7y_proto::observe::{Holder, LocateRequest, Peer, Task};
+use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::future::join_all;
 use http::{StatusCode, Uri};
 use schemars::JsonSchema;
@@ -21,78 +21,195 @@ use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::pace::Cost;
 use super::pages::{Page, PageQuery};
+use super::reach::Reach;
 use crate::manager::App;
-use crate::survey::{Cluster, problems_of};
+use crate::survey::{self, Cluster, PeerOrder, PeerPlace, Problem, Sample, Sum, Trouble, problems_of};
 
 /// Of one cluster, in the overview.
 const MAX_PROBLEMS: usize = 20;
 const MAX_PARENTS: usize = 64;
 
-pub(super) async fn overview(State(app): State<App>) -> Result<Json<Value>, ApiError> {
-    let (rows, surveyed) = (app.db.clusters().await?, app.survey.clusters());
-    let unseen = if app.survey.is_settling() { Cluster::default() } else { Cluster::unseen() };
-    let clusters = rows.iter().map(|row| {
-        let seen = surveyed.get(&row.id).unwrap_or(&unseen);
-        let schedulers = seen
-            .schedulers
-            .iter()
-            .map(|row| json!({ "name": row.name, "address": row.address, "version": row.version }));
-        json!({
-            "id": row.id,
-            "name": row.name,
-            "schedulers": schedulers.collect::<Vec<_>>(),
-            "seeds": seen.seeds,
-            "nodes": seen.nodes,
-            "problems": seen.problems[..seen.problems.len().min(MAX_PROBLEMS)],
-            "problem_count": seen.problems.len(),
-        })
-    });
-    let (clusters, unhealthy) = (clusters.collect::<Vec<_>>(), app.health.check().err());
-    Ok(Json(json!({ "version": env!("CARGO_PKG_VERSION"), "unhealthy": unhealthy, "clusters": clusters })))
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Overview {
+    /// The manager's.
+    version: &'static str,
+    /// The manager's own, such as with its database.
+    problems: Vec<Problem>,
+    clusters: Vec<LiveCluster>,
+}
+
+/// A cluster at the last survey.
+#[derive(Serialize, JsonSchema)]
+struct LiveCluster {
+    id: i64,
+    name: String,
+    schedulers: Vec<LiveMember>,
+    seeds: Sum,
+    nodes: Sum,
+    /// The worst 20.
+    problems: Vec<Problem>,
+    problem_count: usize,
+}
+
+/// A scheduler or a seed peer.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LiveMember {
+    cluster_id: i64,
+    name: String,
+    address: String,
+    version: String,
+}
+
+/// A peer as of its last heartbeat.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LivePeer {
+    cluster_id: i64,
+    #[serde(flatten)]
+    peer: Peer,
+    problems: Vec<Problem>,
+}
+
+/// A peer with its answer.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Inspected {
+    #[serde(flatten)]
+    peer: LivePeer,
+    /// The reason why it has not answered.
+    silent: Option<String>,
+    /// Names of the peers that it fetches from.
+    parents: Vec<String>,
+    /// The 500 that were used last.
+    tasks: Vec<Task>,
+    task_count: u64,
+    // Not taken apart here: it is the peer's word, and could take many times its size.
+    /// Its last starts of containers, as `d7y why -o json` prints them; null when no snapshotter answers.
+    #[schemars(with = "Value")]
+    starts: Option<Box<RawValue>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LiveImage {
+    name: String,
+    /// The digest of its manifest.
+    manifest: String,
+    /// The lowest first.
+    layers: Vec<LiveLayer>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LiveLayer {
+    task: String,
+    digest: String,
+    /// Bytes at the registry.
+    size: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LiveHolders {
+    /// One page of them.
+    holders: Vec<LiveHolder>,
+    /// Peers that have anything of these tasks.
+    count: usize,
+    /// Peers that have all of them whole.
+    whole: usize,
+    /// For each task, the peers that have it whole.
+    copies: Vec<u64>,
+    /// Schedulers that could not be asked, with the reason.
+    silent: Vec<String>,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+struct LiveHolder {
+    cluster_id: i64,
+    #[serde(flatten)]
+    holder: Holder,
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(super) struct Which {
+pub(super) struct OfCluster {
+    /// A cluster's id; without it the sum of all.
     cluster: Option<i64>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct WhichPeers {
+    /// Only those of the cluster with this id.
+    cluster: Option<i64>,
+    /// Only those with this in their name, address or version.
     #[serde(default)]
     search: String,
+    /// The greatest first, and by name after that.
     #[serde(default)]
-    sort: Sort,
+    sort: PeerOrder,
 }
 
-/// By name after that.
-#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-enum Sort {
-    #[default]
-    Health,
-    Name,
-    Store,
-    Download,
-    Upload,
-    Waiting,
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Named {
+    /// Such as registry.example/app:1.2.
+    #[schemars(length(min = 1))]
+    name: String,
+    /// Such as linux/arm64; the manager's own without it.
+    platform: Option<String>,
 }
 
-impl Which {
-    fn has(&self, cluster: i64) -> bool {
-        self.cluster.is_none_or(|wanted| wanted == cluster)
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Located {
+    /// 1 to 128 digests (sha256:...) with commas between them.
+    #[schemars(pattern("^sha256:[0-9a-f]{64}(,sha256:[0-9a-f]{64}){0,127}$"))]
+    tasks: String,
+}
+
+pub(super) async fn overview(State(app): State<App>, Extension(caller): Extension<Caller>) -> Json<Overview> {
+    Json(Overview::of(&app, &caller.reach).await)
+}
+
+impl Overview {
+    /// Needs nothing of the database that the last survey has not read.
+    pub async fn of(app: &App, reach: &Reach) -> Self {
+        // A cluster that was just made is in no survey yet. A database that is known to be ill is not waited for.
+        let read = match app.health.check() {
+            Ok(()) => app.db.clusters().await.map_err(|error| error.to_string()),
+            Err(why) => Err(why),
+        };
+        let surveyed = app.survey.clusters();
+        let unseen = if app.survey.is_settling() { Cluster::default() } else { Cluster::unseen() };
+        let rows = read.as_ref().unwrap_or(&surveyed.rows).iter().filter(|row| reach.has(row.id));
+        let clusters = rows.map(|row| {
+            let seen = surveyed.get(&row.id).unwrap_or(&unseen);
+            LiveCluster {
+                id: row.id,
+                name: row.name.clone(),
+                schedulers: seen.schedulers.iter().map(LiveMember::from).collect(),
+                seeds: seen.seeds,
+                nodes: seen.nodes,
+                problems: seen.problems.iter().take(MAX_PROBLEMS).cloned().collect(),
+                problem_count: seen.problems.len(),
+            }
+        });
+        let clusters = clusters.collect();
+        let problem =
+            read.err().map(|detail| Problem { kind: Trouble::UnhealthyManager, peer: None, detail });
+        Self { version: env!("CARGO_PKG_VERSION"), problems: problem.into_iter().collect(), clusters }
     }
 }
 
-/// Of one cluster, or the sum of all.
-pub(super) async fn throughput(State(app): State<App>, Query(which): Query<Which>) -> Json<Value> {
+pub(super) async fn throughput(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Query(of): Query<OfCluster>,
+) -> Json<Vec<Sample>> {
     let surveyed = app.survey.clusters();
-    Json(json!(crate::survey::throughput(
-        surveyed.iter().filter(|(id, _)| which.has(**id)).map(|(_, cluster)| cluster),
-    )))
+    let shown = surveyed.iter().filter(|(id, _)| is_shown(**id, &caller, of.cluster));
+    Json(survey::throughput(shown.map(|(_, cluster)| cluster)))
 }
 
 pub(super) async fn peers(
     State(app): State<App>,
-    Query(which): Query<Which>,
+    Extension(caller): Extension<Caller>,
+    Query(which): Query<WhichPeers>,
     page: PageQuery,
     uri: Uri,
-) -> Page<Value> {
+) -> Page<LivePeer> {
     let surveyed = app.survey.clusters();
     let fits = |peer: &Peer| {
         [&peer.name, &peer.address]
@@ -100,43 +217,17 @@ pub(super) async fn peers(
             .chain(peer.vitals.as_ref().map(|vitals| &vitals.version))
             .any(|text| text.contains(&which.search))
     };
-    let clusters = surveyed.iter().filter(|(id, _)| which.has(**id));
-    let all = clusters.flat_map(|(id, cluster)| cluster.peers.iter().map(|(peer, _)| (*id, peer)));
-    let mut found: Vec<_> = all.filter(|(_, peer)| fits(peer)).collect();
-    found.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
-    found.sort_by_cached_key(|(_, peer)| Reverse(which.sort.rank(peer)));
-    let shown: Vec<_> = page.of(&found).iter().map(|(cluster, peer)| view(*cluster, peer)).collect();
-    page.answer(&uri, &shown, found.len() as u64)
+    let is_found = |place: &PeerPlace| {
+        is_shown(place.cluster, &caller, which.cluster)
+            && (which.search.is_empty() || fits(surveyed.peer_at(*place)))
+    };
+    let found: Vec<_> = surveyed.order(which.sort).iter().copied().filter(is_found).collect();
+    let shown = page.of(&found).iter().map(|place| LivePeer::new(place.cluster, surveyed.peer_at(*place)));
+    page.answer(&uri, &shown.collect::<Vec<_>>(), found.len() as u64)
 }
 
-impl Sort {
-    fn rank(self, peer: &Peer) -> u64 {
-        let Traffic { origin_bytes, seed_bytes, node_bytes, uploaded_bytes } =
-            peer.per_second.unwrap_or_default();
-        match (self, &peer.vitals) {
-            (Self::Name, _) | (_, None) => 0,
-            (Self::Health, _) => problems_of(peer).len() as u64 * 2 + u64::from(peer.is_seed),
-            (Self::Store, Some(vitals)) => vitals.store_bytes,
-            (Self::Waiting, Some(vitals)) => vitals.waiting_reads,
-            (Self::Download, _) => origin_bytes.saturating_add(seed_bytes).saturating_add(node_bytes),
-            (Self::Upload, _) => uploaded_bytes,
-        }
-    }
-}
-
-fn view(cluster: i64, peer: &Peer) -> Value {
-    let mut view = json!(peer);
-    (view["cluster_id"], view["problems"]) = (json!(cluster), json!(problems_of(peer)));
-    view
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(super) struct Inspected {
-    #[serde(flatten)]
-    peer: Value,
-    /// Not taken apart here: it is the peer's word, and could take many times its size.
-    #[schemars(with = "Option<Vec<Value>>")]
-    starts: Option<Box<RawValue>>,
+fn is_shown(cluster: i64, to: &Caller, wanted: Option<i64>) -> bool {
+    to.reach.has(cluster) && wanted.is_none_or(|wanted| wanted == cluster)
 }
 
 /// Asks the peer itself; when it does not answer, `silent` says why, beside what its heartbeats told.
@@ -148,59 +239,48 @@ pub(super) async fn peer(
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let surveyed = app.survey.clusters();
     let missing = || ApiError::not_found("no such peer is connected to a scheduler of this cluster");
-    let cluster = surveyed.get(&id).ok_or_else(missing)?;
+    let cluster = surveyed.get(&id).filter(|_| caller.reach.has(id)).ok_or_else(missing)?;
     let (peer, scheduler) = cluster.peer(&name).ok_or_else(missing)?;
     let report = match peer.vitals.as_ref().is_some_and(|vitals| vitals.version.is_empty()) {
         true => Err("the peer is too old to be asked; upgrade it".to_owned()),
         false => app.survey.inspect(scheduler, name).await,
     };
-    let mut peer = view(id, peer);
-    peer["silent"] = json!(report.as_ref().err());
-    let report = report.unwrap_or_default();
+    let (silent, report) = (report.as_ref().err().cloned(), report.unwrap_or_default());
     let addresses: HashSet<_> = report.parents.split(' ').take(MAX_PARENTS).collect();
     let parents = cluster.peers.iter().filter(|(other, _)| addresses.contains(&*other.address));
-    peer["parents"] = parents.map(|(parent, _)| parent.name.as_str()).collect();
-    (peer["tasks"], peer["task_count"]) = (json!(report.tasks), json!(report.task_count));
-    Ok(Json(Inspected { peer, starts: RawValue::from_string(report.starts).ok() }))
+    Ok(Json(Inspected {
+        peer: LivePeer::new(id, peer),
+        silent,
+        parents: parents.map(|(parent, _)| parent.name.clone()).collect(),
+        tasks: report.tasks,
+        task_count: report.task_count,
+        starts: RawValue::from_string(report.starts).ok(),
+    }))
 }
 
-#[derive(Deserialize, JsonSchema)]
-pub(super) struct Named {
-    name: String,
-    platform: Option<String>,
-}
-
-/// The layers of an image, asked of its registry as for a preheat.
+/// The layers of an image, asked of its registry as for a preheat; for a tenant with none of the manager's logins.
 pub(super) async fn image(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Query(named): Query<Named>,
-) -> Changed<Result<Json<Value>, ApiError>> {
+) -> Changed<Result<Json<LiveImage>, ApiError>> {
     let name: ImageName = named.name.parse().map_err(|error| ApiError::bad(format!("{error}")))?;
     let platform = named
         .platform
         .filter(|text| !text.is_empty())
         .map_or_else(|| Ok(Platform::own()), |text| text.parse());
     let platform = platform.map_err(|error| ApiError::bad(format!("{error}")))?;
-    Ok((audit::made(json!({ "image": name.to_string() })), layers(&app, &name, &platform).await))
-}
-
-async fn layers(app: &App, name: &ImageName, platform: &Platform) -> Result<Json<Value>, ApiError> {
-    let image = app
-        .resolve(ANY_JOB, name, platform)
-        .await
-        .map_err(|error| ApiError::new(StatusCode::FAILED_DEPENDENCY, error.sentence()))?;
-    let layers: Vec<_> = image
-        .layers
-        .iter()
-        .map(|layer| json!({ "task": layer.task(), "digest": layer.digest, "size": layer.size }))
-        .collect();
-    Ok(Json(json!({ "name": name.to_string(), "manifest": image.manifest, "layers": layers })))
-}
-
-#[derive(Deserialize, JsonSchema)]
-pub(super) struct Located {
-    /// With commas between them.
-    tasks: String,
+    let image = match caller.reach {
+        Reach::Whole => app.resolve(ANY_JOB, &name, &platform).await,
+        Reach::Only(_) => app.resolve_as_nobody(&name, &platform).await,
+    };
+    let image = image.map_err(|error| ApiError::new(StatusCode::FAILED_DEPENDENCY, error.sentence()));
+    let view = image.map(|image| LiveImage {
+        name: name.to_string(),
+        manifest: image.manifest.to_string(),
+        layers: image.layers.iter().map(LiveLayer::from).collect(),
+    });
+    Ok((audit::made(json!({ "image": name.to_string() })), view.map(Json)))
 }
 
 pub(super) async fn holders(
@@ -208,7 +288,7 @@ pub(super) async fn holders(
     Query(located): Query<Located>,
     page: PageQuery,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<LiveHolders>, ApiError> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let tasks: Option<Vec<_>> =
         located.tasks.split(',').map(|task| Some(task.parse::<Sha256Digest>().ok()?.0.to_vec())).collect();
@@ -216,39 +296,54 @@ pub(super) async fn holders(
         .filter(|tasks| tasks.len() <= LocateRequest::MAX_TASKS)
         .ok_or_else(|| ApiError::bad("tasks are 1 to 128 digests (sha256:...) with commas between them"))?;
     let surveyed = app.survey.clusters();
-    let schedulers: Vec<_> = surveyed.values().flat_map(|cluster| &cluster.schedulers).collect();
+    let clusters: Vec<_> = surveyed.iter().filter(|(id, _)| caller.reach.has(**id)).collect();
+    let schedulers: Vec<_> = clusters.iter().flat_map(|(_, cluster)| &cluster.schedulers).collect();
     let answers =
         join_all(schedulers.iter().map(|scheduler| app.survey.locate(scheduler, tasks.clone()))).await;
     let (mut all, mut silent) = (Vec::new(), Vec::new());
-    for (scheduler, answer) in schedulers.into_iter().zip(answers) {
+    for (&member::Model { cluster_id, ref name, .. }, answer) in schedulers.into_iter().zip(answers) {
         match answer {
-            Ok(holders) => all.extend(holders.into_iter().map(|holder| (scheduler.cluster_id, holder))),
-            Err(error) => silent.push(format!("{}: {error}", scheduler.name)),
+            Ok(holders) => all.extend(holders.into_iter().map(|holder| LiveHolder { cluster_id, holder })),
+            Err(error) => silent.push(format!("{name}: {error}")),
         }
     }
-    if surveyed.is_empty() || surveyed.values().any(|cluster| cluster.schedulers.is_empty()) {
+    if clusters.is_empty() || clusters.iter().any(|(_, cluster)| cluster.schedulers.is_empty()) {
         silent.push("a cluster has none".to_owned());
     }
     // A peer that has just moved is with two schedulers.
-    all.sort_by(|a, b| (a.0, &a.1.name).cmp(&(b.0, &b.1.name)));
-    all.dedup_by(|a, b| (a.0, &a.1.name) == (b.0, &b.1.name));
+    all.sort_by(|a, b| a.key().cmp(&b.key()));
+    all.dedup_by(|a, b| a.key() == b.key());
     let mut copies = vec![0_u64; tasks.len()];
-    for place in all.iter().flat_map(|(_, holder)| &holder.complete) {
+    for place in all.iter().flat_map(|row| &row.holder.complete) {
         if let Some(count) = copies.get_mut(*place as usize) {
             *count += 1;
         }
     }
-    let whole = all.iter().filter(|(_, holder)| holder.complete.len() == tasks.len()).count();
-    let shown: Vec<_> = page
-        .of(&all)
-        .iter()
-        .map(|(cluster, holder)| {
-            let mut view = json!(holder);
-            view["cluster_id"] = json!(cluster);
-            view
-        })
-        .collect();
-    Ok(Json(
-        json!({ "holders": shown, "count": all.len(), "whole": whole, "copies": copies, "silent": silent }),
-    ))
+    let whole = all.iter().filter(|row| row.holder.complete.len() == tasks.len()).count();
+    Ok(Json(LiveHolders { holders: page.of(&all).to_vec(), count: all.len(), whole, copies, silent }))
+}
+
+impl LivePeer {
+    pub fn new(cluster_id: i64, peer: &Peer) -> Self {
+        Self { cluster_id, peer: peer.clone(), problems: problems_of(peer) }
+    }
+}
+
+impl LiveHolder {
+    fn key(&self) -> (i64, &str) {
+        (self.cluster_id, &self.holder.name)
+    }
+}
+
+impl From<&member::Model> for LiveMember {
+    fn from(row: &member::Model) -> Self {
+        let member::Model { cluster_id, name, address, version, .. } = row.clone();
+        Self { cluster_id, name, address, version }
+    }
+}
+
+impl From<&LayerRef> for LiveLayer {
+    fn from(layer: &LayerRef) -> Self {
+        Self { task: layer.task().to_string(), digest: layer.digest.to_string(), size: layer.size }
+    }
 }

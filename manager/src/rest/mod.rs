@@ -10,7 +10,9 @@ mod clusters;
 mod console;
 mod credentials;
 mod error;
+mod events;
 mod files;
+mod hosts;
 mod jobs;
 mod listing;
 mod live;
@@ -25,6 +27,7 @@ mod reach;
 mod routes;
 mod serve;
 mod sessions;
+mod support;
 mod throttle;
 mod tokens;
 mod users;
@@ -34,7 +37,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum::extract::DefaultBodyLimit;
 use axum::response::Redirect;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use serde_json::Value;
 
 use crate::manager::Manager;
@@ -43,7 +46,7 @@ pub(crate) use jobs::exercise as exercise_job;
 pub(crate) use login::Logins;
 use permission::Permission::{Open, Own, Read, Write};
 use permission::Resource::{
-    Audits, Clusters, Credentials, Jobs, Peers, Schedulers, SeedPeers, Tasks, Tokens, Users,
+    Audits, Clusters, Credentials, Hosts, Jobs, Peers, Schedulers, SeedPeers, Support, Tasks, Tokens, Users,
 };
 use routes::Routes;
 pub(crate) use serve::{Door, Limits, serve};
@@ -52,7 +55,10 @@ pub(crate) use serve::{Door, Limits, serve};
 const MAX_BODY_BYTES: usize = 1 << 20;
 
 pub(crate) fn router(manager: Arc<Manager>) -> Router {
-    routes().into_router(manager).layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+    routes()
+        .into_router(manager)
+        .layer(Extension(events::Streams::default()))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
 }
 
 /// The REST API in OpenAPI 3.1.
@@ -155,6 +161,22 @@ fn of_what_goes_on(routes: Routes) -> Routes {
         .named("live.peer", "Ask a cluster's peer for its tasks and its last starts")
         .get("/api/v1/live/holders", Read(Tasks), live::holders)
         .named("live.holders", "Show who holds tasks")
+        .get("/api/v1/live/events", Own(Users), events::listen)
+        .named("console.events", "Hear what to ask for again: survey, jobs or everything")
+        .get("/api/v1/hosts", Read(Hosts), hosts::list)
+        .named("host.ls", "List the hosts that have joined with a token")
+        .delete("/api/v1/hosts/{name}", Write(Hosts), hosts::revoke)
+        .named("host.rm", "Revoke a host: all daemons refuse it from now on")
+        .get("/api/v1/join-tokens", Read(Hosts), hosts::tokens)
+        .named("join-token.ls", "List the tokens with which hosts can still join")
+        .post("/api/v1/join-tokens", Write(Hosts), hosts::create_token)
+        .named("join-token.create", "Make a token for hosts to join with; it is shown once")
+        .delete("/api/v1/join-tokens/{id}", Write(Hosts), hosts::delete_token)
+        .named("join-token.rm", "Take a join token back; its hosts stay")
+        .get("/api/v1/support/settings", Read(Support), support::settings)
+        .named("support.settings", "Show the manager's version, database and configuration")
+        .get("/api/v1/support/bundle", Read(Support), support::bundle)
+        .named("support.bundle", "Show the state of all clusters, without secrets")
 }
 
 /// Where Harbor's Dragonfly driver, and other programs, look for it.

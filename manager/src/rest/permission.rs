@@ -17,6 +17,10 @@ pub(crate) enum Resource {
     Audits,
     /// What peers hold, and the containers that they have started.
     Tasks,
+    /// Hosts that have joined, and join tokens: to write them is to have any host's rights.
+    Hosts,
+    /// The manager's configuration, and the support bundle.
+    Support,
 }
 
 /// Who may use a route.
@@ -30,7 +34,7 @@ pub(crate) enum Permission {
     Own(Resource),
 }
 
-const NAMES: [(Resource, &str); 10] = [
+const NAMES: [(Resource, &str); 12] = [
     (Resource::Clusters, "clusters"),
     (Resource::Schedulers, "schedulers"),
     (Resource::SeedPeers, "seed-peers"),
@@ -41,6 +45,8 @@ const NAMES: [(Resource, &str); 10] = [
     (Resource::Credentials, "registry-credentials"),
     (Resource::Audits, "audits"),
     (Resource::Tasks, "tasks"),
+    (Resource::Hosts, "hosts"),
+    (Resource::Support, "support"),
 ];
 
 impl Permission {
@@ -62,6 +68,7 @@ impl Permission {
                 Self::Read(Resource::Tokens | Resource::Credentials | Resource::Users | Resource::Audits),
                 UserRole::Guest,
             ) => false,
+            (Self::Read(Resource::Hosts | Resource::Support), UserRole::Guest) => false,
             (Self::Read(_), UserRole::Guest) => true,
             (Self::Write(_), UserRole::Guest) => false,
         }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::ConnectInfo;
+use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::response::{IntoResponse, Response};
 use d7y_chassis::quotas::Quotas;
 use d7y_chassis::{OnEnd, Tasks};
 use d7y_identity::{Stream, Web};
+use http::request::Parts;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -19,14 +20,15 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::error::ApiError;
 
 /// Connections at once; the rest wait in the backlog.
-const MAX_CONNECTIONS: usize = 512;
+pub(super) const MAX_CONNECTIONS: usize = 512;
 /// Of one address; further ones are closed at once, so that nobody keeps all others out alone.
-const MAX_CONNECTIONS_PER_ADDRESS: usize = 128;
+pub(super) const MAX_CONNECTIONS_PER_ADDRESS: usize = 128;
 /// A request's head; those of browsers with their cookies have some KiB.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
@@ -51,6 +53,18 @@ impl Default for Limits {
             connection: Duration::from_secs(300),
             last: Duration::from_secs(30),
         }
+    }
+}
+
+/// Cancelled when a request's connection is to end: an answer that has no end of its own ends then.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Ending(pub CancellationToken);
+
+impl<S: Send + Sync> FromRequestParts<S> for Ending {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(parts.extensions.get().cloned().unwrap_or_default())
     }
 }
 
@@ -108,7 +122,9 @@ impl Server {
             Some(Err(_)) | None => return,
         };
         let refused = self.door.refuses(&stream, remote.ip());
-        let service = service_fn(|request| async move {
+        let ending = &Ending::default();
+        let service = service_fn(|mut request: Request<Incoming>| async move {
+            request.extensions_mut().insert(ending.clone());
             Ok::<_, Infallible>(if refused { speak_https() } else { self.answer(request, remote).await })
         });
         let connection = http1::Builder::new()
@@ -126,6 +142,7 @@ impl Server {
         let ended = match ended {
             Some(ended) => ended,
             None => {
+                ending.0.cancel();
                 connection.as_mut().graceful_shutdown();
                 let last = tokio::time::timeout(self.limits.last, connection);
                 match stopping.run_until_cancelled(last).await {
@@ -202,6 +219,13 @@ mod tests {
         let (address, tasks) = (listener.local_addr().unwrap(), Tasks::new(Shutdown::default()));
         let router = Router::new()
             .route("/", get(|| async { "ok" }))
+            .route(
+                "/long",
+                get(|Ending(ending): Ending| async move {
+                    ending.cancelled().await;
+                    "told"
+                }),
+            )
             .route("/never", get(std::future::pending::<()>))
             .route("/body", post(|body: String| async move { body }));
         let door = door(&Identity::unencrypted("test"));
@@ -257,6 +281,15 @@ mod tests {
             }
             assert!(Instant::now() < deadline, "the connection is still served");
         }
+    }
+
+    #[tokio::test]
+    async fn an_answer_without_an_end_is_told_of_its_connections() {
+        let limits = Limits { connection: Duration::from_secs(1), ..Limits::default() };
+        let (address, _tasks) = server(limits).await;
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(b"GET /long HTTP/1.1\r\nhost: d7y\r\n\r\n").await.unwrap();
+        assert!(until_closed(&mut stream).await.0.ends_with("told"));
     }
 
     #[tokio::test]

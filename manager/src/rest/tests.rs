@@ -1,7 +1,11 @@
+mod bundle;
 mod clusters;
 mod contract;
+mod joining;
 mod permissions;
 mod sessions;
+mod streams;
+mod surveys;
 mod tokens;
 
 use std::time::Duration;
@@ -57,6 +61,8 @@ impl Api {
             logins: Logins::default(),
             spans: Spans::default(),
             survey: crate::survey::Survey::new(Identity::unencrypted("manager")),
+            changes: crate::changes::Changes::default(),
+            about: bundle::about(&crate::Config::default()),
             searcher: crate::searcher::Searcher::default(),
             new_job: Notify::new(),
             _lock: d7y_chassis::obstacle::lock(directory.path(), "directory").unwrap(),
@@ -392,8 +398,18 @@ async fn pages_that_cannot_be_are_refused_with_a_sentence() {
     let lists = routes
         .iter()
         .filter(|(method, path, need)| *method == Method::GET && !path.contains('{') && *need != Open);
-    let no_lists =
-        ["/user", "/cluster-keys", "/cluster-scores", "/images", "/overview", "/throughput", "/holders"];
+    let no_lists = [
+        "/user",
+        "/cluster-keys",
+        "/cluster-scores",
+        "/images",
+        "/overview",
+        "/throughput",
+        "/holders",
+        "/events",
+        "/settings",
+        "/bundle",
+    ];
     for (_, path, _) in lists.filter(|(_, path, _)| !no_lists.iter().any(|end| path.ends_with(end))) {
         for page in ["18446744073709551615", "9223372036854775807", "922337203685477581"] {
             for query in [format!("page={page}&per_page=10000"), format!("page={page}&per_page=10")] {

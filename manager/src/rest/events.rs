@@ -1,0 +1,113 @@
+//! Server-sent events (HTML, 9.2) that say what to ask for again. They have no ids: a stream begins with `everything`.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::State;
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Response};
+use d7y_chassis::quotas::{Quota, Quotas};
+use futures_util::{StreamExt, stream};
+use http::{HeaderMap, StatusCode, header};
+use tokio::sync::broadcast;
+
+use super::access::{Caller, Guard};
+use super::error::ApiError;
+use super::openapi::{Input, Operation, Output};
+use super::permission::{Permission, Resource};
+use super::reach::Reach;
+use super::serve::{Ending, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS};
+use crate::changes::{Audience, Notices, Topic};
+use crate::manager::App;
+
+const EVENT_STREAM: &str = "text/event-stream";
+const WHEN_FULL: Duration = Duration::from_secs(30);
+
+/// The places for streams: half of the connections, so that questions always find one.
+#[derive(Debug, Clone)]
+pub(super) struct Streams(Quotas);
+
+pub(super) struct EventStream(Response);
+
+struct Listener {
+    guard: Guard,
+    /// With the credential.
+    headers: HeaderMap,
+    address: IpAddr,
+    notices: broadcast::Receiver<Arc<Notices>>,
+    _place: Quota,
+}
+
+/// Ends with its connection's time, with the manager, and before the first event after its credential has ended.
+pub(super) async fn listen(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Extension(Streams(places)): Extension<Streams>,
+    Ending(ending): Ending,
+    headers: HeaderMap,
+) -> Result<EventStream, ApiError> {
+    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if !accepted.contains(EVENT_STREAM) {
+        let problem = "this answer has no end; ask for it with Accept: text/event-stream";
+        return Err(ApiError::new(StatusCode::NOT_ACCEPTABLE, problem));
+    }
+    let place = places.take(&caller.address.into(), 1).ok_or_else(|| {
+        let problem = "too many are listening; ask again and again instead";
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(WHEN_FULL)
+    })?;
+    let notices = app.changes.listen();
+    let guard = Guard { app, permission: Permission::Own(Resource::Users) };
+    let listener = Listener { guard, headers, address: caller.address, notices, _place: place };
+    let later = stream::unfold(listener, Listener::next).flat_map(stream::iter);
+    let topics = stream::iter([Topic::Everything]).chain(later).take_until(ending.cancelled_owned());
+    let events = topics.map(|topic| Ok::<_, Infallible>(Event::default().data(word(topic))));
+    // nginx would hold them back.
+    Ok(EventStream(([("x-accel-buffering", "no")], Sse::new(events)).into_response()))
+}
+
+impl Listener {
+    /// None also when it has fallen behind.
+    async fn next(mut self) -> Option<(BTreeSet<Topic>, Self)> {
+        let notices = self.notices.recv().await.ok()?;
+        let caller = self.guard.caller(&self.headers, self.address).await.ok()?;
+        let hears = |audience: &Audience| match audience {
+            Audience::All => true,
+            Audience::Cluster(id) => caller.reach.has(*id),
+            Audience::Actor(name) => caller.reach == Reach::Whole || *name == caller.name,
+        };
+        let topics = notices.iter().filter(|(_, audience)| hears(audience)).map(|(topic, _)| *topic);
+        Some((topics.collect(), self))
+    }
+}
+
+fn word(topic: Topic) -> &'static str {
+    match topic {
+        Topic::Survey => "survey",
+        Topic::Jobs => "jobs",
+        Topic::Everything => "everything",
+    }
+}
+
+impl Default for Streams {
+    fn default() -> Self {
+        Self(Quotas::new(MAX_CONNECTIONS_PER_ADDRESS / 2).of_all(MAX_CONNECTIONS / 2))
+    }
+}
+
+impl IntoResponse for EventStream {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+impl Input for Ending {}
+
+impl Output for EventStream {
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers::<String>(EVENT_STREAM);
+    }
+}

@@ -1,0 +1,156 @@
+//! Hosts that have joined, and the tokens that they join with. They are of no cluster.
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use d7y_chassis::HumanDuration;
+use d7y_manager_db::entity::{host, join_token};
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::Caller;
+use super::audit::{self, Changed};
+use super::error::ApiError;
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
+use crate::hosts::{Hosts, TokenTerms, Unissued, audited_host, audited_token};
+use crate::manager::App;
+
+const DEFAULT_TOKEN_LIFE: Duration = Duration::from_secs(3600);
+
+/// A host that has joined with a token.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Host")]
+pub(super) struct JoinedHost {
+    id: i64,
+    name: String,
+    /// Of `node`, `seed` and `scheduler`, with commas between them.
+    roles: String,
+    /// Of the token that it has joined with.
+    token_id: i64,
+    created_at: String,
+    /// The end of its last certificate; it renews that itself.
+    expired_at: String,
+    revoked_at: Option<String>,
+}
+
+/// A token with which hosts can still join.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "JoinToken")]
+pub(super) struct JoinTokenView {
+    id: i64,
+    /// Of `node`, `seed` and `scheduler`, with commas between them.
+    roles: String,
+    /// The name that its one host gets.
+    name: Option<String>,
+    uses_left: i64,
+    created_at: String,
+    expired_at: String,
+    /// For `d7y cluster join`; only when it is made.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewJoinToken {
+    /// The roles of its hosts: node, seed, scheduler. Default: node.
+    #[schemars(length(min = 1), inner(pattern("^(node|seed|scheduler)$")))]
+    roles: Option<Vec<String>>,
+    /// The name that its one host gets; a host that has it is revoked when the token is used.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,253}$"))]
+    name: Option<String>,
+    /// The number of hosts that may join with it. Default: 1.
+    #[schemars(range(min = 1))]
+    uses: Option<u32>,
+    /// The time for which it can be used, such as 2h, up to 366 days; its hosts stay after that. Default: 1h.
+    #[schemars(with = "Option<String>")]
+    ttl: Option<HumanDuration>,
+}
+
+impl Listed for JoinedHost {
+    const FIELDS: &'static [&'static str] = &["id", "name", "roles", "token_id"];
+    const TIMES: &'static [&'static str] = &["created_at", "expired_at", "revoked_at"];
+}
+
+impl Listed for JoinTokenView {
+    const FIELDS: &'static [&'static str] = &["id", "roles", "name", "uses_left"];
+    const TIMES: &'static [&'static str] = &["created_at", "expired_at"];
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    listing: Listing<JoinedHost>,
+) -> Result<Page<JoinedHost>, ApiError> {
+    let (rows, total) = app.db.select_hosts(listing.selection()).await?;
+    let view = |row: host::Model| JoinedHost {
+        id: row.id,
+        name: row.name,
+        roles: row.roles,
+        token_id: row.token_id,
+        created_at: time(row.created_at),
+        expired_at: time(row.expires_at),
+        revoked_at: row.revoked_at.map(time),
+    };
+    Ok(listing.answer(rows.into_iter().map(view), total))
+}
+
+pub(super) async fn revoke(State(app): State<App>, Path(name): Path<String>) -> Changed<StatusCode> {
+    let missing = "there is no such host, or it is revoked already; one that has the cluster's secret is kept out by changing that";
+    let host = Hosts(app).revoke_named(&name).await?.ok_or_else(|| ApiError::not_found(missing))?;
+    Ok((audit::changed(audited_host(&host), ()), StatusCode::OK))
+}
+
+pub(super) async fn tokens(
+    State(app): State<App>,
+    listing: Listing<JoinTokenView>,
+) -> Result<Page<JoinTokenView>, ApiError> {
+    Ok(listing.cut(app.db.join_tokens(app.clock.wall()).await?.into_iter().map(JoinTokenView::from)))
+}
+
+pub(super) async fn create_token(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Json(new): Json<NewJoinToken>,
+) -> Changed<Json<JoinTokenView>> {
+    let terms = TokenTerms {
+        roles: new.roles.unwrap_or_else(|| vec!["node".to_owned()]),
+        name: new.name,
+        uses: new.uses.unwrap_or(1),
+        life: new.ttl.map_or(DEFAULT_TOKEN_LIFE, HumanDuration::get),
+    };
+    if caller.until.is_some_and(|until| until < app.clock.wall().plus(terms.life)) {
+        let problem = "a join token may not outlive the token that it is made with; give it a shorter ttl";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
+    }
+    let (row, token) = Hosts(app).issue_token(terms).await.map_err(|error| match error {
+        Unissued::Terms(fault) => ApiError::bad(fault),
+        Unissued::Identity(error) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
+        Unissued::Database(error) => error.into(),
+    })?;
+    Ok((audit::made(audited_token(&row)), Json(JoinTokenView { token: Some(token.expose()), ..row.into() })))
+}
+
+pub(super) async fn delete_token(State(app): State<App>, Path(id): Path<i64>) -> Changed<StatusCode> {
+    match app.db.remove_join_token(id).await? {
+        true => Ok((audit::changed(json!({ "token": id }), ()), StatusCode::OK)),
+        false => Err(ApiError::not_found(format!("there is no join token {id}"))),
+    }
+}
+
+impl From<join_token::Model> for JoinTokenView {
+    fn from(row: join_token::Model) -> Self {
+        Self {
+            id: row.id,
+            roles: row.roles,
+            name: row.name,
+            uses_left: row.uses_left,
+            created_at: time(row.created_at),
+            expired_at: time(row.expires_at),
+            token: None,
+        }
+    }
+}

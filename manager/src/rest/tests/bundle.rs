@@ -1,0 +1,58 @@
+use d7y_manager_db::JobState;
+
+use super::surveys::peer;
+use super::*;
+use crate::about::About;
+use crate::{Config, DAEMON};
+
+pub(super) fn about(config: &Config) -> About {
+    About::new(config, d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version))
+}
+
+#[tokio::test]
+async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
+    let mut api = Api::new().await;
+    let mut secrets = vec!["planted".to_owned(), PASSWORD.to_owned(), api.become_an_authority()];
+    let mut config = Config { initial_root_password: Secret::new("planted"), ..Config::default() };
+    config.secrets.key = Secret::new("planted");
+    config.origin.proxy = Some("http://me:p@planted@proxy.example:3128".into());
+    config.tracing.otlp.endpoint = "http://planted@collector.example:4317".into();
+    Arc::get_mut(&mut api.manager).unwrap().about = about(&config);
+    let root = api.token(1, &[]).await;
+    let login = json!({ "registry": "r.example", "url": "r.example/a", "username": "planted", "password": "planted" });
+    let header = json!({ "url": "r.example/b", "headers": { "Authorization": "Bearer planted" } });
+    let pasted = format!("use {}", root.trim_start_matches("Bearer "));
+    for (path, body) in [
+        ("users", json!({ "name": "ann", "role": "guest", "password": "planted!" })),
+        ("personal-access-tokens", json!({ "name": "mine" })),
+        ("join-tokens", json!({})),
+        ("registry-credentials", login.clone()),
+        ("jobs", json!({ "type": "preheat", "bio": "planted", "args": login })),
+        ("jobs", json!({ "type": "preheat", "args": header })),
+        ("clusters", json!({ "name": "second", "bio": pasted })),
+    ] {
+        let (status, made) = api.ask(Method::POST, &format!("/api/v1/{path}"), Some(&root), &body).await;
+        assert_eq!(status, StatusCode::OK, "{path}: {made}");
+        secrets.extend(made["token"].as_str().map(String::from));
+    }
+    secrets.push(root.trim_start_matches("Bearer ").to_owned());
+    let note = "\"https://store.example/blob?signature=planted\" refused Basic planted";
+    api.manager.db.end_job(1, JobState::Failure, note, (Timestamp::now(), Timestamp::now())).await.unwrap();
+    api.survey(vec![(1, vec![peer("node-7", 0, "s3://key:planted@bucket/a fails")])]).await;
+    api.manager.health.fail("database", "postgres://d7y:planted@db.example/d7y is away");
+
+    let bundle = api.get("/api/v1/support/bundle", &root).await.to_string();
+    let settings = api.get("/api/v1/support/settings", &root).await.to_string();
+    for secret in secrets {
+        assert!(!bundle.contains(&secret) && !settings.contains(&secret), "{secret}: {bundle}");
+    }
+    let kept =
+        ["proxy.example:3128", "SQLite", "second", "scheduler-1", "node-7", "bucket/a fails", "db.example"];
+    for part in kept.into_iter().chain(["r.example/b", "store.example/blob", "d7y_manager_"]) {
+        assert!(bundle.contains(part), "{part}: {bundle}");
+    }
+    for path in ["/api/v1/support/bundle", "/api/v1/support/settings", "/api/v1/hosts"] {
+        let tenant = api.tenant(&[1]).await;
+        assert_eq!(api.ask(Method::GET, path, Some(&tenant), &Value::Null).await.0, StatusCode::FORBIDDEN);
+    }
+}

@@ -1,0 +1,71 @@
+use d7y_identity::{Application, ClusterConfig, ClusterSecret, Component, JoinToken, PublicKey, Registrar};
+
+use super::*;
+
+const TOKENS: &str = "/api/v1/join-tokens";
+
+impl Api {
+    /// Gives the manager a cluster's secret, and returns that.
+    pub(super) fn become_an_authority(&mut self) -> String {
+        let (secret_file, secret) =
+            (self._directory.path().join("secret"), ClusterSecret::generate().expose());
+        std::fs::write(&secret_file, &secret).unwrap();
+        let config = ClusterConfig { secret_file, ..ClusterConfig::default() };
+        let identity = Identity::open(&config, "test", &[Component::Manager], [127, 0, 0, 1].into()).unwrap();
+        let manager = Arc::get_mut(&mut self.manager).unwrap();
+        manager.issuing =
+            crate::issuing::Issuing::new(manager.issuing.life, identity.clone(), Clock::system());
+        manager.identity = identity;
+        secret
+    }
+
+    async fn lets_join(&self, name: &str, key: u8, made: &Value) -> bool {
+        let token: JoinToken = made["token"].as_str().unwrap().parse().unwrap();
+        let application =
+            Application { key: PublicKey([key; 32]), name: name.into(), token: Some(token.secret()) };
+        crate::hosts::Hosts(self.manager.clone()).decide(application, [127, 0, 0, 1].into()).await.is_ok()
+    }
+}
+
+#[tokio::test]
+async fn a_host_joins_with_a_token_of_the_api_and_is_revoked_there() {
+    let mut api = Api::new().await;
+    api.become_an_authority();
+    let root = api.token(1, &["hosts"]).await;
+    let made = api.ask(Method::POST, TOKENS, Some(&root), &json!({ "roles": ["seed"], "uses": 3 })).await.1;
+    assert!(api.lets_join("seed-1", 1, &made).await);
+    let listed = api.get(TOKENS, &root).await;
+    assert!(listed[0]["uses_left"] == 2 && listed[0].get("token").is_none(), "{listed}");
+    let hosts = api.get("/api/v1/hosts?search=SEED-&sort=-revoked_at", &root).await;
+    assert!(hosts[0]["roles"] == "seed" && hosts[0]["revoked_at"].is_null(), "{hosts}");
+    for path in ["/api/v1/hosts/seed-1", "/api/v1/join-tokens/1"] {
+        for expected in [StatusCode::OK, StatusCode::NOT_FOUND] {
+            assert_eq!(api.ask(Method::DELETE, path, Some(&root), &Value::Null).await.0, expected, "{path}");
+        }
+    }
+    assert_eq!(api.manager.identity.revoked().into_iter().collect::<Vec<_>>(), [PublicKey([1; 32])]);
+    assert!(!api.lets_join("seed-2", 2, &made).await);
+    let audits = api.get("/api/v1/audits", &api.token(1, &[]).await).await.to_string();
+    assert!(audits.contains("uses") && !audits.contains(made["token"].as_str().unwrap()), "{audits}");
+}
+
+#[tokio::test]
+async fn join_tokens_that_cannot_be_are_refused() {
+    let mut api = Api::new().await;
+    let (root, tenant) = (api.token(1, &[]).await, api.tenant(&[1]).await);
+    assert_eq!(api.ask(Method::POST, TOKENS, Some(&root), &json!({})).await.0, StatusCode::CONFLICT);
+    api.become_an_authority();
+    let short = json!({ "name": "short", "expired_at": pages::time(Timestamp::now().0 + 7_200_000) });
+    let short = api.ask(Method::POST, "/api/v1/personal-access-tokens", Some(&root), &short).await.1;
+    let short = format!("Bearer {}", short["token"].as_str().unwrap());
+    for (by, body, expected) in [
+        (&root, json!({ "roles": ["manager"] }), StatusCode::BAD_REQUEST),
+        (&root, json!({ "name": "a", "uses": 2 }), StatusCode::BAD_REQUEST),
+        (&root, json!({ "ttl": "400days" }), StatusCode::BAD_REQUEST),
+        (&tenant, json!({}), StatusCode::FORBIDDEN),
+        (&short, json!({ "ttl": "3h" }), StatusCode::FORBIDDEN),
+        (&short, json!({}), StatusCode::OK),
+    ] {
+        assert_eq!(api.ask(Method::POST, TOKENS, Some(by), &body).await.0, expected, "{body}");
+    }
+}
