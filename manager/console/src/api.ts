@@ -1,10 +1,15 @@
+import { useEffect } from "react";
 import useSWR, { mutate, type SWRConfiguration } from "swr";
 import { useSearchParams } from "wouter";
+import { startListening, useIsLive, watch } from "./events";
 import { t } from "./i18n";
 import type { Overview, User } from "./types";
 
 const SESSION = "d7y.session";
+/** While there is no stream of events. */
 const REFRESH_MS = 3000;
+/** While there is one, for what changes by itself, such as what expires. */
+const LIVE_REFRESH_MS = 60_000;
 /** Longer than the manager takes for any request. */
 const TIMEOUT_MS = 35_000;
 export const PER_PAGE = 50;
@@ -12,21 +17,27 @@ export const PER_PAGE = 50;
 /** The half of the session that is no cookie. When it changes, here or in another tab, the page is loaded anew: nothing of one user stays for the next. */
 export const session: { id: number; csrf_token: string } | null = JSON.parse(localStorage.getItem(SESSION) ?? "null");
 addEventListener("storage", (event) => event.key === SESSION && location.reload());
+if (session) startListening({ "X-CSRF-Token": session.csrf_token });
 
 export function setSession(next: typeof session) {
   localStorage.setItem(SESSION, JSON.stringify(next));
   location.reload();
 }
 
-/** The manager has not answered at all. */
+/** The manager has not answered at all, or can do nothing now. */
 export class Unreachable extends Error {}
+/** Somebody else has changed it since it had that entity tag. */
+export class Outdated extends Error {}
+const REFUSALS: Record<number, typeof Unreachable> = { 412: Outdated, 502: Unreachable, 503: Unreachable, 504: Unreachable };
 
-export async function request<T>(method: string, path: string, body?: unknown): Promise<{ data: T; total: number }> {
+type Answer<T> = { data: T; total: number; etag?: string };
+
+export async function request<T>(method: string, path: string, body?: unknown, etag?: string): Promise<Answer<T>> {
   const headers = { "X-CSRF-Token": session?.csrf_token ?? "none", "Content-Type": "application/json" };
   const unreachable = () => Promise.reject(new Unreachable(t("The manager does not answer.")));
   const answer = await fetch(`/api/v1/${path}`, {
     method,
-    headers,
+    headers: etag ? { ...headers, "If-Match": etag } : headers,
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).catch(unreachable);
@@ -34,13 +45,13 @@ export async function request<T>(method: string, path: string, body?: unknown): 
   if (answer.status === 401 && session && localStorage.getItem(SESSION) === JSON.stringify(session)) setSession(null);
   const text = await answer.text().catch(unreachable);
   const data = answer.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : undefined;
-  if (!answer.ok) throw new Error(data?.message ?? `${answer.status} ${text.slice(0, 200)}`);
-  return { data, total: Number(answer.headers.get("X-Total-Count")) };
+  if (!answer.ok) throw new (REFUSALS[answer.status] ?? Error)(data?.message ?? `${answer.status} ${text.slice(0, 200)}`);
+  return { data, total: Number(answer.headers.get("X-Total-Count")), etag: answer.headers.get("ETag") ?? undefined };
 }
 
 /** A change; whatever is shown is asked for anew. */
-export async function change<T>(method: string, path: string, body?: unknown): Promise<T> {
-  const { data } = await request<T>(method, path, body);
+export async function change<T>(method: string, path: string, body?: unknown, etag?: string): Promise<T> {
+  const { data } = await request<T>(method, path, body, etag);
   void mutate((key) => !String(key).startsWith("images?"));
   return data;
 }
@@ -48,12 +59,18 @@ export async function change<T>(method: string, path: string, body?: unknown): P
 export const query = (values: Record<string, string | number>) =>
   new URLSearchParams(Object.entries(values).flatMap(([key, value]) => (value === "" ? [] : [[key, String(value)]])));
 
-export type Live<T> = { data?: T; total?: number; error?: Error };
+export type Live<T> = Partial<Answer<T>> & { error?: Error };
 
-/** Asked again and again while the tab is visible; after a failure the last answer stays. */
-export function useLive<T>(path: string | null, options?: SWRConfiguration): Live<T> {
+/**
+ * Asked again when the manager says so, and every `refreshInterval` while it cannot; with 0 never. Only while the tab is visible; after a
+ * failure the last answer stays.
+ */
+export function useLive<T>(path: string | null, { refreshInterval = REFRESH_MS, ...options }: SWRConfiguration = {}): Live<T> {
+  const [isLive, isWatched] = [useIsLive(), refreshInterval !== 0];
+  useEffect(() => (path && isWatched ? watch(path) : undefined), [path, isWatched]);
   const { data, error } = useSWR(path, (path: string) => request<T>("GET", path), {
-    refreshInterval: REFRESH_MS,
+    refreshInterval: isLive && isWatched ? LIVE_REFRESH_MS : refreshInterval,
+    focusThrottleInterval: 0,
     onErrorRetry: (_error, _key, _config, again, how) => void setTimeout(again, REFRESH_MS, how),
     ...options,
   });
@@ -87,6 +104,12 @@ export function usePaged<T>(path: string, filters: Record<string, string> = {}, 
 export const useUser = () => useLive<User>("user", { refreshInterval: 30_000 }).data;
 export const useIsRoot = () => useUser()?.role === "root";
 export const useOverview = () => useLive<Overview>("live/overview");
+
+/** The failure that the frame tells, once for the whole page. */
+export function useOutage() {
+  const [overview, user] = [useOverview(), useLive("user", { refreshInterval: 30_000 })];
+  return overview.error ?? user.error;
+}
 
 /** Every row of a list. */
 export async function everything<T>(path: string, filters: Record<string, string> = {}): Promise<T[]> {

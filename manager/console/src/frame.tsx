@@ -16,18 +16,21 @@ import {
 } from "@mantine/core";
 import { useDisclosure, useMediaQuery } from "@mantine/hooks";
 import { Link, Route, Switch, useLocation } from "wouter";
-import { request, session, setSession, useOverview, useUser } from "./api";
+import { request, session, setSession, useOutage, useOverview, useUser } from "./api";
+import { useIsLive } from "./events";
 import { language, switchLanguage, t } from "./i18n";
 import { AuditPage } from "./pages/audit";
-import { ClusterPage } from "./pages/cluster";
+import { ClusterPage, WhichClusterPage } from "./pages/cluster";
+import { HostsPage } from "./pages/hosts";
 import { ImagesPage } from "./pages/images";
 import { OverviewPage } from "./pages/overview";
 import { PeerPage, PeersPage } from "./pages/peers";
 import { AccountPage, TokensPage, UsersPage } from "./pages/people";
 import { NewPreheatPage, PreheatPage, PreheatsPage } from "./pages/preheats";
 import { RegistriesPage } from "./pages/registries";
+import { SettingsPage } from "./pages/settings";
 import { Form, IN_ROW } from "./parts/forms";
-import { Contained, Note, Page, Section } from "./parts/layout";
+import { Contained, Dot, Note, Page, Section } from "./parts/layout";
 import logo from "./logo.svg";
 
 const FOR_ALL = {
@@ -37,7 +40,13 @@ const FOR_ALL = {
   "/preheats": t("Preheats"),
   "/tokens": t("Tokens"),
 };
-const FOR_ROOT = { "/registries": t("Registries"), "/users": t("Users"), "/audit": t("Audit") };
+const FOR_ROOT = {
+  "/hosts": t("Hosts"),
+  "/registries": t("Registries"),
+  "/users": t("Users"),
+  "/audit": t("Audit"),
+  "/settings": t("Settings"),
+};
 
 function Brand() {
   return (
@@ -99,7 +108,8 @@ export function Frame() {
   const links = { ...FOR_ALL, ...(user?.role === "root" && FOR_ROOT), "/account": t("Account") };
   const here = `/${path.split("/")[1]}`.replace("/clusters", "/");
   const signOut = () => request("DELETE", `sessions/${session?.id}`).finally(() => setSession(null));
-  const trouble = overview.error?.message ?? overview.data?.unhealthy;
+  const trouble = useOutage()?.message ?? overview.data?.problems[0]?.detail;
+  const isLive = useIsLive();
   return (
     <AppShell
       header={{ height: 56 }}
@@ -118,7 +128,7 @@ export function Frame() {
           </Button>
         </Group>
       </AppShell.Header>
-      <AppShell.Navbar p="xs" inert={isNarrow && !isOpen}>
+      <AppShell.Navbar p="xs" style={{ overflowY: "auto" }} inert={isNarrow && !isOpen}>
         {Object.entries(links).map(([href, label]) => (
           <NavLink
             key={href}
@@ -130,7 +140,10 @@ export function Frame() {
             bdrs="md"
           />
         ))}
-        <Text size="xs" c="dimmed" mt="auto" p="xs">
+        <Box mt="auto" px="xs">
+          <Dot tone={isLive ? "node" : "step"}>{isLive ? t("Live") : t("Asking every 3 s")}</Dot>
+        </Box>
+        <Text size="xs" c="dimmed" p="xs">
           {user?.name} · d7y {overview.data?.version}
         </Text>
       </AppShell.Navbar>
@@ -143,9 +156,12 @@ export function Frame() {
         <Contained key={path}>
           <Switch>
             <Route path="/" component={OverviewPage} />
+            <Route path="/clusters/which" component={WhichClusterPage} />
             <Route path="/clusters/:id" component={ClusterPage} />
             <Route path="/peers" component={PeersPage} />
             <Route path="/peers/one" component={PeerPage} />
+            <Route path="/hosts" component={HostsPage} />
+            <Route path="/settings" component={SettingsPage} />
             <Route path="/images" component={ImagesPage} />
             <Route path="/preheats" component={PreheatsPage} />
             <Route path="/preheats/new" component={NewPreheatPage} />

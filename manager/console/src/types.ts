@@ -4,7 +4,14 @@ export type Traffic = { origin_bytes: number; seed_bytes: number; node_bytes: nu
 export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic };
 export type Sample = [unixMs: number, origin: number, seed: number, node: number];
 export type Trouble =
-  "no_scheduler" | "scheduler_unreachable" | "no_seed" | "unhealthy" | "untrusted_seed" | "damaged_disk" | "version_skew";
+  | "unhealthy_manager"
+  | "no_scheduler"
+  | "scheduler_unreachable"
+  | "no_seed"
+  | "unhealthy"
+  | "untrusted_seed"
+  | "damaged_disk"
+  | "version_skew";
 export type Problem = { kind: Trouble; peer: string | null; detail: string };
 export type LiveCluster = {
   id: number;
@@ -15,9 +22,32 @@ export type LiveCluster = {
   problems: Problem[];
   problem_count: number;
 };
-export type Overview = { version: string; unhealthy: string | null; clusters: LiveCluster[] };
+export type Overview = { version: string; problems: Problem[]; clusters: LiveCluster[] };
 export type Daemons = "peer_cluster_config" | "scheduler_cluster_config";
-export type Cluster = { bio: string } & Record<Daemons, Record<string, string | undefined>>;
+export type Cluster = {
+  name: string;
+  bio: string;
+  is_default: boolean;
+  preheats: boolean;
+  warm_up: string[];
+  scopes: { idc: string; location: string; cidrs: string[]; hostnames: string[] };
+} & Record<Daemons, Record<string, string | undefined>>;
+export type Fit = { cluster: string; chosen: boolean } & Record<
+  "cidr" | "hostname" | "idc" | "location" | "default" | "sum",
+  number
+>;
+export type SeedPeer = { id: number; host_name: string; ip: string; port: number; version: string };
+export type Host = {
+  id: number;
+  name: string;
+  roles: string;
+  token_id: number;
+  created_at: string;
+  expired_at: string;
+  revoked_at: string | null;
+};
+export type JoinToken = { id: number; roles: string; name: string | null; uses_left: number; expired_at: string };
+export type Replica = { version: string; database: string; configuration: object };
 
 export type Peer = {
   cluster_id: number;
@@ -32,6 +62,9 @@ export type Peer = {
     store_bytes: number;
     store_limit_bytes: number;
     waiting_reads: number;
+    unhealthy: string;
+    untrusted_seed: string;
+    damaged_chunks: number;
   } | null;
 };
 export type Task = {

@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { AxeBuilder } from "@axe-core/playwright";
 import { chromium } from "playwright-core";
+import { keepClusters, keepHosts, listen, seeAnIllDatabase } from "./clusters.js";
 
 const [executablePath, baseURL, image] = process.argv.slice(2);
 const { D7Y_PASSWORD, D7Y_SCREENSHOTS } = process.env;
@@ -68,7 +69,9 @@ async function judge(name) {
   faults.push(...serious.map(({ id, nodes: [first] }) => `${name}: ${id}: ${first.html} ${first.failureSummary}`));
   if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth))
     faults.push(`${name} is wider than the screen`);
-  if (D7Y_SCREENSHOTS) await page.screenshot({ path: `${D7Y_SCREENSHOTS}/${name}.png`, fullPage: true, caret: "initial" });
+  if (!D7Y_SCREENSHOTS) return;
+  await page.evaluate(() => scrollTo(0, 0));
+  await page.screenshot({ path: `${D7Y_SCREENSHOTS}/${name}.png`, fullPage: true, caret: "initial" });
 }
 
 async function visit(name) {
@@ -95,6 +98,7 @@ async function seeWhyAStartWasSlow() {
   await see(/\d+ reads waited.*; 0 failed/);
   await see(/^\/\S+ ((node|seed) · [\d.]+:\d+|origin)/);
   await see(/MB since its start/);
+  await see("Good", row("Snapshotter"));
   await visit("peer");
   await role("region", "Layers and files").getByRole("link").first().click();
   await see("node-1", role("region", "Who has it"));
@@ -178,19 +182,23 @@ async function readTheAudit() {
     await press(button);
     const [file] = await Promise.all([page.waitForEvent("download"), press("Download")]);
     const text = readFileSync(await file.path(), "utf8");
-    assert(text.includes(word) && !text.includes(D7Y_PASSWORD) && !text.includes("d7y_"), text);
+    assert(text.includes(word) && !text.includes(D7Y_PASSWORD) && !/d7yj?_(?!manager_)/.test(text), text);
   }
 }
 
 async function outliveFaults() {
+  await page.evaluate(() => (window.isTheSamePage = true));
   await rig("kill the manager");
   await see("The manager does not answer.");
+  await see("Asking every 3 s");
   await judge("no-manager");
   await rig("start the manager");
+  await see(/^Live$/);
   await rig("kill the seed");
   await see("Start d7y-peer with role: seed");
   await see(/for [\d.]+ MB from origins/);
   await judge("no-seed");
+  assert(await page.evaluate(() => window.isTheSamePage));
 }
 
 async function lookInChineseInTheDarkOnAPhone() {
@@ -225,6 +233,8 @@ try {
   await seeWhyAStartWasSlow();
   await preheat();
   await configure();
+  for (const part of [listen, keepClusters, keepHosts, seeAnIllDatabase])
+    await part({ page, dialog, role, see, row, follow, press, submit, secretOf, judge, visit });
   await keepTokens();
   await follow("Users");
   const password = await secretOf("New user", { name: "ann" });

@@ -1,106 +1,126 @@
-import { Button, SimpleGrid, TextInput } from "@mantine/core";
-import { useState } from "react";
-import { Link } from "wouter";
-import { change, useIsRoot, useLive, useOverview } from "../api";
+import { Button, SimpleGrid, Text, TextInput } from "@mantine/core";
+import { Link, useLocation } from "wouter";
+import { change, query, useIsRoot, useLive, useOverview, useParam } from "../api";
 import { t } from "../i18n";
-import { Ask, Difference, type Fields, QUIET } from "../parts/forms";
-import { Loaded, Note, Page, Rows, Section } from "../parts/layout";
+import { Configuration } from "../parts/configuration";
+import { Ask, Form, QUIET } from "../parts/forms";
+import { Dot, Loaded, Page, Rows, Section, ToPeer } from "../parts/layout";
 import { Problems } from "../parts/problems";
 import { Dashboard } from "../parts/traffic";
-import type { Cluster, Daemons } from "../types";
+import type { Cluster, Fit, SeedPeer } from "../types";
 
-export function ClusterPage({ params: { id } }: { params: { id: string } }) {
-  const path = `clusters/${Number(id)}`;
+export function ClusterPage({ params }: { params: { id: string } }) {
+  const [id, [, navigate], isRoot] = [Number(params.id), useLocation(), useIsRoot()];
+  const path = `clusters/${id}`;
   const cluster = useLive<Cluster>(path);
-  const live = useOverview().data?.clusters.find((row) => row.id === Number(id));
+  const live = useOverview().data?.clusters.find((row) => row.id === id);
+  const name = cluster.data?.name ?? live?.name ?? params.id;
+  const remove = () => change("DELETE", path, undefined, cluster.etag).then(() => navigate("/"));
   return (
     <Page
-      title={t("Cluster {0}", live?.name ?? id)}
+      title={t("Cluster {0}", name)}
       about={cluster.data?.bio}
       actions={
-        <Button component={Link} href={`/peers?cluster=${id}`} {...QUIET}>
-          {t("Its peers")}
-        </Button>
+        <>
+          <Button component={Link} href={`/peers?cluster=${id}`} {...QUIET}>
+            {t("Its peers")}
+          </Button>
+          {isRoot && cluster.data?.is_default === false && (
+            <Ask verb={t("Delete cluster")} look={QUIET} danger submit={remove}>
+              <Text>{t("{0} and its settings are gone for good. Stop its schedulers and seeds first.", name)}</Text>
+            </Ask>
+          )}
+        </>
       }
     >
       {live && (
         <>
           <Problems cluster={live} />
           <Dashboard clusters={[live]} only={live.id} />
-          <Section title={t("Schedulers")}>
-            <Rows
-              rows={live.schedulers}
-              columns={[
-                [t("Name"), (row) => row.name],
-                [t("Address"), (row) => row.address],
-                [t("Version"), (row) => row.version],
-              ]}
-            />
-          </Section>
+          <SimpleGrid cols={{ base: 1, lg: 2 }}>
+            <Section title={t("Schedulers")}>
+              <Rows
+                rows={live.schedulers}
+                columns={[
+                  [t("Name"), (row) => row.name],
+                  [t("Address"), (row) => row.address],
+                  [t("Version"), (row) => row.version],
+                ]}
+              />
+            </Section>
+            <Seeds cluster={id} />
+          </SimpleGrid>
         </>
       )}
-      <Loaded of={cluster}>
-        {(cluster) => (
-          <>
-            <Settings title={t("Settings of peers")} path={path} cluster={cluster} of="peer_cluster_config" />
-            <Settings title={t("Settings of schedulers")} path={path} cluster={cluster} of="scheduler_cluster_config" />
-          </>
-        )}
-      </Loaded>
+      <Loaded of={cluster}>{(data) => <Configuration path={path} cluster={data} etag={cluster.etag} />}</Loaded>
     </Page>
   );
 }
 
-const perSecond = t("Per second, such as 100MiB");
-const HINTS: Record<string, string> = {
-  "log.level": "error, warn, info, debug, trace",
-  "rates.backToSource": perSecond,
-  "rates.download": perSecond,
-  "rates.taskUpload": perSecond,
-  "rates.upload": perSecond,
-  "store.scrub.rate": perSecond,
-  "shedding.delay": t("Such as {0}", "50ms"),
-  applications: t("Such as {0}", "[{name: training, rate: 100MiB, quota: 50GiB, priority: low}]"),
-  originBudgets: t("Such as {0}", "[{host: registry.example, requestsPerSecond: 50, connections: 16}]"),
-  "store.limit": t("Such as {0}", "200GiB"),
-  "store.scrub.interval": t("Such as {0}", "24h"),
-};
-
-/** Sends only the keys that were edited: what somebody else has changed meanwhile stays. */
-function Settings({ title, path, cluster, of }: { title: string; path: string; cluster: Cluster; of: Daemons }) {
-  const keys = useLive<Record<Daemons, string[]>>("cluster-keys", { refreshInterval: 0 }).data?.[of] ?? [];
-  const [typed, setTyped] = useState<Fields>({});
-  const [isRoot, before] = [useIsRoot(), cluster[of]];
-  const edits = Object.entries(typed).filter(([key, value]) => value.trim() !== (before[key] ?? ""));
-  const patch = Object.fromEntries(edits.map(([key, value]) => [key, value.trim() || null]));
-  const review = (
-    <Ask
-      label={t("Review changes")}
-      verb={t("Apply")}
-      look={{ disabled: edits.length === 0, size: "xs" }}
-      submit={() => change("PATCH", path, { [of]: patch }).then(() => setTyped({}))}
-    >
-      <div>
-        <Difference before={before} after={{ ...before, ...patch }} />
-      </div>
-      <Note>{t("Daemons take it over while they run. What a host sets itself comes first.")}</Note>
-    </Ask>
-  );
+function Seeds({ cluster }: { cluster: number }) {
+  const seeds = useLive<SeedPeer[]>(`seed-peers?${query({ seed_peer_cluster_id: cluster, sort: "host_name", per_page: 1000 })}`);
   return (
-    <Section title={title} aside={isRoot && review}>
-      <SimpleGrid cols={{ base: 1, xs: 2, lg: 4 }}>
-        {keys.map((key) => (
-          <TextInput
-            key={key}
-            label={key}
-            description={HINTS[key]}
-            placeholder={t("not set")}
-            readOnly={!isRoot}
-            value={typed[key] ?? before[key] ?? ""}
-            onChange={({ target }) => setTyped({ ...typed, [key]: target.value })}
+    <Section title={t("Seeds")}>
+      <Loaded of={seeds}>
+        {(rows) => (
+          <Rows
+            rows={rows}
+            columns={[
+              [t("Name"), (row) => <ToPeer cluster={cluster} name={row.host_name} />],
+              [t("Address"), (row) => `${row.ip.includes(":") ? `[${row.ip}]` : row.ip}:${row.port}`],
+              [t("Version"), (row) => row.version],
+            ]}
           />
-        ))}
-      </SimpleGrid>
+        )}
+      </Loaded>
     </Section>
+  );
+}
+
+/** The searcher's scores, for a node that stands in the address. */
+export function WhichClusterPage() {
+  const [, navigate] = useLocation();
+  const node = {
+    ip: useParam("ip")[0],
+    hostname: useParam("hostname")[0],
+    idc: useParam("idc")[0],
+    location: useParam("location")[0],
+  };
+  const fits = useLive<Fit[]>(`cluster-scores?${query(node)}`);
+  const labels = { ip: t("Address"), hostname: t("Host name"), idc: t("Data centre"), location: t("Location") };
+  const points = (part: number) => (part ? part.toFixed(3) : "–");
+  return (
+    <Page
+      title={t("Which cluster would a node get?")}
+      about={t("A node that names no cluster is sent to the one that fits best.")}
+    >
+      <Section>
+        <Form verb={t("Look up")} submit={async (fields) => navigate(`/clusters/which?${query(fields)}`, { replace: true })}>
+          <SimpleGrid cols={{ base: 1, xs: 2, lg: 4 }}>
+            {(Object.keys(labels) as (keyof typeof node)[]).map((name) => (
+              <TextInput key={name} name={name} label={labels[name]} defaultValue={node[name]} autoCapitalize="none" />
+            ))}
+          </SimpleGrid>
+        </Form>
+      </Section>
+      <Section title={t("Points")}>
+        <Loaded of={fits}>
+          {(rows) => (
+            <Rows
+              rows={rows}
+              columns={[
+                [t("Cluster"), (row) => (row.chosen ? <Dot tone="node">{t("{0} (chosen)", row.cluster)}</Dot> : row.cluster)],
+                [t("Sum"), (row) => <b>{points(row.sum)}</b>],
+                [labels.ip, (row) => points(row.cidr)],
+                [labels.hostname, (row) => points(row.hostname)],
+                [labels.idc, (row) => points(row.idc)],
+                [labels.location, (row) => points(row.location)],
+                [t("Default"), (row) => points(row.default)],
+              ]}
+            />
+          )}
+        </Loaded>
+      </Section>
+    </Page>
   );
 }

@@ -109,6 +109,11 @@ function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
                 ],
               ]}
             />
+            <Note>
+              {t(
+                "Until when is not known: nothing expires. When a cache needs room, what was used longest ago and is not mounted goes first.",
+              )}
+            </Note>
           </Section>
         </>
       )}

@@ -1,11 +1,15 @@
-import { Text, TextInput } from "@mantine/core";
-import { change, download, everything, request, useIsRoot, useOverview } from "../api";
+import { TextInput } from "@mantine/core";
+import { change, useIsRoot, useOverview } from "../api";
 import { bytes } from "../format";
 import { t } from "../i18n";
-import { Ask, QUIET } from "../parts/forms";
-import { Loaded, Page, Rows, Section, To } from "../parts/layout";
+import { SupportBundle } from "./settings";
+import { Ask } from "../parts/forms";
+import { Loaded, Note, Page, Rows, Section, To } from "../parts/layout";
 import { Health, Problems } from "../parts/problems";
 import { Dashboard, Shares, received } from "../parts/traffic";
+
+/** Clusters whose problems are spelt out; the table has the worst of each other one. */
+const TROUBLED = 5;
 
 export function OverviewPage() {
   const overview = useOverview();
@@ -14,20 +18,32 @@ export function OverviewPage() {
       title={t("Overview")}
       about={t("Traffic is counted since the schedulers started.")}
       actions={
-        <>
-          <SupportBundle />
-          {useIsRoot() && <NewCluster />}
-        </>
+        useIsRoot() && (
+          <>
+            <SupportBundle />
+            <NewCluster />
+          </>
+        )
       }
     >
       <Loaded of={overview}>
         {({ clusters }) => (
           <>
-            {clusters.map((cluster) => (
-              <Problems key={cluster.id} cluster={cluster} />
-            ))}
+            {clusters
+              .filter((cluster) => cluster.problem_count > 0)
+              .slice(0, TROUBLED)
+              .map((cluster) => (
+                <Problems key={cluster.id} cluster={cluster} />
+              ))}
             <Dashboard clusters={clusters} />
-            <Section title={t("Clusters")}>
+            <Section
+              title={t("Clusters")}
+              aside={
+                <Note>
+                  <To href="/clusters/which">{t("Which cluster would a node get?")}</To>
+                </Note>
+              }
+            >
               <Rows
                 rows={clusters}
                 columns={[
@@ -62,30 +78,6 @@ function NewCluster() {
         data-autofocus
       />
       <TextInput name="bio" label={t("Description")} />
-    </Ask>
-  );
-}
-
-function SupportBundle() {
-  const save = async () => {
-    const one = async (path: string) => (await request("GET", path)).data;
-    const bundle = {
-      at: new Date(),
-      overview: await one("live/overview"),
-      throughput: await one("live/throughput"),
-      clusters: await everything("clusters"),
-      peers: await everything("live/peers", { sort: "name" }),
-      jobs: await one("jobs?per_page=100"),
-    };
-    download("d7y-support.json", JSON.stringify(bundle, null, 1));
-  };
-  return (
-    <Ask label={t("Support bundle")} verb={t("Download")} look={QUIET} submit={save}>
-      <Text>
-        {t(
-          "Clusters, their settings, peers and the last preheats, as JSON. It names hosts and images; it has no passwords or tokens.",
-        )}
-      </Text>
     </Ask>
   );
 }

@@ -2,6 +2,7 @@ import { Alert, Group, NativeSelect } from "@mantine/core";
 import { query, useLive, useOverview, usePaged, useParam } from "../api";
 import { bytes, date, percent, rate, short } from "../format";
 import { t } from "../i18n";
+import { Checks } from "../parts/checks";
 import { Dot, Figures, Loaded, Note, Page, Rows, Search, Section, To, ToPeer, useCut } from "../parts/layout";
 import { Health, Problems } from "../parts/problems";
 import { Legend, Shares, Strip, received } from "../parts/traffic";
@@ -18,6 +19,7 @@ export function useClusterChoices() {
 export function PeersPage() {
   const [[search], [cluster, setCluster], [sort, setSort]] = [useParam("search"), useParam("cluster"), useParam("sort")];
   const [peers, clusters] = [usePaged<Peer[]>("live/peers", { search, cluster, sort }), useClusterChoices()];
+  const version = useOverview().data?.version;
   const orders = {
     "": t("State"),
     name: t("Name"),
@@ -60,7 +62,15 @@ export function PeersPage() {
                 ],
                 [t("Role"), roleOf],
                 [t("Cluster"), (row) => clusters.find(({ value }) => value === String(row.cluster_id))?.label],
-                [t("Version"), (row) => row.vitals?.version],
+                [
+                  t("Version"),
+                  ({ vitals }) =>
+                    vitals?.version && version && vitals.version !== version ? (
+                      <Dot tone="origin">{t("{0}, not the manager's", vitals.version)}</Dot>
+                    ) : (
+                      vitals?.version
+                    ),
+                ],
                 [
                   t("Cache"),
                   ({ vitals }) => vitals?.version && `${bytes(vitals.store_bytes)} / ${bytes(vitals.store_limit_bytes)}`,
@@ -129,6 +139,7 @@ export function PeerPage() {
                 <Tasks tasks={peer.tasks} count={peer.task_count} />
               </>
             )}
+            <Checks peer={{ vitals, problems, ...peer }} />
           </>
         )}
       </Loaded>

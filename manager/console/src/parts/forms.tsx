@@ -105,8 +105,10 @@ export function Difference({ before, after }: { before: object | null; after: ob
   ));
 }
 
-function flatten(value: unknown, path: string[] = []): [string, string][] {
+/** The values that are set, by their keys with dots. */
+export function flatten(value: unknown, path: string[] = []): [string, string][] {
   if (value == null || String(value) === "") return [];
-  if (typeof value !== "object" || Array.isArray(value)) return [[path.join("."), String(value)]];
+  if (typeof value !== "object" || (Array.isArray(value) && typeof value[0] !== "object"))
+    return [[path.join("."), String(value)]];
   return Object.entries(value).flatMap(([key, inner]) => flatten(inner, [...path, key]));
 }

@@ -15,7 +15,7 @@ import {
 import { useDebouncedCallback, useDocumentTitle } from "@mantine/hooks";
 import { Component, type ReactNode, useEffect, useRef, useState } from "react";
 import { Link } from "wouter";
-import { type Live, PER_PAGE, Unreachable, query, usePage, useParam } from "../api";
+import { type Live, PER_PAGE, Unreachable, query, useOutage, usePage, useParam } from "../api";
 import { t } from "../i18n";
 
 export function Page({
@@ -90,8 +90,8 @@ export function Failure({ error }: { error?: Error }) {
 }
 
 export function Loaded<T>({ of, children }: { of: Live<T>; children: (data: T) => ReactNode }) {
-  // The frame says it once for the whole page.
-  const error = of.error instanceof Unreachable ? undefined : of.error;
+  const outage = useOutage();
+  const error = of.error instanceof Unreachable && outage ? undefined : of.error;
   return (
     <>
       <Failure error={error} />
@@ -102,7 +102,7 @@ export function Loaded<T>({ of, children }: { of: Live<T>; children: (data: T) =
 
 export function Figures({ figures }: { figures: [name: string, value: ReactNode, note?: string][] }) {
   return (
-    <SimpleGrid cols={{ base: 2, md: 4 }}>
+    <SimpleGrid cols={{ base: 2, md: figures.length }}>
       {figures.map(([name, value, note]) => (
         <Paper key={name} role="group" aria-label={name} withBorder p="md">
           <Note>{name}</Note>

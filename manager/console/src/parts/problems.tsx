@@ -5,6 +5,7 @@ import type { LiveCluster, Problem, Trouble } from "../types";
 
 /** What is wrong, and what to do. */
 export const TROUBLES: Record<Trouble, [string, string]> = {
+  unhealthy_manager: [t("Unhealthy"), t("What is shown may be old. Containers start without the manager.")],
   no_scheduler: [
     t("No scheduler"),
     t(

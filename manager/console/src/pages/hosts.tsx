@@ -1,0 +1,108 @@
+import { Code, NativeSelect, Text, TextInput } from "@mantine/core";
+import { change, useLive, usePaged, useParam } from "../api";
+import { date } from "../format";
+import { t } from "../i18n";
+import { Ask, type Fields, IN_ROW } from "../parts/forms";
+import { Dot, Loaded, Note, Page, Rows, Search, Section } from "../parts/layout";
+import type { Host, JoinToken } from "../types";
+
+export function HostsPage() {
+  return (
+    <Page
+      title={t("Hosts")}
+      about={t("Hosts that have joined with a token. Those that have the cluster's secret are not listed.")}
+      actions={<NewJoinToken />}
+    >
+      <JoinTokens />
+      <Joined />
+    </Page>
+  );
+}
+
+function stateOf({ revoked_at, expired_at }: Host) {
+  if (revoked_at) return <Dot tone="failed">{t("Revoked")}</Dot>;
+  return Date.parse(expired_at) < Date.now() ? <Dot tone="step">{t("Expired")}</Dot> : <Dot tone="node">{t("Valid")}</Dot>;
+}
+
+function Joined() {
+  const hosts = usePaged<Host[]>("hosts", { search: useParam("search")[0], sort: "name" });
+  const revoke = ({ name }: Host) => (
+    <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `hosts/${encodeURIComponent(name)}`)}>
+      <Text>{t("All daemons refuse {0} from now on. Its containers run on, and it reads registries itself.", name)}</Text>
+    </Ask>
+  );
+  return (
+    <Section title={t("Joined")}>
+      <div>
+        <Search hint={t("Name or role")} />
+      </div>
+      <Loaded of={hosts}>
+        {(rows) => (
+          <Rows
+            rows={rows}
+            total={hosts.total}
+            columns={[
+              [t("Name"), (row) => row.name],
+              [t("State"), stateOf],
+              [t("Role"), (row) => row.roles],
+              [t("Joined at"), (row) => date(row.created_at)],
+              [t("Join token"), (row) => `#${row.token_id}`],
+              [t("Certificate until"), (row) => date(row.expired_at)],
+              [t("Actions"), (row) => !row.revoked_at && revoke(row)],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
+  );
+}
+
+function JoinTokens() {
+  const tokens = useLive<JoinToken[]>("join-tokens?per_page=1000");
+  const revoke = ({ id }: JoinToken) => (
+    <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `join-tokens/${id}`)}>
+      <Text>{t("Nobody joins with it any more. Its hosts stay.")}</Text>
+    </Ask>
+  );
+  return (
+    <Section title={t("Join tokens")}>
+      <Note>
+        {t("On the new host:")} <Code>d7y cluster join {location.hostname} TOKEN</Code>
+      </Note>
+      <Loaded of={tokens}>
+        {(rows) => (
+          <Rows
+            rows={rows}
+            columns={[
+              ["#", (row) => row.id],
+              [t("Role"), (row) => row.roles],
+              [t("Host name"), (row) => row.name ?? "–"],
+              [t("Uses left"), (row) => row.uses_left],
+              [t("Expires"), (row) => date(row.expired_at)],
+              [t("Actions"), revoke],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
+  );
+}
+
+function NewJoinToken() {
+  const make = async ({ role, uses, ttl, name }: Fields) => {
+    const terms = { roles: role.split(","), uses: Number(uses), ttl, name: name.trim() || undefined };
+    return (await change<{ token: string }>("POST", "join-tokens", terms)).token;
+  };
+  return (
+    <Ask label={t("New join token")} verb={t("Create")} submit={make}>
+      <NativeSelect name="role" label={t("Role")} data={["node", "seed", "scheduler", "seed,scheduler"]} data-autofocus />
+      <TextInput name="uses" type="number" min={1} label={t("Number of hosts")} defaultValue={1} required />
+      <TextInput name="ttl" label={t("Good for")} description={t("Such as {0}", "2h, 7d")} defaultValue="1h" required />
+      <TextInput
+        name="name"
+        label={t("Host name")}
+        description={t("Only for one host that is installed anew: who has this name now is revoked.")}
+      />
+    </Ask>
+  );
+}

@@ -1,0 +1,56 @@
+import { useOverview } from "../api";
+import { bytes } from "../format";
+import { t } from "../i18n";
+import { Dot, Note, Rows, Section } from "./layout";
+import type { Inspected } from "../types";
+
+/** Its name, whether it is as it should be (undefined: not known), and what was found. */
+type Check = [name: string, isGood: boolean | undefined, found: string];
+
+/** The lines of `d7y doctor` for which a peer tells the facts. */
+export function Checks({ peer }: { peer: Inspected }) {
+  const [overview, { vitals, silent }] = [useOverview().data, peer];
+  if (!vitals?.version || !overview) return;
+  const cluster = overview.clusters.find(({ id }) => id === peer.cluster_id);
+  const seeds = cluster?.seeds.count ?? 0;
+  const others = [...new Set([overview.version, ...(cluster?.schedulers ?? []).map(({ version }) => version)])];
+  const checks: Check[] = [
+    [t("Health"), !vitals.unhealthy, vitals.unhealthy],
+    [t("Scheduler"), !silent, silent ?? t("connected, and answers")],
+    [
+      t("Seeds"),
+      seeds > 0 && !vitals.untrusted_seed,
+      vitals.untrusted_seed ? `${t("Does not trust a seed")}: ${vitals.untrusted_seed}` : t("{0} in its cluster", seeds),
+    ],
+    [
+      t("Cache"),
+      vitals.damaged_chunks === 0,
+      t("{0} of {1}; damaged chunks: {2}", bytes(vitals.store_bytes), bytes(vitals.store_limit_bytes), vitals.damaged_chunks),
+    ],
+    [
+      t("Version"),
+      others.every((version) => version === vitals.version),
+      t("{0}; manager and schedulers: {1}", vitals.version, others.join(", ")),
+    ],
+  ];
+  // A node may well have none.
+  if (!peer.is_seed)
+    checks.push([t("Snapshotter"), peer.starts ? true : undefined, peer.starts ? t("connected, and answers") : ""]);
+  return (
+    <Section title={t("Checks")} aside={<Note>{t("Kernel, containerd and registries: d7y doctor on its host.")}</Note>}>
+      <Rows
+        rows={checks}
+        columns={[
+          [t("Name"), ([name]) => name],
+          [t("State"), ([, isGood]) => stateOf(isGood)],
+          [t("Found"), ([, , found]) => <div className="wrap narrow">{found}</div>],
+        ]}
+      />
+    </Section>
+  );
+}
+
+function stateOf(isGood?: boolean) {
+  if (isGood === undefined) return <Dot tone="step">{t("Unknown")}</Dot>;
+  return isGood ? <Dot tone="node">{t("Good")}</Dot> : <Dot tone="failed">{t("Look at it")}</Dot>;
+}

@@ -1,0 +1,98 @@
+// Parts of walk.js: events, clusters, hosts and settings.
+
+import assert from "node:assert/strict";
+
+/** As somebody else, of whom the page knows nothing. */
+const elsewhere = (page, method, path, body) =>
+  page.evaluate(
+    async ([method, path, body]) => {
+      const { csrf_token } = JSON.parse(localStorage.getItem("d7y.session"));
+      const headers = { "X-CSRF-Token": csrf_token, "Content-Type": "application/json" };
+      return (await fetch(`/api/v1/${path}`, { method, headers, body: JSON.stringify(body) })).json();
+    },
+    [method, path, body],
+  );
+
+/** Sooner than the page would ask by itself while it listens. */
+const BY_AN_EVENT = { timeout: 45_000 };
+
+export async function listen({ page, see }) {
+  const [context, streams] = [page.context(), []];
+  const count = (request) => request.url().endsWith("/live/events") && streams.push(request);
+  await see(/^Live$/);
+  const tab = await context.newPage();
+  tab.on("request", count);
+  await tab.goto("/console/registries");
+  await see(/^Live$/, tab);
+  await elsewhere(page, "POST", "clusters", { name: "gpu" });
+  await tab.getByRole("link", { name: "Peers" }).click();
+  await tab.locator("option", { hasText: "gpu" }).waitFor({ state: "attached", ...BY_AN_EVENT });
+  assert.equal(streams.length, 0, "the tabs of a browser share a stream");
+  await tab.close();
+}
+
+export async function keepClusters({ page, dialog, role, see, follow, press, submit, judge, visit }) {
+  await follow("Overview");
+  await follow("gpu");
+  await page.getByLabel("Networks").fill("10.7.0.0/16\n\n");
+  await page.getByLabel("Allow preheats").uncheck();
+  await page.getByLabel("proxy.block").fill("^https://bad\\.example/\n");
+  await press("Add", role("group", "applications"));
+  await page.getByLabel("applications 1 name").fill("training");
+  await page.getByLabel("applications 1 priority").selectOption("low");
+  const path = `clusters/${page.url().split("/").at(-1)}`;
+  await elsewhere(page, "PATCH", path, { bio: "theirs", scopes: { cidrs: ["10.9.0.0/16"], idc: "fra1" } });
+  await see("theirs");
+  await judge("cluster-edited");
+  await press("Review changes");
+  await see("scopes.cidrs: not set → 10.7.0.0/16");
+  await press("Apply");
+  await see("Somebody else has changed this cluster");
+  await see("scopes.cidrs: 10.9.0.0/16 → 10.7.0.0/16");
+  await judge("cluster-difference");
+  await press("Apply");
+  await dialog.waitFor({ state: "hidden" });
+  const { bio, scopes, preheats, peer_cluster_config: keys } = await elsewhere(page, "GET", path);
+  assert.deepEqual([bio, scopes.idc, scopes.cidrs, preheats], ["theirs", "fra1", ["10.7.0.0/16"], false]);
+  assert.deepEqual(JSON.parse(keys.applications), [{ name: "training", priority: "low" }]);
+  assert.deepEqual(JSON.parse(keys["proxy.block"]), ["^https://bad\\.example/"]);
+
+  await follow("Overview");
+  await follow("Which cluster would a node get?");
+  await see("default (chosen)");
+  await submit(page, { ip: "10.7.1.2" });
+  await see("gpu (chosen)");
+  await visit("which-cluster");
+  await follow("Overview");
+  await follow("gpu");
+  await press("Delete cluster");
+  await press("Delete cluster", dialog);
+  await role("heading", "Overview").waitFor();
+  await role("link", "gpu").waitFor({ state: "hidden" });
+}
+
+export async function keepHosts({ page, dialog, role, see, row, follow, press, secretOf, visit }) {
+  await follow("Hosts");
+  assert.match(await secretOf("New join token", { name: "node-9" }), /^d7yj_/);
+  await press("Revoke", row("node-9"));
+  await press("Revoke", dialog);
+  await row("node-9").waitFor({ state: "hidden" });
+  await elsewhere(page, "POST", "join-tokens", { roles: ["seed"], uses: 4242 });
+  await row("4242").waitFor(BY_AN_EVENT);
+  await visit("hosts");
+  await follow("Settings");
+  await see("SQLite", role("group", "Database"));
+  await see("***", row("initialRootPassword"));
+  await visit("settings");
+}
+
+export async function seeAnIllDatabase({ page, see, judge }) {
+  const message = "the database is read-only";
+  await page.route("**/api/v1/**", (route) => route.fulfill({ status: 503, json: { message } }));
+  await page.goto("/console/peers");
+  await see(message);
+  await judge("no-database");
+  await page.unrouteAll();
+  await see(/^Live$/);
+  await page.getByText(message).first().waitFor({ state: "hidden" });
+}
