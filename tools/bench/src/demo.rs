@@ -352,18 +352,17 @@ impl<'a> Stage<'a> {
                 node.peer.socket().display()
             );
         }
+        let manager = self.manager()?;
+        println!("\nThe console: https://{}, user root, password {}", manager.rest(), manager.password());
+        println!("  Overview: what the registry was spared, and who gave whom.");
+        println!("  Peers, then a node: each start as a waterfall, with the reads that waited.");
+        println!("  Preheats, New preheat: an estimate, then the progress by node and layer.");
         Ok(())
     }
 
     fn say_how_to_preheat(&self) -> Result<()> {
         let manager = self.manager()?;
-        println!(
-            "console             https://{}, user root, password {}",
-            manager.rest(),
-            manager.password()
-        );
-        println!("  Overview: what the registry was spared. Peers, then a node: each start as a waterfall.");
-        println!("  a token of root's {}", manager.token());
+        println!("a token of root's   {}", manager.token());
         let image = self.images.last().context("no image")?;
         let line = manager.preheat(&self.lab.places, &self.reference(image)?)?;
         println!("  D7Y_TOKEN={} {}", manager.token(), shown(&line));
