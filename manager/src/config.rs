@@ -12,6 +12,8 @@ use d7y_origin::OriginConfig;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ldap::LdapConfig;
+
 /// Shorter, and staying alive is the load; longer, and the dead are recommended for minutes.
 const INTERVAL_LIMITS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(60));
 /// A certificate's end is said in whole seconds; and one that lives for longer is not short-lived.
@@ -32,6 +34,8 @@ pub struct Config {
     pub secrets: SecretsConfig,
     /// Password of the user `root` that is made at the first start; a random one is made, and printed once, when empty.
     pub initial_root_password: Secret,
+    /// The directory that checks the passwords of names that no user has here.
+    pub ldap: LdapConfig,
     pub keep_alive: KeepAliveConfig,
     pub discovery: DiscoveryConfig,
     pub jobs: JobsConfig,
@@ -128,6 +132,7 @@ impl Default for Config {
             directory: "/var/lib/d7y/manager".into(),
             secrets: SecretsConfig::default(),
             initial_root_password: Secret::default(),
+            ldap: LdapConfig::default(),
             keep_alive: KeepAliveConfig::default(),
             discovery: DiscoveryConfig::default(),
             jobs: JobsConfig::default(),
@@ -170,6 +175,7 @@ impl Validate for Config {
         let mut faults: Vec<_> = self.log.validate().into_iter().map(|fault| fault.within("log")).collect();
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
         faults.extend(origin_faults(&self.origin.faults()));
+        faults.extend(self.ldap.faults());
         let (least, most) = INTERVAL_LIMITS;
         let intervals =
             [("keepAlive.interval", self.keep_alive.interval), ("discovery.refresh", self.discovery.refresh)];

@@ -13,12 +13,15 @@ mod clock;
 mod config;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod groups;
 mod hosts;
 mod identity;
 mod issuing;
+mod ldap;
 mod manager;
 mod members;
 mod metrics;
+mod oidc;
 mod preheat;
 mod program;
 mod rest;
@@ -54,8 +57,10 @@ pub use config::{
     Config, DiscoveryConfig, HostsConfig, JobsConfig, KeepAliveConfig, ListenConfig, RestConfig,
     SecretsConfig,
 };
+pub use groups::GroupMapping;
 use hosts::Hosts;
 use issuing::Issuing;
+pub use ldap::LdapConfig;
 use manager::{Manager, Settings};
 use members::Members;
 pub use metrics::described as described_metrics;
@@ -146,7 +151,7 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         },
         metrics,
         health: health.clone(),
-        logins: rest::Logins::default(),
+        logins: rest::Logins::new(config.ldap.clone()),
         searcher: searcher::Searcher::default(),
         new_job: Notify::new(),
         db: db.clone(),

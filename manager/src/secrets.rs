@@ -10,10 +10,12 @@ use d7y_chassis::Secret;
 use d7y_chassis::durable::{self, Readers};
 use d7y_chassis::obstacle::Obstacle;
 use d7y_identity::{Component, Identity, Web};
+use d7y_manager_db::entity::audit;
 use d7y_manager_db::{Database, Timestamp, UserRole, Vault};
 
 use crate::config::Config;
 use crate::identity;
+use crate::manager::KEEP_AUDITS;
 
 /// In the manager's directory.
 pub(crate) const DATABASE: &str = "manager.db";
@@ -103,6 +105,15 @@ pub async fn reset_root_password(config: &Config) -> anyhow::Result<Secret> {
     let db = crate::open_database(config).await?;
     let password = Secret::new(identity::random_password());
     let hash = identity::hash_password(password.clone()).await?;
+    let record = audit::Model {
+        created_at: Timestamp::now().0,
+        credential: "the manager's configuration".to_owned(),
+        method: "RUN".to_owned(),
+        path: format!("--{}", crate::RESET_ROOT_PASSWORD.flag),
+        status: 200,
+        ..Default::default()
+    };
+    db.add_audit(record, KEEP_AUDITS).await?;
     db.restore_root(ROOT, &hash, Timestamp::now()).await?;
     db.close().await?;
     Ok(password)

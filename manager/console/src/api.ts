@@ -101,9 +101,12 @@ export function usePaged<T>(path: string, filters: Record<string, string> = {}, 
   });
 }
 
-export const useUser = () => useLive<User>("user", { refreshInterval: 30_000 }).data;
+export const useOneself = () => useLive<User & { permissions: string[] }>("user", { refreshInterval: 30_000 });
+export const useUser = () => useOneself().data;
 export const useIsRoot = () => useUser()?.role === "root";
-export const useOverview = () => useLive<Overview>("live/overview");
+/** Whether the manager would let the user: `useMay("write jobs")`. What he may not is not asked for, as each refusal has a record. */
+export const useMay = (permission: string) => useUser()?.permissions.includes(permission) ?? false;
+export const useOverview = () => useLive<Overview>(useMay("read peers") ? "live/overview" : null);
 
 /** The failure that the frame tells, once for the whole page. */
 export function useOutage() {

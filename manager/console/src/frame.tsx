@@ -15,8 +15,8 @@ import {
   useMantineColorScheme,
 } from "@mantine/core";
 import { useDisclosure, useMediaQuery } from "@mantine/hooks";
-import { Link, Route, Switch, useLocation } from "wouter";
-import { request, session, setSession, useOutage, useOverview, useUser } from "./api";
+import { Link, Redirect, Route, Switch, useLocation } from "wouter";
+import { request, session, setSession, useOneself, useOutage, useOverview } from "./api";
 import { useIsLive } from "./events";
 import { language, switchLanguage, t } from "./i18n";
 import { AuditPage } from "./pages/audit";
@@ -25,28 +25,33 @@ import { HostsPage } from "./pages/hosts";
 import { ImagesPage } from "./pages/images";
 import { OverviewPage } from "./pages/overview";
 import { PeerPage, PeersPage } from "./pages/peers";
-import { AccountPage, TokensPage, UsersPage } from "./pages/people";
+import { AccountPage, TokensPage, UserPage, UsersPage } from "./pages/people";
 import { NewPreheatPage, PreheatPage, PreheatsPage } from "./pages/preheats";
+import { ProvidersPage } from "./pages/providers";
 import { RegistriesPage } from "./pages/registries";
+import { RolesPage } from "./pages/roles";
 import { SettingsPage } from "./pages/settings";
 import { Form, IN_ROW } from "./parts/forms";
 import { Contained, Dot, Note, Page, Section } from "./parts/layout";
+import { ProviderButtons } from "./parts/providers";
 import logo from "./logo.svg";
 
-const FOR_ALL = {
-  "/": t("Overview"),
-  "/peers": t("Peers"),
-  "/images": t("Images"),
-  "/preheats": t("Preheats"),
-  "/tokens": t("Tokens"),
-};
-const FOR_ROOT = {
-  "/hosts": t("Hosts"),
-  "/registries": t("Registries"),
-  "/users": t("Users"),
-  "/audit": t("Audit"),
-  "/settings": t("Settings"),
-};
+/** Each for who has the permission. */
+const LINKS = [
+  ["/", t("Overview"), "read peers"],
+  ["/peers", t("Peers"), "read peers"],
+  ["/images", t("Images"), "read tasks"],
+  ["/preheats", t("Preheats"), "read jobs"],
+  ["/tokens", t("Tokens"), "keep own personal-access-tokens"],
+  ["/hosts", t("Hosts"), "read hosts"],
+  ["/registries", t("Registries"), "read registry-credentials"],
+  ["/users", t("Users"), "read users"],
+  ["/roles", t("Roles"), "read roles"],
+  ["/providers", t("Providers"), "read oidc-providers"],
+  ["/audit", t("Audit"), "read audits"],
+  ["/settings", t("Settings"), "read support"],
+  ["/account", t("Account"), "keep own users"],
+];
 
 function Brand() {
   return (
@@ -85,6 +90,7 @@ export function SignIn() {
       </Group>
       <Section>
         <Title size="h4">{t("Sign in")}</Title>
+        <ProviderButtons />
         <Form
           verb={t("Sign in")}
           submit={async (fields) => setSession((await request<typeof session>("POST", "sessions", fields)).data)}
@@ -103,12 +109,12 @@ export function SignIn() {
 }
 
 export function Frame() {
-  const [[path], [isOpen, menu], overview, user] = [useLocation(), useDisclosure(), useOverview(), useUser()];
+  const [[path], [isOpen, menu], overview, { data: user, error }] = [useLocation(), useDisclosure(), useOverview(), useOneself()];
   const isNarrow = useMediaQuery("(max-width: 47.99em)");
-  const links = { ...FOR_ALL, ...(user?.role === "root" && FOR_ROOT), "/account": t("Account") };
+  const links = LINKS.filter(([, , permission]) => user?.permissions.includes(permission));
   const here = `/${path.split("/")[1]}`.replace("/clusters", "/");
   const signOut = () => request("DELETE", `sessions/${session?.id}`).finally(() => setSession(null));
-  const trouble = useOutage()?.message ?? overview.data?.problems[0]?.detail;
+  const trouble = (useOutage() ?? error)?.message ?? overview.data?.problems[0]?.detail;
   const isLive = useIsLive();
   return (
     <AppShell
@@ -129,7 +135,7 @@ export function Frame() {
         </Group>
       </AppShell.Header>
       <AppShell.Navbar p="xs" style={{ overflowY: "auto" }} inert={isNarrow && !isOpen}>
-        {Object.entries(links).map(([href, label]) => (
+        {links.map(([href, label]) => (
           <NavLink
             key={href}
             component={Link}
@@ -155,6 +161,11 @@ export function Frame() {
         )}
         <Contained key={path}>
           <Switch>
+            {user && links[0][0] !== "/" && (
+              <Route path="/">
+                <Redirect to={links[0][0]} replace />
+              </Route>
+            )}
             <Route path="/" component={OverviewPage} />
             <Route path="/clusters/which" component={WhichClusterPage} />
             <Route path="/clusters/:id" component={ClusterPage} />
@@ -169,6 +180,9 @@ export function Frame() {
             <Route path="/tokens" component={TokensPage} />
             <Route path="/registries" component={RegistriesPage} />
             <Route path="/users" component={UsersPage} />
+            <Route path="/users/:id" component={UserPage} />
+            <Route path="/roles" component={RolesPage} />
+            <Route path="/providers" component={ProvidersPage} />
             <Route path="/audit" component={AuditPage} />
             <Route path="/account" component={AccountPage} />
             <Route>

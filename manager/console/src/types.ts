@@ -130,10 +130,32 @@ export type Job = {
   progress?: { layers: Layer[]; placements: Placement[] };
 };
 
-export type User = { id: number; name: string; role: "root" | "guest"; state: "enable" | "disable"; created_at: string };
+/** Clusters are null for a user of all. */
+export type Placing = { role: string; clusters: number[] | null };
+export type User = Placing & {
+  id: number;
+  name: string;
+  state: "enable" | "disable";
+  provider: string | null;
+  created_at: string;
+};
+export type Role = { id: number; name: string; bio: string; permissions: string[]; built_in: boolean };
+export type Provider = {
+  id: number;
+  name: string;
+  issuer: string;
+  client_id: string;
+  external_url: string;
+  redirect_url: string;
+  scopes: string[];
+  groups_claim: string;
+  mappings: (Placing & { group: string })[];
+};
 export type Token = {
   id: number;
   name: string;
+  prefix: string | null;
+  last_used_at: string | null;
   user_id: number;
   scopes: string[];
   expired_at: string | null;

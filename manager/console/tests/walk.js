@@ -244,6 +244,11 @@ try {
     await see(`${verb}d`, row("ann"));
   }
   await visit("users");
+  for (const name of ["Roles", "Providers"]) {
+    await follow(name);
+    await role("heading", name).waitFor();
+    await visit(name.toLowerCase());
+  }
   await follow("Account");
   await see("This one");
   await visit("account");

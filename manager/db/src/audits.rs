@@ -36,6 +36,12 @@ impl Database {
         Ok(())
     }
 
+    /// The next records behind the one with this id, the oldest first.
+    pub async fn audits_after(&self, id: i64, most: u64) -> Result<Vec<Model>, DbError> {
+        let later = Entity::find().filter(Column::Id.gt(id)).order_by_asc(Column::Id);
+        Ok(later.limit(most).all(&self.connection).await?)
+    }
+
     /// A page of the records, the newest first; and how many all pages have.
     pub async fn audits(&self, selection: &Selection) -> Result<(Vec<Model>, u64), DbError> {
         let fields = [

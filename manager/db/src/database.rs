@@ -55,6 +55,10 @@ pub enum DbError {
     Revoked,
     #[error("nobody else may do everything; make another root user first")]
     LastRoot,
+    #[error("there is no such role; `d7y role ls` has those that there are")]
+    NoRole,
+    #[error("{0} still has this role; give it another one first")]
+    RoleInUse(String),
     #[error("somebody has changed it meanwhile; look at it again")]
     Changed,
 }

@@ -5,6 +5,7 @@
     reason = "async_trait binds a named lifetime elsewhere than the trait does"
 )]
 
+mod people;
 mod scopes;
 
 use sea_orm::DatabaseConnection;
@@ -26,6 +27,7 @@ impl MigratorTrait for Migrator {
             Box::new(SessionsAndAudit),
             Box::new(Hosts),
             Box::new(scopes::Scopes),
+            Box::new(people::People),
         ]
     }
 }

@@ -12,7 +12,7 @@ use crate::entity::user;
 const MAX_SESSIONS: usize = 32;
 
 impl Database {
-    /// None when the user is another one than when the password was checked.
+    /// None when the user has gone, been disabled or got another password since that was checked.
     pub async fn add_session(
         &self,
         user: &user::Model,
@@ -21,7 +21,8 @@ impl Database {
         life: Range<Timestamp>,
     ) -> Result<Option<Model>, DbError> {
         let transaction = self.begin().await?;
-        if user::Entity::find_by_id(user.id).one(&transaction).await?.as_ref() != Some(user) {
+        let now = user::Entity::find_by_id(user.id).one(&transaction).await?;
+        if now.is_none_or(|now| now.disabled || now.password_hash != user.password_hash) {
             return Ok(None);
         }
         let others = Entity::find()
@@ -55,6 +56,10 @@ impl Database {
     pub async fn sessions(&self, user: i64, now: Timestamp) -> Result<Vec<Model>, DbError> {
         let found = Entity::find().filter(Column::UserId.eq(user)).filter(Column::ExpiresAt.gt(now.0));
         Ok(found.order_by_desc(Column::Id).all(&self.connection).await?)
+    }
+
+    pub async fn session_by_id(&self, id: i64) -> Result<Option<Model>, DbError> {
+        Ok(Entity::find_by_id(id).one(&self.connection).await?)
     }
 
     /// Whether the user had it.

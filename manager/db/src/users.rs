@@ -1,12 +1,30 @@
-use sea_orm::sea_query::{Expr, OnConflict};
+use sea_orm::sea_query::Expr;
 use sea_orm::{
-    ActiveModelTrait, ActiveValue::Set, ColumnTrait, EntityTrait, IntoActiveModel, PaginatorTrait,
-    QueryFilter, QueryOrder, TryIntoModel,
+    ActiveModelTrait, ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel,
+    PaginatorTrait, QueryFilter, QueryOrder, QueryTrait, TryIntoModel,
 };
 
-use crate::database::{Database, DbError, Timestamp, taken};
+use crate::database::{Database, DbError, Timestamp, taken, unchanged};
 use crate::entity::{token, user};
-use crate::sessions;
+use crate::selection::Selection;
+use crate::{roles, sessions};
+
+/// A user to make.
+pub struct NewAccount {
+    pub name: String,
+    pub password_hash: String,
+    pub role: user::Role,
+    /// Those that it is a tenant of; None for all.
+    pub clusters: Option<Vec<i64>>,
+}
+
+/// The parts of a user that are to be otherwise.
+#[derive(Debug, Clone, Default)]
+pub struct UserChange {
+    pub role: Option<user::Role>,
+    pub clusters: Option<Option<Vec<i64>>>,
+    pub disabled: Option<bool>,
+}
 
 /// A token to keep; its text is known to nobody but the caller.
 #[derive(Debug, Clone)]
@@ -15,6 +33,7 @@ pub struct NewToken {
     pub name: String,
     /// SHA-256 in hex.
     pub hash: String,
+    pub prefix: String,
     pub scopes: Vec<String>,
     pub expires_at: Option<Timestamp>,
     /// The token that it is made with, if it is.
@@ -26,8 +45,7 @@ impl Database {
         Ok(user::Entity::find().count(&self.connection).await? > 0)
     }
 
-    /// # Errors
-    /// [`DbError::Taken`] when there is one of this name.
+    /// [`Self::add_account`] for a user of all clusters.
     pub async fn add_user(
         &self,
         name: &str,
@@ -35,15 +53,19 @@ impl Database {
         role: user::Role,
         now: Timestamp,
     ) -> Result<user::Model, DbError> {
-        let row = user::ActiveModel {
-            name: Set(name.to_owned()),
-            password_hash: Set(password_hash.to_owned()),
-            role: Set(role),
-            disabled: Set(false),
-            created_at: Set(now.0),
-            ..Default::default()
-        };
-        user::Entity::insert(row).exec_with_returning(&self.connection).await.map_err(taken)
+        let (name, password_hash) = (name.to_owned(), password_hash.to_owned());
+        self.add_account(NewAccount { name, password_hash, role, clusters: None }, now).await
+    }
+
+    /// # Errors
+    /// [`DbError::Taken`] when there is one of this name, [`DbError::NoRole`].
+    pub async fn add_account(&self, new: NewAccount, now: Timestamp) -> Result<user::Model, DbError> {
+        let transaction = self.begin().await?;
+        roles::named(&transaction, &new.role.to_string()).await?;
+        let made =
+            user::Entity::insert(new.row(now)).exec_with_returning(&transaction).await.map_err(taken)?;
+        transaction.commit().await?;
+        Ok(made)
     }
 
     pub async fn user_named(&self, name: &str) -> Result<Option<user::Model>, DbError> {
@@ -61,21 +83,21 @@ impl Database {
     pub async fn change_user(
         &self,
         id: i64,
-        role: Option<user::Role>,
-        disabled: Option<bool>,
+        seen: Option<&user::Model>,
+        change: UserChange,
     ) -> Result<Option<user::Model>, DbError> {
         let transaction = self.begin().await?;
         let Some(row) = user::Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
+        unchanged(&row, seen)?;
         let mut row = row.into_active_model();
-        role.into_iter().for_each(|role| row.role = Set(role));
-        disabled.into_iter().for_each(|disabled| row.disabled = Set(disabled));
-        let row = if row.is_changed() { row.update(&transaction).await? } else { row.try_into_model()? };
-        let roots = user::Entity::find()
-            .filter(user::Column::Role.eq(user::Role::Root))
-            .filter(user::Column::Disabled.eq(false));
-        if roots.count(&transaction).await? == 0 {
-            return Err(DbError::LastRoot);
+        if let Some(role) = change.role {
+            roles::named(&transaction, &role.to_string()).await?;
+            row.role = Set(role);
         }
+        change.clusters.into_iter().for_each(|clusters| row.clusters = Set(in_json(clusters)));
+        change.disabled.into_iter().for_each(|disabled| row.disabled = Set(disabled));
+        let row = if row.is_changed() { row.update(&transaction).await? } else { row.try_into_model()? };
+        a_root_is_left(&transaction).await?;
         if row.disabled {
             sessions::end(&transaction, id, None).await?;
         }
@@ -83,12 +105,18 @@ impl Database {
         Ok(Some(row))
     }
 
-    /// Makes a user a tenant of these clusters, or with None one of all.
-    pub async fn confine_user(&self, id: i64, clusters: Option<&[i64]>) -> Result<(), DbError> {
-        let clusters = clusters.map(|ids| serde_json::Value::from(ids).to_string());
-        let update = user::Entity::update_many().col_expr(user::Column::Clusters, Expr::value(clusters));
-        update.filter(user::Column::Id.eq(id)).exec(&self.connection).await?;
-        Ok(())
+    /// With its tokens and sessions. False when there was none.
+    ///
+    /// # Errors
+    /// As [`Self::change_user`].
+    pub async fn remove_user(&self, id: i64, seen: Option<&user::Model>) -> Result<bool, DbError> {
+        let transaction = self.begin().await?;
+        let Some(row) = user::Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
+        unchanged(&row, seen)?;
+        user::Entity::delete_by_id(id).exec(&transaction).await?;
+        a_root_is_left(&transaction).await?;
+        transaction.commit().await?;
+        Ok(true)
     }
 
     /// Ends the user's sessions. Whether there was such a user.
@@ -105,20 +133,16 @@ impl Database {
 
     /// Gives this user a password and all rights, whatever it had; made when there is none.
     pub async fn restore_root(&self, name: &str, password_hash: &str, now: Timestamp) -> Result<(), DbError> {
-        let row = user::ActiveModel {
-            name: Set(name.to_owned()),
-            password_hash: Set(password_hash.to_owned()),
-            role: Set(user::Role::Root),
-            disabled: Set(false),
-            created_at: Set(now.0),
-            ..Default::default()
-        };
-        let same = OnConflict::column(user::Column::Name)
-            .update_columns([user::Column::PasswordHash, user::Column::Role, user::Column::Disabled])
-            .to_owned();
-        let root = user::Entity::insert(row).on_conflict(same).exec_with_returning(&self.connection).await?;
-        sessions::end(&self.connection, root.id, None).await?;
-        Ok(())
+        let transaction = self.begin().await?;
+        let known = user::Entity::find().filter(user::Column::Name.eq(name)).one(&transaction).await?;
+        let (name, password_hash) = (name.to_owned(), password_hash.to_owned());
+        let mut row = NewAccount { name, password_hash, role: user::Role::Root, clusters: None }.row(now);
+        if let Some(known) = known {
+            (row.id, row.created_at) = (Set(known.id), Set(known.created_at));
+            sessions::end(&transaction, known.id, None).await?;
+        }
+        row.save(&transaction).await?;
+        Ok(transaction.commit().await?)
     }
 
     pub async fn users(&self) -> Result<Vec<user::Model>, DbError> {
@@ -138,6 +162,7 @@ impl Database {
             user_id: Set(new.user_id),
             name: Set(new.name),
             hash: Set(new.hash),
+            prefix: Set(Some(new.prefix)),
             scopes: Set(serde_json::to_string(&new.scopes).expect("a list of words is plain data")),
             expires_at: Set(new.expires_at.map(|at| at.0)),
             created_at: Set(now.0),
@@ -166,22 +191,33 @@ impl Database {
         Ok(token::Entity::find_by_id(id).one(&self.connection).await?)
     }
 
-    pub async fn tokens(&self) -> Result<Vec<token::Model>, DbError> {
-        Ok(token::Entity::find().order_by_asc(token::Column::Id).all(&self.connection).await?)
+    /// Notes a use, unless somebody else has noted one since the row was read.
+    pub async fn note_use(&self, token: &token::Model, now: Timestamp) -> Result<(), DbError> {
+        let last = token::Column::LastUsedAt;
+        let same = token.last_used_at.map_or_else(|| last.is_null(), |at| last.eq(at));
+        let update = token::Entity::update_many().col_expr(last, Expr::value(now.0));
+        update.filter(token::Column::Id.eq(token.id)).filter(same).exec(&self.connection).await?;
+        Ok(())
     }
 
-    /// A page, from 1, of a user's tokens; and how many those are.
-    pub async fn tokens_of(
+    /// A page of all tokens, or of one user's, the newest first; and how many all pages have.
+    pub async fn tokens(
         &self,
-        user: i64,
-        page: u64,
-        size: u64,
+        of: Option<i64>,
+        selection: &Selection,
     ) -> Result<(Vec<token::Model>, u64), DbError> {
-        let pages = token::Entity::find()
-            .filter(token::Column::UserId.eq(user))
-            .order_by_asc(token::Column::Id)
-            .paginate(&self.connection, size.max(1));
-        Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
+        let fields = [
+            ("id", token::Column::Id),
+            ("name", token::Column::Name),
+            ("prefix", token::Column::Prefix),
+            ("user_id", token::Column::UserId),
+            ("created_at", token::Column::CreatedAt),
+            ("last_used_at", token::Column::LastUsedAt),
+            ("expired_at", token::Column::ExpiresAt),
+        ];
+        let rows =
+            token::Entity::find().apply_if(of, |rows, user| rows.filter(token::Column::UserId.eq(user)));
+        self.select(rows, &fields, selection).await
     }
 
     /// With those that were made with it. Whether there was one, of this user where one is named.
@@ -205,4 +241,32 @@ impl Database {
         transaction.commit().await?;
         Ok(true)
     }
+}
+
+impl NewAccount {
+    pub(crate) fn row(self, now: Timestamp) -> user::ActiveModel {
+        user::ActiveModel {
+            name: Set(self.name),
+            password_hash: Set(self.password_hash),
+            role: Set(self.role),
+            clusters: Set(in_json(self.clusters)),
+            disabled: Set(false),
+            created_at: Set(now.0),
+            ..Default::default()
+        }
+    }
+}
+
+pub(crate) fn in_json(clusters: Option<Vec<i64>>) -> Option<String> {
+    clusters.map(|ids| serde_json::Value::from(ids).to_string())
+}
+
+/// One of all clusters, and with a password here: a provider may take its word back, or be away.
+async fn a_root_is_left(on: &impl ConnectionTrait) -> Result<(), DbError> {
+    let roots = user::Entity::find()
+        .filter(user::Column::Role.eq(user::Role::Root))
+        .filter(user::Column::Clusters.is_null())
+        .filter(user::Column::Provider.is_null())
+        .filter(user::Column::Disabled.eq(false));
+    if roots.count(on).await? == 0 { Err(DbError::LastRoot) } else { Ok(()) }
 }

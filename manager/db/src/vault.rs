@@ -80,9 +80,12 @@ impl Vault {
 
     /// `place` is bound in: what is sealed for one registry opens for no other.
     pub(crate) fn seal(&self, place: &str, login: &RegistryLogin) -> Result<Vec<u8>, VaultError> {
+        self.seal_bytes(place, serde_json::to_vec(&login.0).expect("two strings are plain data"))
+    }
+
+    pub(crate) fn seal_bytes(&self, place: &str, mut text: Vec<u8>) -> Result<Vec<u8>, VaultError> {
         let mut nonce = [0; NONCE_LEN];
         self.random.fill(&mut nonce).map_err(|_| VaultError::Random)?;
-        let mut text = serde_json::to_vec(&login.0).expect("two strings are plain data");
         let bound = Aad::from(place.as_bytes());
         self.key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), bound, &mut text)
@@ -91,12 +94,17 @@ impl Vault {
     }
 
     pub(crate) fn open(&self, place: &str, sealed: &[u8]) -> Result<RegistryLogin, VaultError> {
+        serde_json::from_slice(&self.open_bytes(place, sealed)?)
+            .map(RegistryLogin)
+            .map_err(|_| VaultError::Open)
+    }
+
+    pub(crate) fn open_bytes(&self, place: &str, sealed: &[u8]) -> Result<Vec<u8>, VaultError> {
         let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Open)?;
         let mut text = text.to_vec();
         let bound = Aad::from(place.as_bytes());
         let plain = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), bound, &mut text);
-        let plain = plain.map_err(|_| VaultError::Open)?;
-        serde_json::from_slice(plain).map(RegistryLogin).map_err(|_| VaultError::Open)
+        Ok(plain.map_err(|_| VaultError::Open)?.to_vec())
     }
 }
 

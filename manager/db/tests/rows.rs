@@ -1,12 +1,15 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 //! The database as the manager uses it: a file, opened again and again.
 
+#[path = "rows/people.rs"]
+mod people;
+
 use std::time::{Duration, Instant};
 
 use d7y_manager_db::entity::join_token;
 use d7y_manager_db::{
     AnyJob, Database, DbError, JobState, Kind, Lease, NewHost, NewJob, NewMember, NewToken, PeerRole,
-    Placement, PlacementState, RegistryLogin, SeenPeer, Timestamp, UserRole, Vault,
+    Placement, PlacementState, RegistryLogin, SeenPeer, Timestamp, UserChange, UserRole, Vault,
 };
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
@@ -187,6 +190,7 @@ async fn tokens_expire_and_can_be_taken_back() {
         user_id: root.id,
         name: "cli".into(),
         hash: hash.into(),
+        prefix: hash.into(),
         scopes: vec!["jobs".into()],
         expires_at,
         made_with: None,
@@ -207,15 +211,18 @@ async fn somebody_may_always_do_everything() {
     let Fixture { db, directory: _directory, .. } = Fixture::new().await;
     let root = db.add_user("root", "one", UserRole::Root, T).await.unwrap();
     let guest = db.add_user("guest", "one", UserRole::Guest, T).await.unwrap();
+    let to = |role, disabled| UserChange { role, disabled, clusters: None };
     for (role, disabled) in [(Some(UserRole::Guest), None), (None, Some(true))] {
-        let refused = db.change_user(root.id, role, disabled).await;
+        let refused = db.change_user(root.id, None, to(role, disabled)).await;
         assert!(matches!(refused, Err(DbError::LastRoot)), "{refused:?}");
     }
     assert_eq!(db.user(root.id).await.unwrap().unwrap(), root, "a refused change is none");
-    let promoted = db.change_user(guest.id, Some(UserRole::Root), None).await.unwrap().unwrap();
+    let promoted = db.change_user(guest.id, None, to(Some(UserRole::Root), None)).await.unwrap().unwrap();
     assert_eq!(promoted.role, UserRole::Root);
-    assert!(db.change_user(root.id, Some(UserRole::Guest), Some(true)).await.unwrap().unwrap().disabled);
-    assert!(db.change_user(99, None, None).await.unwrap().is_none());
+    assert!(
+        db.change_user(root.id, None, to(Some(UserRole::Guest), Some(true))).await.unwrap().unwrap().disabled
+    );
+    assert!(db.change_user(99, None, to(None, None)).await.unwrap().is_none());
     db.restore_root("root", "two", T).await.unwrap();
     let restored = db.user_named("root").await.unwrap().unwrap();
     assert_eq!((restored.id, restored.role, restored.disabled), (root.id, UserRole::Root, false));

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use axum::extract::{ConnectInfo, Request, State};
 use axum::middleware::Next;
@@ -9,22 +10,29 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_chassis::Secret;
-use d7y_manager_db::entity::user;
-use d7y_manager_db::{Timestamp, UserRole};
+use d7y_manager_db::Timestamp;
+use d7y_manager_db::entity::{token, user};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use super::audit::Record;
 use super::error::ApiError;
 use super::login;
 use super::pace::{Cost, Payer};
-use super::permission::{Permission, Resource};
+use super::permission::Permission;
 use super::reach::Reach;
+use super::rights::{Right, Rights};
 use crate::identity;
 use crate::manager::App;
 use crate::metrics::ByStatus;
 
 pub(super) const COOKIE: &str = "d7y_session";
 const CSRF_TOKEN: &str = "x-csrf-token";
+/// A token's last use is known to within this: a write for each request would be the load.
+const NOTE_USE_EVERY: Duration = Duration::from_secs(60);
+/// A request waits no longer for that note.
+const NOTE_USE_WITHIN: Duration = Duration::from_millis(500);
+/// The tokens of a provider's user are good for so long after his last sign-in: the provider does not say when he has left.
+const VOUCHED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// From where a request came.
 #[derive(Debug, Clone, Copy)]
@@ -53,15 +61,23 @@ pub(super) fn session_hash(cookie: &str, csrf_token: &str) -> String {
     identity::token_hash(&format!("{cookie};{csrf_token}"))
 }
 
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let lines = headers.get_all(header::COOKIE).iter();
+    let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
+    pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
+}
+
 /// Whoever sent a request that was let through.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     pub user_id: i64,
     pub name: String,
-    pub role: UserRole,
+    /// Those of the role that a tenant can have, and that the token is good for.
+    pub rights: Rights,
     pub reach: Reach,
     /// What the token is good for; empty for everything that the user may do.
-    pub scopes: Vec<Resource>,
+    pub scopes: Vec<Right>,
     /// When the token ends, where it does.
     pub until: Option<Timestamp>,
     pub credential: Credential,
@@ -69,17 +85,22 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    fn new(user: user::Model, credential: Credential, address: IpAddr) -> Self {
-        Self {
+    async fn new(
+        app: &App,
+        user: user::Model,
+        credential: Credential,
+        address: IpAddr,
+    ) -> Result<Self, ApiError> {
+        Ok(Self {
             user_id: user.id,
+            rights: Rights::of_user(app, &user).await?,
             reach: Reach::of(&user),
             name: user.name,
-            role: user.role,
             scopes: Vec::new(),
             until: None,
             credential,
             address,
-        }
+        })
     }
 
     pub fn payer(&self) -> Payer {
@@ -89,14 +110,13 @@ impl Caller {
         }
     }
 
-    /// Whether the caller has every permission of this role, and so may give it to somebody. A user is for good, so what ends makes
-    /// none.
-    pub fn may_grant(&self, role: UserRole) -> bool {
-        if self.until.is_some() {
-            return false;
+    /// Nobody makes somebody who may more. A user is for good, so what ends makes none; and a tenant has no route that gives.
+    pub fn may_grant(&self, rights: &Rights) -> Result<(), ApiError> {
+        if self.until.is_none() && self.rights.cover(rights) {
+            return Ok(());
         }
-        let mut theirs = Permission::all().filter(|permission| permission.is_given_to(role));
-        theirs.all(|permission| permission.is_given_to(self.role) && permission.is_in(&self.scopes))
+        let problem = "a user or token can only give what it has itself; ask a root user, or use a token without scopes and end";
+        Err(ApiError::new(StatusCode::FORBIDDEN, problem))
     }
 }
 
@@ -134,12 +154,7 @@ impl Guard {
         let caller = self.caller(request.headers(), address).await?;
         let record =
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
-        let (may, payer) = (
-            self.permission.is_given_to(caller.role)
-                && self.permission.is_in(&caller.scopes)
-                && (caller.reach == Reach::Whole || self.permission.is_for_tenants()),
-            caller.payer(),
-        );
+        let (may, payer) = (caller.rights.have(self.permission), caller.payer());
         request.extensions_mut().insert(caller);
         if may && request.method().is_safe() && !matches!(self.permission, Permission::Write(_)) {
             return Ok(next.run(request).await);
@@ -151,7 +166,10 @@ impl Guard {
         record.refused(&self.app, StatusCode::FORBIDDEN).await;
         Err(ApiError::new(
             StatusCode::FORBIDDEN,
-            format!("this needs the permission to {}; ask a root user for a token with it", self.permission),
+            format!(
+                "this needs the permission to {}; ask a root user for a role or a token with it",
+                self.permission
+            ),
         ))
     }
 
@@ -180,29 +198,48 @@ impl Guard {
         address: IpAddr,
     ) -> Result<Caller, ApiError> {
         let over = || ApiError::unauthorized("the session is over; sign in again");
-        let cookies = headers
-            .get_all(header::COOKIE)
-            .iter()
-            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let cookie = cookies
-            .filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='))
-            .find(|(name, _)| *name == COOKIE);
-        let hash = session_hash(cookie.ok_or_else(over)?.1, csrf_token.to_str().map_err(|_| over())?);
+        let hash =
+            session_hash(cookie(headers, COOKIE).ok_or_else(over)?, csrf_token.to_str().map_err(|_| over())?);
         let found = self.app.db.session(&hash, self.app.clock.wall()).await?;
         let (session, user) = found.filter(|(_, user)| !user.disabled).ok_or_else(over)?;
-        Ok(Caller::new(user, Credential::Session(session.id), address))
+        Caller::new(&self.app, user, Credential::Session(session.id), address).await
     }
 
     async fn by_token(&self, token: &str, address: IpAddr) -> Result<Caller, ApiError> {
-        let found = self.app.db.token(&identity::token_hash(token), self.app.clock.wall()).await?;
-        let wrong =
-            || ApiError::unauthorized("the token is unknown, taken back or expired, or its user is disabled");
-        let (token, user) = found.filter(|(_, user)| !user.disabled).ok_or_else(wrong)?;
-        let scopes: Vec<String> = serde_json::from_str(&token.scopes).map_err(|_| wrong())?;
-        let scopes = scopes.iter().map(|scope| scope.parse()).collect::<Result<_, String>>();
-        let scopes = scopes.map_err(|_| wrong())?;
-        let until = token.expires_at.map(Timestamp);
-        Ok(Caller { scopes, until, ..Caller::new(user, Credential::Token(token.id), address) })
+        let (app, now) = (&self.app, self.app.clock.wall());
+        let found = app.db.token(&identity::token_hash(token), now).await?;
+        let is_vouched_for = |user: &user::Model| {
+            user.provider.is_none() || user.vouched_at.is_some_and(|at| now < Timestamp(at).plus(VOUCHED_FOR))
+        };
+        let good =
+            found.filter(|(_, user)| !user.disabled && is_vouched_for(user)).and_then(|(token, user)| {
+                let scopes = Right::parse(&serde_json::from_str::<Vec<String>>(&token.scopes).ok()?).ok()?;
+                Some((token, user, scopes))
+            });
+        let Some((token, user, scopes)) = good else {
+            if app.logins.pace.admit(Payer::Strangers, Cost::Refusal).is_ok() {
+                Record::of_login(address)
+                    .by("", "a token that is not good")
+                    .refused(app, StatusCode::UNAUTHORIZED)
+                    .await;
+            }
+            return Err(ApiError::unauthorized(
+                "the token is unknown, taken back or expired, or its user is disabled or has to sign in again",
+            ));
+        };
+        self.note_use(&token, now).await;
+        let caller = Caller::new(app, user, Credential::Token(token.id), address).await?;
+        let good_for = Rights::of_scopes(&scopes);
+        let rights = caller.rights.only(|permission| good_for.have(permission));
+        Ok(Caller { rights, scopes, until: token.expires_at.map(Timestamp), ..caller })
+    }
+
+    /// A database that takes no writes keeps nobody from reading.
+    async fn note_use(&self, token: &token::Model, now: Timestamp) {
+        let recent = now.minus(NOTE_USE_EVERY).0..now.plus(NOTE_USE_EVERY).0;
+        if !token.last_used_at.is_some_and(|at| recent.contains(&at)) {
+            let _ = tokio::time::timeout(NOTE_USE_WITHIN, self.app.db.note_use(token, now)).await;
+        }
     }
 
     async fn by_password(&self, encoded: &str, address: IpAddr) -> Result<Caller, ApiError> {
@@ -212,6 +249,6 @@ impl Guard {
         let (name, password) = plain.split_once(':').ok_or_else(wrong)?;
         let user = login::check(&self.app, address, name, Secret::new(password)).await?;
         let user = user.ok_or_else(wrong)?;
-        Ok(Caller::new(user, Credential::Password, address))
+        Caller::new(&self.app, user, Credential::Password, address).await
     }
 }

@@ -1,14 +1,15 @@
 //! Who changed what, and who was refused. A record is written before the change, so that there is no change without one.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use axum::Extension;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::response::Response;
+use axum::{Extension, Json};
 use d7y_manager_db::entity::audit;
 use http::{Method, StatusCode};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{ApiError, internal};
@@ -17,6 +18,10 @@ use super::pages::{Page, time};
 use crate::manager::{App, KEEP_AUDITS, Manager};
 
 const MAX_PATH_CHARS: usize = 255;
+/// Records in one answer of the export.
+const EXPORTED: u64 = 1000;
+/// A record without an outcome that is older will get none: its manager has died.
+const OUTCOME_WITHIN: Duration = Duration::from_secs(120);
 
 /// What a handler adds to the record of its request. No secrets.
 #[derive(Debug, Clone)]
@@ -45,6 +50,21 @@ impl Record {
             address: address.to_canonical().to_string(),
             ..Default::default()
         })
+    }
+
+    /// Of showing who one is, whatever the request was.
+    pub fn of_login(address: IpAddr) -> Self {
+        Self::of(&Method::POST, "login", address)
+    }
+
+    pub fn with(self, Extension(Change(change)): Extension<Change>) -> Self {
+        Self(audit::Model { change: change.to_string(), ..self.0 })
+    }
+
+    /// For a change that is known beforehand.
+    pub async fn before_it_is_done(mut self, app: &Manager) -> Result<(), ApiError> {
+        self.0.status = StatusCode::OK.as_u16().into();
+        self.write(app).await.map(drop)
     }
 
     pub fn by(self, actor: &str, credential: impl std::fmt::Display) -> Self {
@@ -90,7 +110,7 @@ pub(super) struct AuditView {
     created_at: String,
     /// A user's name; empty for a stranger.
     actor: String,
-    /// `password`, `session 3` or `token 5`.
+    /// `password`, `session 3`, `token 5` or `provider NAME`.
     credential: String,
     address: String,
     method: String,
@@ -112,20 +132,41 @@ pub(super) async fn list(
     listing: Listing<AuditView>,
 ) -> Result<Page<AuditView>, ApiError> {
     let (rows, total) = app.db.audits(listing.selection()).await?;
-    let view = |row: audit::Model| {
-        let change: Value = serde_json::from_str(&row.change).unwrap_or_default();
-        AuditView {
-            id: row.id,
-            created_at: time(row.created_at),
-            actor: row.actor,
-            credential: row.credential,
-            address: row.address,
-            method: row.method,
-            path: row.path,
-            status: Some(row.status).filter(|status| *status != 0),
-            before: change["before"].clone(),
-            after: change["after"].clone(),
-        }
-    };
     Ok(listing.answer(rows.into_iter().map(view), total))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ExportFrom {
+    /// The id of the last record that you have; from the oldest when left out.
+    after: Option<i64>,
+}
+
+/// Ends before a request that is still under way, so that who goes on from the last id has every record once, with its outcome.
+pub(super) async fn export(
+    State(app): State<App>,
+    Query(from): Query<ExportFrom>,
+) -> Result<Json<Vec<AuditView>>, ApiError> {
+    let now = app.clock.wall();
+    let under_way = now.minus(OUTCOME_WITHIN).0..now.plus(OUTCOME_WITHIN).0;
+    let rows = app.db.audits_after(from.after.unwrap_or(0), EXPORTED).await?.into_iter();
+    Ok(Json(
+        rows.take_while(|row| row.status != 0 || !under_way.contains(&row.created_at)).map(view).collect(),
+    ))
+}
+
+fn view(row: audit::Model) -> AuditView {
+    let change: Value = serde_json::from_str(&row.change).unwrap_or_default();
+    AuditView {
+        id: row.id,
+        created_at: time(row.created_at),
+        actor: row.actor,
+        credential: row.credential,
+        address: row.address,
+        method: row.method,
+        path: row.path,
+        status: Some(row.status).filter(|status| *status != 0),
+        before: change["before"].clone(),
+        after: change["after"].clone(),
+    }
 }

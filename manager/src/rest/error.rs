@@ -95,7 +95,10 @@ pub(super) async fn as_problem(answer: Response) -> Response {
 impl From<DbError> for ApiError {
     fn from(error: DbError) -> Self {
         match error {
-            DbError::Taken | DbError::LastRoot => Self::new(StatusCode::CONFLICT, error.to_string()),
+            DbError::Taken | DbError::LastRoot | DbError::RoleInUse(_) => {
+                Self::new(StatusCode::CONFLICT, error.to_string())
+            }
+            DbError::NoRole => Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
             DbError::Changed => Self::new(StatusCode::PRECONDITION_FAILED, error.to_string()),
             DbError::Revoked => Self::new(StatusCode::UNAUTHORIZED, error.to_string()),
             DbError::Statement(_) => Self { status: StatusCode::SERVICE_UNAVAILABLE, ..internal(&error) },

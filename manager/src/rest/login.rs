@@ -1,112 +1,250 @@
 //! A name and a password, looked at one after the other and not at any pace.
 
 use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use d7y_chassis::Secret;
+use d7y_manager_db::Vouched;
 use d7y_manager_db::entity::user;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use super::audit::Record;
-use super::error::ApiError;
+use super::audit::{self, Record};
+use super::error::{ApiError, internal};
 use super::pace::Pace;
+use super::reach::Reach;
 use super::throttle::{Charge, Line, Throttle, Try};
+use crate::groups::{GroupMapping, Person};
 use crate::identity::{Hashing, IdentityError, Lane};
+use crate::ldap::{LDAP, LdapConfig};
 use crate::manager::Manager;
 use crate::metrics::ByResult;
+use crate::oidc::Relying;
 
+const MAX_NAME_CHARS: usize = 64;
 /// Of a name in the log.
 const NAME_CHARS: usize = 32;
+/// In the place of a name that nobody has: it may be a password in the wrong field.
+const UNKNOWN: &str = "an unknown user";
 /// When hashing is busy: it takes some 20 ms.
 const BUSY_FOR: Duration = Duration::from_secs(1);
+/// Sign-ins that wait for a provider or the directory at once; one address has at most eleven.
+const ASKING: usize = 64;
+/// Of a refused person's groups in the record, from which an administrator sees what a mapping has to say.
+const GROUPS_RECORDED: usize = 32;
 
 /// What is remembered of logins, in memory only.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Logins {
     throttle: Mutex<Throttle>,
     pub hashing: Hashing,
     pub pace: Pace,
+    pub ldap: LdapConfig,
+    asking: Semaphore,
+    relying: OnceLock<Relying>,
 }
 
-/// The user of this name, if it is there, enabled, and has this password.
+/// A try that the throttle has let in. It counts as wrong unless it ends otherwise.
+pub(super) struct Attempt<'a> {
+    app: &'a Manager,
+    charge: Charge,
+    source: IpAddr,
+}
+
+/// An OpenID provider, or the directory.
+pub(super) struct Voucher<'a> {
+    pub name: &'a str,
+    pub id: Option<i64>,
+    pub mappings: &'a [GroupMapping],
+}
+
+/// The user of this name, if it is there, enabled, and has this password. The directory is asked for names that nobody has here.
 pub(super) async fn check(
     app: &Manager,
     source: IpAddr,
     name: &str,
     password: Secret,
 ) -> Result<Option<user::Model>, ApiError> {
-    let charge = app.logins.admit(app, source, name)?;
-    let lane = if charge.known { Lane::Known } else { Lane::Anybody };
-    let user = app.db.user_named(name).await?;
+    // To a directory, and to some databases, names that differ in case are one.
+    let attempt = Attempt::begin(app, source, &name.to_ascii_lowercase())?;
+    let user = if is_name(name) { app.db.user_named(name).await? } else { None };
     let hash = user.as_ref().map(|user| user.password_hash.clone());
-    let fits = match app.logins.hashing.password_fits(password, hash, lane).await {
+    let lane = if attempt.charge.known { Lane::Known } else { Lane::Anybody };
+    let fits = match app.logins.hashing.password_fits(password.clone(), hash, lane).await {
         Ok(fits) => fits,
-        Err(IdentityError::Busy) => {
-            app.logins.throttle.lock().take_back(charge, Instant::now());
-            app.metrics.logins.get_or_create(&ByResult { result: "busy" }).inc();
-            let problem = "too many are logging in; try again in a second, or use a personal access token";
-            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem).retry_after(BUSY_FOR));
-        }
+        Err(IdentityError::Busy) => return Err(attempt.given_up(busy())),
         Err(other) => return Err(other.into()),
     };
-    // A name that nobody has may be a password in the wrong field.
-    let name = if user.is_some() { name } else { "an unknown user" };
-    let user = user.filter(|user| fits && !user.disabled);
-    if let Some(line) = app.logins.note(app, charge, (source, name), user.is_some()) {
-        let status = match line {
-            Line::Begins => StatusCode::UNAUTHORIZED,
-            Line::Throttled => StatusCode::TOO_MANY_REQUESTS,
-        };
-        Record::of(&Method::POST, "login", source)
-            .by("", format!("password of {name}"))
-            .refused(app, status)
-            .await;
+    match user {
+        Some(user) if fits && !user.disabled => {
+            attempt.succeeded();
+            return Ok(Some(user));
+        }
+        Some(user) => attempt.failed_as(&user.name).await,
+        None if app.logins.ldap.is_set() && is_name(name) => {
+            return attempt.at_directory(name, &password).await;
+        }
+        None => attempt.failed_as(UNKNOWN).await,
     }
-    Ok(user)
+    Ok(None)
+}
+
+/// Never true for a provider's user, whose name has a colon.
+pub(super) fn is_name(name: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
+    (1..=MAX_NAME_CHARS).contains(&name.len()) && name.chars().all(is_plain)
 }
 
 pub(super) fn wrong() -> ApiError {
     ApiError::unauthorized("user or password is wrong, or the user is disabled")
 }
 
+fn busy() -> ApiError {
+    let problem = "too many are logging in; try again in a second, or use a personal access token";
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem).retry_after(BUSY_FOR)
+}
+
 impl Logins {
-    fn admit(&self, app: &Manager, source: IpAddr, name: &str) -> Result<Charge, ApiError> {
-        self.throttle.lock().admit(Try::new(source, name), Instant::now()).map_err(|wait| {
-            app.metrics.logins.get_or_create(&ByResult { result: "throttled" }).inc();
+    pub fn new(ldap: LdapConfig) -> Self {
+        Self {
+            throttle: Mutex::default(),
+            hashing: Hashing::default(),
+            pace: Pace::default(),
+            ldap,
+            asking: Semaphore::new(ASKING),
+            relying: OnceLock::new(),
+        }
+    }
+
+    /// Made when it is first needed: it reads all authorities of the system.
+    pub(super) fn relying(&self, app: &Manager) -> Result<&Relying, ApiError> {
+        if let Some(relying) = self.relying.get() {
+            return Ok(relying);
+        }
+        let forwarder = app.origin.guarded_forwarder().map_err(|error| internal(&error))?;
+        Ok(self.relying.get_or_init(|| Relying(forwarder)))
+    }
+
+    pub(super) fn place_to_ask(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.asking.try_acquire().map_err(|_| busy())
+    }
+}
+
+impl Default for Logins {
+    fn default() -> Self {
+        Self::new(LdapConfig::default())
+    }
+}
+
+impl<'a> Attempt<'a> {
+    pub fn begin(app: &'a Manager, source: IpAddr, name: &str) -> Result<Self, ApiError> {
+        let charge = app.logins.throttle.lock().admit(Try::new(source, name), Instant::now()).map_err(|wait| {
+            count(app, "throttled");
             let problem = "too many logins have failed from this address or for this user; wait, or use a personal \
                            access token";
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(wait)
-        })
+        })?;
+        Ok(Self { app, charge, source })
     }
 
-    fn note(
-        &self,
-        app: &Manager,
-        charge: Charge,
-        (source, name): (IpAddr, &str),
-        right: bool,
-    ) -> Option<Line> {
-        let now = Instant::now();
-        let result = if right { "right" } else { "wrong" };
-        app.metrics.logins.get_or_create(&ByResult { result }).inc();
-        if right {
-            self.throttle.lock().succeeded(charge, now);
-            return None;
+    /// The user of somebody who has shown who he is, with what his groups give him today.
+    pub async fn vouched(self, by: Voucher<'_>, person: Person) -> Result<user::Model, ApiError> {
+        let (app, known) = (self.app, self.app.db.user_of_subject(&person.subject).await?);
+        let name =
+            known.as_ref().map_or_else(|| format!("{}:{}", by.name, person.name), |user| user.name.clone());
+        let record = Record::of_login(self.source).by(&name, format!("provider {}", by.name));
+        let is_disabled = known.as_ref().is_some_and(|user| user.disabled);
+        let Some(mapping) = person.mapping(by.mappings).filter(|_| !is_disabled) else {
+            count(app, "wrong");
+            let groups: Vec<_> = person.groups.iter().take(GROUPS_RECORDED).collect();
+            record.with(audit::made(json!({ "groups": groups }))).refused(app, StatusCode::FORBIDDEN).await;
+            app.db.disown(&person.subject).await?;
+            let problem =
+                format!("{name} is in no group that has a role here, or is disabled; ask an administrator");
+            return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
+        };
+        let before =
+            known.map(|user| json!({ "role": user.role.to_string(), "clusters": Reach::of(&user).ids() }));
+        let after = json!({ "role": mapping.role, "clusters": mapping.clusters });
+        if before.as_ref() != Some(&after) {
+            record.with(audit::changed(before, after)).before_it_is_done(app).await?;
         }
-        let line = self.throttle.lock().failed(charge, now);
+        let vouched = Vouched {
+            provider: by.name.to_owned(),
+            provider_id: by.id,
+            subject: person.subject,
+            name: person.name,
+            role: mapping.role.as_str().into(),
+            clusters: mapping.clusters.clone(),
+        };
+        let user = app.db.vouch(vouched, app.clock.wall()).await?;
+        self.succeeded();
+        Ok(user)
+    }
+
+    pub async fn failed(self, credential: &str) {
+        self.note_failure(credential, credential).await;
+    }
+
+    async fn failed_as(self, name: &str) {
+        self.note_failure(name, &format!("password of {name}")).await;
+    }
+
+    async fn at_directory(self, name: &str, password: &Secret) -> Result<Option<user::Model>, ApiError> {
+        let logins = &self.app.logins;
+        let _place = logins.place_to_ask().map_err(|busy| self.given_up(busy))?;
+        let person = logins.ldap.check(name, password).await.map_err(|error| {
+            tracing::warn!("the directory of ldap.url cannot be asked: {error:#}");
+            let problem =
+                "the directory cannot be asked; see the manager's log, or use a personal access token";
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem)
+        })?;
+        let Some(person) = person else {
+            self.failed_as(UNKNOWN).await;
+            return Ok(None);
+        };
+        self.vouched(Voucher { name: LDAP, id: None, mappings: &logins.ldap.mappings }, person)
+            .await
+            .map(Some)
+    }
+
+    fn succeeded(self) {
+        count(self.app, "right");
+        self.app.logins.throttle.lock().succeeded(self.charge, Instant::now());
+    }
+
+    /// Nothing was looked at.
+    fn given_up(&self, why: ApiError) -> ApiError {
+        count(self.app, "busy");
+        self.app.logins.throttle.lock().take_back(self.charge, Instant::now());
+        why
+    }
+
+    async fn note_failure(self, name: &str, credential: &str) {
+        let Self { app, charge, source } = self;
+        count(app, "wrong");
+        let line = app.logins.throttle.lock().failed(charge, Instant::now());
         // Debug, which escapes what a terminal would obey.
         let user: String = name.chars().take(NAME_CHARS).collect();
-        match line {
+        let status = match line {
             Some(Line::Begins) => {
                 tracing::info!(%source, ?user, "a login failed; further ones of this series have no line");
+                StatusCode::UNAUTHORIZED
             }
             Some(Line::Throttled) => {
                 tracing::warn!(%source, ?user, "logins fail again and again; further ones have to wait");
+                StatusCode::TOO_MANY_REQUESTS
             }
-            None => {}
-        }
-        line
+            None => return,
+        };
+        Record::of_login(source).by("", credential).refused(app, status).await;
     }
+}
+
+fn count(app: &Manager, result: &'static str) {
+    app.metrics.logins.get_or_create(&ByResult { result }).inc();
 }

@@ -23,10 +23,14 @@ mod pace;
 mod pages;
 mod permission;
 mod preheats;
+mod providers;
 mod reach;
+mod rights;
+mod roles;
 mod routes;
 mod serve;
 mod sessions;
+mod single_sign_on;
 mod support;
 mod throttle;
 mod tokens;
@@ -46,7 +50,7 @@ pub(crate) use jobs::exercise as exercise_job;
 pub(crate) use login::Logins;
 use permission::Permission::{Open, Own, Read, Write};
 use permission::Resource::{
-    Audits, Clusters, Credentials, Hosts, Jobs, Peers, Schedulers, SeedPeers, Support, Tasks, Tokens, Users,
+    Audits, Clusters, Credentials, Hosts, Jobs, Peers, Providers, Roles, Schedulers, SeedPeers, Support, Tasks, Tokens, Users,
 };
 use routes::Routes;
 pub(crate) use serve::{Door, Limits, serve};
@@ -69,7 +73,7 @@ pub fn openapi() -> &'static Value {
 
 /// Every route with who may use it.
 fn routes() -> Routes {
-    let parts = [of_clusters, of_jobs, of_people, of_what_goes_on, for_programs, for_browsers];
+    let parts = [of_clusters, of_jobs, of_people, of_signing_in, of_what_goes_on, for_programs, for_browsers];
     parts.into_iter().fold(Routes::default(), |routes, add| add(routes))
 }
 
@@ -125,6 +129,10 @@ fn of_people(routes: Routes) -> Routes {
         .named("user.get", "Show a user")
         .patch("/api/v1/users/{id}", Write(Users), users::change)
         .named("user.set", "Change a user")
+        .delete("/api/v1/users/{id}", Write(Users), users::delete)
+        .named("user.rm", "Delete a user with its tokens and sessions")
+        .get("/api/v1/users/{id}/sessions", Read(Users), sessions::of_user)
+        .named("user.sessions", "List a user's sessions of the console")
         .post("/api/v1/users/{id}/reset_password", Own(Users), users::reset_password)
         .named("user.password", "Change your own password")
         .get("/api/v1/user", Own(Users), users::own)
@@ -145,6 +153,38 @@ fn of_people(routes: Routes) -> Routes {
         .named("session.rm", "End a session")
         .get("/api/v1/audits", Read(Audits), audit::list)
         .named("audit.ls", "List changes and refusals, the newest first")
+        .get("/api/v1/audits/export", Read(Audits), audit::export)
+        .named("audit.export", "Show the next 1000 records behind an id, the oldest first")
+}
+
+fn of_signing_in(routes: Routes) -> Routes {
+    routes
+        .get("/api/v1/roles", Read(Roles), roles::list)
+        .named("role.ls", "List roles")
+        .post("/api/v1/roles", Write(Roles), roles::create)
+        .named("role.create", "Make a role")
+        .get("/api/v1/roles/{id}", Read(Roles), roles::get)
+        .named("role.get", "Show a role with its permissions")
+        .patch("/api/v1/roles/{id}", Write(Roles), roles::change)
+        .named("role.set", "Change a role")
+        .delete("/api/v1/roles/{id}", Write(Roles), roles::delete)
+        .named("role.rm", "Delete a role that nobody has")
+        .get("/api/v1/oidc-providers", Read(Providers), providers::list)
+        .named("oidc-provider.ls", "List the providers at which people sign in")
+        .post("/api/v1/oidc-providers", Write(Providers), providers::create)
+        .named("oidc-provider.create", "Let people sign in at an OpenID provider")
+        .get("/api/v1/oidc-providers/{id}", Read(Providers), providers::get)
+        .named("oidc-provider.get", "Show a provider with its mappings")
+        .patch("/api/v1/oidc-providers/{id}", Write(Providers), providers::change)
+        .named("oidc-provider.set", "Change a provider")
+        .delete("/api/v1/oidc-providers/{id}", Write(Providers), providers::delete)
+        .named("oidc-provider.rm", "Delete a provider with its users and their tokens")
+        .get("/api/v1/sign-in", Open, single_sign_on::ways)
+        .named("console.ways", "Show the names of the providers")
+        .post("/api/v1/sign-in/begin", Open, single_sign_on::begin)
+        .named("console.begin", "Send a browser to a provider")
+        .post("/api/v1/sign-in/finish", Open, single_sign_on::finish)
+        .named("console.finish", "Begin a session of the console with a provider's code")
 }
 
 fn of_what_goes_on(routes: Routes) -> Routes {

@@ -13,6 +13,8 @@ use super::error::ApiError;
 pub(super) enum Cost {
     /// An audit record: a write, and room for months.
     Record,
+    /// The same for a token that is not good, which anybody can send.
+    Refusal,
     /// A question to schedulers or a peer.
     Question,
 }
@@ -22,6 +24,7 @@ impl Cost {
     fn allowance(self) -> (u32, Duration) {
         match self {
             Self::Record => (1000, Duration::from_secs(1)),
+            Self::Refusal => (20, Duration::from_secs(60)),
             Self::Question => (20, Duration::from_millis(300)),
         }
     }
@@ -32,6 +35,8 @@ impl Cost {
 pub(super) enum Payer {
     User(i64),
     TokensOf(i64),
+    /// All who are not known, together.
+    Strangers,
 }
 
 /// When each has paid off what he has asked for.

@@ -1,8 +1,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use d7y_manager_db::UserRole;
-
 /// What a request is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Resource {
@@ -12,6 +10,8 @@ pub(crate) enum Resource {
     Peers,
     Jobs,
     Users,
+    Roles,
+    Providers,
     Tokens,
     Credentials,
     Audits,
@@ -34,13 +34,15 @@ pub(crate) enum Permission {
     Own(Resource),
 }
 
-const NAMES: [(Resource, &str); 12] = [
+const NAMES: &[(Resource, &str)] = &[
     (Resource::Clusters, "clusters"),
     (Resource::Schedulers, "schedulers"),
     (Resource::SeedPeers, "seed-peers"),
     (Resource::Peers, "peers"),
     (Resource::Jobs, "jobs"),
     (Resource::Users, "users"),
+    (Resource::Roles, "roles"),
+    (Resource::Providers, "oidc-providers"),
     (Resource::Tokens, "personal-access-tokens"),
     (Resource::Credentials, "registry-credentials"),
     (Resource::Audits, "audits"),
@@ -53,25 +55,19 @@ impl Permission {
     /// All that there are.
     pub fn all() -> impl Iterator<Item = Self> {
         let of = |(resource, _)| [Self::Read(resource), Self::Write(resource), Self::Own(resource)];
-        NAMES.into_iter().flat_map(of).filter(|permission| match permission {
+        NAMES.iter().copied().flat_map(of).filter(|permission| match permission {
             Self::Open | Self::Read(_) | Self::Write(_) => true,
             Self::Own(resource) => matches!(resource, Resource::Users | Resource::Tokens),
         })
     }
 
-    /// Whether a user of this role has it. Roles only ever grow: what is not named is refused.
-    pub fn is_given_to(self, role: UserRole) -> bool {
-        match (self, role) {
-            (Self::Open | Self::Own(_), _) | (_, UserRole::Root) => true,
-            // Names of tokens and credentials say much about an organisation.
-            (
-                Self::Read(Resource::Tokens | Resource::Credentials | Resource::Users | Resource::Audits),
-                UserRole::Guest,
-            ) => false,
-            (Self::Read(Resource::Hosts | Resource::Support), UserRole::Guest) => false,
-            (Self::Read(_), UserRole::Guest) => true,
-            (Self::Write(_), UserRole::Guest) => false,
-        }
+    /// True for those of the role `guest`. What is not named is refused: names of tokens and credentials say much about an organisation.
+    pub fn is_for_guests(self) -> bool {
+        use Resource::{Clusters, Jobs, Peers, Schedulers, SeedPeers, Tasks};
+        matches!(
+            self,
+            Self::Open | Self::Own(_) | Self::Read(Clusters | Schedulers | SeedPeers | Peers | Jobs | Tasks)
+        )
     }
 
     /// True for what is of a cluster, or the user's own. Handlers of these look at the caller's reach.
@@ -81,16 +77,6 @@ impl Permission {
             Self::Open | Self::Own(_) => true,
             Self::Read(resource) | Self::Write(resource) => {
                 matches!(resource, Clusters | Schedulers | SeedPeers | Peers | Jobs | Tasks)
-            }
-        }
-    }
-
-    /// Whether a token that is good for these resources has it; one without scopes is good for all.
-    pub fn is_in(self, scopes: &[Resource]) -> bool {
-        match self {
-            Self::Open => true,
-            Self::Read(resource) | Self::Write(resource) | Self::Own(resource) => {
-                scopes.is_empty() || scopes.contains(&resource)
             }
         }
     }
@@ -123,7 +109,7 @@ impl FromStr for Resource {
         known.map(|(resource, _)| *resource).ok_or_else(|| {
             let names: Vec<_> = NAMES.iter().map(|(_, name)| *name).collect();
             let text: String = text.chars().take(64).collect();
-            format!("there is no scope {text:?}; scopes are {}", names.join(", "))
+            format!("there is no scope {text:?}; scopes are {}, each also with :read", names.join(", "))
         })
     }
 }

@@ -21,6 +21,14 @@ impl Reach {
         user.clusters.as_ref().map_or(Self::Whole, ids)
     }
 
+    /// None for all.
+    pub fn ids(self) -> Option<Vec<i64>> {
+        match self {
+            Self::Whole => None,
+            Self::Only(ids) => Some(ids),
+        }
+    }
+
     pub fn has(&self, cluster: i64) -> bool {
         match self {
             Self::Whole => true,

@@ -3,25 +3,29 @@
 //! A session has two secrets, and every request shows both: a cookie, which scripts cannot read but other ports of the same host are
 //! sent, and a token in a header, which only the console's own origin has. Neither is of use alone.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
-use d7y_manager_db::entity::user;
+use d7y_manager_db::entity::{session, user};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::access::{COOKIE, Caller, Credential, Remote, session_hash};
-use super::audit::{self, Record};
+use super::audit::{self, Changed, Record};
 use super::error::ApiError;
+use super::listing::{Listed, Listing};
 use super::login;
 use super::openapi::Answered;
 use super::pace::{Cost, Payer};
-use super::pages::{Page, PageQuery, time};
+use super::pages::{Page, time};
+use super::permission::{Permission, Resource};
+use super::users;
 use crate::identity;
 use crate::manager::App;
 
@@ -31,71 +35,124 @@ const LIFE: Duration = Duration::from_secs(12 * 3600);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SignIn {
+    /// Of a user here, or in the directory.
     name: String,
+    /// That user's.
     password: Secret,
+}
+
+/// A new session; its other half is in a cookie.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct BegunSession {
+    id: i64,
+    /// For the header X-CSRF-Token of every request.
+    csrf_token: String,
+    expired_at: String,
+}
+
+/// A browser that is signed in.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Session")]
+pub(super) struct SessionView {
+    id: i64,
+    user_id: i64,
+    /// From where it was begun.
+    address: String,
+    created_at: String,
+    expired_at: String,
+}
+
+impl Listed for SessionView {
+    const FIELDS: &'static [&'static str] = &["id", "user_id", "address"];
+    const TIMES: &'static [&'static str] = &["created_at", "expired_at"];
+}
+
+/// The request of somebody who has shown who he is.
+pub(super) struct Arrival {
+    pub address: IpAddr,
+    pub headers: HeaderMap,
+    pub uri: Uri,
+    pub credential: String,
 }
 
 pub(super) async fn create(
     State(app): State<App>,
-    Extension(remote): Extension<Remote>,
+    Extension(Remote(address)): Extension<Remote>,
     headers: HeaderMap,
     uri: Uri,
     Json(given): Json<SignIn>,
-) -> Result<Answered<Json<Value>>, ApiError> {
-    let user = login::check(&app, remote.0, &given.name, given.password).await?.ok_or_else(login::wrong)?;
-    app.logins.pace.admit(Payer::User(user.id), Cost::Record)?;
-    let record = Record::of(&Method::POST, uri.path(), remote.0).by(&user.name, Credential::Password);
-    record
-        .around(app.clone(), async move { begin(&app, &user, remote, &headers).await.into_response() })
-        .await
-        .map(Answered::from)
+) -> Result<Answered<Json<BegunSession>>, ApiError> {
+    let user = login::check(&app, address, &given.name, given.password).await?.ok_or_else(login::wrong)?;
+    Arrival { address, headers, uri, credential: Credential::Password.to_string() }.admit(app, user).await
 }
 
-async fn begin(
-    app: &App,
-    user: &user::Model,
-    Remote(address): Remote,
-    headers: &HeaderMap,
-) -> Result<Response, ApiError> {
-    let (cookie, token, now) = (identity::new_token(), identity::new_token(), app.clock.wall());
-    let hash = session_hash(cookie.expose(), token.expose());
-    let session = app
-        .db
-        .add_session(user, hash, address.to_canonical().to_string(), now..now.plus(LIFE))
-        .await?
-        .ok_or_else(login::wrong)?;
+impl Arrival {
+    pub async fn admit(self, app: App, user: user::Model) -> Result<Answered<Json<BegunSession>>, ApiError> {
+        app.logins.pace.admit(Payer::User(user.id), Cost::Record)?;
+        let record =
+            Record::of(&Method::POST, self.uri.path(), self.address).by(&user.name, &self.credential);
+        let answer = record.around(app.clone(), async move { self.begin(&app, &user).await.into_response() });
+        answer.await.map(Answered::from)
+    }
+
+    async fn begin(&self, app: &App, user: &user::Model) -> Result<Response, ApiError> {
+        let (cookie, token, now) = (identity::new_token(), identity::new_token(), app.clock.wall());
+        let (hash, address) = (session_hash(cookie.expose(), token.expose()), self.address.to_canonical());
+        let session = app.db.add_session(user, hash, address.to_string(), now..now.plus(LIFE)).await?;
+        let session::Model { id, expires_at, .. } = session.ok_or_else(login::wrong)?;
+        let cookie = [(header::SET_COOKIE, set_cookie(COOKIE, &cookie, LIFE, &self.headers))];
+        let view = BegunSession { id, csrf_token: token.expose().to_owned(), expired_at: time(expires_at) };
+        Ok((audit::made(json!({ "session": id })), cookie, Json(view)).into_response())
+    }
+}
+
+/// The value of `Set-Cookie` in the answer to a request with these headers.
+pub(super) fn set_cookie(name: &str, secret: &Secret, life: Duration, headers: &HeaderMap) -> String {
     // The browser knows whether it speaks TLS; behind a proxy the manager does not.
     let is_plain =
         headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"http://"));
-    let (secret, seconds, secure) = (cookie.expose(), LIFE.as_secs(), if is_plain { "" } else { "; Secure" });
-    let cookie =
-        format!("{COOKIE}={secret}; Path=/api; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    let view =
-        json!({ "id": session.id, "csrf_token": token.expose(), "expired_at": time(session.expires_at) });
-    Ok((audit::made(json!({ "session": session.id })), [(header::SET_COOKIE, cookie)], Json(view))
-        .into_response())
+    let (secret, seconds, secure) = (secret.expose(), life.as_secs(), if is_plain { "" } else { "; Secure" });
+    format!("{name}={secret}; Path=/api; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
 }
 
 pub(super) async fn list(
-    State(app): State<App>,
+    app: State<App>,
     Extension(caller): Extension<Caller>,
-    page: PageQuery,
-    uri: Uri,
-) -> Result<Page<Value>, ApiError> {
-    let views = app.db.sessions(caller.user_id, app.clock.wall()).await?.into_iter().map(|row| {
-        let (created_at, expired_at) = (time(row.created_at), time(row.expires_at));
-        json!({ "id": row.id, "address": row.address, "created_at": created_at, "expired_at": expired_at })
-    });
-    Ok(page.cut(&uri, views))
+    listing: Listing<SessionView>,
+) -> Result<Page<SessionView>, ApiError> {
+    of_user(app, Path(caller.user_id), listing).await
 }
 
+pub(super) async fn of_user(
+    State(app): State<App>,
+    Path(id): Path<i64>,
+    listing: Listing<SessionView>,
+) -> Result<Page<SessionView>, ApiError> {
+    let user = users::find(&app, id).await?;
+    Ok(listing.cut(app.db.sessions(user.id, app.clock.wall()).await?.iter().map(view)))
+}
+
+/// Of somebody else only for who may write users.
 pub(super) async fn delete(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
-) -> Result<StatusCode, ApiError> {
-    match app.db.end_session(caller.user_id, id).await? {
-        true => Ok(StatusCode::OK),
-        false => Err(ApiError::not_found(format!("you have no session {id}"))),
+) -> Changed<StatusCode> {
+    let may = |row: &session::Model| {
+        row.user_id == caller.user_id || caller.rights.have(Permission::Write(Resource::Users))
+    };
+    let session = app.db.session_by_id(id).await?.filter(may);
+    let session = session.ok_or_else(|| ApiError::not_found(format!("you have no session {id}")))?;
+    app.db.end_session(session.user_id, id).await?;
+    Ok((audit::changed(view(&session), ()), StatusCode::OK))
+}
+
+fn view(row: &session::Model) -> SessionView {
+    SessionView {
+        id: row.id,
+        user_id: row.user_id,
+        address: row.address.clone(),
+        created_at: time(row.created_at),
+        expired_at: time(row.expires_at),
     }
 }

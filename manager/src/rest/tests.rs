@@ -2,6 +2,7 @@ mod bundle;
 mod clusters;
 mod contract;
 mod joining;
+mod people;
 mod permissions;
 mod sessions;
 mod streams;
@@ -14,7 +15,7 @@ use axum::body::{Body, to_bytes};
 use d7y_chassis::metrics::Health;
 use d7y_chassis::{Secret, Spans};
 use d7y_identity::Identity;
-use d7y_manager_db::{Database, NewToken, Timestamp, UserRole, Vault};
+use d7y_manager_db::{Database, NewAccount, NewToken, Timestamp, UserRole, Vault};
 use d7y_origin::{Origin, OriginConfig};
 use http::{Method, Request, StatusCode, header};
 use serde_json::{Value, json};
@@ -77,6 +78,7 @@ impl Api {
             user_id,
             name: "test".into(),
             hash: identity::token_hash(token.expose()),
+            prefix: String::new(),
             scopes: scopes.iter().map(|scope| (*scope).to_owned()).collect(),
             expires_at: None,
             made_with: None,
@@ -88,8 +90,9 @@ impl Api {
     /// A token of a new user who may do everything in these clusters.
     async fn tenant(&self, clusters: &[i64]) -> String {
         let name = format!("tenant-{}", rand::random::<u32>());
-        let user = self.manager.db.add_user(&name, "none", UserRole::Root, Timestamp::now()).await.unwrap();
-        self.manager.db.confine_user(user.id, Some(clusters)).await.unwrap();
+        let clusters = Some(clusters.to_vec());
+        let new = NewAccount { name, password_hash: "none".into(), role: UserRole::Root, clusters };
+        let user = self.manager.db.add_account(new, Timestamp::now()).await.unwrap();
         self.token(user.id, &[]).await
     }
 
@@ -409,6 +412,7 @@ async fn pages_that_cannot_be_are_refused_with_a_sentence() {
         "/events",
         "/settings",
         "/bundle",
+        "/export",
     ];
     for (_, path, _) in lists.filter(|(_, path, _)| !no_lists.iter().any(|end| path.ends_with(end))) {
         for page in ["18446744073709551615", "9223372036854775807", "922337203685477581"] {

@@ -3,64 +3,100 @@
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use d7y_manager_db::entity::token;
-use d7y_manager_db::{NewToken, Timestamp, UserRole};
-use http::{StatusCode, Uri};
+use d7y_manager_db::{NewToken, Timestamp};
+use http::StatusCode;
 use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::access::{Caller, Credential};
 use super::audit::{self, Changed};
 use super::error::ApiError;
-use super::pages::{Page, PageQuery, time};
-use super::permission::Resource;
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
+use super::permission::{Permission, Resource};
+use super::rights::{MAX_RIGHTS, Right, Rights};
+use super::roles::check_text;
 use crate::identity;
 use crate::manager::App;
 
 const MAX_NAME_CHARS: usize = 64;
+/// `d7y_` and 32 of a token's 256 bits.
+const PREFIX_CHARS: usize = 12;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct TokenRequest {
+    /// For people: what it is for.
+    #[schemars(length(min = 1, max = MAX_NAME_CHARS))]
     name: String,
-    /// Names of resources; none for everything that the user may do.
+    /// `jobs` to read and write them, `jobs:read` to look at them; none for everything that the user may do.
     #[serde(default)]
+    #[schemars(length(max = MAX_RIGHTS))]
     scopes: Vec<String>,
-    /// RFC 3339; none for a token that does not expire.
+    /// RFC 3339, in UTC; none for a token that does not expire.
     expired_at: Option<String>,
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Page<Value>, ApiError> {
-    Ok(page.cut(&uri, app.db.tokens().await?.iter().map(view)))
+/// A personal access token, without its secret.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Token")]
+pub(super) struct TokenView {
+    id: i64,
+    name: String,
+    /// Its first characters; null for one from before they were kept.
+    prefix: Option<String>,
+    scopes: Vec<String>,
+    /// Always `active`, for Dragonfly's clients.
+    state: &'static str,
+    user_id: i64,
+    /// To within a minute; null when it was never used.
+    last_used_at: Option<String>,
+    expired_at: Option<String>,
+    created_at: String,
+}
+
+impl Listed for TokenView {
+    const FIELDS: &'static [&'static str] = &["id", "name", "prefix", "user_id"];
+    const TIMES: &'static [&'static str] = &["last_used_at", "expired_at", "created_at"];
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MadeToken {
+    #[serde(flatten)]
+    view: TokenView,
+    /// Shown only this once.
+    token: String,
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    listing: Listing<TokenView>,
+) -> Result<Page<TokenView>, ApiError> {
+    let (tokens, total) = app.db.tokens(None, listing.selection()).await?;
+    Ok(listing.answer(tokens.iter().map(view), total))
 }
 
 pub(super) async fn own(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    page: PageQuery,
-    uri: Uri,
-) -> Result<Page<Value>, ApiError> {
-    let (tokens, total) = app.db.tokens_of(caller.user_id, page.number(), page.size()).await?;
-    Ok(page.answer(&uri, &tokens.iter().map(view).collect::<Vec<_>>(), total))
+    listing: Listing<TokenView>,
+) -> Result<Page<TokenView>, ApiError> {
+    let (tokens, total) = app.db.tokens(Some(caller.user_id), listing.selection()).await?;
+    Ok(listing.answer(tokens.iter().map(view), total))
 }
 
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<TokenRequest>,
-) -> Changed<Json<Value>> {
+) -> Changed<Json<MadeToken>> {
+    check_text("name", &request.name)?;
     if request.name.is_empty() || request.name.chars().count() > MAX_NAME_CHARS {
         return Err(ApiError::bad("a token's name has 1 to 64 characters"));
     }
-    let mut scopes: Vec<Resource> = request
-        .scopes
-        .iter()
-        .map(|scope| scope.parse())
-        .collect::<Result<_, String>>()
-        .map_err(ApiError::bad)?;
-    let mut named = std::collections::HashSet::new();
-    scopes.retain(|scope| named.insert(*scope));
-    let beyond = |scope: &Resource| !caller.scopes.is_empty() && !caller.scopes.contains(scope);
-    if scopes.iter().any(beyond) || (scopes.is_empty() && !caller.scopes.is_empty()) {
+    let scopes = Right::parse(&request.scopes).map_err(ApiError::bad)?;
+    // One without scopes would also be good for the resources of later versions.
+    let is_within = Rights::of_scopes(&caller.scopes).cover(&Rights::of_scopes(&scopes));
+    if !is_within || (scopes.is_empty() && !caller.scopes.is_empty()) {
         let problem = "a token can only make tokens for what it is good for itself; name the scopes";
         return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
     }
@@ -74,6 +110,7 @@ pub(super) async fn create(
         user_id: caller.user_id,
         name: request.name,
         hash: identity::token_hash(token.expose()),
+        prefix: token.expose().chars().take(PREFIX_CHARS).collect(),
         scopes: scopes.iter().map(ToString::to_string).collect(),
         expires_at,
         made_with: match caller.credential {
@@ -82,23 +119,17 @@ pub(super) async fn create(
         },
     };
     let kept = app.db.add_token(new, app.clock.wall()).await?;
-    let mut view = view(&kept);
-    let made = audit::made(&view);
-    view["token"] = json!(token.expose());
-    Ok((made, Json(view)))
+    Ok((audit::made(audited(&kept)), Json(MadeToken { view: view(&kept), token: token.expose().to_owned() })))
 }
 
-/// Of somebody else only for who may do everything.
+/// Of somebody else only for who may write tokens, which no tenant may.
 pub(super) async fn delete(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
 ) -> Changed<StatusCode> {
-    let of = match caller.role {
-        UserRole::Root => None,
-        UserRole::Guest => Some(caller.user_id),
-    };
-    let before = app.db.token_by_id(id).await?.as_ref().map(view);
+    let of = (!caller.rights.have(Permission::Write(Resource::Tokens))).then_some(caller.user_id);
+    let before = app.db.token_by_id(id).await?.as_ref().map(audited);
     match app.db.remove_token(id, of).await? {
         true => Ok((audit::changed(before, ()), StatusCode::OK)),
         false => Err(ApiError::not_found(format!("there is no personal access token {id}"))),
@@ -112,15 +143,21 @@ fn expiry(text: &str) -> Result<Timestamp, ApiError> {
     Ok(Timestamp(i64::try_from(since.as_millis()).map_err(|_| bad())?))
 }
 
-fn view(row: &token::Model) -> Value {
-    let scopes: Value = serde_json::from_str(&row.scopes).unwrap_or_default();
-    json!({
-        "id": row.id,
-        "name": row.name,
-        "scopes": scopes,
-        "state": "active",
-        "user_id": row.user_id,
-        "expired_at": row.expires_at.map(time),
-        "created_at": time(row.created_at),
-    })
+/// Records go to other systems, whose scanners would take a prefix for a leak.
+fn audited(row: &token::Model) -> TokenView {
+    TokenView { prefix: None, ..view(row) }
+}
+
+fn view(row: &token::Model) -> TokenView {
+    TokenView {
+        id: row.id,
+        name: row.name.clone(),
+        prefix: row.prefix.clone(),
+        scopes: serde_json::from_str(&row.scopes).unwrap_or_default(),
+        state: "active",
+        user_id: row.user_id,
+        last_used_at: row.last_used_at.map(time),
+        expired_at: row.expires_at.map(time),
+        created_at: time(row.created_at),
+    }
 }

@@ -3,49 +3,97 @@
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
-use d7y_manager_db::UserRole;
 use d7y_manager_db::entity::user;
-use http::{StatusCode, Uri};
+use d7y_manager_db::{NewAccount, UserChange};
+use http::StatusCode;
 use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
+use super::listing::{Listed, Listing};
 use super::login;
-use super::pages::{Page, PageQuery, time};
+use super::pages::{Page, time};
+use super::reach::Reach;
+use super::roles::{self, LABEL};
+use super::versions::{IfMatch, Tagged};
 use crate::config::MIN_PASSWORD_CHARS;
 use crate::identity;
 use crate::manager::App;
 
-const MAX_NAME_CHARS: usize = 64;
 /// Hashing takes as long as the password is.
 const MAX_PASSWORD_CHARS: usize = 256;
+/// Of one tenant.
+const MAX_CLUSTERS: usize = 128;
+
+/// Somebody who may ask the manager.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "User")]
+pub(super) struct UserView {
+    id: i64,
+    name: String,
+    role: String,
+    /// Ids of those that it is a tenant of; null for a user of all.
+    clusters: Option<Vec<i64>>,
+    /// `enable` or `disable`.
+    state: &'static str,
+    /// The OIDC provider that it signs in at, or `ldap`; null for one with a password here.
+    provider: Option<String>,
+    created_at: String,
+}
+
+impl Listed for UserView {
+    const FIELDS: &'static [&'static str] = &["id", "name", "role", "state", "provider"];
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MadeUser {
+    #[serde(flatten)]
+    view: UserView,
+    /// The one that was made up; shown only this once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    password: Option<String>,
+}
+
+/// The caller.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Oneself {
+    #[serde(flatten)]
+    view: UserView,
+    /// Of this request, such as `write jobs`: the role's, less what a tenant cannot have and the token is not good for.
+    permissions: Vec<String>,
+}
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewUser {
+    /// 1 to 64 letters, digits, '.', '_', '-' and '@'.
+    #[schemars(pattern("^[A-Za-z0-9._@-]{1,64}$"))]
     name: String,
-    /// One is made up, and shown once, when there is none.
+    /// 8 to 256 characters. One is made up, and shown once, when there is none.
     #[serde(default)]
     password: Option<Secret>,
-    role: Role,
+    /// `root`, `guest` or one of your own.
+    #[schemars(pattern(LABEL))]
+    role: String,
+    /// Ids of the clusters that it is a tenant of; without it, a user of all.
+    #[schemars(length(max = MAX_CLUSTERS))]
+    clusters: Option<Vec<i64>>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UserPatch {
+    /// A disabled user is signed out, and its tokens are refused.
     state: Option<UserState>,
-    role: Option<Role>,
-}
-
-/// Dragonfly's roles.
-#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-enum Role {
-    Root,
-    Guest,
+    /// `root`, `guest` or one of your own.
+    #[schemars(pattern(LABEL))]
+    role: Option<String>,
+    /// Ids of the clusters that it is a tenant of; null makes it a user of all.
+    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = MAX_CLUSTERS))]
+    clusters: Option<Option<Vec<i64>>>,
 }
 
 /// Dragonfly's words.
@@ -59,70 +107,92 @@ enum UserState {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PasswordReset {
+    /// The one that you have.
     old_password: Secret,
+    /// 8 to 256 characters.
     new_password: Secret,
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Page<Value>, ApiError> {
-    Ok(page.cut(&uri, app.db.users().await?.iter().map(view)))
+pub(super) async fn list(
+    State(app): State<App>,
+    listing: Listing<UserView>,
+) -> Result<Page<UserView>, ApiError> {
+    Ok(listing.cut(app.db.users().await?.iter().map(view)))
 }
 
-pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Json<Value>, ApiError> {
-    let user = app.db.user(id).await?;
-    Ok(Json(view(&user.ok_or_else(|| missing(id))?)))
+pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Tagged<UserView>, ApiError> {
+    Ok(Tagged(view(&find(&app, id).await?)))
 }
 
 pub(super) async fn own(
-    app: State<App>,
+    State(app): State<App>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<Value>, ApiError> {
-    get(app, Path(caller.user_id)).await
+) -> Result<Json<Oneself>, ApiError> {
+    let permissions = caller.rights.iter().map(|permission| permission.to_string()).collect();
+    Ok(Json(Oneself { view: view(&find(&app, caller.user_id).await?), permissions }))
 }
 
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Json(new): Json<NewUser>,
-) -> Changed<Json<Value>> {
-    check_grant(&caller, new.role.into())?;
-    let word = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
-    if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
+) -> Changed<Json<MadeUser>> {
+    let role = roles::to_give(&app, &caller, &new.role).await?;
+    if !login::is_name(&new.name) {
         return Err(ApiError::bad("a user's name has 1 to 64 letters, digits, '.', '_', '-' and '@'"));
     }
-    let made_up = new.password.is_none().then(|| Secret::new(identity::random_password()));
-    let password = new.password.or_else(|| made_up.clone()).unwrap_or_default();
+    check_clusters(&app, new.clusters.as_deref()).await?;
+    let made_up = new.password.is_none().then(identity::random_password);
+    let password = new.password.or_else(|| made_up.clone().map(Secret::new)).unwrap_or_default();
     check_password(&password)?;
-    let hash = app.logins.hashing.hash(password).await?;
-    let user = app.db.add_user(&new.name, &hash, new.role.into(), app.clock.wall()).await?;
-    tracing::info!(user = user.name, role = ?user.role, "a user was made");
-    let mut view = view(&user);
-    let made = audit::made(&view);
-    if let Some(password) = made_up {
-        view["password"] = json!(password.expose());
-    }
-    Ok((made, Json(view)))
+    let password_hash = app.logins.hashing.hash(password).await?;
+    let account = NewAccount { name: new.name, password_hash, role, clusters: new.clusters };
+    let user = app.db.add_account(account, app.clock.wall()).await?;
+    tracing::info!(user = user.name, role = %user.role, "a user was made");
+    Ok((audit::made(view(&user)), Json(MadeUser { view: view(&user), password: made_up })))
 }
 
 pub(super) async fn change(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
+    version: IfMatch,
     Json(wanted): Json<UserPatch>,
-) -> Changed<Json<Value>> {
-    if let Some(role) = wanted.role {
-        check_grant(&caller, role.into())?;
+) -> Changed<Tagged<UserView>> {
+    let before = find(&app, id).await?;
+    let mut seen = version.seen(&before, &view(&before))?;
+    let is_placed_anew = wanted.role.is_some() || wanted.clusters.is_some();
+    if is_placed_anew {
+        is_local(&before, "gives the role and the clusters; change its mappings")?;
     }
-    if wanted.state == Some(UserState::Enable) {
-        // Of the role that the user comes back with.
-        let user = app.db.user(id).await?.ok_or_else(|| missing(id))?;
-        check_grant(&caller, wanted.role.map_or(user.role, UserRole::from))?;
+    // Other clusters, and coming back, give the role anew; and that has to be the one that was looked at.
+    if is_placed_anew || wanted.state == Some(UserState::Enable) {
+        roles::to_give(&app, &caller, &wanted.role.clone().unwrap_or_else(|| before.role.to_string()))
+            .await?;
+        seen = Some(&before);
     }
-    let disabled = wanted.state.map(|state| state == UserState::Disable);
-    let before = app.db.user(id).await?.as_ref().map(view);
-    let changed = app.db.change_user(id, wanted.role.map(UserRole::from), disabled).await?;
-    let user = changed.ok_or_else(|| missing(id))?;
-    tracing::info!(user = user.name, role = ?user.role, disabled = user.disabled, "a user was changed");
-    Ok((audit::changed(before, view(&user)), Json(view(&user))))
+    check_clusters(&app, wanted.clusters.as_ref().and_then(Option::as_deref)).await?;
+    let change = UserChange {
+        role: wanted.role.as_deref().map(Into::into),
+        clusters: wanted.clusters,
+        disabled: wanted.state.map(|state| state == UserState::Disable),
+    };
+    let user = app.db.change_user(id, seen, change).await?.ok_or_else(|| missing(id))?;
+    tracing::info!(user = user.name, role = %user.role, disabled = user.disabled, "a user was changed");
+    Ok((audit::changed(view(&before), view(&user)), Tagged(view(&user))))
+}
+
+/// For good, with its tokens and sessions. Its jobs and its records stay.
+pub(super) async fn delete(
+    State(app): State<App>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+) -> Changed<StatusCode> {
+    let before = find(&app, id).await?;
+    match app.db.remove_user(id, version.seen(&before, &view(&before))?).await? {
+        true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
+        false => Err(missing(id)),
+    }
 }
 
 /// One's own, knowing the old one. Sessions end; tokens stay good.
@@ -137,6 +207,7 @@ pub(super) async fn reset_password(
         return Err(foreign());
     }
     let user = app.db.user(id).await?.ok_or_else(foreign)?;
+    is_local(&user, "has the password; change it there")?;
     if login::check(&app, caller.address, &user.name, wanted.old_password).await?.is_none() {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "the old password is wrong"));
     }
@@ -147,13 +218,33 @@ pub(super) async fn reset_password(
     Ok(StatusCode::OK)
 }
 
-/// Nobody makes somebody who may more.
-fn check_grant(caller: &Caller, role: UserRole) -> Result<(), ApiError> {
-    if caller.may_grant(role) {
-        return Ok(());
+/// An id that no cluster has yet would be that of somebody else's.
+pub(super) async fn check_clusters(app: &App, ids: Option<&[i64]>) -> Result<(), ApiError> {
+    let Some(ids) = ids else { return Ok(()) };
+    if ids.len() > MAX_CLUSTERS {
+        return Err(ApiError::bad(format!("a tenant has at most {MAX_CLUSTERS} clusters")));
     }
-    let problem = "a user or token can only give what it has itself; ask a root user, or use a token without scopes and end";
-    Err(ApiError::new(StatusCode::FORBIDDEN, problem))
+    let all = app.db.clusters().await?;
+    match ids.iter().find(|id| all.iter().all(|cluster| cluster.id != **id)) {
+        Some(id) => Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("there is no cluster {id}"))),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn find(app: &App, id: i64) -> Result<user::Model, ApiError> {
+    app.db.user(id).await?.ok_or_else(|| missing(id))
+}
+
+fn is_local(user: &user::Model, or_its_provider: &str) -> Result<(), ApiError> {
+    user.provider.as_ref().map_or(Ok(()), |provider| {
+        let problem = format!("{} signs in at {provider}, which {or_its_provider}", user.name);
+        Err(ApiError::new(StatusCode::CONFLICT, problem))
+    })
+}
+
+/// Tells null from a key that is left out.
+fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
 }
 
 fn check_password(password: &Secret) -> Result<(), ApiError> {
@@ -169,26 +260,14 @@ fn missing(id: i64) -> ApiError {
     ApiError::not_found(format!("there is no user {id}"))
 }
 
-fn view(user: &user::Model) -> Value {
-    let role = match user.role {
-        UserRole::Root => "root",
-        UserRole::Guest => "guest",
-    };
-    let state = if user.disabled { "disable" } else { "enable" };
-    json!({
-        "id": user.id,
-        "name": user.name,
-        "role": role,
-        "state": state,
-        "created_at": time(user.created_at),
-    })
-}
-
-impl From<Role> for UserRole {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Root => Self::Root,
-            Role::Guest => Self::Guest,
-        }
+fn view(user: &user::Model) -> UserView {
+    UserView {
+        id: user.id,
+        name: user.name.clone(),
+        role: user.role.to_string(),
+        clusters: Reach::of(user).ids(),
+        state: if user.disabled { "disable" } else { "enable" },
+        provider: user.provider.clone(),
+        created_at: time(user.created_at),
     }
 }

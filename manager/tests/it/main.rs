@@ -4,9 +4,11 @@
 mod backup;
 mod clock;
 mod contract;
+mod ldap;
 mod login;
 mod manager;
 mod members;
+mod oidc;
 mod preheat;
 mod process;
 

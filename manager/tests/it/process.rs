@@ -120,9 +120,10 @@ fn a_lost_root_password_is_replaced_while_the_manager_runs_or_not() {
     let password = told.split(" is now ").nth(1).unwrap().split(". ").next().unwrap();
     let login = BASE64_STANDARD.encode(format!("root:{password}"));
     let mut socket = std::net::TcpStream::connect(rest).unwrap();
-    let request = format!("GET /api/v1/users HTTP/1.0\r\nHost: d7y\r\nAuthorization: Basic {login}\r\n\r\n");
+    let request = format!("GET /api/v1/audits HTTP/1.0\r\nHost: d7y\r\nAuthorization: Basic {login}\r\n\r\n");
     std::io::Write::write_all(&mut socket, request.as_bytes()).unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.0 200") || answer.starts_with("HTTP/1.1 200"), "{answer}");
+    assert_eq!(answer.matches("--reset-root-password").count(), 2, "each has its record: {answer}");
 }

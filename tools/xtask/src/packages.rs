@@ -51,6 +51,9 @@ pub const WEB: &[&str] = &[
     "wget",
 ];
 
+/// The libraries of slapd, which is only unpacked: its package would start a service.
+pub const FOR_SLAPD: &[&str] = &["ldap-utils", "libltdl7", "libwrap0"];
+
 /// Clients that the tests run only as root.
 pub const AS_ROOT: &[&str] = &["git-lfs", "podman"];
 

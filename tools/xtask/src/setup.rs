@@ -138,6 +138,8 @@ pub fn judges() {
     let _ = python();
     // Not installed: the machine may have a Docker of its own.
     let _ = packages::unpack("docker.io", &run::tools_dir().join("docker"));
+    let _ = packages::ensure(packages::FOR_SLAPD)
+        .and_then(|()| packages::unpack("slapd", &run::tools_dir().join("slapd")));
     for (name, version) in OF_CONDA {
         let (prefix, package) = (run::tools_dir().join(name), format!("{name}={version}"));
         if !prefix.join("bin").exists() && run::in_path("micromamba") {

@@ -1,40 +1,28 @@
-import { Checkbox, Fieldset, Group, NativeSelect, SimpleGrid, Text, TextInput } from "@mantine/core";
-import { change, session, useIsRoot, useLive, usePaged, useUser } from "../api";
+import { Code, Group, NativeSelect, Text, TextInput } from "@mantine/core";
+import { change, session, useLive, useMay, usePaged, useParam, useUser } from "../api";
 import { date } from "../format";
 import { t } from "../i18n";
 import { Ask, type Fields, IN_ROW } from "../parts/forms";
-import { Dot, Loaded, Note, Page, Rows, Section } from "../parts/layout";
+import { Dot, Loaded, Note, Page, Rows, Search, Section, To } from "../parts/layout";
+import { PlacingFields, RightsFields, placingOf, rightsOf, useAll, useReach } from "../parts/rights";
 import type { Session, Token, User } from "../types";
 
-const ROLES = [
-  { value: "guest", label: t("guest: may look") },
-  { value: "root", label: t("root: may do everything") },
-];
-const RESOURCES = [
-  "jobs",
-  "clusters",
-  "schedulers",
-  "seed-peers",
-  "peers",
-  "tasks",
-  "registry-credentials",
-  "users",
-  "personal-access-tokens",
-  "audits",
-];
 const DAY_MS = 86_400_000;
 
 export function UsersPage() {
-  const users = usePaged<User[]>("users");
+  const [[search], mayWrite, reach] = [useParam("search"), useMay("write users"), useReach()];
+  const users = usePaged<User[]>("users", { search });
   const states = { enable: t("Enabled"), disable: t("Disabled") };
   const add = (
     <Ask
       label={t("New user")}
       verb={t("Create")}
-      submit={async (fields) => (await change<{ password: string }>("POST", "users", fields)).password}
+      submit={async ({ name }, all) =>
+        (await change<{ password: string }>("POST", "users", { name, ...placingOf(all) })).password
+      }
     >
       <TextInput name="name" label={t("Name")} required data-autofocus />
-      <NativeSelect name="role" label={t("Role")} data={ROLES} />
+      <PlacingFields />
       <Note>{t("A password is made up, and shown once.")}</Note>
     </Ask>
   );
@@ -47,28 +35,44 @@ export function UsersPage() {
   );
   const edit = (user: User) => (
     <Group gap="xs" wrap="nowrap">
-      {user.role === "root"
-        ? set(user, t("Make {0}", "guest"), { role: "guest" }, ROLES[0].label)
-        : set(user, t("Make {0}", "root"), { role: "root" }, ROLES[1].label)}
+      {!user.provider && (
+        <Ask
+          label={t("Edit")}
+          verb={t("Save")}
+          look={IN_ROW}
+          submit={(_, all) => change("PATCH", `users/${user.id}`, placingOf(all))}
+        >
+          <Text fw={600}>{user.name}</Text>
+          <PlacingFields given={user} />
+        </Ask>
+      )}
       {user.state === "enable"
         ? set(user, t("Disable"), { state: "disable" }, t("A disabled user is signed out, and their tokens are refused."))
         : set(user, t("Enable"), { state: "enable" })}
+      <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", `users/${user.id}`)}>
+        <Text>{t("{0} is deleted with all tokens and sessions.", user.name)}</Text>
+        {user.provider && <Note>{t("They can sign in at the provider again; disable them to keep them out.")}</Note>}
+      </Ask>
     </Group>
   );
   return (
-    <Page title={t("Users")} actions={useIsRoot() && add}>
+    <Page title={t("Users")} actions={mayWrite && add}>
       <Section>
+        <Group>
+          <Search hint={t("Name, role or provider")} />
+        </Group>
         <Loaded of={users}>
           {(rows) => (
             <Rows
               rows={rows}
               total={users.total}
               columns={[
-                [t("Name"), (row) => row.name],
+                [t("Name"), (row) => <To href={`/users/${row.id}`}>{row.name}</To>],
                 [t("Role"), (row) => row.role],
+                [t("Reach"), (row) => reach(row.clusters)],
                 [t("State"), (row) => <Dot tone={row.state === "enable" ? "node" : "step"}>{states[row.state]}</Dot>],
                 [t("Created"), (row) => date(row.created_at)],
-                [t("Actions"), edit],
+                [t("Actions"), (row) => mayWrite && edit(row)],
               ]}
             />
           )}
@@ -79,9 +83,9 @@ export function UsersPage() {
 }
 
 export function TokensPage() {
-  const [me, isRoot] = [useUser(), useIsRoot()];
-  const tokens = usePaged<Token[]>(isRoot ? "personal-access-tokens" : "user/personal-access-tokens");
-  const users = useLive<User[]>(isRoot ? "users?per_page=10000" : null, { refreshInterval: 0 }).data ?? [me];
+  const [me, seesAll, revokesAll] = [useUser(), useMay("read personal-access-tokens"), useMay("write personal-access-tokens")];
+  const tokens = usePaged<Token[]>(seesAll ? "personal-access-tokens" : "user/personal-access-tokens");
+  const users = useAll<User>("users") ?? [me];
   const end = ({ expired_at: at }: Token) =>
     !at ? t("Never") : Date.parse(at) < Date.now() ? <Dot tone="failed">{t("Expired")}</Dot> : date(at);
   return (
@@ -99,22 +103,24 @@ export function TokensPage() {
               columns={[
                 ["#", (row) => row.id],
                 [t("Name"), (row) => row.name],
-                [t("User"), (row) => users.find((user) => user?.id === row.user_id)?.name],
+                [t("Begins with"), (row) => row.prefix && <Code>{row.prefix}</Code>],
+                [t("User"), (row) => users.find((user) => user?.id === row.user_id)?.name ?? `#${row.user_id}`],
                 [t("Scopes"), (row) => <div className="wrap">{row.scopes.join(", ") || t("All")}</div>],
-                [t("Created"), (row) => date(row.created_at)],
+                [t("Last used"), (row) => (row.last_used_at ? date(row.last_used_at) : t("Unused"))],
                 [t("Expires"), end],
                 [
                   t("Actions"),
-                  (row) => (
-                    <Ask
-                      verb={t("Revoke")}
-                      look={IN_ROW}
-                      danger
-                      submit={() => change("DELETE", `personal-access-tokens/${row.id}`)}
-                    >
-                      <Text>{t("{0} is refused from now on, and so are the tokens that were made with it.", row.name)}</Text>
-                    </Ask>
-                  ),
+                  (row) =>
+                    (revokesAll || row.user_id === me?.id) && (
+                      <Ask
+                        verb={t("Revoke")}
+                        look={IN_ROW}
+                        danger
+                        submit={() => change("DELETE", `personal-access-tokens/${row.id}`)}
+                      >
+                        <Text>{t("{0} is refused from now on, and so are the tokens that were made with it.", row.name)}</Text>
+                      </Ask>
+                    ),
                 ],
               ]}
             />
@@ -127,7 +133,7 @@ export function TokensPage() {
 
 function NewToken() {
   const make = async ({ name, days }: Fields, all: FormData) => {
-    const scopes = all.getAll("scope");
+    const scopes = rightsOf(all);
     // To the manager, none means all.
     if (scopes.length === 0) throw new Error(t("Choose at least one scope."));
     const expired_at = days ? new Date(Date.now() + Number(days) * DAY_MS) : null;
@@ -142,19 +148,13 @@ function NewToken() {
         defaultValue="90"
         data={["7", "30", "90", "365", ""].map((value) => ({ value, label: value ? t("in {0} days", value) : t("Never") }))}
       />
-      <Fieldset legend={t("Scopes")}>
-        <SimpleGrid cols={2} spacing="xs">
-          {RESOURCES.map((name) => (
-            <Checkbox key={name} name="scope" value={name} label={name} defaultChecked={name === "jobs"} />
-          ))}
-        </SimpleGrid>
-      </Fieldset>
+      <RightsFields legend={t("Scopes")} given={["jobs"]} />
     </Ask>
   );
 }
 
 export function AccountPage() {
-  const [me, sessions] = [useUser(), usePaged<Session[]>("sessions")];
+  const [me, reach] = [useUser(), useReach()];
   const reset = async ({ again, ...fields }: Fields) => {
     if (again !== fields.new_password) throw new Error(t("The two new passwords differ."));
     await change("POST", `users/${me?.id}/reset_password`, fields);
@@ -177,35 +177,52 @@ export function AccountPage() {
   return (
     <Page
       title={t("Account")}
-      about={me && `${me.name} · ${ROLES.find(({ value }) => value === me.role)?.label}`}
-      actions={password}
+      about={me && `${me.name} · ${me.role} · ${reach(me.clusters)}`}
+      actions={!me?.provider && password}
     >
-      <Section title={t("Sessions")}>
-        <Loaded of={sessions}>
-          {(rows) => (
-            <Rows
-              rows={rows}
-              columns={[
-                ["#", (row) => row.id],
-                [t("Address"), (row) => row.address],
-                [t("Created"), (row) => date(row.created_at)],
-                [t("Expires"), (row) => date(row.expired_at)],
-                [
-                  t("Actions"),
-                  (row) =>
-                    row.id === session?.id ? (
-                      t("This one")
-                    ) : (
-                      <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `sessions/${row.id}`)}>
-                        <Text>{t("The browser at {0} is signed out.", row.address)}</Text>
-                      </Ask>
-                    ),
-                ],
-              ]}
-            />
-          )}
-        </Loaded>
-      </Section>
+      <Sessions path="sessions" mayEnd />
     </Page>
+  );
+}
+
+export function UserPage({ params }: { params: { id: string } }) {
+  const [path, reach] = [`users/${Number(params.id)}`, useReach()];
+  const user = useLive<User>(path).data;
+  return (
+    <Page title={user?.name ?? t("User")} about={user && `${user.role} · ${reach(user.clusters)}`}>
+      <Sessions path={`${path}/sessions`} mayEnd={useMay("write users")} />
+    </Page>
+  );
+}
+
+function Sessions({ path, mayEnd }: { path: string; mayEnd: boolean }) {
+  const sessions = usePaged<Session[]>(path);
+  return (
+    <Section title={t("Sessions")}>
+      <Loaded of={sessions}>
+        {(rows) => (
+          <Rows
+            rows={rows}
+            columns={[
+              ["#", (row) => row.id],
+              [t("Address"), (row) => row.address],
+              [t("Created"), (row) => date(row.created_at)],
+              [t("Expires"), (row) => date(row.expired_at)],
+              [
+                t("Actions"),
+                (row) =>
+                  row.id === session?.id
+                    ? t("This one")
+                    : mayEnd && (
+                        <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `sessions/${row.id}`)}>
+                          <Text>{t("The browser at {0} is signed out.", row.address)}</Text>
+                        </Ask>
+                      ),
+              ],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
   );
 }

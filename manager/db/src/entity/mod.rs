@@ -10,6 +10,8 @@ pub mod layer;
 pub mod member;
 pub mod peer;
 pub mod placement;
+pub mod provider;
+pub mod role;
 pub mod session;
 pub mod token;
 pub mod user;

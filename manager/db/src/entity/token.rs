@@ -17,6 +17,9 @@ pub struct Model {
     pub created_at: i64,
     /// The token that it was made with: it goes with that one.
     pub made_with: Option<i64>,
+    /// Its first characters, by which people tell it from others; none for one from before they were kept.
+    pub prefix: Option<String>,
+    pub last_used_at: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]

@@ -1,14 +1,43 @@
 use sea_orm::entity::prelude::*;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EnumIter, DeriveActiveEnum)]
-#[sea_orm(rs_type = "String", db_type = "String(StringLen::N(16))")]
+/// The name of a row of `role`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, DeriveValueType)]
+#[sea_orm(value_type = "String")]
 pub enum Role {
     /// May do everything.
-    #[sea_orm(string_value = "root")]
     Root,
-    /// May look at everything.
-    #[sea_orm(string_value = "guest")]
+    /// May look at clusters, peers and jobs.
     Guest,
+    /// May do what its row says.
+    Custom(String),
+}
+
+impl From<&str> for Role {
+    fn from(name: &str) -> Self {
+        match name {
+            "root" => Self::Root,
+            "guest" => Self::Guest,
+            name => Self::Custom(name.to_owned()),
+        }
+    }
+}
+
+impl std::str::FromStr for Role {
+    type Err = sea_orm::sea_query::ValueTypeErr;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        Ok(name.into())
+    }
+}
+
+impl std::fmt::Display for Role {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Root => "root",
+            Self::Guest => "guest",
+            Self::Custom(name) => name,
+        })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, DeriveEntityModel)]
@@ -18,7 +47,7 @@ pub struct Model {
     pub id: i64,
     #[sea_orm(unique)]
     pub name: String,
-    /// Argon2id, PHC string format.
+    /// Argon2id, PHC string format; empty with a `provider`.
     pub password_hash: String,
     pub role: Role,
     /// May not log in, and neither may its tokens.
@@ -26,6 +55,12 @@ pub struct Model {
     /// Ids of the clusters that it is a tenant of, in JSON; none for all that there are and will be.
     pub clusters: Option<String>,
     pub created_at: i64,
+    /// The name of the OpenID provider that it signs in at, or `ldap`; none for one with a password here.
+    pub provider: Option<String>,
+    /// Its key there: a hash of issuer and subject.
+    pub subject: Option<String>,
+    /// Its last sign-in there; none when that was refused.
+    pub vouched_at: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]

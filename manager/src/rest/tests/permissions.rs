@@ -26,6 +26,8 @@ const ROUTES: &[&str] = &[
     "POST /api/v1/users: write users",
     "GET /api/v1/users/{id}: read users",
     "PATCH /api/v1/users/{id}: write users",
+    "DELETE /api/v1/users/{id}: write users",
+    "GET /api/v1/users/{id}/sessions: read users",
     "POST /api/v1/users/{id}/reset_password: keep own users",
     "GET /api/v1/user: keep own users",
     "GET /api/v1/personal-access-tokens: read personal-access-tokens",
@@ -36,6 +38,21 @@ const ROUTES: &[&str] = &[
     "GET /api/v1/sessions: keep own users",
     "DELETE /api/v1/sessions/{id}: keep own users",
     "GET /api/v1/audits: read audits",
+    "GET /api/v1/audits/export: read audits",
+    // of signing in
+    "GET /api/v1/roles: read roles",
+    "POST /api/v1/roles: write roles",
+    "GET /api/v1/roles/{id}: read roles",
+    "PATCH /api/v1/roles/{id}: write roles",
+    "DELETE /api/v1/roles/{id}: write roles",
+    "GET /api/v1/oidc-providers: read oidc-providers",
+    "POST /api/v1/oidc-providers: write oidc-providers",
+    "GET /api/v1/oidc-providers/{id}: read oidc-providers",
+    "PATCH /api/v1/oidc-providers/{id}: write oidc-providers",
+    "DELETE /api/v1/oidc-providers/{id}: write oidc-providers",
+    "GET /api/v1/sign-in: open",
+    "POST /api/v1/sign-in/begin: open",
+    "POST /api/v1/sign-in/finish: open",
     // of what goes on
     "GET /api/v1/images: write jobs",
     "GET /api/v1/live/overview: read peers",
@@ -80,6 +97,9 @@ async fn cve_2025_59345_cve_2026_24124_every_route_has_its_permission_and_refuse
     let root = api.token(1, &[]).await;
     let guest = api.token(2, &[]).await;
     let elsewhere = api.token(1, &["schedulers"]).await;
+    let looker = api.token(1, &["jobs:read", "users:read"]).await;
+    let custom = api.of_role("ops", &["jobs", "users:read"]).await;
+    let tenant = api.tenant(&[1]).await;
     let forged = format!("Bearer d7y_{}", "0".repeat(64));
     for (method, path, need) in &routes.table() {
         let path = path.replace("{id}", "999");
@@ -104,6 +124,12 @@ async fn cve_2025_59345_cve_2026_24124_every_route_has_its_permission_and_refuse
         assert_eq!(let_in(status(Some(&guest)).await), may_guest, "{method} {path} as guest");
         let in_scope = matches!(need, Read(Schedulers));
         assert_eq!(let_in(status(Some(&elsewhere)).await), in_scope, "{method} {path} out of scope");
+        let may_look = matches!(need, Read(Jobs | Users));
+        assert_eq!(let_in(status(Some(&looker)).await), may_look, "{method} {path} read-only");
+        let may_custom = matches!(need, Read(Jobs | Users) | Write(Jobs) | Own(_));
+        assert_eq!(let_in(status(Some(&custom)).await), may_custom, "{method} {path} as ops");
+        let may_tenant = may_guest || matches!(need, Write(Clusters | Jobs));
+        assert_eq!(let_in(status(Some(&tenant)).await), may_tenant, "{method} {path} as a tenant");
         assert!(let_in(status(Some(&root)).await), "{method} {path} as root");
     }
     let unknown = api.ask(Method::GET, "/api/v1/secrets", Some(&root), &Value::Null).await;

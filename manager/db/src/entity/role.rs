@@ -1,0 +1,19 @@
+use sea_orm::entity::prelude::*;
+
+/// A name for some permissions.
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[sea_orm(table_name = "role")]
+pub struct Model {
+    #[sea_orm(primary_key)]
+    pub id: i64,
+    #[sea_orm(unique)]
+    pub name: String,
+    pub bio: String,
+    /// Words such as `jobs:read`, in JSON. Those of `root` and `guest` are the program's, and not here.
+    pub permissions: String,
+}
+
+#[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
+pub enum Relation {}
+
+impl ActiveModelBehavior for ActiveModel {}

@@ -1,0 +1,266 @@
+//! OpenID providers. A client's secret is written and used, never shown; and as the issuer stays, it is never sent to another.
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use d7y_chassis::Secret;
+use d7y_manager_db::entity::provider;
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::Caller;
+use super::audit::{self, Changed};
+use super::error::ApiError;
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
+use super::roles::{self, LABEL, MAX_TEXT_CHARS, check_label, check_text};
+use super::users::check_clusters;
+use super::versions::{IfMatch, Tagged};
+use crate::groups::GroupMapping;
+use crate::ldap::LDAP;
+use crate::manager::App;
+use crate::oidc;
+
+const MAX_MAPPINGS: usize = 64;
+const MAX_SECRET_BYTES: usize = 1024;
+
+/// A place at which people sign in.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OidcProvider")]
+pub(super) struct ProviderView {
+    id: i64,
+    name: String,
+    issuer: String,
+    client_id: String,
+    external_url: String,
+    /// To be registered at the provider.
+    redirect_url: String,
+    scopes: Vec<String>,
+    groups_claim: String,
+    mappings: Vec<GroupMapping>,
+    created_at: String,
+    updated_at: String,
+}
+
+impl Listed for ProviderView {
+    const FIELDS: &'static [&'static str] = &["id", "name", "issuer", "client_id", "redirect_url"];
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewProvider {
+    /// On the sign-in page, and before its users' names: 1 to 64 small letters, digits, '.', '_' and '-'.
+    #[schemars(pattern(LABEL))]
+    name: String,
+    /// Exactly as its tokens have it: https://id.example/realms/staff.
+    #[schemars(length(max = MAX_TEXT_CHARS))]
+    issuer: String,
+    /// The manager's name at the provider.
+    #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
+    client_id: String,
+    /// Never shown again.
+    client_secret: Secret,
+    /// The manager as browsers know it: https://d7y.example:8080.
+    #[schemars(length(max = MAX_TEXT_CHARS))]
+    external_url: String,
+    /// Asked for beside openid; profile and email when left out.
+    scopes: Option<Vec<String>>,
+    /// The claim with a person's groups, or a path to it with dots; groups when left out.
+    #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
+    groups_claim: Option<String>,
+    /// Roles and clusters by group; the first that fits counts, and who fits none is refused.
+    #[schemars(length(max = MAX_MAPPINGS))]
+    mappings: Vec<GroupMapping>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ProviderPatch {
+    /// The manager's name at the provider.
+    #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
+    client_id: Option<String>,
+    /// Never shown again.
+    client_secret: Option<Secret>,
+    /// The manager as browsers know it.
+    #[schemars(length(max = MAX_TEXT_CHARS))]
+    external_url: Option<String>,
+    /// Asked for beside openid.
+    scopes: Option<Vec<String>>,
+    /// The claim with a person's groups, or a path to it with dots.
+    #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
+    groups_claim: Option<String>,
+    /// In place of all that it had; they hold for each user from his next sign-in.
+    #[schemars(length(max = MAX_MAPPINGS))]
+    mappings: Option<Vec<GroupMapping>>,
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    listing: Listing<ProviderView>,
+) -> Result<Page<ProviderView>, ApiError> {
+    Ok(listing.cut(app.db.providers().await?.iter().map(view)))
+}
+
+pub(super) async fn get(
+    State(app): State<App>,
+    Path(id): Path<i64>,
+) -> Result<Tagged<ProviderView>, ApiError> {
+    Ok(Tagged(view(&find(&app, id).await?)))
+}
+
+pub(super) async fn create(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Json(new): Json<NewProvider>,
+) -> Changed<Tagged<ProviderView>> {
+    check_label(&new.name)?;
+    if new.name == LDAP {
+        return Err(ApiError::bad("the name ldap is that of the configuration's directory; choose another"));
+    }
+    let blank = provider::Model {
+        name: new.name,
+        issuer: new.issuer,
+        scopes: "profile email".to_owned(),
+        groups_claim: "groups".to_owned(),
+        created_at: app.clock.wall().0,
+        ..Default::default()
+    };
+    let with = ProviderPatch {
+        client_id: Some(new.client_id),
+        client_secret: Some(new.client_secret),
+        external_url: Some(new.external_url),
+        scopes: new.scopes,
+        groups_claim: new.groups_claim,
+        mappings: Some(new.mappings),
+    };
+    let mut row = with.applied(&app, &caller, blank).await?;
+    row.authorization_url = authorization_url(&app, &row).await?;
+    let made = view(&app.db.keep_provider(row, None).await?);
+    Ok((audit::made(&made), Tagged(made)))
+}
+
+pub(super) async fn change(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+    Json(wanted): Json<ProviderPatch>,
+) -> Changed<Tagged<ProviderView>> {
+    let before = find(&app, id).await?;
+    version.seen(&before, &view(&before))?;
+    let mut row = wanted.applied(&app, &caller, before.clone()).await?;
+    // A group can be shut out while the provider is away.
+    row.authorization_url = authorization_url(&app, &row).await.unwrap_or(row.authorization_url);
+    let after = view(&app.db.keep_provider(row, Some(&before)).await?);
+    Ok((audit::changed(view(&before), &after), Tagged(after)))
+}
+
+pub(super) async fn delete(
+    State(app): State<App>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+) -> Changed<StatusCode> {
+    let before = find(&app, id).await?;
+    match app.db.remove_provider(id, version.seen(&before, &view(&before))?).await? {
+        true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
+        false => Err(missing(id)),
+    }
+}
+
+impl ProviderPatch {
+    /// Who changes anything of a provider decides who gets its roles, and so has to have them all.
+    async fn applied(
+        self,
+        app: &App,
+        caller: &Caller,
+        mut row: provider::Model,
+    ) -> Result<provider::Model, ApiError> {
+        for clusters in self.mappings.iter().flatten().take(MAX_MAPPINGS).map(|mapping| &mapping.clusters) {
+            check_clusters(app, clusters.as_deref()).await?;
+        }
+        let mappings = self.mappings.unwrap_or_else(|| mappings(&row));
+        if mappings.len() > MAX_MAPPINGS {
+            return Err(ApiError::bad(format!("a provider has at most {MAX_MAPPINGS} mappings")));
+        }
+        for mapping in &mappings {
+            check_needed("group", &mapping.group)?;
+            roles::to_give(app, caller, &mapping.role).await?;
+        }
+        row.mappings = json!(mappings).to_string();
+        row.client_id = self.client_id.unwrap_or(row.client_id);
+        row.external_url =
+            self.external_url.map_or(row.external_url, |url| url.trim_end_matches('/').to_owned());
+        row.scopes = self.scopes.map_or(row.scopes, |scopes| scopes.join(" "));
+        row.groups_claim = self.groups_claim.unwrap_or(row.groups_claim);
+        row.updated_at = app.clock.wall().0;
+        check(&row)?;
+        if let Some(secret) = self.client_secret {
+            if secret.is_empty() || secret.expose().len() > MAX_SECRET_BYTES {
+                return Err(ApiError::bad(format!("client_secret has 1 to {MAX_SECRET_BYTES} bytes")));
+            }
+            row.seal(&app.vault, secret.expose())?;
+        }
+        Ok(row)
+    }
+}
+
+fn check(row: &provider::Model) -> Result<(), ApiError> {
+    check_text("scopes", &row.scopes)?;
+    let urls = [("issuer", &row.issuer), ("external_url", &row.external_url)];
+    for (field, text) in
+        [("client_id", &row.client_id), ("groups_claim", &row.groups_claim)].into_iter().chain(urls)
+    {
+        check_needed(field, text)?;
+    }
+    match urls
+        .iter()
+        .find(|(_, text)| oidc::confidential(text).is_none() || text.contains(['?', '#', '@', ' ']))
+    {
+        Some((field, _)) => {
+            Err(ApiError::bad(format!("{field} is an https:// URL without a query or a login")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn check_needed(field: &str, text: &str) -> Result<(), ApiError> {
+    if text.is_empty() { Err(ApiError::bad(format!("{field} is needed"))) } else { check_text(field, text) }
+}
+
+async fn authorization_url(app: &App, row: &provider::Model) -> Result<String, ApiError> {
+    let asked = app.logins.relying(app)?.authorization_url(&row.issuer).await;
+    asked.map(String::from).map_err(|error| {
+        let why: String = format!("{error:#}").chars().take(2 * MAX_TEXT_CHARS).collect();
+        ApiError::new(StatusCode::FAILED_DEPENDENCY, format!("the issuer does not describe itself: {why}"))
+    })
+}
+
+/// A row that cannot be read lets nobody in.
+pub(super) fn mappings(row: &provider::Model) -> Vec<GroupMapping> {
+    serde_json::from_str(&row.mappings).unwrap_or_default()
+}
+
+async fn find(app: &App, id: i64) -> Result<provider::Model, ApiError> {
+    app.db.providers().await?.into_iter().find(|row| row.id == id).ok_or_else(|| missing(id))
+}
+
+fn missing(id: i64) -> ApiError {
+    ApiError::not_found(format!("there is no OIDC provider {id}"))
+}
+
+fn view(row: &provider::Model) -> ProviderView {
+    ProviderView {
+        id: row.id,
+        name: row.name.clone(),
+        issuer: row.issuer.clone(),
+        client_id: row.client_id.clone(),
+        external_url: row.external_url.clone(),
+        redirect_url: oidc::redirect_url(row),
+        scopes: row.scopes.split_whitespace().map(str::to_owned).collect(),
+        groups_claim: row.groups_claim.clone(),
+        mappings: mappings(row),
+        created_at: time(row.created_at),
+        updated_at: time(row.updated_at),
+    }
+}

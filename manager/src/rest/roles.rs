@@ -1,0 +1,182 @@
+//! Roles: names for permissions. `root` and `guest` are built in.
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use d7y_manager_db::entity::role;
+use d7y_manager_db::{DbError, UserRole};
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::Caller;
+use super::audit::{self, Changed};
+use super::error::ApiError;
+use super::listing::{Listed, Listing};
+use super::pages::Page;
+use super::rights::{MAX_RIGHTS, Right, Rights};
+use super::versions::{IfMatch, Tagged};
+use crate::manager::App;
+
+/// Of roles and providers. In lower case, because some databases do not mind the case.
+pub(super) const LABEL: &str = "^[a-z0-9][a-z0-9._-]{0,63}$";
+const MAX_LABEL_CHARS: usize = 64;
+pub(super) const MAX_TEXT_CHARS: usize = 255;
+
+/// A name for permissions, which users and groups are given.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Role")]
+pub(super) struct RoleView {
+    id: i64,
+    name: String,
+    bio: String,
+    /// `jobs` to read and write them, `jobs:read` to look at them.
+    permissions: Vec<String>,
+    /// It cannot be changed or deleted.
+    built_in: bool,
+}
+
+impl Listed for RoleView {
+    const FIELDS: &'static [&'static str] = &["id", "name", "built_in", "bio"];
+    const TIMES: &'static [&'static str] = &[];
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewRole {
+    /// 1 to 64 small letters, digits, '.', '_' and '-'.
+    #[schemars(pattern(LABEL))]
+    name: String,
+    /// For people.
+    #[serde(default)]
+    #[schemars(length(max = MAX_TEXT_CHARS))]
+    bio: String,
+    /// `jobs` to read and write them, `jobs:read` to look at them; the role root has all that there are.
+    #[schemars(length(max = MAX_RIGHTS))]
+    permissions: Vec<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RolePatch {
+    /// For people.
+    #[schemars(length(max = MAX_TEXT_CHARS))]
+    bio: Option<String>,
+    /// In place of all that it had; its users have them at once.
+    #[schemars(length(max = MAX_RIGHTS))]
+    permissions: Option<Vec<String>>,
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    listing: Listing<RoleView>,
+) -> Result<Page<RoleView>, ApiError> {
+    Ok(listing.cut(app.db.roles().await?.iter().map(view)))
+}
+
+pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Tagged<RoleView>, ApiError> {
+    Ok(Tagged(view(&app.db.role(id).await?.ok_or_else(|| missing(id))?)))
+}
+
+pub(super) async fn create(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Json(new): Json<NewRole>,
+) -> Changed<Tagged<RoleView>> {
+    check_label(&new.name)?;
+    check_text("bio", &new.bio)?;
+    let permissions = granted(&caller, &new.permissions)?;
+    let made =
+        view(&app.db.add_role(role::Model { id: 0, name: new.name, bio: new.bio, permissions }).await?);
+    Ok((audit::made(&made), Tagged(made)))
+}
+
+pub(super) async fn change(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+    Json(wanted): Json<RolePatch>,
+) -> Changed<Tagged<RoleView>> {
+    let before = custom(&app, id).await?;
+    check_text("bio", wanted.bio.as_deref().unwrap_or_default())?;
+    let permissions = wanted.permissions.map(|words| granted(&caller, &words)).transpose()?;
+    let seen = version.seen(&before, &view(&before))?;
+    let after =
+        view(&app.db.change_role(id, seen, wanted.bio, permissions).await?.ok_or_else(|| missing(id))?);
+    Ok((audit::changed(view(&before), &after), Tagged(after)))
+}
+
+pub(super) async fn delete(
+    State(app): State<App>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+) -> Changed<StatusCode> {
+    let before = custom(&app, id).await?;
+    if app.logins.ldap.mappings.iter().any(|mapping| mapping.role == before.name) {
+        return Err(DbError::RoleInUse("ldap.mappings of the configuration".to_owned()).into());
+    }
+    match app.db.remove_role(id, version.seen(&before, &view(&before))?).await? {
+        true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
+        false => Err(missing(id)),
+    }
+}
+
+/// The role of this name, if the caller may give it to somebody.
+pub(super) async fn to_give(app: &App, caller: &Caller, name: &str) -> Result<UserRole, ApiError> {
+    check_label(name).map_err(|_| DbError::NoRole)?;
+    let role = name.into();
+    caller.may_grant(&Rights::of_role(app, &role).await?)?;
+    Ok(role)
+}
+
+pub(super) fn check_label(name: &str) -> Result<(), ApiError> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let fits = name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || "._-".contains(c));
+    match fits && name.len() <= MAX_LABEL_CHARS {
+        true => Ok(()),
+        false => Err(ApiError::bad(
+            "the name has 1 to 64 small letters and digits, with '.', '_' or '-' behind the first",
+        )),
+    }
+}
+
+/// Refuses what not every database can keep.
+pub(super) fn check_text(field: &str, text: &str) -> Result<(), ApiError> {
+    match text.chars().count() <= MAX_TEXT_CHARS && !text.contains(char::is_control) {
+        true => Ok(()),
+        false => Err(ApiError::bad(format!("{field} is one line of at most {MAX_TEXT_CHARS} characters"))),
+    }
+}
+
+/// As a row has them.
+fn granted(caller: &Caller, words: &[String]) -> Result<String, ApiError> {
+    let rights = Rights::of_words(&Right::parse(words).map_err(ApiError::bad)?);
+    caller.may_grant(&rights)?;
+    Ok(json!(rights.words()).to_string())
+}
+
+async fn custom(app: &App, id: i64) -> Result<role::Model, ApiError> {
+    let row = app.db.role(id).await?.ok_or_else(|| missing(id))?;
+    if view(&row).built_in {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("{} is built in; make a role of your own", row.name),
+        ));
+    }
+    Ok(row)
+}
+
+fn missing(id: i64) -> ApiError {
+    ApiError::not_found(format!("there is no role {id}"))
+}
+
+fn view(row: &role::Model) -> RoleView {
+    RoleView {
+        id: row.id,
+        name: row.name.clone(),
+        bio: row.bio.clone(),
+        permissions: Rights::of_row(row).words(),
+        built_in: Rights::built_in(&row.name.as_str().into()).is_some(),
+    }
+}

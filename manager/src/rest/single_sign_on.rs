@@ -1,0 +1,114 @@
+//! Signing in at an OpenID provider, for strangers.
+//!
+//! The provider sends the browser back to a page of the console, whose script brings the code here. So this is a request of the
+//! same site, which has the strict cookie, and it is answered as a password is: no secret of a session is ever in a URL.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::{Extension, Json};
+use d7y_chassis::Secret;
+use d7y_manager_db::entity::provider;
+use http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::access::{Remote, cookie};
+use super::error::{ApiError, internal};
+use super::login::{Attempt, Voucher};
+use super::openapi::Answered;
+use super::providers;
+use super::sessions::{self, Arrival, BegunSession};
+use crate::identity;
+use crate::manager::App;
+use crate::oidc::CodeFlow;
+
+const COOKIE: &str = "d7y_sign_in";
+/// For a password and a second factor.
+const TIME_AT_PROVIDER: Duration = Duration::from_secs(600);
+
+/// The ways to sign in beside a password.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SignInWays {
+    /// Names of OIDC providers, and no more of them.
+    providers: Vec<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Departure {
+    /// Its name.
+    provider: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ProviderPage {
+    /// For the browser to go to.
+    url: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ProviderAnswer {
+    /// Its name, as the page has it that the browser came back to.
+    provider: String,
+    /// Of that page's query.
+    code: Secret,
+    /// Of that page's query.
+    state: String,
+}
+
+pub(super) async fn ways(State(app): State<App>) -> Result<Json<SignInWays>, ApiError> {
+    Ok(Json(SignInWays { providers: app.db.providers().await?.into_iter().map(|row| row.name).collect() }))
+}
+
+pub(super) async fn begin(
+    State(app): State<App>,
+    headers: HeaderMap,
+    Json(to): Json<Departure>,
+) -> Result<([(HeaderName, String); 1], Json<ProviderPage>), ApiError> {
+    let (provider, secret) = (named(&app, &to.provider).await?, identity::new_token());
+    let url =
+        CodeFlow { provider: &provider, secret: secret.expose() }.url().map_err(|error| internal(&*error))?;
+    let cookie = sessions::set_cookie(COOKIE, &secret, TIME_AT_PROVIDER, &headers);
+    Ok(([(header::SET_COOKIE, cookie)], Json(ProviderPage { url: url.into() })))
+}
+
+pub(super) async fn finish(
+    State(app): State<App>,
+    Extension(Remote(address)): Extension<Remote>,
+    headers: HeaderMap,
+    uri: Uri,
+    Json(answer): Json<ProviderAnswer>,
+) -> Result<Answered<Json<BegunSession>>, ApiError> {
+    let provider = named(&app, &answer.provider).await?;
+    let (client_secret, relying) = (provider.expose_secret(&app.vault)?, app.logins.relying(&app)?);
+    let (_place, credential) = (app.logins.place_to_ask()?, format!("provider {}", provider.name));
+    let attempt = Attempt::begin(&app, address, &credential)?;
+    let flow = cookie(&headers, COOKIE).map(|secret| CodeFlow { provider: &provider, secret });
+    let Some(flow) = flow.filter(|flow| flow.state() == answer.state) else {
+        attempt.failed(&credential).await;
+        return Err(ApiError::unauthorized(
+            "this sign-in was not begun in this browser, or too long ago; begin anew",
+        ));
+    };
+    let person = match relying.redeem(&flow, client_secret, answer.code.expose().to_owned()).await {
+        Ok(person) => person,
+        Err(error) => {
+            tracing::warn!(provider = provider.name, why = ?format!("{error:#}"), "a provider has vouched for nobody");
+            attempt.failed(&credential).await;
+            let problem = "the provider has not confirmed this sign-in; begin anew, or see the manager's log";
+            return Err(ApiError::unauthorized(problem));
+        }
+    };
+    let mappings = providers::mappings(&provider);
+    let voucher = Voucher { name: &provider.name, id: Some(provider.id), mappings: &mappings };
+    let user = attempt.vouched(voucher, person).await?;
+    Arrival { address, headers, uri, credential }.admit(app.clone(), user).await
+}
+
+async fn named(app: &App, name: &str) -> Result<provider::Model, ApiError> {
+    let found = app.db.providers().await?.into_iter().find(|row| row.name == name);
+    found
+        .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "there is no such provider; load the page again"))
+}
