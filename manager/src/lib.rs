@@ -48,6 +48,7 @@ use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
 use d7y_proto::manager::hosts_server::HostsServer;
 use d7y_proto::manager::manager_server::ManagerServer;
+use d7y_proto::manager::warm_ups_server::WarmUpsServer;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tonic::transport::Server;
@@ -203,6 +204,8 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let interval = manager.settings.interval;
     let identity = manager.identity.clone();
     let hosts = Hosts(manager.clone());
+    let warm_ups = WarmUpsServer::new(preheat::WarmUps(manager.clone()));
+    let warm_ups = Gated::new(warm_ups.max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
     let members = Members::new(manager, tasks.clone());
     let service = ManagerServer::new(members).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let allowance = Allowance::default();
@@ -217,6 +220,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
         .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
         .add_service(service)
         .add_service(allowance.count(hosts, Long::RequestsOf(Component::Manager)))
+        .add_service(allowance.count(warm_ups, Long::RequestsOf(Component::Manager)))
         .serve_with_incoming_shutdown(incoming, closing.cancelled_owned());
     tasks.spawn("grpc server", OnEnd::Fatal, tasks.shutdown().under_way(serving));
 }
@@ -235,6 +239,11 @@ fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, door:
     let (watcher, closing) = (manager.clone(), tasks.shutdown().closing());
     tasks.spawn("changes", OnEnd::Fatal, async move {
         closing.run_until_cancelled(watcher.changes.keep_looking(&watcher.db)).await;
+        Ok::<_, Infallible>(())
+    });
+    let (scheduling, closing) = (manager.clone(), tasks.shutdown().closing());
+    tasks.spawn("schedules", OnEnd::Fatal, async move {
+        closing.run_until_cancelled(scheduling.keep_schedules()).await;
         Ok::<_, Infallible>(())
     });
     let serving = rest::serve(listener, rest::router(manager), door, rest::Limits::default(), tasks.clone());

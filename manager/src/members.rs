@@ -251,7 +251,7 @@ impl Members {
     }
 }
 
-fn name(name: String) -> Result<String, Status> {
+pub(crate) fn name(name: String) -> Result<String, Status> {
     let sound = (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic());
     let refuse = || Status::invalid_argument("a name has 1 to 253 printable ASCII characters without spaces");
     if sound { Ok(name) } else { Err(refuse()) }

@@ -55,9 +55,19 @@ impl Database {
         registry: &str,
         job: i64,
     ) -> Result<Option<RegistryLogin>, DbError> {
+        self.credential_of(vault, registry, &[job, ANY_JOB]).await
+    }
+
+    /// The same among the credentials of these owners alone.
+    pub async fn credential_of(
+        &self,
+        vault: &Vault,
+        registry: &str,
+        owners: &[i64],
+    ) -> Result<Option<RegistryLogin>, DbError> {
         let rows = Entity::find()
             .filter(Column::Registry.eq(registry))
-            .filter(Column::JobId.is_in([job, ANY_JOB]))
+            .filter(Column::JobId.is_in(owners.to_vec()))
             .order_by_desc(Column::JobId);
         let Some(row) = rows.one(&self.connection).await? else { return Ok(None) };
         Ok(Some(vault.open(registry, &row.sealed)?))

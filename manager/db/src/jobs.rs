@@ -10,10 +10,11 @@ use sea_orm::{
 };
 
 use crate::credentials::AnyJob;
-use crate::database::{Database, DbError, Timestamp};
+use crate::database::{Database, DbError, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{layer, placement};
 use crate::lease::{Held, Lease};
+use crate::selection::Selection;
 use crate::vault::{RegistryLogin, Vault};
 
 /// Jobs removed in one step; the next step takes more.
@@ -40,6 +41,8 @@ pub struct NewJob {
     pub login: Option<(String, RegistryLogin)>,
     /// The name of all its tasks together, and each of them, where they are known already.
     pub resolved: Option<(String, Vec<Content>)>,
+    /// The event that is to have one job only: the second is [`DbError::Taken`].
+    pub cause: Option<String>,
 }
 
 /// How far one layer is on one peer.
@@ -60,11 +63,12 @@ impl Database {
             lease_until: Set(now.plus(Duration::from_secs(5)).0),
             deadline_at: Set(new.deadline.0),
             user_id: Set(new.user_id),
+            cause: Set(new.cause),
             created_at: Set(now.0),
             updated_at: Set(now.0),
             ..Default::default()
         };
-        let job = Entity::insert(row).exec_with_returning(&self.connection).await?;
+        let job = Entity::insert(row).exec_with_returning(&self.connection).await.map_err(taken)?;
         if let Some((registry, login)) = &new.login {
             self.keep_credential(vault, (registry, AnyJob::Only(job.id)), login, now).await?;
         }
@@ -80,10 +84,31 @@ impl Database {
         Ok(Entity::find_by_id(id).one(&self.connection).await?)
     }
 
-    /// A page of jobs, newest first, and how many there are. The first page is 1.
-    pub async fn jobs(&self, page: u64, per_page: u64) -> Result<(Vec<Model>, u64), DbError> {
-        let pages = Entity::find().order_by_desc(Column::Id).paginate(&self.connection, per_page.max(1));
-        Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
+    /// A page of jobs, newest first, and how many there are; of those that are in no clusters but `only` these.
+    pub async fn jobs(
+        &self,
+        only: Option<&[i64]>,
+        selection: &Selection,
+    ) -> Result<(Vec<Model>, u64), DbError> {
+        let mut rows = Entity::find();
+        if let Some(only) = only {
+            // Many jobs have few sets of clusters.
+            let sets = Entity::find().select_only().column(Column::Clusters).distinct().into_tuple();
+            let mut sets: Vec<String> = sets.all(&self.connection).await?;
+            let is_within = |ids: Vec<i64>| ids.iter().all(|id| only.contains(id));
+            sets.retain(|set| serde_json::from_str(set).is_ok_and(is_within));
+            rows = rows.filter(Column::Clusters.is_in(sets));
+        }
+        let fields = [
+            ("id", Column::Id),
+            ("state", Column::State),
+            ("user_id", Column::UserId),
+            ("bio", Column::Bio),
+            // The arguments begin with it.
+            ("url", Column::Args),
+            ("created_at", Column::CreatedAt),
+        ];
+        self.select(rows, &fields, selection).await
     }
 
     /// Takes or renews the lease on pending jobs that are ours or nobody's. They are the holder's to carry on. `at` is

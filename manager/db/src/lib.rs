@@ -10,6 +10,7 @@
 
 mod activity;
 mod audits;
+mod causes;
 mod clusters;
 mod credentials;
 mod database;
@@ -21,11 +22,14 @@ mod members;
 mod migration;
 mod providers;
 mod roles;
+mod schedules;
 mod selection;
 mod sessions;
 mod users;
 mod vault;
+mod warm_ups;
 
+pub use causes::Caused;
 pub use clusters::{ClusterChange, DEFAULT_CLUSTER};
 pub use credentials::{ANY_JOB, AnyJob, CredentialName};
 pub use database::{Database, DbError, Timestamp};
@@ -36,6 +40,7 @@ pub use jobs::{NewJob, Placement};
 pub use lease::Lease;
 pub use members::{NewMember, SeenPeer};
 pub use providers::Vouched;
+pub use schedules::{MAX_SCHEDULES, MAX_SCHEDULES_OF_A_USER};
 pub use selection::{Order, Selection};
 pub use users::{NewAccount, NewToken, UserChange};
 pub use vault::{RegistryLogin, Vault, VaultError};

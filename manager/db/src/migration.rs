@@ -6,6 +6,7 @@
 )]
 
 mod people;
+mod preheats;
 mod scopes;
 
 use sea_orm::DatabaseConnection;
@@ -28,6 +29,7 @@ impl MigratorTrait for Migrator {
             Box::new(Hosts),
             Box::new(scopes::Scopes),
             Box::new(people::People),
+            Box::new(preheats::Preheats),
         ]
     }
 }

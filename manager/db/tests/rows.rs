@@ -13,6 +13,9 @@ use d7y_manager_db::{
 };
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
+#[path = "rows/preheats.rs"]
+mod preheats;
+
 const T: Timestamp = Timestamp(1_000_000);
 
 struct Fixture {
@@ -36,6 +39,7 @@ impl Fixture {
     async fn job(&self, login: Option<(String, RegistryLogin)>) -> i64 {
         let new = NewJob {
             resolved: None,
+            cause: None,
             kind: "preheat".into(),
             bio: String::new(),
             args: "{}".into(),
@@ -255,7 +259,7 @@ async fn ended_jobs_go_when_they_are_old_or_too_many() {
     };
     db.keep_placements(vec![placement]).await.unwrap();
     let left = async || {
-        let (rows, _) = db.jobs(1, 100).await.unwrap();
+        let (rows, _) = db.jobs(None, &d7y_manager_db::Selection::page(1, 100)).await.unwrap();
         rows.into_iter().rev().map(|row| row.id - jobs[0]).collect::<Vec<_>>()
     };
     assert_eq!(db.prune_jobs(T, 100).await.unwrap(), 0);

@@ -8,7 +8,7 @@ use d7y_origin::image::ImageName;
 use d7y_proto::scheduler as wire;
 use d7y_types::Sha256Digest;
 
-use super::resolve::ResolveError;
+use super::resolve::{Reader, ResolveError};
 use crate::manager::Manager;
 
 /// How long after a failure the next attempt to renew comes, while the old token lives.
@@ -30,7 +30,7 @@ impl Access {
     pub async fn keep(
         &mut self,
         manager: &Manager,
-        job: i64,
+        reader: Reader,
         (image, manifest): (&ImageName, Sha256Digest),
     ) -> Result<(), ResolveError> {
         let due = match self.renew_at {
@@ -40,7 +40,7 @@ impl Access {
         if !due {
             return Ok(());
         }
-        match manager.pull_access(job, image, manifest).await {
+        match manager.pull_access(reader, image, manifest).await {
             Ok(access) => {
                 self.renew_at = match &access {
                     PullAccess::Token(token) => Some(Instant::now() + token.life() / 2),

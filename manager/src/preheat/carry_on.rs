@@ -7,13 +7,16 @@ use std::time::{Duration, Instant};
 use d7y_chassis::spans::About;
 use d7y_chassis::{OnEnd, Tasks};
 use d7y_manager_db::entity::{job, member};
-use d7y_manager_db::{DbError, JobState, Kind, Lease, Placement, PlacementState, Timestamp};
+use d7y_manager_db::{DbError, JobState, Kind, Lease, Placement, Timestamp};
+use d7y_origin::image::{ImageName, Platform};
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use super::access::Access;
+use super::order::Terms;
+use super::outcome::{Step, outcome, unfinished};
 use super::place::{Answer, Schedulers, Seen, Wanted};
-use super::request::PreheatArgs;
+use super::resolve::Reader;
 use super::spread::Crowd;
 use crate::channels::chain;
 use crate::manager::Manager;
@@ -88,15 +91,6 @@ impl Driver {
             note: String::new(),
         }
     }
-}
-
-/// How a step left a job.
-enum Step {
-    Ended,
-    UnderWay,
-    /// Something is missing; this says what.
-    Waits(String),
-    Fails(String),
 }
 
 impl CarryOn {
@@ -228,7 +222,7 @@ impl CarryOn {
             Step::UnderWay | Step::Waits(_) if overdue => {
                 let waits = match &step {
                     Step::Waits(why) => why.clone(),
-                    _ => self.unfinished(job.id).await?,
+                    _ => unfinished(&self.manager.db.placements(job.id).await?),
                 };
                 self.end(job, JobState::Failure, &format!("{OUT_OF_TIME}: {waits}")).await?;
                 return Ok(Step::Ended);
@@ -253,31 +247,21 @@ impl CarryOn {
 
     async fn step(&self, job: &job::Model, driver: &mut Driver) -> Result<Step, DbError> {
         let broken = || Step::Fails("the job's row is malformed; preheat again".to_owned());
-        let args: Option<PreheatArgs> = serde_json::from_str(&job.args).ok();
         let clusters: Option<Vec<i64>> = serde_json::from_str(&job.clusters).ok();
-        let (Some(args), Some(clusters)) = (args, clusters) else { return Ok(broken()) };
+        let (Some(Terms { args, chosen, keyring }), Some(clusters)) = (Terms::of(job), clusters) else {
+            return Ok(broken());
+        };
+        let reader = Reader { job: job.id, keyring };
         let (image, Some(platform), Some(scope)) = (args.image(), args.platform(), args.scope()) else {
             return Ok(broken());
         };
         let Some(manifest) = &job.manifest else {
             let Some(image) = image else { return Ok(broken()) };
-            return match self.manager.resolve(job.id, &image, &platform).await {
-                Ok(found) => {
-                    let layers: Vec<_> = found.layers.iter().map(Into::into).collect();
-                    let manifest = found.manifest.to_string();
-                    self.manager
-                        .db
-                        .keep_layers(job.id, &manifest, &layers, self.manager.clock.wall())
-                        .await?;
-                    Ok(Step::UnderWay)
-                }
-                Err(error) if error.is_transient() => Ok(Step::Waits(error.sentence())),
-                Err(error) => Ok(Step::Fails(error.sentence())),
-            };
+            return self.resolve(reader, &image, &platform).await;
         };
         let Ok(manifest) = manifest.parse::<Sha256Digest>() else { return Ok(broken()) };
         if let Some(image) = &image
-            && let Err(error) = driver.access.keep(&self.manager, job.id, (image, manifest)).await
+            && let Err(error) = driver.access.keep(&self.manager, reader, (image, manifest)).await
         {
             match error.is_transient() {
                 // Peers may have the layers from each other, or from before.
@@ -289,11 +273,16 @@ impl CarryOn {
         let layers = self.manager.db.layers(job.id).await?;
         let grant = image.as_ref().and_then(|image| driver.access.grant(image));
         let (mut waits, mut given_up) = (None, None);
-        for cluster in &clusters {
-            let (job, created_at, cluster) = (job.id, job.created_at, *cluster);
+        for cluster in clusters {
+            let Some(name) = self.manager.db.cluster(cluster).await?.map(|cluster| cluster.name) else {
+                return Ok(Step::Fails(format!(
+                    "cluster {cluster} was deleted; retry the job for the others"
+                )));
+            };
+            let (job, created_at) = (job.id, job.created_at);
             let grant = grant.clone();
             let wanted = Wanted { job, created_at, cluster, image: manifest, layers: &layers, scope, grant };
-            let Some(why) = self.place(&wanted, driver).await? else {
+            let Some(why) = self.place(&wanted, &name, &chosen, driver).await? else {
                 driver.lacks_since.remove(&cluster);
                 continue;
             };
@@ -308,7 +297,7 @@ impl CarryOn {
         if let Some(why) = waits {
             return Ok(Step::Waits(why));
         }
-        let outcome = match (self.outcome(job.id).await?, given_up) {
+        let outcome = match (outcome(&self.manager.db.placements(job.id).await?), given_up) {
             (Step::Ended, Some(why)) => Step::Fails(why),
             (outcome, _) => outcome,
         };
@@ -318,23 +307,48 @@ impl CarryOn {
         })
     }
 
+    /// Asks the registry for the image's layers, and keeps them.
+    async fn resolve(&self, reader: Reader, image: &ImageName, platform: &Platform) -> Result<Step, DbError> {
+        match self.manager.resolve(reader, image, platform).await {
+            Ok(found) => {
+                let layers: Vec<_> = found.layers.iter().map(Into::into).collect();
+                let (manifest, now) = (found.manifest.to_string(), self.manager.clock.wall());
+                self.manager.db.keep_layers(reader.job, &manifest, &layers, now).await?;
+                Ok(Step::UnderWay)
+            }
+            Err(error) if error.is_transient() => Ok(Step::Waits(error.sentence())),
+            Err(error) => Ok(Step::Fails(error.sentence())),
+        }
+    }
+
     /// Asks the cluster's schedulers and keeps what they say. Returns what is missing, if something is.
-    async fn place(&self, wanted: &Wanted<'_>, driver: &mut Driver) -> Result<Option<String>, DbError> {
-        let name = self.manager.db.cluster(wanted.cluster).await?.map(|cluster| cluster.name);
-        let name = name.unwrap_or_else(|| wanted.cluster.to_string());
+    async fn place(
+        &self,
+        wanted: &Wanted<'_>,
+        name: &str,
+        chosen: &[(i64, String)],
+        driver: &mut Driver,
+    ) -> Result<Option<String>, DbError> {
         let schedulers = self.schedulers(wanted.cluster).await?;
         let mut rows = self.manager.db.placements(wanted.job).await?;
         rows.retain(|row| row.cluster_id == wanted.cluster);
+        if rows.is_empty() && chosen.iter().any(|(cluster, _)| *cluster == wanted.cluster) {
+            let here = chosen.iter().filter(|(cluster, _)| *cluster == wanted.cluster);
+            rows = wanted.all_waiting(here.map(|(_, peer)| peer), self.manager.clock.wall().0);
+            self.manager.db.keep_placements(rows.clone()).await?;
+        }
         let missing = |gathering| format!("in cluster {name} {}{gathering}", wanted.scope.missing());
         let nobody = match schedulers.as_slice() {
             [] => {
                 let why = "has no scheduler; start d7y-scheduler with manager.address set to this manager";
                 return Ok(Some(format!("cluster {name} {why}")));
             }
-            [only] => self.ask(only, wanted, (&rows, driver)).await.map(|answer| {
-                let gathering = if answer.settling { " (its scheduler has just started)" } else { "" };
-                answer.nobody.then_some(gathering)
-            }),
+            [only] if wanted.scope.to_wire().is_some() => {
+                self.ask(only, wanted, (&rows, driver)).await.map(|answer| {
+                    let gathering = if answer.settling { " (its scheduler has just started)" } else { "" };
+                    answer.nobody.then_some(gathering)
+                })
+            }
             many => self.spread(many, wanted, (rows, driver)).await?.map(|nobody| nobody.then_some("")),
         };
         Ok(match nobody {
@@ -344,7 +358,7 @@ impl CarryOn {
         })
     }
 
-    /// The same where there are several schedulers: whom the job is placed on is decided here, over the peers of all.
+    /// The same where there are several schedulers, or a count: whom the job is placed on is decided here, over the peers of all.
     /// Says whether that is nobody, or who does not answer.
     async fn spread(
         &self,
@@ -354,13 +368,8 @@ impl CarryOn {
     ) -> Result<Result<bool, String>, DbError> {
         let crowd = Crowd::of(self.manager.peers().await?, wanted.cluster);
         if rows.is_empty() {
-            let now = self.manager.clock.wall().0;
-            let chosen = crowd.choose(wanted.scope, &wanted.image);
-            let layers = || (0..).take(wanted.layers.len());
-            rows = chosen
-                .iter()
-                .flat_map(|peer| layers().map(|layer| wanted.waiting(peer, layer, now)))
-                .collect();
+            rows =
+                wanted.all_waiting(&crowd.choose(wanted.scope, &wanted.image), self.manager.clock.wall().0);
             self.manager.db.keep_placements(rows.clone()).await?;
         }
         let chosen: BTreeSet<&str> = rows.iter().map(|row| row.peer.as_str()).collect();
@@ -416,36 +425,6 @@ impl CarryOn {
         self.manager.metrics.placed_bytes.inc_by(u64::try_from(more).unwrap_or(0));
     }
 
-    /// Done when every placement is; failed when nothing is left to wait for and one has failed.
-    async fn outcome(&self, job: i64) -> Result<Step, DbError> {
-        let rows = self.manager.db.placements(job).await?;
-        let of = |state| rows.iter().filter(move |row| row.state == state);
-        if of(PlacementState::Done).count() == rows.len() {
-            return Ok(Step::Ended);
-        }
-        if of(PlacementState::Done).count() + of(PlacementState::Failed).count() < rows.len() {
-            return Ok(Step::UnderWay);
-        }
-        let failed: HashSet<&str> = of(PlacementState::Failed).map(|row| row.peer.as_str()).collect();
-        let peers: HashSet<&str> = rows.iter().map(|row| row.peer.as_str()).collect();
-        let first = of(PlacementState::Failed).next();
-        let why = first.map(|row| format!("{}: {}", row.peer, row.error)).unwrap_or_default();
-        Ok(Step::Fails(format!("{} of {} peers failed; {why}", failed.len(), peers.len())))
-    }
-
-    /// Who keeps a job from its end.
-    async fn unfinished(&self, job: i64) -> Result<String, DbError> {
-        let rows = self.manager.db.placements(job).await?;
-        let row = rows.iter().find(|row| row.state != PlacementState::Done);
-        Ok(row.map_or_else(
-            || "nothing is placed yet".to_owned(),
-            |row| match row.error.is_empty() {
-                true => format!("peer {} is still fetching, or away", row.peer),
-                false => format!("peer {}: {}", row.peer, row.error),
-            },
-        ))
-    }
-
     async fn end(&self, job: &job::Model, state: JobState, note: &str) -> Result<(), DbError> {
         let now = self.manager.clock.wall();
         self.manager.db.end_job(job.id, state, note, (now, self.manager.clock.steady())).await?;
@@ -457,8 +436,7 @@ impl CarryOn {
 
     /// Schedulers that do not hear of it forget the job after a minute.
     async fn tell_end(&self, job: &job::Model) {
-        let clusters: Vec<i64> = serde_json::from_str(&job.clusters).unwrap_or_default();
-        for cluster in clusters {
+        for cluster in job.cluster_ids() {
             for scheduler in self.schedulers(cluster).await.unwrap_or_default() {
                 let image = Sha256Digest([0; 32]);
                 let (job, created_at, scope) = (job.id, job.created_at, super::Scope::SingleSeed);

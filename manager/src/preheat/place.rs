@@ -57,7 +57,8 @@ impl Schedulers {
         wanted: &Wanted<'_>,
         (rows, seen): (&[Placement], Seen),
     ) -> Result<Answer, String> {
-        let (scope, percent) = wanted.scope.to_wire();
+        // A scope does not count where peers are named.
+        let (scope, percent) = wanted.scope.to_wire().unwrap_or((wire::Scope::SingleSeed, 0));
         let mut peers: Vec<String> = rows.iter().map(|row| row.peer.clone()).collect();
         peers.dedup();
         let (mut layers, mut files) = (Vec::new(), Vec::new());
@@ -111,12 +112,9 @@ impl Wanted<'_> {
             rows.iter().map(|row| ((row.peer.clone(), row.layer), row.clone())).collect();
         let mut changed = HashMap::new();
         if rows.is_empty() {
-            for peer in &report.peers {
-                for layer in (0..).take(self.layers.len()) {
-                    let row = self.waiting(peer, layer, now);
-                    known.insert((peer.clone(), layer), row.clone());
-                    changed.insert((peer.clone(), layer), row);
-                }
+            for row in self.all_waiting(&report.peers, now) {
+                known.insert((row.peer.clone(), row.layer), row.clone());
+                changed.insert((row.peer.clone(), row.layer), row);
             }
         }
         for progress in report.changed {
@@ -137,7 +135,14 @@ impl Wanted<'_> {
         changed.into_values().collect()
     }
 
-    pub fn waiting(&self, peer: &str, layer: i32, now: i64) -> Placement {
+    /// The first rows of peers that are chosen.
+    pub fn all_waiting<'a>(&self, peers: impl IntoIterator<Item = &'a String>, now: i64) -> Vec<Placement> {
+        let of =
+            |peer: &'a String| (0..).take(self.layers.len()).map(move |layer| self.waiting(peer, layer, now));
+        peers.into_iter().flat_map(of).collect()
+    }
+
+    fn waiting(&self, peer: &str, layer: i32, now: i64) -> Placement {
         Placement {
             job_id: self.job,
             cluster_id: self.cluster,

@@ -3,22 +3,38 @@ use std::str::FromStr;
 
 use d7y_origin::image::{ImageName, Platform};
 use d7y_proto::scheduler as wire;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a preheat is to do, as its row holds it. No credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Peers that one job names.
+pub(crate) const MAX_IPS: usize = 1000;
+/// A DNS name's limit.
+const MAX_NAME_BYTES: usize = 253;
+
+/// The content of a preheat, and the peers that are to have it. No credentials.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PreheatArgs {
-    #[serde(rename = "type", default, skip_serializing_if = "Kind::is_image")]
-    pub kind: Kind,
     /// An image with registry and tag or digest, or the name of files for people.
     pub url: String,
+    #[serde(rename = "type", default, skip_serializing_if = "Kind::is_image")]
+    pub kind: Kind,
     pub platform: String,
+    /// single_seed_peer, all_seed_peers or all_peers.
     pub scope: String,
+    /// This share of the nodes.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub percentage: Option<u32>,
+    /// So many nodes; with all_seed_peers so many seeds.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub count: Option<u32>,
+    /// Exactly the peers with these addresses or names.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub ips: Vec<String>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// An image when it is left out.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PreheatKind")]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
     #[default]
@@ -41,21 +57,35 @@ pub(crate) enum Scope {
     AllPeers,
     /// This many percent of the nodes.
     Share(u32),
+    /// So many nodes, or all if there are fewer.
+    Nodes(u32),
+    /// The same of the seeds.
+    Seeds(u32),
 }
 
 impl PreheatArgs {
-    pub fn new(image: &impl ToString, platform: &Platform, scope: Scope) -> Self {
+    /// The same in the words that rows have, or what is wrong with it.
+    pub fn checked(self) -> Result<Self, String> {
+        let platform = match self.platform.as_str() {
+            "" => Platform::own(),
+            text => text.parse().map_err(|error| format!("{error}"))?,
+        };
+        let scope = self.parsed_scope()?;
+        let is_name = |word: &String| {
+            (1..=MAX_NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        if self.ips.len() > MAX_IPS || !self.ips.iter().all(is_name) {
+            return Err("ips are at most 1000 addresses or names of peers".to_owned());
+        }
+        let url = match self.kind {
+            Kind::Image => self.url.parse::<ImageName>().map_err(|error| error.to_string())?.to_string(),
+            Kind::File => self.url,
+        };
         let percentage = match scope {
             Scope::Share(percent) => Some(percent),
             _ => None,
         };
-        Self {
-            kind: Kind::Image,
-            url: image.to_string(),
-            platform: platform.to_string(),
-            scope: scope.to_string(),
-            percentage,
-        }
+        Ok(Self { url, platform: platform.to_string(), scope: scope.to_string(), percentage, ..self })
     }
 
     pub fn image(&self) -> Option<ImageName> {
@@ -67,7 +97,16 @@ impl PreheatArgs {
     }
 
     pub fn scope(&self) -> Option<Scope> {
-        Scope::parse(&self.scope, self.percentage).ok()
+        self.parsed_scope().ok()
+    }
+
+    fn parsed_scope(&self) -> Result<Scope, String> {
+        match (Scope::parse(&self.scope, self.percentage)?, self.count) {
+            (scope, None) => Ok(scope),
+            (_, Some(0)) => Err("count is 1 or more".to_owned()),
+            (Scope::AllSeeds, Some(count)) => Ok(Scope::Seeds(count)),
+            (_, Some(count)) => Ok(Scope::Nodes(count)),
+        }
     }
 }
 
@@ -89,23 +128,27 @@ impl Scope {
         }
     }
 
-    pub fn to_wire(self) -> (wire::Scope, u32) {
+    /// None where schedulers have no word for it: the manager chooses then.
+    pub fn to_wire(self) -> Option<(wire::Scope, u32)> {
         match self {
-            Self::SingleSeed => (wire::Scope::SingleSeed, 0),
-            Self::AllSeeds => (wire::Scope::AllSeeds, 0),
-            Self::AllPeers => (wire::Scope::AllPeers, 0),
-            Self::Share(percent) => (wire::Scope::Share, percent),
+            Self::SingleSeed => Some((wire::Scope::SingleSeed, 0)),
+            Self::AllSeeds => Some((wire::Scope::AllSeeds, 0)),
+            Self::AllPeers => Some((wire::Scope::AllPeers, 0)),
+            Self::Share(percent) => Some((wire::Scope::Share, percent)),
+            Self::Nodes(_) | Self::Seeds(_) => None,
         }
     }
 
     /// Who is missing when the scope names nobody.
     pub fn missing(self) -> &'static str {
         match self {
-            Self::SingleSeed | Self::AllSeeds => {
+            Self::SingleSeed | Self::AllSeeds | Self::Seeds(_) => {
                 "no seed peer is connected; start d7y-peer with role: seed, or preheat with --scope all-peers"
             }
             Self::AllPeers => "no peer is connected; start d7y-peer on the nodes, and check its scheduler",
-            Self::Share(_) => "no node is connected; start d7y-peer on the nodes, and check its scheduler",
+            Self::Share(_) | Self::Nodes(_) => {
+                "no node is connected; start d7y-peer on the nodes, and check its scheduler"
+            }
         }
     }
 }
@@ -134,8 +177,8 @@ impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::SingleSeed => "single_seed_peer",
-            Self::AllSeeds => "all_seed_peers",
-            Self::AllPeers | Self::Share(_) => "all_peers",
+            Self::AllSeeds | Self::Seeds(_) => "all_seed_peers",
+            Self::AllPeers | Self::Share(_) | Self::Nodes(_) => "all_peers",
         })
     }
 }
@@ -166,8 +209,17 @@ mod tests {
         for (text, percentage, expected) in table {
             assert_eq!(Scope::parse(text, percentage).ok(), expected, "{text}");
         }
-        for scope in [Scope::SingleSeed, Scope::AllSeeds, Scope::AllPeers, Scope::Share(7)] {
-            let args = PreheatArgs::new(&"app".parse::<ImageName>().unwrap(), &Platform::own(), scope);
+        for (text, count, scope) in [
+            ("", None, Scope::SingleSeed),
+            ("all-seeds", None, Scope::AllSeeds),
+            ("all-peers", None, Scope::AllPeers),
+            ("7%", None, Scope::Share(7)),
+            ("7%", Some(2), Scope::Nodes(2)),
+            ("", Some(2), Scope::Nodes(2)),
+            ("all-seeds", Some(2), Scope::Seeds(2)),
+        ] {
+            let args = PreheatArgs { url: "app".into(), scope: text.into(), count, ..PreheatArgs::default() };
+            let args = args.checked().unwrap();
             let row: PreheatArgs = serde_json::from_str(&serde_json::to_string(&args).unwrap()).unwrap();
             assert_eq!(row.scope(), Some(scope));
             assert!(row.image().is_some() && row.platform().is_some());

@@ -2,13 +2,21 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use d7y_manager_db::{DbError, RegistryLogin};
+use d7y_manager_db::{ANY_JOB, DbError, RegistryLogin};
 use d7y_origin::image::{Image, ImageError, ImageName, Platform};
 use d7y_origin::{Login, Origin, OriginError, PullAccess};
 use d7y_types::Sha256Digest;
 
+use super::order::Keyring;
 use crate::channels::chain;
 use crate::manager::Manager;
+
+/// The one for whom a registry is asked.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reader {
+    pub job: i64,
+    pub keyring: Keyring,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResolveError {
@@ -36,8 +44,8 @@ impl ResolveError {
                 ..
             })) => {
                 format!(
-                    "{registry} refused access to {repository} ({status}); store a credential for it with \
-                     POST /api/v1/registry-credentials, or give the preheat a user and a password"
+                    "{registry} refused access to {repository} ({status}); give the preheat a user and a \
+                     password, or, unless you are a tenant, store a credential for it with POST /api/v1/registry-credentials"
                 )
             }
             Self::Image(ImageError::Origin(error)) => chain(&error.clone().classified()),
@@ -49,11 +57,11 @@ impl ResolveError {
 impl Manager {
     pub(crate) async fn resolve(
         &self,
-        job: i64,
+        reader: Reader,
         name: &ImageName,
         platform: &Platform,
     ) -> Result<Image, ResolveError> {
-        Ok(self.origin_for(job, name).await?.image_or_files(name, platform).await?)
+        Ok(self.origin_for(reader, name).await?.image_or_files(name, platform).await?)
     }
 
     /// With no login, neither a stored one nor one of `origin.dockerConfig`.
@@ -68,38 +76,43 @@ impl Manager {
     /// What others need to read the layers of the image.
     pub(super) async fn pull_access(
         &self,
-        job: i64,
+        reader: Reader,
         name: &ImageName,
         manifest: Sha256Digest,
     ) -> Result<PullAccess, ResolveError> {
-        let origin = self.origin_for(job, name).await?;
+        let origin = self.origin_for(reader, name).await?;
         let access = origin.pull_access(&name.registry, &name.repository, manifest).await;
         access.map_err(|error| ResolveError::Image(error.into()))
     }
 
     /// With the login that the job may use.
-    async fn origin_for(&self, job: i64, name: &ImageName) -> Result<Origin, ResolveError> {
+    async fn origin_for(&self, reader: Reader, name: &ImageName) -> Result<Origin, ResolveError> {
         let registry = name.registry.to_ascii_lowercase();
-        let login = self.db.credential(&self.vault, &registry, job).await;
-        Ok(match login.map_err(ResolveError::Credential)? {
-            Some(login) => logged_in(&self.origin, &registry, &login),
-            None => self.origin.clone(),
+        let login = match reader {
+            Reader { job, keyring: Keyring::All } => self.db.credential(&self.vault, &registry, job).await,
+            Reader { job: ANY_JOB, keyring: Keyring::Own } => Ok(None),
+            Reader { job, keyring: Keyring::Own } => {
+                self.db.credential_of(&self.vault, &registry, &[job]).await
+            }
+        };
+        Ok(match (reader.keyring, login.map_err(ResolveError::Credential)?.as_ref().and_then(shown)) {
+            (Keyring::All, Some(login)) => self.origin.logged_in(&registry, login),
+            (Keyring::All, None) => self.origin.clone(),
+            // Nor with the manager's files, or the tokens that it has got with them.
+            (Keyring::Own, login) => self.origin.for_visitor(&registry, login),
         })
     }
 }
 
-fn logged_in(origin: &Origin, registry: &str, login: &RegistryLogin) -> Origin {
+fn shown(login: &RegistryLogin) -> Option<Login> {
     if let Some((user, password)) = login.expose_password() {
-        let login = Login::Password { user: user.to_owned(), password: password.to_owned() };
-        return origin.logged_in(registry, login);
+        return Some(Login::Password { user: user.to_owned(), password: password.to_owned() });
     }
-    match login.expose_authorization() {
-        Some(header) if let Some((user, password)) = user_and_password(header) => {
-            origin.logged_in(registry, Login::Password { user, password })
-        }
-        Some(header) => origin.logged_in(registry, Login::Authorization(header.to_owned())),
-        None => origin.clone(),
-    }
+    let header = login.expose_authorization()?;
+    Some(match user_and_password(header) {
+        Some((user, password)) => Login::Password { user, password },
+        None => Login::Authorization(header.to_owned()),
+    })
 }
 
 /// Of a header that holds them, so that they are exchanged for a token where there are tokens (RFC 7617).

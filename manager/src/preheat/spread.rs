@@ -37,6 +37,8 @@ impl Crowd {
             Scope::AllPeers => self.0.keys().cloned().collect(),
             Scope::AllSeeds => all(PeerRole::Seed),
             Scope::SingleSeed => best(all(PeerRole::Seed), 1, image),
+            Scope::Seeds(count) => best(all(PeerRole::Seed), count as usize, image),
+            Scope::Nodes(count) => best(all(PeerRole::Node), count as usize, image),
             Scope::Share(percent) => {
                 let nodes = all(PeerRole::Node);
                 let count = (nodes.len() * percent.min(100) as usize).div_ceil(100);
@@ -90,6 +92,9 @@ mod tests {
             (Scope::SingleSeed, 1),
             (Scope::Share(50), 2),
             (Scope::Share(51), 3),
+            (Scope::Nodes(3), 3),
+            (Scope::Nodes(9), 4),
+            (Scope::Seeds(1), 1),
         ];
         for (scope, count) in table {
             let chosen = crowd.choose(scope, &image);

@@ -124,6 +124,15 @@ impl Caller {
 pub(super) struct Guard {
     pub app: App,
     pub permission: Permission,
+    pub recorder: Recorder,
+}
+
+/// The writer of the audit records of requests that are let through and may change something.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recorder {
+    Guard,
+    /// For a route most of whose requests change nothing.
+    Handler,
 }
 
 /// Stands before every route.
@@ -156,7 +165,8 @@ impl Guard {
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
         let (may, payer) = (caller.rights.have(self.permission), caller.payer());
         request.extensions_mut().insert(caller);
-        if may && request.method().is_safe() && !matches!(self.permission, Permission::Write(_)) {
+        let only_reads = request.method().is_safe() && !matches!(self.permission, Permission::Write(_));
+        if may && (only_reads || self.recorder == Recorder::Handler) {
             return Ok(next.run(request).await);
         }
         self.app.logins.pace.admit(payer, Cost::Record)?;

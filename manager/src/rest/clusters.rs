@@ -154,6 +154,9 @@ pub(super) async fn change(
     if wanted.scopes.is_some() {
         caller.reach.is_needed_whole("set scopes, which draw nodes from other clusters")?;
     }
+    if wanted.warm_up.is_some() {
+        caller.reach.is_needed_whole("set warm_up, whose images are read with the stored logins")?;
+    }
     let change = wanted.check().map_err(ApiError::bad)?;
     let seen = version.seen(&before, &ClusterView::from(&before))?;
     let changed =

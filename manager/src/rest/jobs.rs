@@ -1,40 +1,46 @@
-//! Jobs: asked for, listed, followed.
+//! Jobs: asked for, listed, followed, ended and tried again.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use d7y_manager_db::entity::{job, placement};
-use d7y_manager_db::{JobState, Kind, NewJob, PlacementState, RegistryLogin};
-use d7y_origin::image::{ImageName, Platform};
-use d7y_types::{Content, FileRef};
-use http::{StatusCode, Uri};
+use d7y_chassis::Secret;
+use d7y_manager_db::entity::{job, user};
+use d7y_manager_db::{DbError, JobState, RegistryLogin};
+use d7y_types::FileRef;
+use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::access::Caller;
-use super::audit::{self, Changed};
+use super::audit::{self, Change, Changed};
 use super::error::ApiError;
 use super::files;
-use super::pages::{Page, PageQuery, time};
-use crate::manager::App;
-use crate::preheat::{self, OUT_OF_TIME, PreheatArgs, Scope};
+use super::job_view::JobView;
+use super::listing::Listing;
+use super::pages::Page;
+use super::permission::{Permission, Resource};
+use super::reach::Reach;
+use crate::manager::{App, Manager};
+use crate::preheat::{DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Terms, Unwished, Wish};
 
-/// As Dragonfly has it.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
-const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
-const MAX_BIO_CHARS: usize = 1024;
+pub(super) const MAX_BIO_CHARS: usize = 1024;
 
-/// What Harbor and others send has more keys than are known here.
+/// Other keys, which Harbor and Dragonfly's clients send, are passed over.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct JobRequest {
+    /// For people.
     #[serde(default)]
+    #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
+    /// Always `preheat`.
     #[serde(rename = "type")]
+    #[schemars(extend("enum" = ["preheat"]))]
     kind: String,
     args: ArgsRequest,
+    /// Ids of the clusters; without any, all that have a scheduler and take preheats.
     #[serde(default)]
     scheduler_cluster_ids: Option<Vec<i64>>,
     /// The same by name.
@@ -42,85 +48,111 @@ pub(super) struct JobRequest {
     clusters: Vec<String>,
 }
 
+/// The content, and the peers that are to have it.
 #[derive(Default, Deserialize, JsonSchema)]
 struct ArgsRequest {
+    /// An image, unless it is `file`.
     #[serde(rename = "type", default)]
+    #[schemars(extend("enum" = ["", "image", "file"]))]
     kind: String,
     /// An image's name, or the URL of its manifest.
     url: String,
-    /// For the type `file`; `url` is then their name for people.
+    /// For the type `file`, as `d7y preheat` lists them; `url` is then their name for people.
     #[serde(default)]
     #[schemars(with = "Vec<serde_json::Map<String, Value>>")]
     files: Vec<FileRef>,
+    /// Such as linux/arm64; the manager's own without it.
     #[serde(default)]
     platform: Option<String>,
+    /// single_seed_peer (also without it), all_seed_peers, all_peers, or a share of the nodes such as 25%.
     #[serde(default)]
     scope: String,
+    /// With all_peers: this share of the nodes.
     #[serde(default)]
+    #[schemars(range(min = 1, max = 100))]
     percentage: Option<u32>,
-    /// Nanoseconds; 0 for the default.
+    /// So many nodes; with all_seed_peers so many seeds. Comes before `percentage`.
+    #[serde(default)]
+    #[schemars(range(min = 1))]
+    count: Option<u32>,
+    /// Exactly the peers with these addresses or names. Comes before `scope` and `count`.
+    #[serde(default)]
+    #[schemars(length(max = MAX_IPS))]
+    ips: Option<Vec<String>>,
+    /// Nanoseconds; an hour for 0, at most a week.
     #[serde(default)]
     timeout: u64,
-    #[serde(default)]
-    username: Option<String>,
-    #[serde(default)]
-    password: Option<String>,
-    #[serde(default)]
-    headers: Option<HashMap<String, String>>,
+    #[serde(flatten)]
+    login: BroughtLogin,
 }
 
-/// What a request asks for, once it is found to be sound.
-struct Wanted {
-    args: PreheatArgs,
-    bio: String,
-    timeout: Duration,
-    /// For which registry.
-    login: Option<(String, RegistryLogin)>,
-    resolved: Option<(String, Vec<Content>)>,
+/// A login at the image's registry for this job alone; it is forgotten at the job's end.
+#[derive(Default, Deserialize, JsonSchema)]
+pub(super) struct BroughtLogin {
+    /// At the image's registry, for this job alone.
+    #[serde(default)]
+    username: Option<String>,
+    /// Forgotten at the job's end.
+    #[serde(default)]
+    password: Option<Secret>,
+    /// Only `Authorization` is taken, in place of a name and a password.
+    #[serde(default)]
+    headers: Option<HashMap<String, Secret>>,
 }
 
 impl JobRequest {
     /// One seed is to have the image.
-    pub fn preheat(url: String, headers: Option<HashMap<String, String>>) -> Self {
-        let args = ArgsRequest { url, headers, ..ArgsRequest::default() };
+    pub fn preheat(url: String, headers: Option<HashMap<String, Secret>>) -> Self {
+        let login = BroughtLogin { headers, ..BroughtLogin::default() };
+        let args = ArgsRequest { url, login, ..ArgsRequest::default() };
         Self { bio: None, kind: "preheat".into(), args, scheduler_cluster_ids: None, clusters: Vec::new() }
     }
 
-    fn check(&self) -> Result<Wanted, ApiError> {
-        if self.kind != "preheat" || !matches!(self.args.kind.as_str(), "image" | "" | "file") {
-            return Err(ApiError::bad(
-                "only jobs of type preheat with args of type image or file can be asked for",
-            ));
-        }
-        let platform = match self.args.platform.as_deref().filter(|text| !text.is_empty()) {
-            Some(text) => text.parse().map_err(|error| ApiError::bad(format!("{error}")))?,
-            None => Platform::own(),
+    /// Without its clusters.
+    fn check(&self) -> Result<Wish, ApiError> {
+        let asked = &self.args;
+        let (kind, url, resolved) = match (self.kind.as_str(), asked.kind.as_str()) {
+            ("preheat", "image" | "") => (Kind::Image, asked.url.clone(), None),
+            ("preheat", "file") => (Kind::File, files::shown(&asked.url), Some(files::tasks(&asked.files)?)),
+            _ => {
+                return Err(ApiError::bad(
+                    "only jobs of type preheat with args of type image or file can be asked for",
+                ));
+            }
         };
-        let scope = Scope::parse(&self.args.scope, self.args.percentage).map_err(ApiError::bad)?;
-        let bio = self.bio.clone().unwrap_or_default();
-        if bio.chars().count() > MAX_BIO_CHARS {
-            return Err(ApiError::bad("bio has at most 1024 characters"));
-        }
-        let timeout = match Duration::from_nanos(self.args.timeout) {
+        let args = PreheatArgs {
+            url,
+            kind,
+            platform: asked.platform.clone().unwrap_or_default(),
+            scope: asked.scope.clone(),
+            percentage: asked.percentage,
+            count: asked.count,
+            ips: asked.ips.clone().unwrap_or_default(),
+        };
+        let timeout = match Duration::from_nanos(asked.timeout) {
             Duration::ZERO => DEFAULT_TIMEOUT,
             given => given.min(MAX_TIMEOUT),
         };
-        if self.args.kind == "file" {
-            let args = PreheatArgs {
-                kind: preheat::Kind::File,
-                ..PreheatArgs::new(&files::shown(&self.args.url), &platform, scope)
-            };
-            return Ok(Wanted {
-                args,
-                bio,
-                timeout,
-                login: None,
-                resolved: Some(files::tasks(&self.args.files)?),
-            });
+        let (args, bio) =
+            (args.checked().map_err(ApiError::bad)?, bio(self.bio.clone().unwrap_or_default())?);
+        Ok(Wish { login: asked.login.check()?, resolved, ..Wish::new(args, bio, timeout) })
+    }
+}
+
+impl BroughtLogin {
+    fn check(&self) -> Result<Option<RegistryLogin>, ApiError> {
+        let username = self.username.clone().filter(|name| !name.is_empty());
+        match (username, self.password.as_ref().filter(|password| !password.is_empty())) {
+            (Some(username), Some(password)) => {
+                return Ok(Some(RegistryLogin::password(username, password.expose().to_owned())));
+            }
+            (None, None) => {}
+            _ => return Err(ApiError::bad("username and password go together")),
         }
-        let image: ImageName = self.args.url.parse().map_err(|error| ApiError::bad(format!("{error}")))?;
-        let login = login(&self.args)?.map(|login| (image.registry.to_ascii_lowercase(), login));
-        Ok(Wanted { args: PreheatArgs::new(&image, &platform, scope), bio, timeout, login, resolved: None })
+        let header =
+            self.headers.iter().flatten().find(|(name, _)| name.eq_ignore_ascii_case("authorization"));
+        let header = header.map(|(_, value)| value.expose()).filter(|value| !value.is_empty());
+        Ok(header.map(RegistryLogin::authorization))
     }
 }
 
@@ -136,48 +168,52 @@ pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<JobRequest>,
-) -> Changed<Json<Value>> {
-    let view = view(&add(&app, caller, request).await?, &[]);
-    Ok((audit::made(json!({ "id": view["id"], "args": view["args"] })), Json(view)))
+) -> Changed<Json<JobView>> {
+    let job = add(&app, &caller, request).await?;
+    Ok((made(&job), Json(JobView::of(&job))))
 }
 
 /// Makes a job that begins at once.
-pub(super) async fn add(app: &App, caller: Caller, request: JobRequest) -> Result<job::Model, ApiError> {
-    let Wanted { args, bio, timeout, login, resolved } = request.check()?;
-    let clusters = clusters(app, &request).await?;
-    let now = app.clock.wall();
-    let new = NewJob {
-        kind: request.kind,
-        bio,
-        args: serde_json::to_string(&args).map_err(|_| ApiError::bad("args cannot be kept"))?,
-        clusters,
-        deadline: now.plus(timeout),
-        user_id: caller.user_id,
-        login,
-        resolved,
-    };
-    let job = app.db.add_job(&app.vault, new, now).await?;
-    app.new_job.notify_one();
-    Ok(job)
+pub(super) async fn add(app: &App, caller: &Caller, request: JobRequest) -> Result<job::Model, ApiError> {
+    let (wish, ids) = (request.check()?, request.scheduler_cluster_ids.unwrap_or_default());
+    let clusters = app.cluster_ids(&caller.reach, &ids, &request.clusters).await?;
+    Ok(app.begin(app.plan(caller.user_id, &caller.reach, Wish { clusters, ..wish }).await?).await?)
 }
 
-pub(super) async fn find(app: &App, id: i64) -> Result<job::Model, ApiError> {
-    let job = app.db.job(id).await?;
-    job.ok_or_else(|| ApiError::not_found(format!("there is no job {id}")))
+/// A new job, with the caller's rights, for what one that has failed has left undone.
+pub(super) async fn retry(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+    Json(login): Json<BroughtLogin>,
+) -> Changed<Json<JobView>> {
+    let failed = find(&app, &caller, id).await?;
+    if failed.state != JobState::Failure {
+        return Err(ApiError::new(StatusCode::CONFLICT, format!("job {id} has not failed")));
+    }
+    let wish = Wish { login: login.check()?, ..app.rest_of(&failed).await? };
+    let job = app.begin(app.plan(caller.user_id, &caller.reach, wish).await?).await?;
+    Ok((made(&job), Json(JobView::of(&job))))
 }
 
-pub(super) async fn list(State(app): State<App>, page: PageQuery, uri: Uri) -> Result<Page<Value>, ApiError> {
-    let (jobs, total) = app.db.jobs(page.number(), page.size()).await?;
-    let views: Vec<_> = jobs.iter().map(|job| view(job, &[])).collect();
-    Ok(page.answer(&uri, &views, total))
+/// `search` also looks at the arguments.
+pub(super) async fn list(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    listing: Listing<JobView>,
+) -> Result<Page<JobView>, ApiError> {
+    let (jobs, total) = app.db.jobs(only(&caller.reach), listing.selection()).await?;
+    Ok(listing.answer(jobs.iter().map(JobView::of), total))
 }
 
-pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Json<Value>, ApiError> {
-    let job = find(&app, id).await?;
+pub(super) async fn get(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+) -> Result<Json<JobView>, ApiError> {
+    let job = find(&app, &caller, id).await?;
     let (layers, placements) = (app.db.layers(id).await?, app.db.placements(id).await?);
-    let mut view = view(&job, &placements);
-    view["progress"] = progress(&layers, &placements);
-    Ok(Json(view))
+    Ok(Json(JobView::with_progress(&job, &layers, &placements)))
 }
 
 /// Ends a job that is under way: peers keep what has come. One that has ended stays as it is.
@@ -186,7 +222,7 @@ pub(super) async fn end(
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
 ) -> Result<StatusCode, ApiError> {
-    let job = find(&app, id).await?;
+    let job = find(&app, &caller, id).await?;
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
     app.db.end_job(job.id, JobState::Failure, &format!("ended by {by}"), now).await?;
@@ -194,144 +230,42 @@ pub(super) async fn end(
     Ok(StatusCode::OK)
 }
 
-/// Those that are named; else all that have a scheduler now; else the default one, which may still get one.
-async fn clusters(app: &App, request: &JobRequest) -> Result<Vec<i64>, ApiError> {
-    let mut ids = request.scheduler_cluster_ids.clone().unwrap_or_default();
-    for name in &request.clusters {
-        let found = app.db.cluster_named(name).await?;
-        let name: String = name.chars().take(64).collect();
-        let Some(found) = found else {
-            let known = app.db.known_clusters().await?;
-            return Err(ApiError::bad(format!("there is no cluster {name:?}, {known}")));
-        };
-        ids.push(found.id);
+/// For a tenant a job is there when all its clusters are his.
+pub(super) async fn find(app: &App, caller: &Caller, id: i64) -> Result<job::Model, ApiError> {
+    let job = app.db.job(id).await?.filter(|job| job.cluster_ids().iter().all(|id| caller.reach.has(*id)));
+    job.ok_or_else(|| ApiError::not_found(format!("there is no job {id}")))
+}
+
+/// The clusters of a tenant.
+pub(super) fn only(reach: &Reach) -> Option<&[i64]> {
+    match reach {
+        Reach::Whole => None,
+        Reach::Only(ids) => Some(ids),
     }
-    for id in &ids {
-        if app.db.cluster(*id).await?.is_none() {
-            let known = app.db.known_clusters().await?;
-            return Err(ApiError::bad(format!("there is no cluster {id}, {known}")));
+}
+
+/// True while the door would let this user begin a job.
+pub(crate) async fn may_preheat(_: &Manager, user: &user::Model) -> Result<bool, DbError> {
+    Ok(!user.disabled && Permission::Write(Resource::Jobs).is_given_to(user.role))
+}
+
+pub(super) fn made(job: &job::Model) -> Extension<Change> {
+    audit::made(json!({ "id": job.id, "args": Terms::of(job).map(|terms| terms.args) }))
+}
+
+pub(super) fn bio(text: String) -> Result<String, ApiError> {
+    match text.chars().count() <= MAX_BIO_CHARS && !text.contains('\0') {
+        true => Ok(text),
+        false => Err(ApiError::bad("bio has at most 1024 characters, none of them NUL")),
+    }
+}
+
+impl From<Unwished> for ApiError {
+    fn from(refusal: Unwished) -> Self {
+        match refusal {
+            Unwished::Unknown(why) => Self::bad(why),
+            Unwished::Conflict(why) => Self::new(StatusCode::CONFLICT, why),
+            Unwished::Database(error) => error.into(),
         }
     }
-    if ids.is_empty() {
-        ids = app.alive(Kind::Scheduler).await?.into_iter().map(|row| row.cluster_id).collect();
-    }
-    if ids.is_empty() {
-        ids.push(app.db.default_cluster(app.clock.wall()).await?.id);
-    }
-    ids.sort_unstable();
-    ids.dedup();
-    Ok(ids)
-}
-
-fn login(args: &ArgsRequest) -> Result<Option<RegistryLogin>, ApiError> {
-    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    match (given(&args.username), given(&args.password)) {
-        (Some(username), Some(password)) => return Ok(Some(RegistryLogin::password(username, password))),
-        (None, None) => {}
-        _ => return Err(ApiError::bad("username and password go together")),
-    }
-    let headers = args.headers.iter().flatten();
-    let header = headers.into_iter().find(|(name, _)| name.eq_ignore_ascii_case("authorization"));
-    Ok(header.filter(|(_, value)| !value.is_empty()).map(|(_, value)| RegistryLogin::authorization(value)))
-}
-
-fn view(job: &job::Model, placements: &[placement::Model]) -> Value {
-    let clusters: Vec<i64> = serde_json::from_str(&job.clusters).unwrap_or_default();
-    let args: Value = serde_json::from_str(&job.args).unwrap_or_default();
-    let state = match job.state {
-        JobState::Pending => "PENDING",
-        JobState::Success => "SUCCESS",
-        JobState::Failure => "FAILURE",
-    };
-    json!({
-        "id": job.id,
-        "created_at": time(job.created_at),
-        "updated_at": time(job.updated_at),
-        "is_del": 0,
-        "task_id": format!("preheat-{}", job.id),
-        "bio": job.bio,
-        "type": job.kind,
-        "state": state,
-        "args": args,
-        "user_id": job.user_id,
-        "scheduler_clusters": clusters.iter().map(|id| json!({ "id": id })).collect::<Vec<_>>(),
-        "seed_peer_clusters": clusters.iter().map(|id| json!({ "id": id })).collect::<Vec<_>>(),
-        "note": job.note,
-        // Ended because its time was over; Dragonfly has no word for it.
-        "overdue": job.state == JobState::Failure && job.note.starts_with(OUT_OF_TIME),
-        "manifest": job.manifest,
-        "result": result(job, state, &args, &clusters, placements),
-    })
-}
-
-/// As Dragonfly's, with one result for each cluster; a task is the image on one peer.
-fn result(
-    job: &job::Model,
-    state: &str,
-    args: &Value,
-    clusters: &[i64],
-    placements: &[placement::Model],
-) -> Value {
-    let url = &args["url"];
-    let results = clusters.iter().map(|cluster| {
-        let mut peers: BTreeMap<&str, (bool, Option<&str>)> = BTreeMap::new();
-        for row in placements.iter().filter(|row| row.cluster_id == *cluster) {
-            let peer = peers.entry(&row.peer).or_insert((true, None));
-            peer.0 &= row.state == PlacementState::Done;
-            if row.state == PlacementState::Failed {
-                peer.1 = Some(&row.error);
-            }
-        }
-        let done = peers.iter().filter(|(_, (done, _))| *done);
-        let done: Vec<_> = done.map(|(peer, _)| json!({ "url": url, "hostname": peer, "ip": "" })).collect();
-        let failed = peers.iter().filter_map(|(peer, (_, error))| Some((peer, (*error)?)));
-        let failed: Vec<_> = failed
-            .map(|(peer, error)| json!({ "url": url, "hostname": peer, "ip": "", "description": error }))
-            .collect();
-        json!({ "success_tasks": done, "failure_tasks": failed, "scheduler_cluster_id": cluster })
-    });
-    let group = format!("preheat-{}", job.id);
-    let (created_at, updated_at) = (time(job.created_at), time(job.updated_at));
-    json!({
-        "group_uuid": group,
-        "state": state,
-        "created_at": created_at,
-        "updated_at": updated_at,
-        "job_states": [{
-            "task_uuid": group,
-            "task_name": "preheat",
-            "state": state,
-            "results": results.collect::<Vec<_>>(),
-            "error": if job.state == JobState::Failure { job.note.as_str() } else { "" },
-            "created_at": created_at,
-            "ttl": 0,
-        }],
-    })
-}
-
-/// How far each layer is on each peer.
-fn progress(layers: &[Content], placements: &[placement::Model]) -> Value {
-    let layers = layers.iter().map(|task| match task {
-        Content::Layer(layer) => json!({ "task": layer.task(), "digest": layer.digest, "size": layer.size }),
-        Content::File(file) => {
-            json!({ "task": file.task(), "digest": file.digest, "size": file.version.bytes })
-        }
-    });
-    let placements = placements.iter().map(|row| {
-        json!({
-            "scheduler_cluster_id": row.cluster_id,
-            "peer": row.peer,
-            "layer": row.layer,
-            "state": match row.state {
-                PlacementState::Waiting => "waiting",
-                PlacementState::Fetching => "fetching",
-                PlacementState::Done => "done",
-                PlacementState::Failed => "failed",
-            },
-            "bytes_done": row.bytes_done,
-            "bytes_total": row.bytes_total,
-            "error": row.error,
-        })
-    });
-    json!({ "layers": layers.collect::<Vec<_>>(), "placements": placements.collect::<Vec<_>>() })
 }

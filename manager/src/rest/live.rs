@@ -23,6 +23,7 @@ use super::pace::Cost;
 use super::pages::{Page, PageQuery};
 use super::reach::Reach;
 use crate::manager::App;
+use crate::preheat::{Keyring, Reader};
 use crate::survey::{self, Cluster, PeerOrder, PeerPlace, Problem, Sample, Sum, Trouble, problems_of};
 
 /// Of one cluster, in the overview.
@@ -270,10 +271,7 @@ pub(super) async fn image(
         .filter(|text| !text.is_empty())
         .map_or_else(|| Ok(Platform::own()), |text| text.parse());
     let platform = platform.map_err(|error| ApiError::bad(format!("{error}")))?;
-    let image = match caller.reach {
-        Reach::Whole => app.resolve(ANY_JOB, &name, &platform).await,
-        Reach::Only(_) => app.resolve_as_nobody(&name, &platform).await,
-    };
+    let image = app.resolve(Reader { job: ANY_JOB, keyring: Keyring::of(&caller.reach) }, &name, &platform).await;
     let image = image.map_err(|error| ApiError::new(StatusCode::FAILED_DEPENDENCY, error.sentence()));
     let view = image.map(|image| LiveImage {
         name: name.to_string(),

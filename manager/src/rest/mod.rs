@@ -13,6 +13,7 @@ mod error;
 mod events;
 mod files;
 mod hosts;
+mod job_view;
 mod jobs;
 mod listing;
 mod live;
@@ -22,12 +23,15 @@ mod openapi;
 mod pace;
 mod pages;
 mod permission;
+mod preheated;
 mod preheats;
 mod providers;
+mod pushes;
 mod reach;
 mod rights;
 mod roles;
 mod routes;
+mod schedules;
 mod serve;
 mod sessions;
 mod single_sign_on;
@@ -47,11 +51,13 @@ use serde_json::Value;
 use crate::manager::Manager;
 #[cfg(feature = "fuzzing")]
 pub(crate) use jobs::exercise as exercise_job;
+pub(crate) use jobs::may_preheat;
 pub(crate) use login::Logins;
 use permission::Permission::{Open, Own, Read, Write};
 use permission::Resource::{
     Audits, Clusters, Credentials, Hosts, Jobs, Peers, Providers, Roles, Schedulers, SeedPeers, Support, Tasks, Tokens, Users,
 };
+pub(crate) use reach::Reach;
 use routes::Routes;
 pub(crate) use serve::{Door, Limits, serve};
 
@@ -117,6 +123,23 @@ fn of_jobs(routes: Routes) -> Routes {
         .named("job.get", "Show a job with its progress")
         .delete("/api/v1/jobs/{id}", Write(Jobs), jobs::end)
         .named("job.cancel", "End a job; peers keep what has come")
+        .post("/api/v1/jobs/{id}/retry", Write(Jobs), jobs::retry)
+        .named("job.retry", "Begin a job for the peers on which this one has failed or did not finish")
+        .get("/api/v1/preheated", Read(Jobs), preheated::list)
+        .named("job.stat", "List what was preheated, and who holds it now")
+        .get("/api/v1/schedules", Read(Jobs), schedules::list)
+        .named("schedule.ls", "List schedules")
+        .post("/api/v1/schedules", Write(Jobs), schedules::create)
+        .named("schedule.create", "Have an image preheated again and again")
+        .get("/api/v1/schedules/{id}", Read(Jobs), schedules::get)
+        .named("schedule.get", "Show a schedule")
+        .patch("/api/v1/schedules/{id}", Write(Jobs), schedules::change)
+        .named("schedule.set", "Pause a schedule, or change its times")
+        .delete("/api/v1/schedules/{id}", Write(Jobs), schedules::delete)
+        .named("schedule.rm", "Delete a schedule")
+        .post("/oapi/v1/pushes", Write(Jobs), pushes::notified)
+        .recorded_by_handler()
+        .named("oapi.pushed", "Preheat what was pushed: the webhook of Harbor and of Distribution")
 }
 
 fn of_people(routes: Routes) -> Routes {

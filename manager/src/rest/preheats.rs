@@ -5,13 +5,13 @@ use std::collections::HashMap;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
+use d7y_chassis::Secret;
 use d7y_manager_db::JobState;
 use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::access::Caller;
-use super::audit::{self, Changed};
+use super::audit::Changed;
 use super::error::ApiError;
 use super::jobs::{self, JobRequest};
 use super::pages::time;
@@ -22,34 +22,59 @@ use crate::manager::App;
 pub(super) struct Image {
     /// Of its manifest.
     url: String,
+    /// Only `Authorization` is taken.
     #[serde(default)]
-    headers: Option<HashMap<String, String>>,
+    headers: Option<HashMap<String, Secret>>,
+}
+
+/// The number of a job.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct OldJobId {
+    #[serde(rename = "ID")]
+    id: String,
+}
+
+/// A job as Dragonfly 1 shows it.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct OldJob {
+    #[serde(rename = "ID")]
+    id: String,
+    start_time: String,
+    /// WAITING, RUNNING, SUCCESS or FAILED.
+    status: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    finish_time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error_msg: Option<String>,
 }
 
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Json(image): Json<Image>,
-) -> Changed<Json<Value>> {
-    let job = jobs::add(&app, caller, JobRequest::preheat(image.url, image.headers)).await?;
-    let args: Value = serde_json::from_str(&job.args).unwrap_or_default();
-    Ok((audit::made(json!({ "id": job.id, "args": args })), Json(json!({ "ID": job.id.to_string() }))))
+) -> Changed<Json<OldJobId>> {
+    let job = jobs::add(&app, &caller, JobRequest::preheat(image.url, image.headers)).await?;
+    Ok((jobs::made(&job), Json(OldJobId { id: job.id.to_string() })))
 }
 
-pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Json<Value>, ApiError> {
-    let job = jobs::find(&app, id).await?;
+pub(super) async fn get(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+) -> Result<Json<OldJob>, ApiError> {
+    let job = jobs::find(&app, &caller, id).await?;
     let status = match job.state {
         JobState::Pending if job.manifest.is_none() => "WAITING",
         JobState::Pending => "RUNNING",
         JobState::Success => "SUCCESS",
         JobState::Failure => "FAILED",
     };
-    let mut answer = json!({ "ID": job.id.to_string(), "startTime": time(job.created_at), "status": status });
-    if job.state != JobState::Pending {
-        answer["finishTime"] = time(job.updated_at).into();
-    }
-    if job.state == JobState::Failure {
-        answer["errorMsg"] = job.note.into();
-    }
-    Ok(Json(answer))
+    Ok(Json(OldJob {
+        id: job.id.to_string(),
+        start_time: time(job.created_at),
+        status,
+        finish_time: (job.state != JobState::Pending).then(|| time(job.updated_at)),
+        error_msg: (job.state == JobState::Failure).then_some(job.note),
+    }))
 }

@@ -6,7 +6,7 @@ use axum::middleware::{from_fn_with_state, map_response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
 use http::Method;
 
-use super::access::{Guard, guard};
+use super::access::{Guard, Recorder, guard};
 use super::error::{ApiError, as_problem};
 use super::openapi::{Operation, Signature};
 use super::permission::Permission;
@@ -27,6 +27,7 @@ pub(super) struct Route {
     pub path: &'static str,
     pub permission: Permission,
     pub describe: fn(&mut Operation<'_>),
+    recorder: Recorder,
     handler: MethodRouter<App>,
 }
 
@@ -79,7 +80,8 @@ impl Routes {
     {
         let filter = MethodFilter::try_from(method.clone()).expect("the methods above are HTTP's own");
         let (describe, handler) = (H::describe, on(filter, handler));
-        Unnamed(self, Route { name: "", summary: "", method, path, permission, describe, handler })
+        let recorder = Recorder::Guard;
+        Unnamed(self, Route { name: "", summary: "", method, path, permission, describe, recorder, handler })
     }
 
     pub fn operations(&self) -> &[Route] {
@@ -87,13 +89,17 @@ impl Routes {
     }
 
     pub fn into_router(self, app: App) -> Router {
-        let operations =
-            self.operations.into_iter().map(|route| (route.path, route.permission, route.handler));
-        let pages = self.pages.into_iter().map(|(path, handler)| (path, Permission::Open, handler));
-        let router = operations.chain(pages).fold(Router::new(), |router, (path, permission, handler)| {
-            let guarded = Guard { app: app.clone(), permission };
-            router.route(path, handler.route_layer(from_fn_with_state(guarded, guard)))
-        });
+        let operations = self
+            .operations
+            .into_iter()
+            .map(|route| (route.path, route.permission, route.recorder, route.handler));
+        let pages =
+            self.pages.into_iter().map(|(path, handler)| (path, Permission::Open, Recorder::Guard, handler));
+        let router =
+            operations.chain(pages).fold(Router::new(), |router, (path, permission, recorder, handler)| {
+                let guarded = Guard { app: app.clone(), permission, recorder };
+                router.route(path, handler.route_layer(from_fn_with_state(guarded, guard)))
+            });
         let router = router.fallback(|| async { ApiError::not_found("there is nothing here") });
         router.layer(map_response(as_problem)).with_state(app)
     }
@@ -107,6 +113,11 @@ impl Routes {
 }
 
 impl Unnamed {
+    /// The handler writes the audit record, before it changes something. Refusals at the door have theirs as ever.
+    pub fn recorded_by_handler(self) -> Self {
+        Self(self.0, Route { recorder: Recorder::Handler, ..self.1 })
+    }
+
     pub fn named(self, name: &'static str, summary: &'static str) -> Routes {
         let Self(mut routes, route) = self;
         routes.operations.push(Route { name, summary, ..route });

@@ -3,6 +3,7 @@ mod clusters;
 mod contract;
 mod joining;
 mod people;
+mod jobs;
 mod permissions;
 mod sessions;
 mod streams;

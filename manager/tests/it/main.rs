@@ -11,6 +11,7 @@ mod members;
 mod oidc;
 mod preheat;
 mod process;
+mod pushes;
 
 use std::time::Duration;
 

@@ -125,7 +125,7 @@ impl Manager {
         serde_json::from_str(&answer).unwrap_or_default()
     }
 
-    async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let login = &self.login;
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\nAuthorization: {login}\r\n"

@@ -95,6 +95,20 @@ async fn a_killed_manager_goes_on_with_its_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_job_ends_with_its_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let manager = Manager::start(directory.path()).await;
+    let registry = FakeRegistry::start().await;
+    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
+    manager.post("/api/v1/clusters", &json!({ "name": "east" })).await;
+    let args = json!({ "url": format!("{}/app:1", registry.host()) });
+    manager.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args, "clusters": ["east"] })).await;
+    assert_eq!(manager.ask("DELETE", "/api/v1/clusters/2", "").await.0, 200);
+    let ended = manager.wait("/api/v1/jobs/1", |job| job["state"] == "FAILURE").await;
+    assert!(ended["note"].as_str().unwrap().starts_with("cluster 2 was deleted"), "{ended}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn old_jobs_do_not_pile_up() {
     let directory = tempfile::tempdir().unwrap();
     let manager = Manager::start_with(directory.path(), |config| {

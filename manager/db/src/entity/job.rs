@@ -33,6 +33,9 @@ pub struct Model {
     pub lease_until: i64,
     pub deadline_at: i64,
     pub user_id: i64,
+    /// The event that it was begun for, where nobody asked for it by hand.
+    #[sea_orm(unique)]
+    pub cause: Option<String>,
     pub created_at: i64,
     pub updated_at: i64,
 }
@@ -41,3 +44,9 @@ pub struct Model {
 pub enum Relation {}
 
 impl ActiveModelBehavior for ActiveModel {}
+
+impl Model {
+    pub fn cluster_ids(&self) -> Vec<i64> {
+        serde_json::from_str(&self.clusters).unwrap_or_default()
+    }
+}

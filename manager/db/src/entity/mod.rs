@@ -12,6 +12,8 @@ pub mod peer;
 pub mod placement;
 pub mod provider;
 pub mod role;
+pub mod schedule;
 pub mod session;
 pub mod token;
 pub mod user;
+pub mod warm_up;

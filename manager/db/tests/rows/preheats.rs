@@ -1,0 +1,82 @@
+//! Causes of jobs, schedules and waves.
+
+use d7y_manager_db::Selection;
+use d7y_manager_db::entity::{schedule, warm_up};
+
+use super::*;
+
+async fn job(fixture: &Fixture, clusters: &[i64], cause: Option<&str>) -> Result<i64, DbError> {
+    let new = NewJob {
+        resolved: None,
+        kind: "preheat".into(),
+        bio: String::new(),
+        args: "{}".into(),
+        clusters: clusters.to_vec(),
+        deadline: T,
+        user_id: 1,
+        login: None,
+        cause: cause.map(str::to_owned),
+    };
+    Ok(fixture.db.add_job(&fixture.vault, new, T).await?.id)
+}
+
+#[tokio::test]
+async fn a_cause_has_one_job_and_tenants_have_those_within_their_clusters() {
+    let fixture = Fixture::new().await;
+    let db = &fixture.db;
+    let first = job(&fixture, &[1], Some("push a")).await.unwrap();
+    assert!(matches!(job(&fixture, &[1], Some("push a")).await, Err(DbError::Taken)));
+    let both = job(&fixture, &[1, 2], None).await.unwrap();
+    job(&fixture, &[3], None).await.unwrap();
+    let found = db.jobs_caused_by(&["push a".into(), "push b".into()]).await.unwrap();
+    assert_eq!(found.iter().map(|job| (job.id, job.state)).collect::<Vec<_>>(), [(first, JobState::Pending)]);
+    assert_eq!(db.pending_causes("push ").await.unwrap(), ["push a"]);
+    assert!(db.pending_causes("warm-up ").await.unwrap().is_empty());
+    for (only, expected) in [(vec![1], vec![first]), (vec![1, 2], vec![both, first]), (vec![], vec![])] {
+        let (jobs, _) = db.jobs(Some(&only), &Selection::page(1, 10)).await.unwrap();
+        assert_eq!(jobs.iter().map(|job| job.id).collect::<Vec<_>>(), expected, "{only:?}");
+    }
+    db.release_cause(first).await.unwrap();
+    job(&fixture, &[1], Some("push a")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_time_of_a_schedule_is_dealt_with_once() {
+    let fixture = Fixture::new().await;
+    let db = &fixture.db;
+    db.restore_root("root", "none", T).await.unwrap();
+    let user_id = db.user_named("root").await.unwrap().unwrap().id;
+    let row = db.add_schedule(schedule::Model { user_id, next_at: T.0, ..Default::default() }).await;
+    let row = row.unwrap().unwrap();
+    assert_eq!(db.due_schedules(T).await.unwrap(), std::slice::from_ref(&row));
+    for job in [1, 2] {
+        let after = schedule::Model { next_at: T.0 + job, last_job_id: Some(job), ..row.clone() };
+        db.advance_schedule(T, &after).await.unwrap();
+    }
+    assert!(db.due_schedules(T).await.unwrap().is_empty());
+    assert!(matches!(db.remove_schedule(row.id, Some(&row)).await, Err(DbError::Changed)));
+    let paused = db.change_schedule(row.id, None, |row| schedule::Model { paused: true, ..row }).await;
+    assert_eq!(paused.unwrap().unwrap().last_job_id, Some(1));
+    assert!(db.due_schedules(Timestamp(i64::MAX)).await.unwrap().is_empty());
+    assert!(db.remove_schedule(row.id, None).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_wave_is_of_those_who_wait_with_one_platform_and_keeps_its_distance() {
+    let fixture = Fixture::new().await;
+    let (db, gap) = (&fixture.db, Duration::from_secs(5));
+    let cluster_id = db.default_cluster(T).await.unwrap().id;
+    let node = |peer: &str, platform: &str| {
+        let (peer, platform) = (peer.to_owned(), platform.to_owned());
+        warm_up::Model { cluster_id, peer, attempt: -1, platform, wave: None, asked_at: T.0 }
+    };
+    for (peer, platform) in [("a", "arm"), ("a", "amd"), ("b", "amd"), ("c", "arm")] {
+        db.keep_warm_up(node(peer, platform)).await.unwrap();
+    }
+    db.begin_wave(&node("a", "amd"), gap, T).await.unwrap();
+    db.begin_wave(&node("c", "arm"), gap, T.plus(gap)).await.unwrap();
+    assert_eq!(db.wave(cluster_id, T.0).await.unwrap(), ["a", "b"]);
+    assert_eq!(db.warm_up(cluster_id, "c").await.unwrap(), Some(node("c", "arm")));
+    db.begin_wave(&node("c", "arm"), gap, T.plus(gap * 2)).await.unwrap();
+    assert_eq!(db.wave(cluster_id, T.plus(gap * 2).0).await.unwrap(), ["c"]);
+}

@@ -1,0 +1,252 @@
+//! From a wish to a job: in which clusters, on which peers, with whose logins. People, schedules and pushes all come this way.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use d7y_manager_db::entity::{cluster, job, peer};
+use d7y_manager_db::{DbError, Kind, NewJob, PlacementState, RegistryLogin};
+use d7y_types::Content;
+use serde::{Deserialize, Serialize};
+
+use super::request::PreheatArgs;
+use crate::manager::Manager;
+use crate::rest::Reach;
+
+/// As Dragonfly has it.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Clusters that one sentence names.
+const NAMED: usize = 32;
+
+/// The arguments in a job's row: what was asked for, and what was decided then.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    #[serde(flatten)]
+    pub args: PreheatArgs,
+    /// Clusters and names of peers. In a cluster that has some here the scope does not count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub chosen: Vec<(i64, String)>,
+    #[serde(default)]
+    pub keyring: Keyring,
+}
+
+/// The logins with which a registry may be asked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Keyring {
+    /// The job's own, else a stored one, else one of the manager's `origin.dockerConfig`.
+    #[default]
+    All,
+    /// The job's own alone: a tenant's.
+    Own,
+}
+
+/// A preheat that is sound in itself.
+#[derive(Debug, Clone)]
+pub(crate) struct Wish {
+    pub args: PreheatArgs,
+    pub bio: String,
+    pub timeout: Duration,
+    /// Empty for all that the user may preheat in.
+    pub clusters: Vec<i64>,
+    /// In place of those that `args` name.
+    pub chosen: Vec<(i64, String)>,
+    /// For the image's registry.
+    pub login: Option<RegistryLogin>,
+    pub resolved: Option<(String, Vec<Content>)>,
+}
+
+/// The reason why a wish makes no job, in one sentence.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unwished {
+    /// It names what is not there.
+    #[error("{0}")]
+    Unknown(String),
+    /// It cannot be as things stand.
+    #[error("{0}")]
+    Conflict(String),
+    #[error(transparent)]
+    Database(#[from] DbError),
+}
+
+impl Wish {
+    pub fn new(args: PreheatArgs, bio: String, timeout: Duration) -> Self {
+        Self { args, bio, timeout, clusters: Vec::new(), chosen: Vec::new(), login: None, resolved: None }
+    }
+}
+
+impl Terms {
+    pub fn of(job: &job::Model) -> Option<Self> {
+        serde_json::from_str(&job.args).ok()
+    }
+}
+
+impl Keyring {
+    pub fn of(reach: &Reach) -> Self {
+        match reach {
+            Reach::Whole => Self::All,
+            Reach::Only(_) => Self::Own,
+        }
+    }
+}
+
+impl Manager {
+    /// The job that this user's wish would be. Writes nothing.
+    pub(crate) async fn plan(&self, user_id: i64, reach: &Reach, wish: Wish) -> Result<NewJob, Unwished> {
+        let Wish { args, bio, timeout, clusters, mut chosen, login, resolved } = wish;
+        let mut clusters = self.open_clusters(reach, &clusters).await?;
+        if chosen.is_empty() && !args.ips.is_empty() {
+            let mut peers = self.peers().await?;
+            peers.retain(|peer| clusters.contains(&peer.cluster_id));
+            chosen = named(&peers, &args.ips)?;
+            clusters.retain(|cluster| chosen.iter().any(|(of, _)| of == cluster));
+        }
+        let login = args.image().map(|image| image.registry.to_ascii_lowercase()).zip(login);
+        let terms = Terms { args, chosen, keyring: Keyring::of(reach) };
+        Ok(NewJob {
+            kind: "preheat".to_owned(),
+            bio,
+            args: serde_json::to_string(&terms).expect("terms are plain data"),
+            clusters,
+            deadline: self.clock.wall().plus(timeout),
+            user_id,
+            login,
+            resolved,
+            cause: None,
+        })
+    }
+
+    /// Makes a job that begins at once.
+    ///
+    /// # Errors
+    /// [`DbError::Taken`] when its cause has one.
+    pub(crate) async fn begin(&self, new: NewJob) -> Result<job::Model, DbError> {
+        let job = self.db.add_job(&self.vault, new, self.clock.wall()).await?;
+        self.new_job.notify_one();
+        Ok(job)
+    }
+
+    /// The same for a cause; None when somebody else was first.
+    pub(crate) async fn begin_once(&self, cause: String, new: NewJob) -> Result<Option<i64>, DbError> {
+        match self.begin(NewJob { cause: Some(cause), ..new }).await {
+            Ok(job) => Ok(Some(job.id)),
+            Err(DbError::Taken) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The rest of a job that has failed: the same layers, for the peers that lack some and the clusters in which it never began.
+    pub(crate) async fn rest_of(&self, job: &job::Model) -> Result<Wish, Unwished> {
+        let nothing = || Unwished::Conflict(format!("job {} has left nothing to do; preheat anew", job.id));
+        let Terms { args, mut chosen, .. } = Terms::of(job).ok_or_else(nothing)?;
+        let (rows, existing) = (self.db.placements(job.id).await?, self.db.clusters().await?);
+        let has_begun = |cluster: i64| rows.iter().any(|row| row.cluster_id == cluster);
+        chosen.retain(|(cluster, _)| !has_begun(*cluster));
+        let lacking = rows.iter().filter(|row| row.state != PlacementState::Done);
+        chosen.extend(lacking.map(|row| (row.cluster_id, row.peer.clone())));
+        chosen.dedup();
+        let mut clusters = job.cluster_ids();
+        clusters.retain(|id| existing.iter().any(|cluster| cluster.id == *id));
+        clusters.retain(|id| !has_begun(*id) || chosen.iter().any(|(of, _)| of == id));
+        if clusters.is_empty() {
+            return Err(nothing());
+        }
+        let resolved = match job.manifest.clone() {
+            Some(manifest) => Some((manifest, self.db.layers(job.id).await?)),
+            None => None,
+        };
+        let timeout = Duration::from_millis(job.deadline_at.abs_diff(job.created_at));
+        Ok(Wish {
+            clusters,
+            chosen,
+            resolved,
+            ..Wish::new(args, format!("the rest of job {}", job.id), timeout)
+        })
+    }
+
+    /// The ids of clusters that are named by id or by name. Those beyond the reach are not there.
+    pub(crate) async fn cluster_ids(
+        &self,
+        reach: &Reach,
+        ids: &[i64],
+        names: &[String],
+    ) -> Result<Vec<i64>, Unwished> {
+        let known = self.clusters_in(reach).await?;
+        let by_id = ids.iter().map(|id| find(&known, *id).map(|cluster| cluster.id));
+        let by_name = names.iter().map(|name| match known.iter().find(|cluster| cluster.name == *name) {
+            Some(cluster) => Ok(cluster.id),
+            None => Err(unknown(&format!("{:?}", name.chars().take(64).collect::<String>()), &known)),
+        });
+        let mut all = by_id.chain(by_name).collect::<Result<Vec<_>, _>>()?;
+        all.sort_unstable();
+        all.dedup();
+        Ok(all)
+    }
+
+    async fn clusters_in(&self, reach: &Reach) -> Result<Vec<cluster::Model>, DbError> {
+        let mut all = self.db.clusters().await?;
+        all.retain(|cluster| reach.has(cluster.id));
+        Ok(all)
+    }
+
+    /// Those that are named; else, of those that take preheats, all that have a scheduler now; else the first, which may still get one.
+    async fn open_clusters(&self, reach: &Reach, named: &[i64]) -> Result<Vec<i64>, Unwished> {
+        let known = self.clusters_in(reach).await?;
+        let open = |id: &i64| {
+            let cluster = find(&known, *id)?;
+            if cluster.preheats { Ok(*id) } else { Err(Unwished::Conflict(switched_off(cluster))) }
+        };
+        if !named.is_empty() {
+            return named.iter().map(open).collect();
+        }
+        let schedulers = self.alive(Kind::Scheduler).await?;
+        let mut meant: Vec<i64> = known.iter().map(|cluster| cluster.id).collect();
+        let first = *meant.first().ok_or_else(|| unknown("to preheat in", &known))?;
+        meant.retain(|id| schedulers.iter().any(|scheduler| scheduler.cluster_id == *id));
+        let switched_on: Vec<i64> = meant.iter().filter_map(|id| open(id).ok()).collect();
+        match switched_on.is_empty() {
+            true => Ok(vec![open(meant.first().unwrap_or(&first))?]),
+            false => Ok(switched_on),
+        }
+    }
+}
+
+/// The refusal of a cluster whose switch is off.
+pub(super) fn switched_off(cluster: &cluster::Model) -> String {
+    let cluster::Model { id, name, .. } = cluster;
+    format!(
+        r#"the switch `preheats` of cluster {name} is off; turn it on with PATCH /api/v1/clusters/{id} {{"preheats": true}}"#
+    )
+}
+
+fn find(known: &[cluster::Model], id: i64) -> Result<&cluster::Model, Unwished> {
+    known.iter().find(|cluster| cluster.id == id).ok_or_else(|| unknown(&id.to_string(), known))
+}
+
+fn unknown(cluster: &str, known: &[cluster::Model]) -> Unwished {
+    let names: Vec<_> = known.iter().take(NAMED).map(|cluster| format!("{:?}", cluster.name)).collect();
+    let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    Unwished::Unknown(format!("there is no cluster {cluster}, there are {names}"))
+}
+
+/// The peers with these addresses or names; each has to be one's.
+fn named(peers: &[peer::Model], words: &[String]) -> Result<Vec<(i64, String)>, Unwished> {
+    let ip = |peer: &peer::Model| peer.address.parse::<SocketAddr>().ok().map(|at| at.ip().to_canonical());
+    let peers: Vec<_> = peers.iter().map(|peer| (peer, ip(peer))).collect();
+    let mut chosen = Vec::new();
+    for word in words {
+        let address = word.parse::<IpAddr>().ok().map(|address| address.to_canonical());
+        let fitting =
+            peers.iter().filter(|(peer, ip)| peer.name == *word || (address.is_some() && *ip == address));
+        let before = chosen.len();
+        chosen.extend(fitting.map(|(peer, _)| (peer.cluster_id, peer.name.clone())));
+        if chosen.len() == before {
+            return Err(Unwished::Unknown(format!(
+                "no peer with the address or name {word} is connected in these clusters; GET /api/v1/peers lists them"
+            )));
+        }
+    }
+    chosen.sort_unstable();
+    chosen.dedup();
+    Ok(chosen)
+}

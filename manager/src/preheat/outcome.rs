@@ -1,0 +1,39 @@
+//! The state of a job, read off its placements.
+
+use std::collections::HashSet;
+
+use d7y_manager_db::{Placement, PlacementState};
+
+/// How a step left a job.
+pub(super) enum Step {
+    Ended,
+    UnderWay,
+    /// Something is missing; this says what.
+    Waits(String),
+    Fails(String),
+}
+
+/// Done when every placement is; failed when nothing is left to wait for and one has failed.
+pub(super) fn outcome(rows: &[Placement]) -> Step {
+    let of = |state| rows.iter().filter(move |row| row.state == state);
+    if of(PlacementState::Done).count() == rows.len() {
+        return Step::Ended;
+    }
+    if of(PlacementState::Done).count() + of(PlacementState::Failed).count() < rows.len() {
+        return Step::UnderWay;
+    }
+    let failed: HashSet<&str> = of(PlacementState::Failed).map(|row| row.peer.as_str()).collect();
+    let peers: HashSet<&str> = rows.iter().map(|row| row.peer.as_str()).collect();
+    let first = of(PlacementState::Failed).next();
+    let why = first.map(|row| format!("{}: {}", row.peer, row.error)).unwrap_or_default();
+    Step::Fails(format!("{} of {} peers failed; {why}", failed.len(), peers.len()))
+}
+
+/// Who keeps a job from its end.
+pub(super) fn unfinished(rows: &[Placement]) -> String {
+    match rows.iter().find(|row| row.state != PlacementState::Done) {
+        None => "nothing is placed yet".to_owned(),
+        Some(row) if row.error.is_empty() => format!("peer {} is still fetching, or away", row.peer),
+        Some(row) => format!("peer {}: {}", row.peer, row.error),
+    }
+}

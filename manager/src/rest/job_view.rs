@@ -1,0 +1,242 @@
+//! A job as Dragonfly shows it, which Harbor reads, and with how far it is.
+
+use std::collections::BTreeMap;
+
+use d7y_manager_db::entity::job;
+use d7y_manager_db::{JobState, Placement, PlacementState};
+use d7y_types::Content;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::listing::Listed;
+use super::pages::time;
+use crate::preheat::{OUT_OF_TIME, PreheatArgs, Terms};
+
+/// One preheat.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Job")]
+pub(super) struct JobView {
+    id: i64,
+    created_at: String,
+    updated_at: String,
+    /// Always 0, for Dragonfly's clients.
+    is_del: u8,
+    task_id: String,
+    bio: String,
+    #[serde(rename = "type")]
+    kind: String,
+    /// PENDING, SUCCESS or FAILURE.
+    state: &'static str,
+    /// The same as in `args`.
+    url: String,
+    args: PreheatArgs,
+    /// 0 for a warm-up.
+    user_id: i64,
+    scheduler_clusters: Vec<JobCluster>,
+    /// The same again.
+    seed_peer_clusters: Vec<JobCluster>,
+    /// One sentence: why it failed, or what it waits for.
+    note: String,
+    /// Failed because its time was over.
+    overdue: bool,
+    /// The digest that the name meant, once that is known.
+    manifest: Option<String>,
+    result: JobResult,
+    /// Not in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    progress: Option<JobProgress>,
+}
+
+impl Listed for JobView {
+    const FIELDS: &'static [&'static str] = &["id", "state", "user_id", "bio"];
+    const TIMES: &'static [&'static str] = &["url", "created_at"];
+}
+
+/// A cluster of a job.
+#[derive(Clone, Serialize, JsonSchema)]
+struct JobCluster {
+    id: i64,
+}
+
+/// The outcome in Dragonfly's form; lists name no peers in it.
+#[derive(Serialize, JsonSchema)]
+struct JobResult {
+    group_uuid: String,
+    state: &'static str,
+    created_at: String,
+    updated_at: String,
+    /// Always one.
+    job_states: Vec<JobPart>,
+}
+
+/// The one part of a job.
+#[derive(Serialize, JsonSchema)]
+struct JobPart {
+    task_uuid: String,
+    task_name: &'static str,
+    state: &'static str,
+    results: Vec<ClusterResult>,
+    /// The job's note, when it has failed.
+    error: String,
+    created_at: String,
+    ttl: u8,
+}
+
+/// The peers of a cluster that have all, and those that have failed.
+#[derive(Serialize, JsonSchema)]
+struct ClusterResult {
+    success_tasks: Vec<PeerResult>,
+    failure_tasks: Vec<PeerResult>,
+    scheduler_cluster_id: i64,
+}
+
+/// The image on one peer.
+#[derive(Serialize, JsonSchema)]
+struct PeerResult {
+    url: String,
+    hostname: String,
+    /// Always empty.
+    ip: &'static str,
+    /// The reason of a failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    description: Option<String>,
+}
+
+/// Each layer on each peer.
+#[derive(Serialize, JsonSchema)]
+struct JobProgress {
+    layers: Vec<JobLayer>,
+    placements: Vec<JobPlacement>,
+}
+
+/// A layer or a file.
+#[derive(Serialize, JsonSchema)]
+struct JobLayer {
+    task: String,
+    digest: Option<String>,
+    size: Option<u64>,
+}
+
+/// One layer on one peer.
+#[derive(Serialize, JsonSchema)]
+struct JobPlacement {
+    scheduler_cluster_id: i64,
+    peer: String,
+    /// Its place in `layers`, from 0.
+    layer: i32,
+    /// waiting, fetching, done or failed.
+    state: &'static str,
+    bytes_done: i64,
+    /// 0 while it is not known.
+    bytes_total: i64,
+    error: String,
+}
+
+impl JobView {
+    pub fn of(job: &job::Model) -> Self {
+        Self::with(job, &[])
+    }
+
+    pub fn with_progress(job: &job::Model, layers: &[Content], placements: &[Placement]) -> Self {
+        let progress = JobProgress {
+            layers: layers.iter().map(Into::into).collect(),
+            placements: placements.iter().map(Into::into).collect(),
+        };
+        Self { progress: Some(progress), ..Self::with(job, placements) }
+    }
+
+    fn with(job: &job::Model, placements: &[Placement]) -> Self {
+        let (args, clusters) = (Terms::of(job).unwrap_or_default().args, job.cluster_ids());
+        let (state, name) = (state(job.state), format!("preheat-{}", job.id));
+        let (created_at, updated_at) = (time(job.created_at), time(job.updated_at));
+        let has_failed = job.state == JobState::Failure;
+        let part = JobPart {
+            task_uuid: name.clone(),
+            task_name: "preheat",
+            state,
+            results: clusters.iter().map(|cluster| result(*cluster, &args.url, placements)).collect(),
+            error: if has_failed { job.note.clone() } else { String::new() },
+            created_at: created_at.clone(),
+            ttl: 0,
+        };
+        let clusters: Vec<_> = clusters.into_iter().map(|id| JobCluster { id }).collect();
+        Self {
+            id: job.id,
+            created_at: created_at.clone(),
+            updated_at: updated_at.clone(),
+            is_del: 0,
+            task_id: name.clone(),
+            bio: job.bio.clone(),
+            kind: job.kind.clone(),
+            state,
+            url: args.url.clone(),
+            args,
+            user_id: job.user_id,
+            scheduler_clusters: clusters.clone(),
+            seed_peer_clusters: clusters,
+            note: job.note.clone(),
+            overdue: has_failed && job.note.starts_with(OUT_OF_TIME),
+            manifest: job.manifest.clone(),
+            result: JobResult { group_uuid: name, state, created_at, updated_at, job_states: vec![part] },
+            progress: None,
+        }
+    }
+}
+
+/// The only words that Harbor takes.
+pub(super) fn state(state: JobState) -> &'static str {
+    match state {
+        JobState::Pending => "PENDING",
+        JobState::Success => "SUCCESS",
+        JobState::Failure => "FAILURE",
+    }
+}
+
+fn result(cluster: i64, url: &str, placements: &[Placement]) -> ClusterResult {
+    let mut peers: BTreeMap<&str, (bool, Option<&str>)> = BTreeMap::new();
+    for row in placements.iter().filter(|row| row.cluster_id == cluster) {
+        let peer = peers.entry(&row.peer).or_insert((true, None));
+        peer.0 &= row.state == PlacementState::Done;
+        if row.state == PlacementState::Failed {
+            peer.1 = Some(&row.error);
+        }
+    }
+    let ended = peers.into_iter().filter(|(_, (is_done, error))| *is_done || error.is_some());
+    let ended = ended.map(|(peer, (_, error))| PeerResult {
+        url: url.to_owned(),
+        hostname: peer.to_owned(),
+        ip: "",
+        description: error.map(str::to_owned),
+    });
+    let (success_tasks, failure_tasks) = ended.partition(|peer| peer.description.is_none());
+    ClusterResult { success_tasks, failure_tasks, scheduler_cluster_id: cluster }
+}
+
+impl From<&Content> for JobLayer {
+    fn from(content: &Content) -> Self {
+        let (digest, size) = match content {
+            Content::Layer(layer) => (Some(layer.digest), Some(layer.size)),
+            Content::File(file) => (file.digest, file.version.bytes),
+        };
+        Self { task: content.task().to_string(), digest: digest.map(|digest| digest.to_string()), size }
+    }
+}
+
+impl From<&Placement> for JobPlacement {
+    fn from(row: &Placement) -> Self {
+        Self {
+            scheduler_cluster_id: row.cluster_id,
+            peer: row.peer.clone(),
+            layer: row.layer,
+            state: match row.state {
+                PlacementState::Waiting => "waiting",
+                PlacementState::Fetching => "fetching",
+                PlacementState::Done => "done",
+                PlacementState::Failed => "failed",
+            },
+            bytes_done: row.bytes_done,
+            bytes_total: row.bytes_total,
+            error: row.error.clone(),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The content that jobs have brought, and the peers that hold it now. Jobs say what was wanted; only schedulers know what is left.
+
+use std::collections::{BTreeMap, HashSet};
+
+use axum::Extension;
+use axum::extract::{Query, State};
+use d7y_manager_db::entity::{cluster, job, member};
+use d7y_manager_db::{Kind, Selection};
+use d7y_origin::image::ImageName;
+use d7y_proto::observe::LocateRequest;
+use futures_util::future::join_all;
+use http::Uri;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::access::Caller;
+use super::error::ApiError;
+use super::pace::Cost;
+use super::pages::{Page, PageQuery, time};
+use super::{job_view, jobs};
+use crate::manager::App;
+use crate::preheat::{PreheatArgs, Terms};
+
+/// The newest jobs that are looked through.
+const MAX_JOBS: u64 = 1000;
+/// Of one page: each costs a question to each scheduler.
+const MAX_ROWS: usize = 50;
+/// Of the holders of one image in one cluster.
+const MAX_NAMES: usize = 100;
+const MAX_IMAGE_CHARS: usize = 255;
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct PreheatedQuery {
+    /// Only this image, or these files, by the name that they were preheated by.
+    #[serde(default)]
+    image: String,
+}
+
+/// An image or files in one cluster. It has no end in time: it stays until a peer needs the room.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Preheated {
+    url: String,
+    platform: String,
+    /// The digest that the name meant to the job.
+    manifest: String,
+    cluster: String,
+    /// The last job that has brought it there.
+    job_id: i64,
+    /// Of that job.
+    state: &'static str,
+    preheated_at: String,
+    /// Peers that have all of it now.
+    whole: usize,
+    /// Peers that have a part.
+    partial: usize,
+    /// The first 100 of those that have all.
+    holders: Vec<String>,
+    /// One sentence, when a scheduler could not be asked: there may be more.
+    silent: Option<String>,
+}
+
+/// The last job of a name in a cluster.
+struct Brought<'a> {
+    job: &'a job::Model,
+    args: PreheatArgs,
+    cluster: &'a cluster::Model,
+}
+
+/// The newest first.
+pub(super) async fn list(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<PreheatedQuery>,
+    page: PageQuery,
+    uri: Uri,
+) -> Result<Page<Preheated>, ApiError> {
+    app.logins.pace.admit(caller.payer(), Cost::Question)?;
+    let image = query.image.parse::<ImageName>().map_or(query.image, |name| name.to_string());
+    let search: String =
+        image.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
+    let newest =
+        Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, MAX_JOBS) };
+    let (jobs, _) = app.db.jobs(jobs::only(&caller.reach), &newest).await?;
+    let clusters = app.db.clusters().await?;
+    let all = brought(&jobs, &clusters, &image);
+    if page.of(&all).len() > MAX_ROWS {
+        return Err(ApiError::bad("per_page is at most 50 here: schedulers are asked for each row"));
+    }
+    let schedulers = app.alive(Kind::Scheduler).await?;
+    let rows = join_all(page.of(&all).iter().map(|brought| held(&app, brought, &schedulers))).await;
+    Ok(page.answer(&uri, &rows.into_iter().collect::<Result<Vec<_>, _>>()?, all.len() as u64))
+}
+
+fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &str) -> Vec<Brought<'a>> {
+    let (mut seen, mut all) = (HashSet::new(), Vec::new());
+    for job in jobs.iter().filter(|job| job.manifest.is_some()) {
+        let (args, ids) = (Terms::of(job).unwrap_or_default().args, job.cluster_ids());
+        // A push adds its digest to the tag, and a long list of files a number to its name.
+        let name = args.url.split(['@', '#']).next().unwrap_or_default();
+        if !["", name, &args.url].contains(&image) {
+            continue;
+        }
+        for cluster in clusters.iter().filter(|cluster| ids.contains(&cluster.id)) {
+            if seen.insert((args.url.clone(), args.platform.clone(), cluster.id)) {
+                all.push(Brought { job, args: args.clone(), cluster });
+            }
+        }
+    }
+    all
+}
+
+async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) -> Result<Preheated, ApiError> {
+    let Brought { job, args, cluster } = brought;
+    let mut tasks: Vec<_> =
+        app.db.layers(job.id).await?.iter().map(|layer| layer.task().0.to_vec()).collect();
+    tasks.sort_unstable();
+    tasks.dedup();
+    let schedulers: Vec<_> = schedulers.iter().filter(|row| row.cluster_id == cluster.id).collect();
+    let mut silent = schedulers.is_empty().then(|| "the cluster has no scheduler".to_owned());
+    // Sets: a peer that has just moved is with two schedulers.
+    let mut complete: BTreeMap<String, HashSet<(usize, u32)>> = BTreeMap::new();
+    for scheduler in schedulers {
+        for (part, tasks) in tasks.chunks(LocateRequest::MAX_TASKS).enumerate() {
+            match app.survey.locate(scheduler, tasks.to_vec()).await {
+                Ok(holders) => holders.into_iter().for_each(|holder| {
+                    let places = holder.complete.into_iter().map(|place| (part, place));
+                    complete.entry(holder.name).or_default().extend(places);
+                }),
+                Err(why) => {
+                    silent = Some(format!("{}: {why}", scheduler.name));
+                    break;
+                }
+            }
+        }
+    }
+    let whole: Vec<_> = complete.iter().filter(|(_, places)| places.len() == tasks.len()).collect();
+    Ok(Preheated {
+        url: args.url.clone(),
+        platform: args.platform.clone(),
+        manifest: job.manifest.clone().unwrap_or_default(),
+        cluster: cluster.name.clone(),
+        job_id: job.id,
+        state: job_view::state(job.state),
+        preheated_at: time(job.updated_at),
+        whole: whole.len(),
+        partial: complete.len() - whole.len(),
+        holders: whole.iter().take(MAX_NAMES).map(|(name, _)| (*name).clone()).collect(),
+        silent,
+    })
+}

@@ -1,0 +1,264 @@
+//! The webhook of registries: an image that is pushed with a tag is preheated.
+//!
+//! Distribution reports every pull as well, and sends an event again for ever while it is answered with an error, with all later
+//! ones behind it. So an event that makes no job is answered with 200 whatever the reason, and writes nothing, no audit record either.
+
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use d7y_manager_db::{Caused, JobState, NewJob};
+use d7y_origin::image::{ImageName, Version};
+use d7y_types::Sha256Digest;
+use http::{Method, Uri};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::Caller;
+use super::audit::{self, Changed, Record};
+use super::error::ApiError;
+use super::openapi::Answered;
+use super::pace::Cost;
+use crate::manager::App;
+use crate::preheat::{DEFAULT_TIMEOUT, PreheatArgs, Unwished, Wish};
+
+/// The same push within this time, or while its job is pending, is a duplicate.
+const DUPLICATE_FOR: Duration = Duration::from_secs(600);
+/// Of one request; registries send one.
+const MAX_PUSHES: usize = 16;
+const MAX_PATTERN_BYTES: usize = 1024;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PushQuery {
+    /// Only these repositories: patterns with commas between them, in which * is any text.
+    #[schemars(length(max = MAX_PATTERN_BYTES))]
+    repository: Option<String>,
+    /// The same for tags.
+    #[schemars(length(max = MAX_PATTERN_BYTES))]
+    tag: Option<String>,
+    /// The registry's host as nodes name it, where that is not the one that was pushed to.
+    registry: Option<String>,
+    /// Names of clusters with commas between them; without it all that have a scheduler and take preheats.
+    cluster: Option<String>,
+    /// single-seed (also without it), all-seeds or all-peers.
+    scope: Option<String>,
+    /// With all-peers: this share of the nodes.
+    #[schemars(range(min = 1, max = 100))]
+    percentage: Option<u32>,
+    /// So many nodes; with all-seeds so many seeds.
+    #[schemars(range(min = 1))]
+    count: Option<u32>,
+    /// Such as linux/arm64; the manager's own without it.
+    platform: Option<String>,
+}
+
+/// A notification of Distribution, or an event of Harbor in its default form or as a CloudEvent. Other keys are passed over.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct Notification {
+    /// Distribution's.
+    events: Vec<DistributionEvent>,
+    /// Harbor's: PUSH_ARTIFACT or harbor.artifact.pushed for a push.
+    #[serde(rename = "type")]
+    kind: String,
+    /// Harbor's default form.
+    event_data: Option<HarborEvent>,
+    /// Harbor's CloudEvent.
+    data: Option<HarborEvent>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct DistributionEvent {
+    action: String,
+    target: Artifact,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct HarborEvent {
+    resources: Vec<Artifact>,
+}
+
+/// A manifest or a blob.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Artifact {
+    digest: String,
+    /// Blobs have none, nor have the manifests in an index.
+    tag: String,
+    /// Distribution's: of the manifest.
+    url: String,
+    /// Harbor's: the image's name.
+    resource_url: String,
+}
+
+/// The outcome of a notification.
+#[derive(Default, Serialize, JsonSchema)]
+pub(super) struct Notified {
+    /// The jobs that were begun.
+    job_ids: Vec<i64>,
+    /// One sentence for each push that was wanted and could not be preheated.
+    refused: Vec<String>,
+}
+
+struct Push {
+    name: ImageName,
+    digest: Sha256Digest,
+}
+
+pub(super) async fn notified(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<PushQuery>,
+    uri: Uri,
+    Json(notification): Json<Notification>,
+) -> Result<Answered<Json<Notified>>, ApiError> {
+    let (mut planned, mut outcome) = (Vec::new(), Notified::default());
+    // Before there is a push, so that a registry's test of the address finds a mistake.
+    let args = query.args()?;
+    for push in notification.pushes().filter(|push| query.wants(push)).take(MAX_PUSHES) {
+        let pinned = ImageName { version: Version::Digest(push.digest), ..push.name.clone() };
+        let fields =
+            [caller.user_id.to_string(), uri.query().unwrap_or_default().to_owned(), pinned.to_string()];
+        let cause = format!("push {}", Sha256Digest::of_fields(fields).to_hex());
+        let earlier = app.db.jobs_caused_by(std::slice::from_ref(&cause)).await?.pop();
+        if earlier.as_ref().is_some_and(|job| is_fresh(&app, job)) {
+            continue;
+        }
+        match plan(&app, &caller, &query, PreheatArgs { url: query.url_of(&push), ..args.clone() }).await {
+            Ok(new) => planned.push(Planned { cause, earlier, new }),
+            Err(Unwished::Database(error)) => return Err(error.into()),
+            Err(why) => {
+                tracing::warn!(image = %push.name, by = caller.name, "a push is not preheated: {why}");
+                outcome.refused.push(format!("{}: {why}", push.name));
+            }
+        }
+    }
+    if planned.is_empty() {
+        return Ok(Json(outcome).into_response().into());
+    }
+    app.logins.pace.admit(caller.payer(), Cost::Record)?;
+    let record = Record::of(&Method::POST, uri.path(), caller.address).by(&caller.name, caller.credential);
+    let beginning = begin(app.clone(), planned, outcome);
+    Ok(record.around(app, async { beginning.await.into_response() }).await?.into())
+}
+
+/// A job that is not begun yet.
+struct Planned {
+    cause: String,
+    /// An old job of the same cause.
+    earlier: Option<Caused>,
+    new: NewJob,
+}
+
+fn is_fresh(app: &App, job: &Caused) -> bool {
+    job.state == JobState::Pending || job.created_at > app.clock.wall().minus(DUPLICATE_FOR).0
+}
+
+async fn plan(app: &App, caller: &Caller, query: &PushQuery, args: PreheatArgs) -> Result<NewJob, Unwished> {
+    let names: Vec<_> = query.cluster.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
+    let clusters = app.cluster_ids(&caller.reach, &[], &names).await?;
+    let wish = Wish { clusters, ..Wish::new(args, "push".to_owned(), DEFAULT_TIMEOUT) };
+    app.plan(caller.user_id, &caller.reach, wish).await
+}
+
+async fn begin(app: App, planned: Vec<Planned>, mut outcome: Notified) -> Changed<Json<Notified>> {
+    for Planned { cause, earlier, new } in planned {
+        if let Some(job) = earlier {
+            app.db.release_cause(job.id).await?;
+        }
+        outcome.job_ids.extend(app.begin_once(cause, new).await?);
+    }
+    Ok((audit::made(json!({ "job_ids": outcome.job_ids })), Json(outcome)))
+}
+
+impl Notification {
+    fn pushes(&self) -> impl Iterator<Item = Push> {
+        let distribution =
+            self.events.iter().filter(|event| event.action == "push").map(|event| &event.target);
+        let is_push = matches!(self.kind.as_str(), "PUSH_ARTIFACT" | "harbor.artifact.pushed");
+        let harbor = self.event_data.iter().chain(&self.data).filter(move |_| is_push);
+        distribution.chain(harbor.flat_map(|event| &event.resources)).filter_map(Artifact::push)
+    }
+}
+
+impl Artifact {
+    /// None without a tag, and for the tags by which signatures, attestations and other referrers name their subject.
+    fn push(&self) -> Option<Push> {
+        if self.tag.starts_with("sha256-") || self.tag.contains([':', '@', '/']) {
+            return None;
+        }
+        let place = if self.url.is_empty() { &self.resource_url } else { &self.url };
+        let ImageName { registry, repository, .. } = place.parse().ok()?;
+        let name = format!("{registry}/{repository}:{}", self.tag).parse().ok()?;
+        Some(Push { name, digest: self.digest.parse().ok()? })
+    }
+}
+
+impl PushQuery {
+    /// For an image that stands for all.
+    fn args(&self) -> Result<PreheatArgs, ApiError> {
+        if [&self.repository, &self.tag].into_iter().flatten().any(|text| text.len() > MAX_PATTERN_BYTES) {
+            return Err(ApiError::bad("repository and tag have at most 1024 bytes"));
+        }
+        let registry = self.registry.as_deref().unwrap_or("docker.io");
+        let url = format!("{registry}/any/image");
+        if !url.parse::<ImageName>().is_ok_and(|name| name.registry == registry) {
+            return Err(ApiError::bad("registry is a host such as registry.example:5000"));
+        }
+        let args = PreheatArgs {
+            url,
+            platform: self.platform.clone().unwrap_or_default(),
+            scope: self.scope.clone().unwrap_or_default(),
+            percentage: self.percentage,
+            count: self.count,
+            ..PreheatArgs::default()
+        };
+        args.checked().map_err(ApiError::bad)
+    }
+
+    fn wants(&self, push: &Push) -> bool {
+        let has = |patterns: &Option<String>, text: &str| {
+            patterns.as_ref().is_none_or(|all| all.split(',').any(|pattern| fits(pattern, text)))
+        };
+        has(&self.repository, &push.name.repository) && has(&self.tag, &push.name.version.to_string())
+    }
+
+    /// The tag is for people; the digest is what was pushed, wherever the tag is by now.
+    fn url_of(&self, Push { name, digest }: &Push) -> String {
+        let registry = self.registry.as_ref().unwrap_or(&name.registry);
+        format!("{registry}/{}:{}@{digest}", name.repository, name.version)
+    }
+}
+
+/// `*` is any text.
+fn fits(pattern: &str, text: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));
+    between
+        .and_then(|text| middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1)))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_star_is_any_text() {
+        for (pattern, text, expected) in [
+            ("app", "app", true),
+            ("app", "apps", false),
+            ("*", "", true),
+            ("team/*", "team/a/b", true),
+            ("v*.*-rc*", "v1.2-rc3", true),
+            ("v*.*-rc*", "v1-rc.3", false),
+            ("a*a", "a", false),
+        ] {
+            assert_eq!(super::fits(pattern, text), expected, "{pattern} {text}");
+        }
+    }
+}

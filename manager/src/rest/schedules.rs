@@ -1,0 +1,235 @@
+//! Schedules: preheats that are begun again and again.
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use d7y_manager_db::entity::schedule;
+use d7y_manager_db::{MAX_SCHEDULES, MAX_SCHEDULES_OF_A_USER};
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::Caller;
+use super::audit::{self, Changed};
+use super::error::ApiError;
+use super::jobs::{self, MAX_BIO_CHARS};
+use super::listing::{Listed, Listing};
+use super::pages::{Page, time};
+use super::reach::Reach;
+use super::versions::{IfMatch, Tagged};
+use crate::manager::App;
+use crate::preheat::{DEFAULT_TIMEOUT, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time};
+
+/// A preheat that is begun again and again, with the rights that its user has then.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Schedule")]
+pub(super) struct ScheduleView {
+    id: i64,
+    /// In UTC.
+    cron: String,
+    /// The same as `url` in `args`.
+    image: String,
+    args: PreheatArgs,
+    /// Empty for all that its user may preheat in.
+    cluster_ids: Vec<i64>,
+    timeout_seconds: i64,
+    bio: String,
+    paused: bool,
+    user_id: i64,
+    /// Null while it is paused.
+    next_at: Option<String>,
+    last_job_id: Option<i64>,
+    /// One sentence, when the last time that was due made no job.
+    note: String,
+    created_at: String,
+}
+
+impl Listed for ScheduleView {
+    const FIELDS: &'static [&'static str] =
+        &["id", "cron", "image", "paused", "user_id", "last_job_id", "note"];
+    const TIMES: &'static [&'static str] = &["next_at", "created_at"];
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSchedule {
+    /// Minute, hour, day, month and weekday in UTC, such as "0 3 * * *".
+    #[schemars(length(min = 1, max = MAX_CRON_BYTES))]
+    cron: String,
+    /// Its tag is looked up each time.
+    #[schemars(length(min = 1))]
+    image: String,
+    /// Such as linux/arm64; the manager's own without it.
+    platform: Option<String>,
+    /// single-seed (also without it), all-seeds, all-peers, or a share of the nodes such as 25%.
+    scope: Option<String>,
+    /// So many nodes; with all-seeds so many seeds.
+    #[schemars(range(min = 1))]
+    count: Option<u32>,
+    /// Exactly the peers that have these addresses or names at the time.
+    #[serde(default)]
+    #[schemars(length(max = MAX_IPS))]
+    ips: Vec<String>,
+    /// Names of clusters; without any, all that have a scheduler and take preheats at the time.
+    #[serde(default)]
+    clusters: Vec<String>,
+    /// Of each job; an hour without it, at most a week.
+    #[schemars(range(min = 1))]
+    timeout_seconds: Option<u32>,
+    /// For people.
+    #[serde(default)]
+    #[schemars(length(max = MAX_BIO_CHARS))]
+    bio: String,
+}
+
+/// The image and its peers stay, as they are preheated with the rights of the schedule's user.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct SchedulePatch {
+    /// Minute, hour, day, month and weekday in UTC.
+    #[schemars(length(min = 1, max = MAX_CRON_BYTES))]
+    cron: Option<String>,
+    /// True to begin no job; the times that pass meanwhile are not made up for.
+    paused: Option<bool>,
+    /// For people.
+    #[schemars(length(max = MAX_BIO_CHARS))]
+    bio: Option<String>,
+}
+
+pub(super) async fn list(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    listing: Listing<ScheduleView>,
+) -> Result<Page<ScheduleView>, ApiError> {
+    let all = app.db.schedules().await?;
+    Ok(listing.cut(all.iter().map(ScheduleView::from).filter(|view| view.is_shown_to(&caller))))
+}
+
+pub(super) async fn get(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+) -> Result<Tagged<ScheduleView>, ApiError> {
+    Ok(Tagged(find(&app, &caller, id).await?.1))
+}
+
+pub(super) async fn create(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Json(new): Json<NewSchedule>,
+) -> Changed<Tagged<ScheduleView>> {
+    let (platform, scope) = (new.platform.unwrap_or_default(), new.scope.unwrap_or_default());
+    let args = PreheatArgs {
+        url: new.image,
+        platform,
+        scope,
+        count: new.count,
+        ips: new.ips,
+        ..PreheatArgs::default()
+    };
+    let (args, now) = (args.checked().map_err(ApiError::bad)?, app.clock.wall());
+    let next_at = next_time(&new.cron, now).map_err(ApiError::bad)?.0;
+    let given = new.timeout_seconds.filter(|seconds| *seconds > 0);
+    let timeout = given.map_or(DEFAULT_TIMEOUT, |seconds| std::time::Duration::from_secs(seconds.into()));
+    let clusters = app.cluster_ids(&caller.reach, &[], &new.clusters).await?;
+    let row = schedule::Model {
+        user_id: caller.user_id,
+        cron: new.cron,
+        bio: jobs::bio(new.bio)?,
+        args: json!(args).to_string(),
+        clusters: json!(clusters).to_string(),
+        timeout_seconds: timeout.min(MAX_TIMEOUT).as_secs().cast_signed(),
+        next_at,
+        created_at: now.0,
+        ..schedule::Model::default()
+    };
+    // A refusal is better heard now than at night.
+    app.plan(caller.user_id, &caller.reach, Wish { clusters, ..Wish::new(args, String::new(), timeout) })
+        .await?;
+    let row = app.db.add_schedule(row).await?.ok_or_else(|| {
+        let most = format!(
+            "a user has at most {MAX_SCHEDULES_OF_A_USER} schedules, all {MAX_SCHEDULES}; delete one"
+        );
+        ApiError::new(StatusCode::CONFLICT, most)
+    })?;
+    let view = ScheduleView::from(&row);
+    Ok((audit::made(&view), Tagged(view)))
+}
+
+/// Its next time is counted from now.
+pub(super) async fn change(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+    Json(wanted): Json<SchedulePatch>,
+) -> Changed<Tagged<ScheduleView>> {
+    let (row, before) = find(&app, &caller, id).await?;
+    let (cron, bio) =
+        (wanted.cron.unwrap_or_else(|| row.cron.clone()), wanted.bio.map(jobs::bio).transpose()?);
+    let next_at = next_time(&cron, app.clock.wall()).map_err(ApiError::bad)?.0;
+    let change = |row: schedule::Model| schedule::Model {
+        cron,
+        next_at,
+        paused: wanted.paused.unwrap_or(row.paused),
+        bio: bio.unwrap_or(row.bio),
+        ..row
+    };
+    let after = app.db.change_schedule(id, version.seen(&row, &before)?, change).await?;
+    let after = ScheduleView::from(&after.ok_or_else(|| missing(id))?);
+    Ok((audit::changed(before, &after), Tagged(after)))
+}
+
+/// Its jobs go on.
+pub(super) async fn delete(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<i64>,
+    version: IfMatch,
+) -> Changed<StatusCode> {
+    let (row, before) = find(&app, &caller, id).await?;
+    match app.db.remove_schedule(id, version.seen(&row, &before)?).await? {
+        true => Ok((audit::changed(before, ()), StatusCode::OK)),
+        false => Err(missing(id)),
+    }
+}
+
+async fn find(app: &App, caller: &Caller, id: i64) -> Result<(schedule::Model, ScheduleView), ApiError> {
+    let row = app.db.schedule(id).await?.ok_or_else(|| missing(id))?;
+    let view = ScheduleView::from(&row);
+    if view.is_shown_to(caller) { Ok((row, view)) } else { Err(missing(id)) }
+}
+
+fn missing(id: i64) -> ApiError {
+    ApiError::not_found(format!("there is no schedule {id}"))
+}
+
+impl ScheduleView {
+    /// A tenant sees his own, and those that name clusters and none but his.
+    fn is_shown_to(&self, caller: &Caller) -> bool {
+        let is_within =
+            !self.cluster_ids.is_empty() && self.cluster_ids.iter().all(|id| caller.reach.has(*id));
+        caller.reach == Reach::Whole || self.user_id == caller.user_id || is_within
+    }
+}
+
+impl From<&schedule::Model> for ScheduleView {
+    fn from(row: &schedule::Model) -> Self {
+        let args: PreheatArgs = serde_json::from_str(&row.args).unwrap_or_default();
+        Self {
+            id: row.id,
+            cron: row.cron.clone(),
+            image: args.url.clone(),
+            args,
+            cluster_ids: serde_json::from_str(&row.clusters).unwrap_or_default(),
+            timeout_seconds: row.timeout_seconds,
+            bio: row.bio.clone(),
+            paused: row.paused,
+            user_id: row.user_id,
+            next_at: (!row.paused).then(|| time(row.next_at)),
+            last_job_id: row.last_job_id,
+            note: row.note.clone(),
+            created_at: time(row.created_at),
+        }
+    }
+}

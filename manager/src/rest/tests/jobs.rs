@@ -1,0 +1,335 @@
+use d7y_manager_db::entity::warm_up;
+use d7y_manager_db::{
+    ClusterChange, JobState, Kind, NewMember, PeerRole, Placement, PlacementState, SeenPeer,
+};
+use d7y_proto::manager::warm_up_image::State;
+
+use super::*;
+use crate::preheat::Terms;
+
+const OK: StatusCode = StatusCode::OK;
+const DIGEST: &str = "sha256:0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a";
+
+/// The clusters default (1), east (2) and west (3), each with a scheduler and so many nodes; and a token of root.
+async fn site(nodes: u16) -> (Api, String) {
+    let api = Api::new().await;
+    let (db, now) = (&api.manager.db, Timestamp::now());
+    for name in ["east", "west"] {
+        db.add_cluster(name, ClusterChange::default(), now).await.unwrap();
+    }
+    for cluster_id in 1..=3 {
+        let (name, address, version) = ("s".into(), "127.0.0.1:1".into(), "1".into());
+        let new = NewMember { kind: Kind::Scheduler, cluster_id, name, address, version };
+        // Alive however slow the machine is.
+        let scheduler = db.register(new, now, now.plus(Duration::from_secs(3600))).await.unwrap();
+        let node = |n: u16| SeenPeer {
+            name: format!("node-{cluster_id}-{n}"),
+            role: PeerRole::Node,
+            address: format!("10.{cluster_id}.{}.{}:4000", n / 256, n % 256),
+        };
+        db.replace_peers(&scheduler, (0..nodes).map(node).collect(), now).await.unwrap();
+    }
+    let root = api.token(1, &[]).await;
+    (api, root)
+}
+
+impl Api {
+    /// The answer, which has this status.
+    async fn expect(&self, status: StatusCode, request: &str, login: &str, body: Value) -> Value {
+        let (method, path) = request.split_once(' ').unwrap();
+        let answer = self.ask(method.parse().unwrap(), path, Some(login), &body).await;
+        assert_eq!(answer.0, status, "{request} {body}: {}", answer.1);
+        answer.1
+    }
+
+    async fn preheat(&self, status: StatusCode, login: &str, clusters: &[&str], ips: &[&str]) -> Value {
+        let job = json!({ "type": "preheat", "args": { "url": "app", "ips": ips }, "clusters": clusters });
+        self.expect(status, "POST /api/v1/jobs", login, job).await
+    }
+
+    async fn job_ids(&self, query: &str, login: &str) -> Vec<i64> {
+        let jobs = self.get(&format!("/api/v1/jobs?per_page=1000&{query}"), login).await;
+        jobs.as_array().unwrap().iter().map(|job| job["id"].as_i64().unwrap()).collect()
+    }
+
+    /// Its clusters, and its chosen peers.
+    async fn aim(&self, job: i64) -> (Vec<i64>, Vec<String>) {
+        let job = self.manager.db.job(job).await.unwrap().unwrap();
+        (job.cluster_ids(), Terms::of(&job).unwrap().chosen.into_iter().map(|(_, peer)| peer).collect())
+    }
+
+    async fn end_job(&self, job: i64, state: JobState) {
+        self.manager.db.end_job(job, state, "over", (Timestamp::now(), Timestamp::now())).await.unwrap();
+    }
+
+    async fn place(&self, job_id: i64, cluster_id: i64, peer: &str, state: PlacementState) {
+        let (peer, error) = (peer.to_owned(), String::new());
+        let row = Placement {
+            job_id,
+            cluster_id,
+            peer,
+            layer: 0,
+            state,
+            bytes_done: 0,
+            bytes_total: 0,
+            error,
+            updated_at: 0,
+        };
+        self.manager.db.keep_placements(vec![row]).await.unwrap();
+    }
+}
+
+fn says(answer: &Value, part: &str) -> bool {
+    answer["message"].as_str().unwrap().contains(part)
+}
+
+#[tokio::test]
+async fn a_tenant_has_the_jobs_of_his_clusters_and_hears_of_no_other() {
+    let (api, root) = site(1).await;
+    let tenant = api.tenant(&[2]).await;
+    for clusters in [&["east"][..], &["west"], &["east", "west"]] {
+        api.preheat(OK, &root, clusters, &[]).await;
+    }
+    api.preheat(OK, &tenant, &[], &[]).await;
+    assert_eq!(api.aim(4).await.0, [2]);
+    assert_eq!(api.job_ids("", &tenant).await, [4, 1]);
+    assert_eq!(api.job_ids("user_id=1&state=PENDING&search=library/app&sort=id", &root).await, [1, 2, 3]);
+    for job in [2, 3] {
+        api.end_job(job, JobState::Failure).await;
+        for request in
+            ["GET /api/v1/jobs/#", "GET /preheats/#", "DELETE /api/v1/jobs/#", "POST /api/v1/jobs/#/retry"]
+        {
+            api.expect(StatusCode::NOT_FOUND, &request.replace('#', &job.to_string()), &tenant, json!({}))
+                .await;
+        }
+    }
+    for job in 1..=3 {
+        api.manager.db.keep_layers(job, DIGEST, &[], Timestamp::now()).await.unwrap();
+    }
+    let stat = api.get("/api/v1/preheated", &tenant).await;
+    assert!(stat[0]["job_id"] == 1 && stat[1].is_null(), "{stat}");
+    let refused = api.preheat(StatusCode::BAD_REQUEST, &tenant, &["west"], &[]).await;
+    assert_eq!(refused["message"], r#"there is no cluster "west", there are "east""#);
+    api.preheat(StatusCode::BAD_REQUEST, &tenant, &[], &["node-3-0"]).await;
+    api.expect(StatusCode::FORBIDDEN, "PATCH /api/v1/clusters/2", &tenant, json!({ "warm_up": ["app"] }))
+        .await;
+}
+
+/// Neither a stored login nor one in the manager's own files, however the job comes about.
+#[tokio::test]
+async fn a_tenant_reads_a_registry_with_his_own_login_alone() {
+    use d7y_origin::testing::{Access, Ending, FakeRegistry, Login};
+    let access = Access::Token { login: Login::Password("robot", "secret"), uses: 100 };
+    let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
+    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
+    let (host, image) = (registry.host(), format!("{}/app:1", registry.host()));
+    let (mut api, root) = site(0).await;
+    let file = api._directory.path().join("docker.json");
+    std::fs::write(&file, json!({ "auths": { &host: { "auth": base64_of("robot:secret") } } }).to_string())
+        .unwrap();
+    let origin = Origin::new(OriginConfig { docker_config: Some(file), ..OriginConfig::default() });
+    Arc::get_mut(&mut api.manager).unwrap().origin = origin.unwrap();
+    let (tenant, login) = (api.tenant(&[2]).await, json!({ "username": "robot", "password": "secret" }));
+    let stored = json!({ "registry": host, "username": "robot", "password": "secret" });
+    api.expect(OK, "POST /api/v1/registry-credentials", &root, stored).await;
+
+    let job = json!({ "type": "preheat", "args": { "url": image }, "clusters": ["east"] });
+    api.expect(OK, "POST /api/v1/jobs", &root, job.clone()).await;
+    api.expect(OK, "POST /api/v1/jobs", &tenant, job).await;
+    api.end_job(1, JobState::Failure).await;
+    api.expect(OK, "POST /api/v1/jobs/1/retry", &tenant, json!({})).await;
+    api.expect(OK, "POST /api/v1/jobs/1/retry", &tenant, login).await;
+    api.expect(OK, "POST /api/v1/schedules", &tenant, json!({ "cron": "* * * * *", "image": image })).await;
+    api.manager.run_schedules(Timestamp::now().plus(Duration::from_secs(61))).await.unwrap();
+    api.expect(OK, "POST /oapi/v1/pushes", &tenant, distribution("push", "1", DIGEST)).await;
+    for (job, expected) in (1..).zip([true, false, false, true, false, false]) {
+        let keyring = Terms::of(&api.manager.db.job(job).await.unwrap().unwrap()).unwrap().keyring;
+        let (name, platform) = (image.parse().unwrap(), "linux/amd64".parse().unwrap());
+        let read = api.manager.resolve(crate::preheat::Reader { job, keyring }, &name, &platform).await;
+        assert_eq!(read.is_ok(), expected, "job {job}");
+    }
+    let layers = format!("GET /api/v1/images?name={image}");
+    api.expect(OK, &layers, &root, Value::Null).await;
+    api.expect(StatusCode::FAILED_DEPENDENCY, &layers, &tenant, Value::Null).await;
+}
+
+#[tokio::test]
+async fn a_cluster_whose_switch_is_off_is_refused_by_name_and_left_out_of_all() {
+    let (api, root) = site(0).await;
+    api.expect(OK, "PATCH /api/v1/clusters/2", &root, json!({ "preheats": false })).await;
+    for (login, clusters) in [(&root, &["east", "west"][..]), (&api.tenant(&[2]).await, &[][..])] {
+        let refused = api.preheat(StatusCode::CONFLICT, login, clusters, &[]).await;
+        assert!(says(
+            &refused,
+            "`preheats` of cluster east is off; turn it on with PATCH /api/v1/clusters/2"
+        ));
+    }
+    api.preheat(OK, &root, &[], &[]).await;
+    assert_eq!(api.aim(1).await.0, [1, 3]);
+}
+
+#[tokio::test]
+async fn peers_are_named_and_a_retry_is_for_those_that_lack_something() {
+    let (api, root) = site(3).await;
+    api.preheat(OK, &root, &[], &["10.2.0.1", "node-3-2", "::ffff:10.2.0.1"]).await;
+    assert_eq!(api.aim(1).await, (vec![2, 3], vec!["node-2-1".into(), "node-3-2".into()]));
+    assert!(says(
+        &api.preheat(StatusCode::BAD_REQUEST, &root, &[], &["10.2.0.1", "10.9.9.9"]).await,
+        "10.9.9.9"
+    ));
+
+    api.preheat(OK, &root, &[], &[]).await;
+    use PlacementState::{Done, Failed, Fetching};
+    for (cluster, peer, state) in [(1, "a", Done), (2, "b", Done), (2, "c", Failed), (2, "d", Fetching)] {
+        api.place(2, cluster, peer, state).await;
+    }
+    api.expect(StatusCode::CONFLICT, "POST /api/v1/jobs/2/retry", &root, json!({})).await;
+    api.end_job(2, JobState::Failure).await;
+    api.expect(OK, "POST /api/v1/jobs/2/retry", &root, json!({})).await;
+    assert_eq!(api.aim(3).await, (vec![2, 3], vec!["c".into(), "d".into()]), "in west it never began");
+}
+
+#[tokio::test]
+async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
+    let (api, root) = site(0).await;
+    let (tenant, other) = (api.tenant(&[2]).await, api.tenant(&[3]).await);
+    let new = json!({ "cron": "0 3 * * *", "image": "app", "scope": "all-peers" });
+    let user =
+        api.expect(OK, "POST /api/v1/schedules", &tenant, new.clone()).await["user_id"].as_i64().unwrap();
+    assert_eq!(api.get("/api/v1/schedules", &other).await, json!([]));
+    for method in ["GET", "PATCH", "DELETE"] {
+        api.expect(StatusCode::NOT_FOUND, &format!("{method} /api/v1/schedules/1"), &other, json!({})).await;
+    }
+    let began = Timestamp::now();
+    // Two managers look; then the schedule's last job and note.
+    let on_day = async |day: u64| {
+        let now = began.plus(Duration::from_secs(day * 24 * 3600));
+        let looked = tokio::join!(api.manager.run_schedules(now), api.manager.run_schedules(now));
+        assert!(looked.0.is_ok() && looked.1.is_ok(), "{looked:?}");
+        let row = api.manager.db.schedule(1).await.unwrap().unwrap();
+        (api.job_ids("", &root).await.len(), row.last_job_id, row.note)
+    };
+    assert_eq!(on_day(5).await, (1, Some(1), String::new()), "five times were missed");
+    assert_eq!(api.aim(1).await.0, [2]);
+    assert_eq!(on_day(6).await, (1, Some(1), "job 1 was still under way".into()));
+    api.end_job(1, JobState::Success).await;
+    assert_eq!(on_day(6).await.0, 1);
+    assert_eq!(on_day(7).await, (2, Some(2), String::new()));
+    api.end_job(2, JobState::Success).await;
+    let pause = async |paused: bool| {
+        api.expect(OK, "PATCH /api/v1/schedules/1", &root, json!({ "paused": paused, "cron": "0 4 * * *" }))
+            .await
+    };
+    assert!(pause(true).await["next_at"].is_null());
+    assert_eq!(on_day(8).await.0, 2);
+    assert_eq!(pause(false).await["user_id"], user, "it does not get the rights of who changes it");
+    api.expect(OK, &format!("PATCH /api/v1/users/{user}"), &root, json!({ "state": "disable" })).await;
+    assert_eq!(on_day(9).await, (2, Some(2), "its user is disabled, or may not preheat any more".into()));
+
+    api.expect(StatusCode::BAD_REQUEST, "PATCH /api/v1/schedules/1", &root, json!({ "cron": "often" })).await;
+    api.expect(OK, "DELETE /api/v1/schedules/1", &root, Value::Null).await;
+    let row = d7y_manager_db::entity::schedule::Model { user_id: 1, paused: true, ..Default::default() };
+    while api.manager.db.add_schedule(row.clone()).await.unwrap().is_some() {}
+    assert!(says(
+        &api.expect(StatusCode::CONFLICT, "POST /api/v1/schedules", &root, new).await,
+        "at most 100"
+    ));
+}
+
+fn distribution(action: &str, tag: &str, digest: &str) -> Value {
+    let url = format!("http://registry.example/v2/team/app/manifests/{digest}");
+    json!({ "events": [{ "action": action, "target": { "digest": digest, "tag": tag, "url": url } }] })
+}
+
+fn harbor(kind: &str, key: &str, repository: &str, tag: &str) -> Value {
+    let url = format!("harbor.example/{repository}:{tag}");
+    json!({ "type": kind, key: { "resources": [{ "digest": DIGEST, "tag": tag, "resource_url": url }] } })
+}
+
+#[tokio::test]
+async fn only_a_new_push_of_a_wanted_tag_makes_a_job_and_an_audit_record() {
+    let (api, root) = site(0).await;
+    let hook = "POST /oapi/v1/pushes?repository=team/*&tag=v*,sha*&cluster=east&scope=all-peers";
+    let table = [
+        (distribution("pull", "v1", DIGEST), None),
+        (distribution("push", "", DIGEST), None),
+        (distribution("push", "nightly", DIGEST), None),
+        (distribution("push", &format!("{}.sig", DIGEST.replace(':', "-")), DIGEST), None),
+        (distribution("push", "v1", DIGEST), Some("registry.example/team/app:v1")),
+        (distribution("push", "v1", DIGEST), None),
+        (distribution("push", "v1.0", DIGEST), None),
+        (harbor("PULL_ARTIFACT", "event_data", "team/a", "v1"), None),
+        (harbor("PUSH_ARTIFACT", "event_data", "others/a", "v1"), None),
+        (harbor("PUSH_ARTIFACT", "event_data", "team/a", DIGEST), None),
+        (harbor("PUSH_ARTIFACT", "event_data", "team/a", "v1"), Some("harbor.example/team/a:v1")),
+        (harbor("harbor.artifact.pulled", "data", "team/b", "v1"), None),
+        (harbor("harbor.artifact.pushed", "data", "team/b", "v1"), Some("harbor.example/team/b:v1")),
+        (json!({}), None),
+    ];
+    for (event, expected) in table {
+        let answer = api.expect(OK, hook, &root, event.clone()).await;
+        let Some(name) = expected else {
+            assert_eq!(answer, json!({ "job_ids": [], "refused": [] }), "{event}");
+            continue;
+        };
+        let job = api.get(&format!("/api/v1/jobs/{}", answer["job_ids"][0]), &root).await;
+        assert_eq!(
+            (&job["url"], &job["args"]["scope"]),
+            (&json!(format!("{name}@{DIGEST}")), &json!("all_peers"))
+        );
+        assert_eq!(job["scheduler_clusters"], json!([{ "id": 2 }]));
+    }
+    let push = distribution("push", "v1", DIGEST);
+    let refused = api.expect(OK, "POST /oapi/v1/pushes?cluster=moon", &root, push.clone()).await;
+    assert!(refused["refused"][0].as_str().unwrap().contains("no cluster \"moon\""), "{refused}");
+    api.expect(StatusCode::BAD_REQUEST, "POST /oapi/v1/pushes?scope=moon", &root, push).await;
+    let audits = api.get("/api/v1/audits", &root).await;
+    assert_eq!(audits.as_array().unwrap().len(), 3, "{audits}");
+    assert_eq!(audits[0]["after"], json!({ "job_ids": [3] }));
+}
+
+#[tokio::test]
+async fn five_hundred_nodes_warm_up_in_two_waves_and_one_cannot_make_many_jobs() {
+    let (api, root) = site(500).await;
+    api.expect(OK, "PATCH /api/v1/clusters/2", &root, json!({ "warm_up": ["a", "b"] })).await;
+    let cluster = api.manager.db.cluster(2).await.unwrap().unwrap();
+    let ask = async |node: u16, attempt: i64, second: i64| {
+        let (peer, platform) = (format!("node-2-{node}"), "linux/arm64".to_owned());
+        let node =
+            warm_up::Model { cluster_id: 2, peer, attempt, platform, wave: None, asked_at: second * 1000 };
+        let images = api.manager.warm_up(&cluster, node).await.unwrap();
+        images.iter().map(|image| image.state()).collect::<Vec<_>>()
+    };
+    let jobs = async || api.job_ids("", &root).await.len();
+    assert_eq!((ask(500, 1, 0).await, jobs().await), (vec![State::Pending; 2], 0), "no scheduler knows it");
+    for node in 0..500 {
+        ask(node, 1, 0).await;
+    }
+    assert_eq!(jobs().await, 2);
+    tokio::join!(ask(1, 1, 6), ask(2, 1, 6));
+    assert_eq!((jobs().await, api.aim(1).await.1.len(), api.aim(4).await.1.len()), (4, 1, 499));
+
+    api.place(3, 2, "node-2-1", PlacementState::Done).await;
+    api.place(4, 2, "node-2-1", PlacementState::Failed).await;
+    assert_eq!(ask(1, 1, 7).await, [State::Done, State::Failed], "it does not wait for its wave");
+    assert_eq!(ask(2, 1, 7).await, [State::Pending; 2]);
+    for attempt in 2..20 {
+        ask(1, attempt, attempt + 6).await;
+        ask(2, attempt, attempt * 60).await;
+    }
+    assert_eq!(jobs().await, 4, "the one is too early, and the other stays in its wave");
+    assert_eq!(
+        (ask(1, 20, 40).await, jobs().await),
+        (vec![State::Pending; 2], 6),
+        "a later attempt begins anew"
+    );
+
+    // Nodes that come one by one and never finish.
+    for node in 0..40 {
+        ask(node + 100, 1, 7).await;
+        api.place(3, 2, &format!("node-2-{}", node + 100), PlacementState::Done).await;
+        api.place(4, 2, &format!("node-2-{}", node + 100), PlacementState::Done).await;
+        ask(node + 100, 2, 100 + i64::from(node) * 10).await;
+    }
+    assert_eq!(jobs().await, 64);
+}
