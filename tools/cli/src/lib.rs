@@ -30,6 +30,7 @@ mod signals;
 mod source;
 mod status;
 mod task;
+mod warm_up;
 mod why;
 
 use std::path::PathBuf;
@@ -102,6 +103,8 @@ enum Command {
     /// List, pin, remove, import and export what this node holds; push and pull cache directories
     #[command(visible_alias = "cache")]
     Task(task::Args),
+    /// Wait until this node has the images that its cluster names, then take a taint or label off it
+    WarmUp(warm_up::Args),
     /// Show why containers took as long to start as they did
     Why(why::Args),
 }
@@ -152,6 +155,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Setup(args) => setup::run(&args),
         Command::Image(args) => image::run(&args),
         Command::Status(args) => status::node(&args),
+        Command::WarmUp(args) => warm_up::run(&args),
         Command::Why(args) => why::run(&args),
     }
 }

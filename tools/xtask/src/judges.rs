@@ -8,7 +8,7 @@ use crate::{packages, run, setup, test};
 
 const OF_DOORS: &str = "tests/doors/judges";
 /// Each is a script of its name in a directory, and has one there that installs what it runs.
-const JUDGES: [(&str, &str, &str); 7] = [
+const JUDGES: [(&str, &str, &str); 8] = [
     ("conformance", OF_DOORS, "install"),
     ("redbot", OF_DOORS, "install"),
     ("autobahn", OF_DOORS, "install"),
@@ -16,6 +16,7 @@ const JUDGES: [(&str, &str, &str); 7] = [
     ("h2load", OF_DOORS, "install"),
     ("java", OF_DOORS, "install"),
     ("modelpack", "tests/models/judges", "install-modelpack"),
+    ("kubernetes", "tests/manager/judges", "install-kubernetes"),
 ];
 const PACKAGES: &[&str] =
     &["apache2-utils", "default-jdk-headless", "iproute2", "jq", "nghttp2-client", "socat", "testssl.sh"];

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use indicatif::{HumanBytes, MultiProgress, ProgressBar, ProgressStyle};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Job;
+use super::print::Printed;
 use crate::manager::Api;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -32,7 +33,7 @@ struct Seen {
 }
 
 /// Follows the jobs, and says how each ended. Success only when every image is on every peer that it was meant for.
-pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration) -> Result<ExitCode> {
+pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, printed: Printed) -> Result<ExitCode> {
     let bars = MultiProgress::new();
     let following =
         jobs.iter().map(|job| Following { job, bar: bars.add(bar(&job.image)), seen: Seen::default() });
@@ -48,7 +49,8 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration) -> Result<Ex
         tokio::time::sleep(LOOK_EVERY).await;
     }
     following.iter().for_each(|one| one.bar.finish_and_clear());
-    println!("{:<8} {:>7} {:>10}  IMAGE", "STATE", "PEERS", "BYTES");
+    let mut lines = vec![format!("{:<8} {:>7} {:>10}  IMAGE\n", "STATE", "PEERS", "BYTES")];
+    let mut values = Vec::new();
     for Following { job, seen, .. } in &following {
         let state = match (seen.is_done(), seen.overdue) {
             (true, _) => "done",
@@ -56,14 +58,29 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration) -> Result<Ex
             (false, false) => "failed",
         };
         let peers = format!("{}/{}", seen.peers_done, seen.peers);
-        println!("{state:<8} {peers:>7} {:>10}  {}", HumanBytes(seen.bytes_done).to_string(), job.image);
+        let bytes = HumanBytes(seen.bytes_done).to_string();
+        lines.push(format!("{state:<8} {peers:>7} {bytes:>10}  {}\n", job.image));
+        values.push(json!({
+            "id": job.id,
+            "image": job.image,
+            "state": state,
+            "peers": seen.peers,
+            "peers_done": seen.peers_done,
+            "bytes_done": seen.bytes_done,
+            "note": seen.note,
+        }));
+    }
+    printed.print(&values.into(), &lines.concat())?;
+    for Following { job: Job { image, id }, seen, .. } in following.iter().filter(|one| !one.seen.is_done()) {
         match seen.overdue {
             true => eprintln!(
-                "d7y: {}: {}; the job has ended, what has come stays on the disks: preheat again, with a longer --timeout",
-                job.image, seen.note
+                "d7y: {image}: {}; the job has ended, what has come stays on the disks: preheat again, with a longer --timeout",
+                seen.note
             ),
-            false if !seen.is_done() => eprintln!("d7y: {}: {}", job.image, seen.note),
-            false => {}
+            false if seen.peers > 0 => {
+                eprintln!("d7y: {image}: {}; `d7y preheat --retry {id}` tries the rest again", seen.note)
+            }
+            false => eprintln!("d7y: {image}: {}", seen.note),
         }
     }
     let all = |wanted: fn(&Seen) -> bool| following.iter().all(|one| wanted(&one.seen));
@@ -144,8 +161,6 @@ fn bar(image: &str) -> ProgressBar {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

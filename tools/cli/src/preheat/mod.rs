@@ -4,6 +4,8 @@
 
 mod files;
 mod follow;
+mod print;
+mod stat;
 
 use std::io::Read;
 use std::process::ExitCode;
@@ -13,23 +15,45 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{TreeProtocol, origin_url};
 use serde_json::{Value, json};
 
-use crate::manager::At;
+use crate::manager::{Api, At};
 use crate::source::args::Choice;
+use print::Printed;
 
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Arguments that a job which is there already has.
+const OF_NEW_JOBS: [&str; 7] = ["images", "platform", "scope", "count", "ips", "cluster", "schedule"];
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Images by name, with tag or digest; or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://
-    #[arg(value_name = "IMAGE", required = true)]
+    /// Images by name, with tag or digest; or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://. With the word
+    /// `stat` before at most one of them: show what was preheated, and who holds it now
+    #[arg(value_name = "IMAGE", required_unless_present_any = ["cancel", "retry"])]
     images: Vec<String>,
+    /// End this job; peers keep what has come
+    #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS, conflicts_with = "retry")]
+    cancel: Option<i64>,
+    /// Preheat again on the peers on which this job has failed or did not finish
+    #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS)]
+    retry: Option<i64>,
+    /// Not now, but at these times in UTC, such as '0 3 * * *'; `d7y schedule` lists and deletes them
+    #[arg(long, value_name = "CRON", conflicts_with = "username")]
+    schedule: Option<String>,
     /// Platform of the images, such as linux/arm64; the manager's own without it
     #[arg(long, value_name = "OS/ARCH")]
     platform: Option<String>,
     /// Whose disks: single-seed, all-seeds, all-peers, or a share of the nodes such as 25%
     #[arg(long, default_value = "single-seed")]
     scope: String,
+    /// So many nodes; with --scope all-seeds so many seeds
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    count: Option<u32>,
+    /// Exactly the peers with these addresses or names, with commas between them
+    #[arg(long, value_name = "IP", visible_alias = "peers", value_delimiter = ',', conflicts_with_all = ["scope", "count"])]
+    ips: Vec<String>,
+    /// For people, or for programs
+    #[arg(short, long, value_enum, default_value_t = Printed::Text)]
+    output: Printed,
     /// Wait until every image is where it should be; with --wait=false only start, and print the jobs' numbers
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     wait: bool,
@@ -65,21 +89,77 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let login = login(args)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut jobs = Vec::new();
-        for image in &args.images {
-            let failed = || format!("{} cannot be preheated", shown(image));
-            for (image, request) in requests(args, image, login.as_deref()).await.with_context(failed)? {
-                let made = api.post("/api/v1/jobs", &request).await.with_context(failed)?;
-                let id = made["id"].as_i64().context("the manager's answer has no job number")?;
-                jobs.push(Job { image, id });
+        match (args.images.as_slice(), args.cancel, &args.schedule) {
+            ([verb, names @ ..], ..) if verb == "stat" => {
+                ensure!(names.len() <= 1, "stat takes one image, or none for all");
+                stat::run(&api, &names.first().map(|name| shown(name)).unwrap_or_default(), args.output)
+                    .await?;
             }
+            (_, Some(job), _) => cancel(&api, job, args.output).await?,
+            (_, _, Some(cron)) => schedule(&api, args, cron).await?,
+            _ => return preheat(&api, args, login.as_deref()).await,
         }
-        if !args.wait {
-            jobs.iter().for_each(|job| println!("{}\t{}", job.id, job.image));
-            return Ok(ExitCode::SUCCESS);
-        }
-        follow::to_the_end(&api, &jobs, args.timeout).await
+        Ok(ExitCode::SUCCESS)
     })
+}
+
+async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitCode> {
+    let number = |made: &Value| made["id"].as_i64().context("the manager's answer has no job number");
+    let mut jobs = Vec::new();
+    if let Some(failed) = args.retry {
+        let login = json!({ "username": args.username, "password": password });
+        let made = api.post(&format!("/api/v1/jobs/{failed}/retry"), &login).await?;
+        jobs.push(Job { image: made["url"].as_str().unwrap_or_default().to_owned(), id: number(&made)? });
+    }
+    for image in &args.images {
+        let failed = || format!("{} cannot be preheated", shown(image));
+        for (image, request) in requests(args, image, password).await.with_context(failed)? {
+            let made = api.post("/api/v1/jobs", &request).await.with_context(failed)?;
+            jobs.push(Job { image, id: number(&made)? });
+        }
+    }
+    if args.wait {
+        return follow::to_the_end(api, &jobs, args.timeout, args.output).await;
+    }
+    let lines: Vec<_> = jobs.iter().map(|job| format!("{}\t{}\n", job.id, job.image)).collect();
+    let values = jobs.iter().map(|job| json!({ "id": job.id, "image": job.image }));
+    args.output.print(&values.collect(), &lines.concat())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A job that has ended stays as it is, and that is said.
+async fn cancel(api: &Api, id: i64, printed: Printed) -> Result<()> {
+    let path = format!("/api/v1/jobs/{id}");
+    api.ask("DELETE", &path, None).await?;
+    let job = api.get(&path).await?;
+    let how = job["note"].as_str().filter(|note| !note.is_empty()).unwrap_or("done already");
+    printed.print(&job, &format!("job {id}: {how}\n"))
+}
+
+async fn schedule(api: &Api, args: &Args, cron: &str) -> Result<()> {
+    ensure!(
+        !args.images.iter().any(|name| files::are_meant(name)),
+        "only images have schedules: files are listed and signed here, so run `d7y preheat` from a timer"
+    );
+    let (mut all, mut lines) = (Vec::new(), Vec::new());
+    for image in &args.images {
+        let new = json!({
+            "cron": cron,
+            "image": image,
+            "platform": args.platform,
+            "scope": args.scope,
+            "count": args.count,
+            "ips": args.ips,
+            "clusters": args.cluster,
+            "timeout_seconds": args.timeout.as_secs().max(1),
+        });
+        let made = api.post("/api/v1/schedules", &new).await;
+        let made = made.with_context(|| format!("{} cannot be scheduled", shown(image)))?;
+        let first = made["next_at"].as_str().unwrap_or_default();
+        lines.push(format!("schedule {} preheats {image}, first at {first}\n", made["id"]));
+        all.push(made);
+    }
+    args.output.print(&all.into(), &lines.concat())
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
@@ -133,6 +213,8 @@ fn request(args: &Args, image: &str, password: Option<&str>) -> Value {
             "url": image,
             "platform": args.platform,
             "scope": args.scope,
+            "count": args.count,
+            "ips": args.ips,
             "timeout": u64::try_from(args.timeout.as_nanos()).unwrap_or(u64::MAX),
             "username": args.username,
             "password": password,

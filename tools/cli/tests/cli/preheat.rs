@@ -1,5 +1,8 @@
 //! `d7y preheat` against a manager, a scheduler and a node in this process.
 
+mod later;
+mod warm_up;
+
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -67,23 +70,27 @@ impl Site {
             post(self.rest, "clusters", &format!(r#"{{"name":"{cluster}"}}"#)).await;
         }
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-        let at = ManagerConfig {
-            address: self.grpc.to_string(),
-            cluster: cluster.into(),
-            ..ManagerConfig::default()
-        };
-        let mut config = d7y_scheduler::Config { manager: at.clone(), ..d7y_scheduler::Config::default() };
+        let mut config =
+            d7y_scheduler::Config { manager: self.at(cluster), ..d7y_scheduler::Config::default() };
         (config.server.listen, config.metrics.listen) = (any, any);
         config.settle = HumanDuration::from_millis(0);
         d7y_scheduler::run(config, &tasks()).await.unwrap();
+        self.add_node(cluster, cluster).await;
+    }
 
+    fn at(&self, cluster: &str) -> ManagerConfig {
+        ManagerConfig { address: self.grpc.to_string(), cluster: cluster.into(), ..ManagerConfig::default() }
+    }
+
+    async fn add_node(&self, cluster: &str, name: &str) {
+        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config = d7y_peer::Config {
-            peer_id: format!("node-{cluster}"),
-            manager: at,
+            peer_id: format!("node-{name}"),
+            manager: self.at(cluster),
             ..d7y_peer::Config::default()
         };
-        config.store.directory = self.store(cluster);
-        config.local.socket = self.directory.path().join(format!("{cluster}.sock"));
+        config.store.directory = self.store(name);
+        config.local.socket = self.directory.path().join(format!("{name}.sock"));
         config.transfer.listen = any;
         config.observability.listen = vec![any];
         d7y_peer::start(config, tasks()).await.unwrap();
@@ -122,10 +129,14 @@ impl Site {
 
 /// As root.
 pub async fn post(rest: SocketAddr, what: &str, body: &str) -> serde_json::Value {
+    send(rest, "POST", what, body).await
+}
+
+async fn send(rest: SocketAddr, method: &str, what: &str, body: &str) -> serde_json::Value {
     // "root:correct horse battery"
     let login = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
     let request = format!(
-        "POST /api/v1/{what} HTTP/1.0\r\nAuthorization: Basic {login}\r\n\
+        "{method} /api/v1/{what} HTTP/1.0\r\nAuthorization: Basic {login}\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );

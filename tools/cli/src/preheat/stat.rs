@@ -1,0 +1,42 @@
+//! `d7y preheat stat`: what was preheated, and who holds it now.
+
+use anyhow::Result;
+use serde_json::Value;
+
+use super::print::Printed;
+use crate::manager::Api;
+use crate::status::table::Table;
+
+/// As many as the manager gives at once.
+const ROWS: usize = 50;
+/// Holders that a row names.
+const NAMED: usize = 3;
+const UNTIL: &str = "Nothing ends at a time: a peer keeps it until it needs the room (store.limit; what was used longest ago goes \
+                     first), and a node drops an image's layers when that image is removed there.";
+
+pub async fn run(api: &Api, image: &str, printed: Printed) -> Result<()> {
+    let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
+    let answer = api.get(&format!("/api/v1/preheated?per_page={ROWS}&image={image}")).await?;
+    let rows = answer.as_array().map_or(&[][..], Vec::as_slice);
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let mut table = Table::new(["IMAGE", "PLATFORM", "CLUSTER", "JOB", "PREHEATED", "WHOLE", "PART", "ON"]);
+    for row in rows {
+        let holders = row["holders"].as_array().into_iter().flatten();
+        let mut on: Vec<_> = holders.take(NAMED).map(text).collect();
+        on.extend((row["whole"].as_u64() > Some(NAMED as u64)).then(|| "…".to_owned()));
+        let cell = |key: &str| text(&row[key]);
+        let [url, platform, cluster, job, at, whole, part] =
+            ["url", "platform", "cluster", "job_id", "preheated_at", "whole", "partial"].map(cell);
+        if let Some(why) = row["silent"].as_str() {
+            eprintln!("d7y: {url} may be on more peers of {cluster}: {why}");
+        }
+        table.row([url, platform, cluster, job, at, whole, part, on.join(",")]);
+    }
+    if rows.len() == ROWS {
+        eprintln!("d7y: these are the newest {ROWS}; name an image for others");
+    }
+    match rows.is_empty() {
+        true => printed.print(&answer, "No job that is still kept has preheated this.\n"),
+        false => printed.print(&answer, &format!("{}\n{UNTIL}\n", table.text())),
+    }
+}

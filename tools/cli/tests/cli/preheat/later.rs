@@ -1,0 +1,67 @@
+//! Chosen peers, and what is done with a job after it has begun.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+impl Site {
+    async fn json(&self, args: &[&str]) -> Value {
+        let output = self.d7y(&self.token, &[args, &["-o", "json"]].concat()).await;
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{args:?}: {output:?}"))
+    }
+
+    /// Asks until the answer is as wanted: schedulers and the manager hear of things a moment later.
+    async fn until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !wanted(&self.json(args).await) {
+            assert!(Instant::now() < deadline, "{args:?}: {}", self.json(args).await);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_and_counted_peers_get_an_image_and_stat_says_who_has_it() {
+    let registry = FakeRegistry::start().await;
+    let layers = [1, 2].map(|first| push_layer_of(&registry, first));
+    registry.add_image("app", "1", &layers[..1]);
+    registry.add_image("app", "2", &layers[1..]);
+    let [counted, named] = [1, 2].map(|tag| format!("{}/app:{tag}", registry.host()));
+    let site = Site::start().await;
+    site.add_node("", "other").await;
+    // With both nodes known to the manager.
+    site.until(&[&counted, "--count", "2"], |jobs| jobs[0]["peers_done"] == 2).await;
+    site.check(&[&counted, "--count", "1"], 0, &["done", " 1/1 "]).await;
+    site.check(&[&counted, "--ips", "127.0.0.1"], 0, &["done", " 2/2 "]).await;
+    site.check(&[&named, "--ips", "node-other,10.9.9.9"], 1, &["no peer with the address or name 10.9.9.9"])
+        .await;
+    site.check(&[&named, "--ips", "node-other", "-o", "yaml"], 0, &["state: done", "peers: 1"]).await;
+    assert_eq!([site.has("", &layers[1]), site.has("other", &layers[1])], [false, true]);
+
+    site.until(&["stat"], |rows| rows[0]["holders"] == json!(["node-other"]) && rows[1]["whole"] == 2).await;
+    assert_eq!(site.json(&["stat", &counted]).await.as_array().unwrap().len(), 1);
+    site.check(&["stat", &named], 0, &["node-other", "until it needs the room"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_is_cancelled_retried_and_scheduled() {
+    let registry = FakeRegistry::start().await;
+    let layer = push_layer(&registry);
+    registry.add_image("app", "1", std::slice::from_ref(&layer));
+    let (site, image) = (Site::start().await, format!("{}/app:1", registry.host()));
+    // The config is served, the layer behind it is not.
+    registry.then([Turn::Serve]);
+    registry.always(Turn::status(404));
+    site.check(&[&image, "--scope", "all-peers"], 1, &["1 of 1 peers failed", "d7y preheat --retry 1"]).await;
+    registry.always(Turn::Serve);
+    site.check(&["--retry", "1"], 0, &["done", " 1/1 ", &image]).await;
+    assert!(site.has("", &layer));
+    site.check(&["--retry", "2"], 1, &["job 2 has not failed"]).await;
+    registry.always(Turn::StallHead);
+    assert_eq!(site.json(&[&image, "--wait=false"]).await[0]["id"], 3);
+    site.check(&["--cancel", "3"], 0, &["job 3: ended by root"]).await;
+
+    site.check(&[&image, "--schedule", "0 3 * * *"], 0, &["schedule 1", "T03:00:00"]).await;
+    site.check(&[&image, "--schedule", "often"], 1, &["cron is minute, hour"]).await;
+    site.check(&["hf://org/model", "--schedule", "0 3 * * *"], 1, &["only images"]).await;
+}
