@@ -125,7 +125,7 @@ export type Job = {
   note: string;
   created_at: string;
   updated_at: string;
-  args: { url: string; platform: string; scope: string; percentage?: number };
+  args: { url: string; platform: string; scope: string; percentage?: number; count?: number; ips?: string[] };
   scheduler_clusters: { id: number }[];
   progress?: { layers: Layer[]; placements: Placement[] };
 };

@@ -127,6 +127,33 @@ async function preheat() {
   await visit("preheats");
 }
 
+async function retryAndSchedule() {
+  const begin = async (name, where) => {
+    await follow("Preheats");
+    await follow("New preheat");
+    await page.getByPlaceholder("registry.example/app:1.2").fill(name);
+    await page.getByLabel("Where").selectOption(where);
+  };
+  await begin("127.0.0.1:1/ABSENT", "ips");
+  await page.getByLabel("Addresses or names").fill("nobody");
+  await press("Start");
+  await see("is not the name of an image");
+  await begin(image.replace(/[^/]*$/, "absent:1"), "count");
+  await press("Start");
+  await see("1 of the nodes");
+  await press("Retry the failed ones");
+  const failed = page.url();
+  await press("Retry the failed ones", dialog);
+  await page.waitForURL((url) => url.href !== failed);
+  await begin("registry.example/nightly:1", "all_peers");
+  await page.getByLabel("Times (UTC)").fill("0 3 1 1 *");
+  await press("Schedule");
+  await press("Pause", row("nightly"));
+  await press("Pause", dialog);
+  await see("Paused", row("nightly"));
+  await visit("schedules");
+}
+
 async function configure() {
   await follow("Overview");
   await see(/^[\d.]+ MB to nodes for [\d.]+ MB/, role("group", "Registry traffic saved"));
@@ -232,6 +259,7 @@ try {
   await signInByADeepLink();
   await seeWhyAStartWasSlow();
   await preheat();
+  await retryAndSchedule();
   await configure();
   for (const part of [listen, keepClusters, keepHosts, seeAnIllDatabase])
     await part({ page, dialog, role, see, row, follow, press, submit, secretOf, judge, visit });

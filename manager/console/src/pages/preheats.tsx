@@ -1,4 +1,4 @@
-import { Alert, Box, Button, NativeSelect, Text, TextInput } from "@mantine/core";
+import { Alert, Box, Button, Group, NativeSelect, Text, TextInput } from "@mantine/core";
 import { useState } from "react";
 import { Link, useLocation } from "wouter";
 import { ONCE, change, query, useIsRoot, useLive, useOverview, usePaged, useParam } from "../api";
@@ -6,6 +6,7 @@ import { bytes, date, duration, percent, sum } from "../format";
 import { t } from "../i18n";
 import { PlatformInput } from "./images";
 import { useClusterChoices } from "./peers";
+import { Schedules } from "./schedules";
 import { Ask, Form, QUIET } from "../parts/forms";
 import { Dot, Figures, Loaded, Page, Rows, Section, To, ToPeer, type Tone, useCut } from "../parts/layout";
 import { Strip } from "../parts/traffic";
@@ -16,6 +17,8 @@ const SCOPES: Record<string, string> = {
   all_seed_peers: t("All seeds"),
   all_peers: t("All nodes and seeds"),
   share: t("A share of the nodes"),
+  count: t("A number of nodes"),
+  ips: t("Named peers"),
 };
 const STATES: Record<Job["state"], [Tone, string]> = {
   PENDING: ["seed", t("Under way")],
@@ -24,7 +27,11 @@ const STATES: Record<Job["state"], [Tone, string]> = {
 };
 
 const stateOf = ({ state }: Pick<Job, "state">) => <Dot tone={STATES[state][0]}>{STATES[state][1]}</Dot>;
-const scopeOf = ({ args }: Job) => (args.percentage ? t("{0} % of the nodes", args.percentage) : SCOPES[args.scope]);
+function scopeOf({ args: { ips, count, percentage, scope } }: Pick<Job, "args">) {
+  if (ips) return t("Named peers: {0}", ips.length);
+  if (count) return scope === "all_seed_peers" ? t("{0} of the seeds", count) : t("{0} of the nodes", count);
+  return percentage ? t("{0} % of the nodes", percentage) : SCOPES[scope];
+}
 const tookOf = (job: Job) => (job.state === "PENDING" ? "–" : duration(Date.parse(job.updated_at) - Date.parse(job.created_at)));
 
 function useBegin() {
@@ -49,6 +56,7 @@ export function PreheatsPage() {
         )
       }
     >
+      <Schedules scopeOf={scopeOf} />
       <Section>
         <Loaded of={jobs}>
           {(rows) => (
@@ -85,6 +93,7 @@ export function NewPreheatPage() {
     cluster: "",
     scope: "all_peers",
     share: "25",
+    count: "1",
   });
   const [named, setNamed] = useState<string | null>(null);
   const bound = (key: keyof typeof fields) => ({
@@ -94,14 +103,26 @@ export function NewPreheatPage() {
       if (key === "url" || key === "platform") setNamed(null);
     },
   });
-  const { url, platform, cluster, scope, share } = fields;
+  const [[listed, setListed], [cron, setCron], [, navigate]] = [useState(""), useState(""), useLocation()];
+  const { url, platform, cluster, scope, share, count } = fields;
+  const ips = listed.split(/[\s,]+/).filter(Boolean);
+  const aim = { share: { scope: `${share}%` }, count: { count: Number(count) }, ips: { ips } }[scope] ?? { scope };
   const [begin, image] = [useBegin(), useLive<Image>(named, ONCE)];
   const clusters = useOverview().data?.clusters.filter(({ id }) => !cluster || id === Number(cluster)) ?? [];
   const targets = ({ seeds, nodes }: LiveCluster) =>
-    ({ single_seed_peer: Math.min(1, seeds.count), all_seed_peers: seeds.count, all_peers: seeds.count + nodes.count })[scope] ??
-    Math.ceil((nodes.count * Number(share)) / 100);
+    ({
+      single_seed_peer: Math.min(1, seeds.count),
+      all_seed_peers: seeds.count,
+      all_peers: seeds.count + nodes.count,
+      count: Math.min(Number(count), nodes.count),
+    })[scope] ?? Math.ceil((nodes.count * Number(share)) / 100);
+  const schedule = async () => {
+    const names = cluster ? clusters.map(({ name }) => name) : [];
+    await change("POST", "schedules", { cron: cron.trim(), image: url, platform, ...aim, clusters: names });
+    navigate("/preheats");
+  };
   const estimate = ({ layers }: Image) => {
-    const [size, peers] = [sum(layers, (layer) => layer.size), sum(clusters, targets)];
+    const [size, peers] = [sum(layers, (layer) => layer.size), scope === "ips" ? ips.length : sum(clusters, targets)];
     return (
       <Alert>
         {t(
@@ -119,10 +140,8 @@ export function NewPreheatPage() {
       <Box maw={640}>
         <Section>
           <Form
-            verb={t("Start")}
-            submit={() =>
-              begin({ url, platform, scope: scope === "share" ? `${share}%` : scope }, cluster ? [Number(cluster)] : [])
-            }
+            verb={cron.trim() ? t("Schedule") : t("Start")}
+            submit={cron.trim() ? schedule : () => begin({ url, platform, ...aim }, cluster ? [Number(cluster)] : [])}
           >
             <TextInput
               label={t("Image")}
@@ -139,6 +158,26 @@ export function NewPreheatPage() {
               {...bound("scope")}
             />
             {scope === "share" && <TextInput type="number" min={1} max={100} label={t("Percent")} required {...bound("share")} />}
+            {scope === "count" && (
+              <TextInput type="number" min={1} label={t("Nodes of each cluster")} required {...bound("count")} />
+            )}
+            {scope === "ips" && (
+              <TextInput
+                label={t("Addresses or names")}
+                placeholder="10.0.0.7, gpu-3"
+                required
+                pattern=".*[^\s,].*"
+                value={listed}
+                onChange={({ target }) => setListed(target.value)}
+              />
+            )}
+            <TextInput
+              label={t("Times (UTC)")}
+              placeholder="0 3 * * *"
+              description={t("Five fields of a crontab; empty for once, now.")}
+              value={cron}
+              onChange={({ target }) => setCron(target.value)}
+            />
             {named ? (
               <Loaded of={image}>{estimate}</Loaded>
             ) : (
@@ -179,6 +218,15 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   const progress = job?.progress ?? { layers: [], placements: [] };
   const [peers, size] = [byPeer(progress), sum(progress.layers, (layer) => layer.size)];
   const page = useCut(peers);
+  const [, navigate] = useLocation();
+  const retry = job?.state === "FAILURE" && (
+    <Ask
+      verb={t("Retry the failed ones")}
+      submit={async () => navigate(`/preheats/${(await change<Job>("POST", `${path}/retry`, {})).id}`)}
+    >
+      <Text>{t("A new preheat of the same layers, for the peers that failed or did not finish.")}</Text>
+    </Ask>
+  );
   const action =
     job?.state === "PENDING" ? (
       <Ask key="stop" verb={t("Stop")} look={QUIET} danger submit={() => change("DELETE", path)}>
@@ -204,7 +252,18 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
       )
     );
   return (
-    <Page title={t("Preheat {0}", id)} about={job && `${job.args.url} · ${job.args.platform}`} actions={isRoot && action}>
+    <Page
+      title={t("Preheat {0}", id)}
+      about={job && `${job.args.url} · ${job.args.platform}`}
+      actions={
+        isRoot && (
+          <Group gap="xs">
+            {retry}
+            {action}
+          </Group>
+        )
+      }
+    >
       <Loaded of={live}>
         {(job) => (
           <>
