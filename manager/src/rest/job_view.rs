@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, Placement, PlacementState};
-use d7y_types::Content;
+use d7y_types::{Content, Sha256Digest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -192,6 +192,14 @@ pub(super) fn state(state: JobState) -> &'static str {
     }
 }
 
+/// As peers name it: to them an entry of an artifact is a file.
+pub(super) fn task_of(content: &Content) -> Sha256Digest {
+    match content {
+        Content::Layer(layer) => Content::of_entry(layer.clone()).task(),
+        Content::File(file) => file.task(),
+    }
+}
+
 fn result(cluster: i64, url: &str, placements: &[Placement]) -> ClusterResult {
     let mut peers: BTreeMap<&str, (bool, Option<&str>)> = BTreeMap::new();
     for row in placements.iter().filter(|row| row.cluster_id == cluster) {
@@ -218,7 +226,7 @@ impl From<&Content> for JobLayer {
             Content::Layer(layer) => (Some(layer.digest), Some(layer.size)),
             Content::File(file) => (file.digest, file.version.bytes),
         };
-        Self { task: content.task().to_string(), digest: digest.map(|digest| digest.to_string()), size }
+        Self { task: task_of(content).to_string(), digest: digest.map(|digest| digest.to_string()), size }
     }
 }
 

@@ -112,7 +112,7 @@ fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &s
 async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) -> Result<Preheated, ApiError> {
     let Brought { job, args, cluster } = brought;
     let mut tasks: Vec<_> =
-        app.db.layers(job.id).await?.iter().map(|layer| layer.task().0.to_vec()).collect();
+        app.db.layers(job.id).await?.iter().map(|layer| job_view::task_of(layer).0.to_vec()).collect();
     tasks.sort_unstable();
     tasks.dedup();
     let schedulers: Vec<_> = schedulers.iter().filter(|row| row.cluster_id == cluster.id).collect();
