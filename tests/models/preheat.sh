@@ -23,6 +23,7 @@ cmp m/w w
 curl -fs -u 'root:correct horse battery' -X PATCH --json "{\"warm_up\": [\"$REGISTRY/model:1\"]}" 127.0.0.1:8080/api/v1/clusters/1 >/dev/null
 at one warm-up --on-failure hold --timeout 2m 2>warm-up.log
 grep -q 'has the 1 image' warm-up.log
+await sh -c "d7y preheat stat oci://$REGISTRY/model:1 | grep one,seed"
 
 at one dfdaemon --socket dfdaemon.sock & await test -S dfdaemon.sock
 # download URL PATH: says the call's status.

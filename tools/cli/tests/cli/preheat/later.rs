@@ -11,10 +11,14 @@ impl Site {
     }
 
     /// Asks until the answer is as wanted: schedulers and the manager hear of things a moment later.
-    async fn until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) {
+    async fn until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + Duration::from_secs(60);
-        while !wanted(&self.json(args).await) {
-            assert!(Instant::now() < deadline, "{args:?}: {}", self.json(args).await);
+        loop {
+            let answer = self.json(args).await;
+            if wanted(&answer) {
+                return answer;
+            }
+            assert!(Instant::now() < deadline, "{args:?}: {answer}");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     }
@@ -54,12 +58,13 @@ async fn a_job_is_cancelled_retried_and_scheduled() {
     registry.always(Turn::status(404));
     site.check(&[&image, "--scope", "all-peers"], 1, &["1 of 1 peers failed", "d7y preheat --retry 1"]).await;
     registry.always(Turn::Serve);
-    site.check(&["--retry", "1"], 0, &["done", " 1/1 ", &image]).await;
-    assert!(site.has("", &layer));
-    site.check(&["--retry", "2"], 1, &["job 2 has not failed"]).await;
+    // A peer remembers the registry's refusal for some seconds.
+    let done = site.until(&["--retry", "1"], |jobs| jobs[0]["state"] == "done").await;
+    assert!(done[0]["peers_done"] == 1 && done[0]["image"] == image && site.has("", &layer), "{done}");
+    site.check(&["--retry", &done[0]["id"].to_string()], 1, &["has not failed"]).await;
     registry.always(Turn::StallHead);
-    assert_eq!(site.json(&[&image, "--wait=false"]).await[0]["id"], 3);
-    site.check(&["--cancel", "3"], 0, &["job 3: ended by root"]).await;
+    let stalled = site.json(&[&image, "--wait=false"]).await[0]["id"].to_string();
+    site.check(&["--cancel", &stalled], 0, &["ended by root"]).await;
 
     site.check(&[&image, "--schedule", "0 3 * * *"], 0, &["schedule 1", "T03:00:00"]).await;
     site.check(&[&image, "--schedule", "often"], 1, &["cron is minute, hour"]).await;
