@@ -7,7 +7,7 @@ use d7y_chassis::{
     DaemonConfig, Fault, HumanDuration, LogConfig, Secret, ShutdownConfig, TracingConfig, Validate,
 };
 use d7y_identity::ClusterConfig;
-use d7y_manager_db::Vault;
+use d7y_manager_db::{Location, Vault};
 use d7y_origin::OriginConfig;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -29,8 +29,9 @@ pub struct Config {
     pub grpc: ListenConfig,
     /// Where `/metrics` and `/healthy` are served.
     pub metrics: ListenConfig,
-    /// Holds the database `manager.db` and, unless `secrets` says otherwise, the key of stored secrets.
+    /// Holds the database `manager.db` and the key of stored secrets, unless `database` and `secrets` say otherwise.
     pub directory: PathBuf,
+    pub database: DatabaseConfig,
     pub secrets: SecretsConfig,
     /// Password of the user `root` that is made at the first start; a random one is made, and printed once, when empty.
     pub initial_root_password: Secret,
@@ -68,6 +69,16 @@ pub struct RestConfig {
     pub key: PathBuf,
     /// Answer HTTP from other hosts, too: behind a proxy that speaks TLS.
     pub plaintext: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct DatabaseConfig {
+    /// `postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full` or `mysql://...?ssl-mode=verify_identity`: a server that several
+    /// managers can share. SQLite in `directory` when empty.
+    pub url: Secret,
+    /// File with the URL.
+    pub url_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
@@ -130,6 +141,7 @@ impl Default for Config {
             grpc: everywhere(65003),
             metrics: everywhere(8001),
             directory: "/var/lib/d7y/manager".into(),
+            database: DatabaseConfig::default(),
             secrets: SecretsConfig::default(),
             initial_root_password: Secret::default(),
             ldap: LdapConfig::default(),
@@ -176,6 +188,7 @@ impl Validate for Config {
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
         faults.extend(origin_faults(&self.origin.faults()));
         faults.extend(self.ldap.faults());
+        faults.extend(self.database.fault());
         let (least, most) = INTERVAL_LIMITS;
         let intervals =
             [("keepAlive.interval", self.keep_alive.interval), ("discovery.refresh", self.discovery.refresh)];
@@ -213,6 +226,16 @@ impl Validate for Config {
             faults.push(Fault::new("initialRootPassword", problem));
         }
         faults
+    }
+}
+
+impl DatabaseConfig {
+    fn fault(&self) -> Option<Fault> {
+        let url = Some(self.url.expose()).filter(|url| !url.is_empty())?;
+        if self.url_file.is_some() {
+            return Some(Fault::new("database.urlFile", "is set beside database.url; remove one of them"));
+        }
+        url.parse::<Location>().err().map(|error| Fault::new("database.url", error.to_string()))
     }
 }
 

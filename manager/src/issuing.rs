@@ -70,6 +70,6 @@ impl Issuing {
 
     /// Now, by the earlier of two clocks: one that has jumped ahead frees no name and forgives no host.
     fn surely_past(&self) -> Timestamp {
-        self.clock.wall().min(self.clock.steady())
+        self.clock.wall().min(self.clock.unset_wall())
     }
 }

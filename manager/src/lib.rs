@@ -2,7 +2,7 @@
 //!
 //! It is never on the data path: peers keep the last answer that it gave. All that must survive it is in the database
 //! (`d7y-manager-db`); what is in memory can be lost at any time. Actors: the gRPC server with one task per member, the
-//! REST server, one reconciler of jobs with one task per job under way. On shutdown listeners close first, streams of
+//! REST server, the pulse of the database, one reconciler of jobs with one task per job under way. On shutdown listeners close first, streams of
 //! members end without a word about their members, requests under way are answered, drivers of jobs stop between two
 //! steps, and the database is closed last.
 
@@ -24,6 +24,7 @@ mod metrics;
 mod oidc;
 mod preheat;
 mod program;
+mod pulse;
 mod rest;
 mod searcher;
 mod secrets;
@@ -42,7 +43,7 @@ use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::{Action, Daemon, DaemonName, Health, OnEnd, Secret, Tasks};
 use d7y_identity::{Component, Identity};
 pub use d7y_manager_db::Timestamp;
-use d7y_manager_db::{Database, DbError};
+use d7y_manager_db::{Database, DbError, Location};
 use d7y_origin::Origin;
 use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
@@ -55,8 +56,8 @@ use tonic::transport::Server;
 
 pub use clock::Clock;
 pub use config::{
-    Config, DiscoveryConfig, HostsConfig, JobsConfig, KeepAliveConfig, ListenConfig, RestConfig,
-    SecretsConfig,
+    Config, DatabaseConfig, DiscoveryConfig, HostsConfig, JobsConfig, KeepAliveConfig, ListenConfig,
+    RestConfig, SecretsConfig,
 };
 pub use groups::GroupMapping;
 use hosts::Hosts;
@@ -156,14 +157,10 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         searcher: searcher::Searcher::default(),
         new_job: Notify::new(),
         db: db.clone(),
+        pulse: pulse::Pulse::default(),
         _lock: lock,
     });
-    manager.db.default_cluster(manager.clock.wall()).await?;
-    manager.issuing.list_revoked(&manager.db).await?;
-    // The lock says that nobody else is at it.
-    manager.db.free_leases().await?;
-    manager.db.take_over_jobs(manager.settings.keep_for, manager.clock.steady()).await?;
-    manager.db.take_over_members(manager.settings.patience(), manager.clock.steady()).await?;
+    take_up(&manager, tasks).await?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], manager.about.registry.clone(), health);
     serve_grpc(tasks, manager.clone(), grpc);
     serve_rest(tasks, manager.clone(), rest, door);
@@ -184,13 +181,32 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     Ok(Running { rest: rest_address, grpc: grpc_address, metrics: metrics_address, first_password })
 }
 
+/// Goes on from what the database has, beside whichever replicas use it.
+async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
+    let Manager { db, clock, .. } = &**manager;
+    match db.is_shared() {
+        true => db.agree_on_key(&manager.vault).await?,
+        // The directory's lock says that nobody else is at it.
+        false => db.free_leases().await?,
+    }
+    clock.join(db.join_clock(clock.wall()).await?);
+    db.default_cluster(clock.wall()).await?;
+    manager.issuing.list_revoked(db).await?;
+    let (manager, stopping) = (manager.clone(), tasks.shutdown().stopping());
+    tasks.spawn("pulse", OnEnd::Fatal, async move {
+        stopping.run_until_cancelled(manager.keep_pulse()).await;
+        Ok::<_, Infallible>(())
+    });
+    Ok(())
+}
+
 async fn open_database(config: &Config) -> anyhow::Result<Database> {
-    secrets::close_database_to_others(config);
-    Database::open(&config.directory.join(secrets::DATABASE)).await.map_err(|error| match error {
-        DbError::Newer { path, found } => {
+    let location = secrets::database(config)?;
+    Database::at(&location).await.map_err(|error| match (error, location) {
+        (DbError::Newer { found, .. }, Location::File(path)) => {
             Obstacle::Version { path, found, expected: Database::version() }.into()
         }
-        other => other.into(),
+        (other, _) => other.into(),
     })
 }
 

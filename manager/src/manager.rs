@@ -15,6 +15,7 @@ use crate::changes::{Audience, Changes, Topic};
 use crate::clock::Clock;
 use crate::issuing::Issuing;
 use crate::metrics::Metrics;
+use crate::pulse::Pulse;
 use crate::rest::Logins;
 use crate::searcher::Searcher;
 use crate::survey::{self, Survey};
@@ -34,6 +35,7 @@ pub(crate) struct Manager {
     pub identity: Identity,
     pub issuing: Issuing,
     pub db: Database,
+    pub pulse: Pulse,
     pub vault: Vault,
     pub origin: Origin,
     pub settings: Settings,
@@ -98,7 +100,8 @@ impl Manager {
         }
     }
 
-    fn horizon(&self) -> Timestamp {
-        self.clock.steady().minus(self.settings.patience())
+    /// The time since which a member has to have been heard. It stands while nothing can be noted.
+    pub fn horizon(&self) -> Timestamp {
+        self.pulse.stopped_at().unwrap_or_else(|| self.clock.steady()).minus(self.settings.patience())
     }
 }

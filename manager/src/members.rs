@@ -2,9 +2,9 @@
 //!
 //! One stream per member. While it lives and says something, the member's row is fresh; when it ends, or is silent for
 //! three intervals, the row is out of every view. Nothing of this is in memory only: views are questions to the database,
-//! so that several managers show the same.
+//! so that several managers show the same. Peers are answered from the [`Roster`] that was read last.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use std::time::Duration;
 use d7y_chassis::{OnEnd, Tasks};
 use d7y_identity::{Caller, Component};
 use d7y_manager_db::entity::{cluster, member};
-use d7y_manager_db::{Kind, NewMember, PeerRole, SeenPeer};
+use d7y_manager_db::{DbError, Kind, NewMember, PeerRole, SeenPeer};
 use d7y_proto::manager as wire;
 use d7y_proto::manager::manager_server;
 use d7y_proto::manager::member_message::Message;
 use d7y_types::advertised;
 use futures_util::Stream;
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::manager::Manager;
+use crate::pulse::Roster;
 use crate::searcher::Whereabouts;
 
 /// How long a new stream may take to register.
@@ -33,8 +33,8 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_NAME_BYTES: usize = 253;
 /// As many peers as a scheduler takes in.
 const MAX_PEERS: usize = 131_072;
-/// The part of the manager's health.
-const DATABASE: &str = "database";
+/// As much as every database keeps.
+const MAX_ADDRESS_BYTES: usize = 255;
 
 type Outbound = Pin<Box<dyn Stream<Item = Result<wire::ManagerMessage, Status>> + Send>>;
 type Answers = mpsc::Sender<Result<wire::ManagerMessage, Status>>;
@@ -44,14 +44,6 @@ type Answers = mpsc::Sender<Result<wire::ManagerMessage, Status>>;
 pub(crate) struct Members {
     manager: Arc<Manager>,
     tasks: Tasks,
-    /// The newest stream of each member, so that the end of an older one does not silence it.
-    streams: Arc<Mutex<Streams>>,
-}
-
-#[derive(Debug, Default)]
-struct Streams {
-    next: u64,
-    newest: HashMap<i64, u64>,
 }
 
 #[tonic::async_trait]
@@ -78,19 +70,20 @@ impl manager_server::Manager for Members {
     ) -> Result<Response<wire::Discovery>, Status> {
         let seen = d7y_identity::caller(&request).and_then(|caller| caller.address).map(|from| from.ip());
         let asked = request.into_inner();
+        let roster = self.manager.roster().await.map_err(|error| unavailable(&error))?;
         let cluster = match asked.whereabouts.clone().filter(|_| asked.cluster.is_empty()) {
             Some(wire::Whereabouts { ip, idc, location }) => {
                 let hostname = asked.peer_id.chars().take(MAX_NAME_BYTES).collect();
-                self.search(&Whereabouts { ip: ip.parse().ok().or(seen), hostname, idc, location }).await?
+                self.search(&roster, &Whereabouts { ip: ip.parse().ok().or(seen), hostname, idc, location })
             }
+            None => roster.cluster(&asked.cluster),
+        };
+        let cluster = match cluster {
+            Some(cluster) => cluster.clone(),
             None => self.cluster(&asked.cluster).await?,
         };
-        let addresses = async |kind| {
-            let alive = self.manager.alive(kind).await.map_err(|error| internal(&error))?;
-            let here = alive.into_iter().filter(|row| row.cluster_id == cluster.id);
-            Ok::<_, Status>(here.map(|row| row.address).collect::<Vec<_>>())
-        };
-        let (schedulers, seeds) = (addresses(Kind::Scheduler).await?, addresses(Kind::Seed).await?);
+        let [schedulers, seeds] =
+            [Kind::Scheduler, Kind::Seed].map(|kind| roster.addresses(cluster.id, kind));
         let refresh_ms = millis(self.manager.settings.refresh);
         self.manager.metrics.discoveries.inc();
         let config = match asked.kind() {
@@ -112,7 +105,7 @@ impl manager_server::Manager for Members {
 
 impl Members {
     pub fn new(manager: Arc<Manager>, tasks: Tasks) -> Self {
-        Self { manager, tasks, streams: Arc::default() }
+        Self { manager, tasks }
     }
 
     async fn attend(self, mut inbound: Streaming<wire::MemberMessage>, caller: Caller, answers: Answers) {
@@ -124,7 +117,6 @@ impl Members {
                 return;
             }
         };
-        let stream = self.begin(member.id);
         let interval_ms = millis(self.manager.settings.interval);
         let welcome = wire::manager_message::Message::Welcome(wire::Welcome { interval_ms });
         let _ = answers.send(Ok(wire::ManagerMessage { message: Some(welcome) })).await;
@@ -133,10 +125,7 @@ impl Members {
         tracing::info!(name = member.name, kind = ?member.kind, "a member is gone: {end}");
         // A manager that stops says nothing about those who were with it.
         let draining = self.tasks.shutdown().has_begun();
-        if self.end(member.id, stream)
-            && !draining
-            && let Err(error) = self.manager.db.silence(member.id).await
-        {
+        if !draining && let Err(error) = self.manager.db.silence(&member).await {
             tracing::warn!(name = member.name, "cannot note that a member is gone: {error}");
         }
         let _ = answers.try_send(Err(Status::unavailable(end)));
@@ -169,13 +158,15 @@ impl Members {
         let (name, version) = (name(register.name)?, register.version.chars().take(64).collect());
         let clock = &self.manager.clock;
         let new = NewMember { kind, cluster_id: cluster.id, name, address, version };
-        self.manager.db.register(new, clock.wall(), clock.steady()).await.map_err(|error| internal(&error))
+        self.manager.db.register(new, clock.wall(), clock.steady()).await.map_err(|error| unavailable(&error))
     }
 
     /// Until the stream ends, one way or the other; says how.
     async fn listen(&self, member: &member::Model, inbound: &mut Streaming<wire::MemberMessage>) -> String {
         let patience = self.manager.settings.patience();
         let closing = self.tasks.shutdown().closing();
+        // A scheduler says its peers only when they change.
+        let mut unwritten = None;
         loop {
             let message = tokio::select! {
                 biased;
@@ -188,33 +179,35 @@ impl Members {
                 Ok(Err(status)) => return format!("its stream broke: {}", status.message()),
                 Err(_) => return format!("it was silent for {patience:?}"),
             };
-            let (now, heard) = (self.manager.clock.wall(), self.manager.clock.steady());
-            let noted = match message {
-                Some(Message::Peers(seen)) if member.kind == Kind::Scheduler => {
-                    match self.manager.db.replace_peers(member, peers(seen), now).await {
-                        Ok(()) => self.manager.db.keep_alive(member.id, heard).await,
-                        failed => failed,
-                    }
-                }
-                _ => self.manager.db.keep_alive(member.id, heard).await,
-            };
-            match noted {
-                Ok(()) => self.manager.health.recover(DATABASE),
+            if let (Some(Message::Peers(seen)), Kind::Scheduler) = (message, member.kind) {
+                unwritten = Some(peers(seen));
+            }
+            match self.note(member, &mut unwritten).await {
+                // The pulse tells of an outage.
+                Ok(()) | Err(DbError::Unavailable(..)) => {}
                 Err(error) => {
-                    tracing::warn!(name = member.name, "cannot note that a member is alive: {error}");
-                    let problem = format!("it cannot be written, and members vanish from all views: {error}");
-                    self.manager.health.fail(DATABASE, problem);
+                    tracing::warn!(name = member.name, "cannot note that a member is alive: {error}")
                 }
             }
         }
     }
 
-    async fn search(&self, node: &Whereabouts) -> Result<cluster::Model, Status> {
-        let clusters = self.manager.db.clusters().await.map_err(|error| internal(&error))?;
-        match self.manager.searcher.rank(&clusters, node).first() {
-            Some((best, _)) => Ok((*best).clone()),
-            None => self.cluster("").await,
+    async fn note(
+        &self,
+        member: &member::Model,
+        unwritten: &mut Option<Vec<SeenPeer>>,
+    ) -> Result<(), DbError> {
+        let Manager { db, clock, .. } = &*self.manager;
+        let heard = clock.steady();
+        if let Some(peers) = unwritten.clone() {
+            db.replace_peers(member, peers, clock.wall()).await?;
+            *unwritten = None;
         }
+        db.keep_alive(member.id, heard).await
+    }
+
+    fn search<'a>(&self, roster: &'a Roster, node: &Whereabouts) -> Option<&'a cluster::Model> {
+        self.manager.searcher.rank(roster.clusters(), node).first().map(|(best, _)| *best)
     }
 
     async fn cluster(&self, name: &str) -> Result<cluster::Model, Status> {
@@ -222,32 +215,14 @@ impl Members {
             true => self.manager.db.default_cluster(self.manager.clock.wall()).await.map(Some),
             false => self.manager.db.cluster_named(name).await,
         };
-        if let Some(found) = found.map_err(|error| internal(&error))? {
+        if let Some(found) = found.map_err(|error| unavailable(&error))? {
             return Ok(found);
         }
-        let known = self.manager.db.known_clusters().await.map_err(|error| internal(&error))?;
+        let known = self.manager.db.known_clusters().await.map_err(|error| unavailable(&error))?;
         let name: String = name.chars().take(MAX_NAME_BYTES).collect();
         Err(Status::not_found(format!(
             "there is no cluster {name:?}, {known}; make it with POST /api/v1/clusters, or mend manager.cluster"
         )))
-    }
-
-    fn begin(&self, member: i64) -> u64 {
-        let mut streams = self.streams.lock();
-        streams.next += 1;
-        let stream = streams.next;
-        streams.newest.insert(member, stream);
-        stream
-    }
-
-    /// Whether it was the member's newest stream.
-    fn end(&self, member: i64, stream: u64) -> bool {
-        let mut streams = self.streams.lock();
-        let newest = streams.newest.get(&member) == Some(&stream);
-        if newest {
-            streams.newest.remove(&member);
-        }
-        newest
     }
 }
 
@@ -266,11 +241,20 @@ pub(crate) fn peers(seen: wire::Peers) -> Vec<SeenPeer> {
             wire::Role::Seed => PeerRole::Seed,
             wire::Role::Unspecified => continue,
         };
-        if let Ok(name) = name(peer.name) {
+        if let Ok(name) = name(peer.name)
+            && peer.address.len() <= MAX_ADDRESS_BYTES
+        {
             unique.insert(name.clone(), SeenPeer { name, role, address: peer.address });
         }
     }
     unique.into_values().collect()
+}
+
+fn unavailable(error: &DbError) -> Status {
+    match error {
+        DbError::Unavailable(outage, _) => Status::unavailable(outage.to_string()),
+        other => internal(other),
+    }
 }
 
 pub(crate) fn internal(error: &dyn std::error::Error) -> Status {

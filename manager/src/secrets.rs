@@ -1,24 +1,25 @@
-//! The key of stored secrets, the certificate for browsers, and the first user.
+//! The key of stored secrets, the place of the database, the certificate for browsers, and the first user.
 
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use d7y_chassis::Secret;
+use d7y_chassis::config::ConfigError;
 use d7y_chassis::durable::{self, Readers};
 use d7y_chassis::obstacle::Obstacle;
+use d7y_chassis::{Fault, Secret};
 use d7y_identity::{Component, Identity, Web};
 use d7y_manager_db::entity::audit;
-use d7y_manager_db::{Database, Timestamp, UserRole, Vault};
+use d7y_manager_db::{Database, DbError, Location, Timestamp, UserRole, Vault};
 
-use crate::config::Config;
+use crate::config::{Config, DatabaseConfig};
 use crate::identity;
 use crate::manager::KEEP_AUDITS;
 
 /// In the manager's directory.
-pub(crate) const DATABASE: &str = "manager.db";
+const DATABASE: &str = "manager.db";
 /// The first user.
 const ROOT: &str = "root";
 
@@ -56,11 +57,28 @@ pub(crate) fn vault(config: &Config) -> anyhow::Result<Vault> {
     })
 }
 
+/// The server of `database.url` or its file, else the file in the manager's directory.
+pub(crate) fn database(config: &Config) -> Result<Location, ConfigError> {
+    let fault = |key, problem: String| ConfigError::Faults(vec![Fault::new(key, problem)]);
+    let (key, url) = match &config.database.url_file {
+        Some(path) => ("database.urlFile", fs::read_to_string(path)),
+        None if !config.database.url.is_empty() => {
+            ("database.url", Ok(config.database.url.expose().to_owned()))
+        }
+        None => {
+            let path = config.directory.join(DATABASE);
+            close_to_others(&path);
+            return Ok(Location::File(path));
+        }
+    };
+    let url = url.map_err(|error| fault(key, format!("cannot be read: {error}")))?;
+    url.trim().parse::<Location>().map_err(|error| fault(key, error.to_string()))
+}
+
 /// The database has hashes of passwords, and SQLite gives its journals the mode that it has. What is in the way here, its opening says.
-pub(crate) fn close_database_to_others(config: &Config) {
-    let path = config.directory.join(DATABASE);
+fn close_to_others(path: &Path) {
     // One that is there is not opened: closing it would end this process's locks on it (fcntl(2)).
-    let _ = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let _ = File::options().write(true).create_new(true).mode(0o600).open(path);
     let _ = fs::set_permissions(path, Permissions::from_mode(0o600));
 }
 
@@ -89,8 +107,11 @@ pub(crate) async fn first_user(db: &Database, config: &Config) -> anyhow::Result
     let made_up = configured.is_empty().then(|| Secret::new(identity::random_password()));
     let password = made_up.clone().unwrap_or(configured);
     let hash = identity::hash_password(password).await?;
-    db.add_user(ROOT, &hash, UserRole::Root, Timestamp::now()).await?;
-    Ok(made_up)
+    match db.add_user(ROOT, &hash, UserRole::Root, Timestamp::now()).await {
+        // By another replica, just now.
+        Err(DbError::Taken) => Ok(None),
+        added => Ok(added.map(|_| made_up)?),
+    }
 }
 
 /// Gives the user `root` a new password and all rights again. Works on the database, so that it needs no running manager
@@ -98,7 +119,7 @@ pub(crate) async fn first_user(db: &Database, config: &Config) -> anyhow::Result
 pub async fn reset_root_password(config: &Config) -> anyhow::Result<Secret> {
     let path = config.directory.join(DATABASE);
     anyhow::ensure!(
-        path.exists(),
+        path.exists() || config.database != DatabaseConfig::default(),
         "there is no database at {}: name the manager's configuration with --config, or start the manager once",
         path.display()
     );

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use sea_orm::ActiveValue::{NotSet, Set};
-use sea_orm::{ColumnTrait, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder, QuerySelect, QueryTrait};
+use sea_orm::{ColumnTrait, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder, QuerySelect};
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::audit::{ActiveModel, Column, Entity, Model};
@@ -10,22 +10,14 @@ use crate::selection::Selection;
 impl Database {
     /// Returns its id. Each takes two with it that are older than `keep`: no more, because the clock may be wrong.
     pub async fn add_audit(&self, record: Model, keep: Duration) -> Result<i64, DbError> {
-        let oldest = Entity::find()
-            .select_only()
-            .column(Column::Id)
-            .order_by_asc(Column::CreatedAt)
-            .limit(2)
-            .into_query();
-        let is_over = Column::CreatedAt.lt(Timestamp(record.created_at).minus(keep).0);
-        Entity::delete_many()
-            .filter(Column::Id.in_subquery(oldest))
-            .filter(is_over)
-            .exec(&self.connection)
-            .await?;
-        let id = Entity::insert(ActiveModel { id: NotSet, ..record.into_active_model() })
-            .exec(&self.connection)
-            .await?
-            .last_insert_id;
+        let (transaction, horizon) = (self.begin().await?, Timestamp(record.created_at).minus(keep));
+        let over = Entity::find().filter(Column::CreatedAt.lt(horizon.0)).order_by_asc(Column::CreatedAt);
+        let over: Vec<i64> =
+            over.limit(2).select_only().column(Column::Id).into_tuple().all(&transaction).await?;
+        Entity::delete_many().filter(Column::Id.is_in(over)).exec(&transaction).await?;
+        let row = ActiveModel { id: NotSet, ..record.into_active_model() };
+        let id = Entity::insert(row).exec(&transaction).await?.last_insert_id;
+        transaction.commit().await?;
         Ok(id)
     }
 

@@ -116,11 +116,16 @@ impl Database {
 
     /// The cluster of those who name none; made when there is none.
     pub async fn default_cluster(&self, now: Timestamp) -> Result<Model, DbError> {
-        if let Some(known) = Entity::find().filter(Column::IsDefault.eq(true)).one(&self.connection).await? {
+        let known = || Entity::find().filter(Column::IsDefault.eq(true)).one(&self.connection);
+        if let Some(known) = known().await? {
             return Ok(known);
         }
         let first = Model { is_default: true, ..Model::named(DEFAULT_CLUSTER, now) };
-        self.insert_cluster(first.with(ClusterChange::default(), now)?).await
+        match self.insert_cluster(first.with(ClusterChange::default(), now)?).await {
+            // By another replica, just now.
+            Err(DbError::Taken) => known().await?.ok_or(DbError::Taken),
+            made => made,
+        }
     }
 
     /// # Errors

@@ -1,17 +1,14 @@
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use sea_orm::sqlx::sqlite::{SqliteJournalMode, SqliteSynchronous};
-use sea_orm::{ConnectOptions, DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 use sea_orm_migration::MigratorTrait;
 
+use crate::connection::{Connection, Transaction};
+use crate::location::{Duty, Location};
 use crate::migration::Migrator;
+use crate::outage::{self, Outage};
 use crate::vault::VaultError;
-
-/// SQLite has one writer at a time; with one connection nobody finds the database locked.
-const CONNECTIONS: u32 = 1;
-/// How long one of our own statements may wait for the others.
-const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Milliseconds since 1970, UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,15 +35,24 @@ fn millis(span: Duration) -> i64 {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
-    #[error("cannot open the database {path}; check the directory's owner and free space")]
-    Open { path: PathBuf, source: DbErr },
+    #[error("cannot open {database}; {remedy}")]
+    Open { database: String, remedy: &'static str, source: sqlx::Error },
     /// Nothing of it is changed.
-    #[error("{path} was written by a newer manager ({found}); start that one, or move the file away")]
-    Newer { path: PathBuf, found: String },
+    #[error("{database} was written by a newer manager ({found}); start that one, or restore an older copy")]
+    Newer { database: String, found: String },
+    #[error(
+        "this manager's key for stored secrets is not that of the database's first manager; give all replicas that one \
+         (secrets.keyFile; by default it is secrets.key in the first one's directory)"
+    )]
+    OtherKey,
     #[error("the tables of the database cannot be brought up to date")]
     Migrate(#[source] DbErr),
-    #[error("the database failed")]
-    Statement(#[from] DbErr),
+    #[error("the manager's database failed; the manager's log says how")]
+    Statement(#[source] DbErr),
+    #[error("{0}")]
+    Unavailable(Outage, #[source] DbErr),
+    #[error("a text or a number is too large for the manager's database; names have at most 255 characters")]
+    Unfit(#[source] DbErr),
     #[error(transparent)]
     Vault(#[from] VaultError),
     #[error("there is already one with this name")]
@@ -63,35 +69,56 @@ pub enum DbError {
     Changed,
 }
 
+impl From<DbErr> for DbError {
+    fn from(error: DbErr) -> Self {
+        match Outage::of(&error) {
+            Some(outage) => Self::Unavailable(outage, error),
+            None if outage::is_unfit(&error) => Self::Unfit(error),
+            None => Self::Statement(error),
+        }
+    }
+}
+
 /// The manager's memory; clones are the same database.
 #[derive(Debug, Clone)]
 pub struct Database {
-    pub(crate) connection: DatabaseConnection,
+    pub(crate) connection: Connection,
 }
 
 impl Database {
     /// Opens the file, which is made when it is missing, and brings its tables up to date.
     pub async fn open(path: &Path) -> Result<Self, DbError> {
-        let mut options = ConnectOptions::new("sqlite:");
-        let file = path.to_owned();
-        options.max_connections(CONNECTIONS).acquire_timeout(ACQUIRE_TIMEOUT).sqlx_logging(false);
-        options.map_sqlx_sqlite_opts(move |sqlite| {
-            sqlite
-                .filename(&file)
-                .create_if_missing(true)
-                .foreign_keys(true)
-                .journal_mode(SqliteJournalMode::Wal)
-                // A token that was taken back is not good again after a power cut.
-                .synchronous(SqliteSynchronous::Full)
-        });
-        let connection = sea_orm::Database::connect(options).await;
-        let connection = connection.map_err(|source| DbError::Open { path: path.to_owned(), source })?;
-        if let Some(found) = Migrator::newer(&connection).await.map_err(DbError::Migrate)? {
-            connection.close().await?;
-            return Err(DbError::Newer { path: path.to_owned(), found });
+        Self::at(&Location::File(path.to_owned())).await
+    }
+
+    /// Opens the database and brings its tables up to date; of replicas that do so together, one does the work.
+    pub async fn at(location: &Location) -> Result<Self, DbError> {
+        let remedy = match location {
+            Location::File(_) => "check the directory's owner and free space",
+            Location::Postgres(_) | Location::MySql(_) => "see whether its server runs and takes this URL",
+        };
+        let connect = async |duty| {
+            let connected = location.connect(duty).await;
+            connected.map_err(|source| DbError::Open { database: location.to_string(), remedy, source })
+        };
+        let alone = connect(Duty::Migrating).await?;
+        let newer = Migrator::bring_up(&alone).await;
+        alone.close().await?;
+        if let Some(found) = newer.map_err(DbError::Migrate)? {
+            return Err(DbError::Newer { database: location.to_string(), found });
         }
-        Migrator::up(&connection, None).await.map_err(DbError::Migrate)?;
-        Ok(Self { connection })
+        let writer = connect(Duty::Writing).await?;
+        Ok(Self { connection: Connection::new(connect(Duty::Reading).await?, writer) })
+    }
+
+    /// True for a server's, which other managers may use too.
+    pub fn is_shared(&self) -> bool {
+        self.connection.get_database_backend() != DbBackend::Sqlite
+    }
+
+    /// A number that grows with each change by this process.
+    pub fn changes(&self) -> u64 {
+        self.connection.commits()
     }
 
     /// The number of the last step of the tables that this program knows.
@@ -99,12 +126,12 @@ impl Database {
         u32::try_from(Migrator::migrations().len()).unwrap_or(u32::MAX)
     }
 
-    /// A transaction beside which no other one runs: what it has read holds until its end.
-    pub(crate) async fn begin(&self) -> Result<DatabaseTransaction, DbError> {
+    /// A transaction beside which nothing is written, by any replica: what it has read holds until its end.
+    pub(crate) async fn begin(&self) -> Result<Transaction, DbError> {
         Ok(self.connection.begin().await?)
     }
 
-    /// Waits for what is under way and closes the file.
+    /// Waits for what is under way and closes the connections.
     pub async fn close(self) -> Result<(), DbError> {
         Ok(self.connection.close().await?)
     }

@@ -130,7 +130,10 @@ impl Database {
 
     /// None when no host of this name is left to revoke.
     pub async fn revoke_host(&self, name: &str, now: Timestamp) -> Result<Option<host::Model>, DbError> {
-        Ok(revoke(&self.connection, name, now).await?)
+        let transaction = self.begin().await?;
+        let revoked = revoke(&transaction, name, now).await?;
+        transaction.commit().await?;
+        Ok(revoked)
     }
 
     /// By name; revoked ones too.

@@ -1,7 +1,7 @@
 //! Jobs, the leases on them, and how far they are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use d7y_types::Content;
 use sea_orm::sea_query::{Expr, OnConflict};
@@ -13,7 +13,6 @@ use crate::credentials::AnyJob;
 use crate::database::{Database, DbError, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{layer, placement};
-use crate::lease::{Held, Lease};
 use crate::selection::Selection;
 use crate::vault::{RegistryLogin, Vault};
 
@@ -21,12 +20,10 @@ use crate::vault::{RegistryLogin, Vault};
 const PRUNED_AT_ONCE: u64 = 500;
 /// Rows of how far layers are on peers, some 80 bytes each: a job for all of a thousand peers has 15,000.
 const MOST_PLACEMENTS: u64 = 5_000_000;
-/// Jobs removed in one step when there are more.
+/// Jobs removed in one step when there are more, and by one statement.
 const LARGE_AT_ONCE: u64 = 10;
 /// Rows in one INSERT: SQLite allows 32,766 variables.
 const ROWS_PER_INSERT: usize = 1000;
-/// Pending jobs looked at in one search for those that nobody carries on, oldest first.
-const LOOKED_AT: u64 = 4096;
 
 /// A job to be done.
 #[derive(Debug, Clone)]
@@ -111,41 +108,6 @@ impl Database {
         self.select(rows, &fields, selection).await
     }
 
-    /// Takes or renews the lease on pending jobs that are ours or nobody's. They are the holder's to carry on. `at` is
-    /// for people who read the row.
-    pub async fn claim(
-        &self,
-        lease: &mut Lease,
-        most: usize,
-        (at, now): (Timestamp, Instant),
-    ) -> Result<Vec<Model>, DbError> {
-        let pending = Entity::find().filter(Column::State.eq(State::Pending)).order_by_asc(Column::Id);
-        let columns = [Column::Id, Column::LeaseHolder, Column::LeaseUntil];
-        let rows = pending.limit(LOOKED_AT).select_only().columns(columns).into_tuple();
-        let rows: Vec<(i64, String, i64)> = rows.all(&self.connection).await?;
-        let held = rows.into_iter().map(|(job, holder, renewed)| Held { job, holder, renewed }).collect();
-        let mut claimed = Vec::new();
-        // Together, so that the disk is waited for once.
-        let transaction = self.begin().await?;
-        for held in lease.free(held, now).into_iter().take(most) {
-            let until = at.plus(lease.duration()).0.max(held.renewed.saturating_add(1));
-            // Only one of two replicas that see the same row is told that it changed it.
-            let taken = Entity::update_many()
-                .col_expr(Column::LeaseHolder, Expr::value(lease.holder.as_str()))
-                .col_expr(Column::LeaseUntil, Expr::value(until))
-                .filter(Column::Id.eq(held.job))
-                .filter(Column::State.eq(State::Pending))
-                .filter(Column::LeaseHolder.eq(held.holder))
-                .filter(Column::LeaseUntil.eq(held.renewed));
-            if taken.exec(&transaction).await?.rows_affected == 1 {
-                claimed.push(held.job);
-            }
-        }
-        transaction.commit().await?;
-        let jobs = Entity::find().filter(Column::Id.is_in(claimed)).order_by_asc(Column::Id);
-        Ok(jobs.all(&self.connection).await?)
-    }
-
     /// Frees the jobs of whoever used this database before, for the one who has it to itself now.
     pub async fn free_leases(&self) -> Result<(), DbError> {
         let free = Entity::update_many()
@@ -154,23 +116,6 @@ impl Database {
             .filter(Column::State.eq(State::Pending))
             .filter(Column::LeaseHolder.ne(""));
         free.exec(&self.connection).await?;
-        Ok(())
-    }
-
-    /// Brings the times at which jobs ended, noted by another process with a clock of its own, to the clock of this one,
-    /// where they cannot be of the same: when they are ahead of it, or when all would be older than `keep_for` at once.
-    /// A clock on the wall that was set costs no history.
-    pub async fn take_over_jobs(&self, keep_for: Duration, now: Timestamp) -> Result<(), DbError> {
-        let ended = || Column::State.ne(State::Pending);
-        let newest = Entity::find().filter(ended()).order_by_desc(Column::LeaseUntil);
-        let newest = newest.one(&self.connection).await?.map(|job| Timestamp(job.lease_until));
-        let Some(last) = newest.max(self.last_keep_alive().await?) else { return Ok(()) };
-        if (now.minus(keep_for)..=now).contains(&last) {
-            return Ok(());
-        }
-        let shifted = sea_orm::ExprTrait::add(Expr::col(Column::LeaseUntil), now.0.saturating_sub(last.0));
-        let update = Entity::update_many().col_expr(Column::LeaseUntil, shifted).filter(ended());
-        update.exec(&self.connection).await?;
         Ok(())
     }
 
@@ -230,11 +175,13 @@ impl Database {
             let oldest = Entity::find().filter(Column::State.ne(State::Pending)).order_by_asc(Column::Id);
             gone.extend(ids(oldest.limit(LARGE_AT_ONCE).all(&self.connection).await?));
         }
-        if gone.is_empty() {
-            return Ok(0);
+        let mut removed = 0;
+        // A statement has some seconds, and others wait for it.
+        for gone in Vec::from_iter(gone).chunks(LARGE_AT_ONCE as usize) {
+            let rows = Entity::delete_many().filter(Column::Id.is_in(gone.iter().copied()));
+            removed += rows.exec(&self.connection).await?.rows_affected;
         }
-        let removed = Entity::delete_many().filter(Column::Id.is_in(gone)).exec(&self.connection).await?;
-        Ok(removed.rows_affected)
+        Ok(removed)
     }
 
     /// Keeps what the image's name means to this job from now on.

@@ -1,57 +1,51 @@
-//! Who carries on a job. No clock of the wall decides it: a lease is over when it has stood still for its duration while
-//! somebody else looked on.
+//! The holder of a job. A lease runs out by the database's clock, which no clock on a wall moves.
 
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Who carries on jobs, for how long without a word, and what it has seen of others who do.
+use sea_orm::sea_query::Expr;
+use sea_orm::{ColumnTrait, Condition, EntityTrait, QueryFilter, QueryOrder, QuerySelect};
+
+use crate::database::{Database, DbError, Timestamp};
+use crate::entity::job::{Column, Entity, Model, State};
+use crate::replicas;
+
+/// The holder of a job that is still being made: its maker frees it, or was killed.
+const MAKER: &str = "its maker";
+
+/// One who carries on jobs, and for how long without a word.
 #[derive(Debug, Clone)]
 pub struct Lease {
-    pub holder: String,
-    duration: Duration,
-    seen: HashMap<i64, Sighting>,
-}
-
-/// A lease as it was found, and since when it is like this.
-#[derive(Debug, Clone)]
-struct Sighting {
     holder: String,
-    renewed: i64,
-    since: Instant,
-}
-
-/// A pending job's row, as far as it says who is at it. `renewed` is another number after every renewal.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Held {
-    pub job: i64,
-    pub holder: String,
-    pub renewed: i64,
+    duration: Duration,
 }
 
 impl Lease {
     pub fn new(holder: impl Into<String>, duration: Duration) -> Self {
-        Self { holder: holder.into(), duration, seen: HashMap::new() }
+        Self { holder: holder.into(), duration }
     }
+}
 
-    pub(crate) fn duration(&self) -> Duration {
-        self.duration
-    }
-
-    /// Those of the rows that are ours to take, or to renew. Rows that are not among them are forgotten.
-    pub(crate) fn free(&mut self, rows: Vec<Held>, now: Instant) -> Vec<Held> {
-        let mut before = std::mem::take(&mut self.seen);
-        rows.into_iter()
-            .filter(|row| {
-                if row.holder == self.holder || (row.holder.is_empty() && row.renewed == 0) {
-                    return true;
-                }
-                let known = before.remove(&row.job);
-                let same = known.filter(|seen| seen.holder == row.holder && seen.renewed == row.renewed);
-                let since = same.map_or(now, |seen| seen.since);
-                let sighting = Sighting { holder: row.holder.clone(), renewed: row.renewed, since };
-                self.seen.insert(row.job, sighting);
-                now.saturating_duration_since(since) >= self.duration
-            })
-            .collect()
+impl Database {
+    /// Takes or renews the lease on the oldest pending jobs that are ours or nobody's. They are the holder's to carry on.
+    pub async fn claim(&self, lease: &Lease, most: u64) -> Result<Vec<Model>, DbError> {
+        let transaction = self.begin().await?;
+        let now = Timestamp(replicas::row(&transaction).await?.clock);
+        let is_pending = || Column::State.eq(State::Pending);
+        let give_to = |holder: &str| {
+            let held = Entity::update_many().col_expr(Column::LeaseHolder, Expr::value(holder));
+            held.col_expr(Column::LeaseUntil, Expr::value(now.plus(lease.duration).0)).filter(is_pending())
+        };
+        let unfinished = give_to(MAKER).filter(Column::LeaseHolder.eq("")).filter(Column::LeaseUntil.ne(0));
+        unfinished.exec(&transaction).await?;
+        let is_ours =
+            Condition::any().add(Column::LeaseHolder.eq(&lease.holder)).add(Column::LeaseUntil.lte(now.0));
+        let jobs = Entity::find().filter(is_pending()).filter(is_ours).order_by_asc(Column::Id);
+        let jobs = jobs.limit(most).all(&transaction).await?;
+        give_to(&lease.holder)
+            .filter(Column::Id.is_in(jobs.iter().map(|job| job.id)))
+            .exec(&transaction)
+            .await?;
+        transaction.commit().await?;
+        Ok(jobs)
     }
 }

@@ -1,26 +1,31 @@
 //! What the manager remembers, and the only SQL of d7y.
 //!
-//! [`Database`] is one embedded SQLite file. Everything that must survive the manager is a row: clusters and who
+//! [`Database`] is one embedded SQLite file, or a server that several managers share ([`Location`]). Everything
+//! that must survive the manager is a row: clusters and who
 //! keeps alive in them, users and their tokens, jobs with their layers and placements. A job is carried on by whoever
 //! holds its lease ([`Database::claim`]), so that a restart, or another replica, goes on where the last one was killed.
 //! Secrets are sealed with a key that does not lie in the database ([`Vault`]); tokens and passwords are kept as hashes.
 //!
-//! No clock of its own: callers say what time it is. What the wall's clock says is for people; what is decided by time is
+//! It reads no clock: callers say what time it is. What the wall's clock says is for people; what is decided by time is
 //! decided by clocks that only go forward.
 
 mod activity;
 mod audits;
 mod causes;
 mod clusters;
+mod connection;
 mod credentials;
 mod database;
 pub mod entity;
 mod hosts;
 mod jobs;
 mod lease;
+mod location;
 mod members;
 mod migration;
+mod outage;
 mod providers;
+mod replicas;
 mod roles;
 mod schedules;
 mod selection;
@@ -38,7 +43,9 @@ pub use entity::{peer::Role as PeerRole, user::Role as UserRole};
 pub use hosts::{NewHost, Unadmitted};
 pub use jobs::{NewJob, Placement};
 pub use lease::Lease;
+pub use location::{Location, LocationError};
 pub use members::{NewMember, SeenPeer};
+pub use outage::Outage;
 pub use providers::Vouched;
 pub use schedules::{MAX_SCHEDULES, MAX_SCHEDULES_OF_A_USER};
 pub use selection::{Order, Selection};

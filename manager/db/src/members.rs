@@ -1,14 +1,17 @@
 //! Who keeps alive, and the peers that schedulers speak of.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
-use sea_orm::sea_query::{Expr, ExprTrait, OnConflict};
-use sea_orm::{ActiveValue::Set, ColumnTrait, EntityTrait, QueryFilter, QueryOrder};
+use sea_orm::sea_query::Expr;
+use sea_orm::{
+    ActiveModelTrait, ActiveValue::Set, ColumnTrait, Condition, EntityTrait, PaginatorTrait, QueryFilter,
+    QueryOrder, Select,
+};
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::member::{ActiveModel, Column, Entity, Kind, Model};
 use crate::entity::peer;
+use crate::selection::Selection;
 
 /// Rows in one INSERT: SQLite allows 32,766 variables.
 const ROWS_PER_INSERT: usize = 1000;
@@ -33,13 +36,18 @@ pub struct SeenPeer {
 
 impl Database {
     /// Takes in a member that announces itself, for the first time or again: `now` for people, and `heard` as
-    /// [`Self::keep_alive`] has it.
+    /// [`Self::keep_alive`] has it. The row stands for this registration: the next one, at whichever replica, has a later
+    /// `updated_at`.
     pub async fn register(
         &self,
         member: NewMember,
         now: Timestamp,
         heard: Timestamp,
     ) -> Result<Model, DbError> {
+        let transaction = self.begin().await?;
+        let same = Entity::find().filter(Column::ClusterId.eq(member.cluster_id));
+        let same = same.filter(Column::Kind.eq(member.kind)).filter(Column::Name.eq(&member.name));
+        let known = same.one(&transaction).await?;
         let row = ActiveModel {
             kind: Set(member.kind),
             cluster_id: Set(member.cluster_id),
@@ -47,48 +55,31 @@ impl Database {
             address: Set(member.address),
             version: Set(member.version),
             last_keep_alive_at: Set(heard.0),
-            created_at: Set(now.0),
-            updated_at: Set(now.0),
+            created_at: Set(known.as_ref().map_or(now.0, |known| known.created_at)),
+            updated_at: Set(known.as_ref().map_or(now.0, |known| now.0.max(known.updated_at + 1))),
             ..Default::default()
         };
-        let same = OnConflict::columns([Column::ClusterId, Column::Kind, Column::Name])
-            .update_columns([Column::Address, Column::Version, Column::LastKeepAliveAt, Column::UpdatedAt])
-            .to_owned();
-        Ok(Entity::insert(row).on_conflict(same).exec_with_returning(&self.connection).await?)
+        let row = match known {
+            Some(known) => ActiveModel { id: Set(known.id), ..row }.update(&transaction).await?,
+            None => row.insert(&transaction).await?,
+        };
+        transaction.commit().await?;
+        Ok(row)
     }
 
-    /// `heard` is of a clock that only goes forward, and is the same for all questions of one process.
+    /// `heard` is of the database's clock.
     pub async fn keep_alive(&self, member: i64, heard: Timestamp) -> Result<(), DbError> {
-        self.set_keep_alive(member, heard.0).await
+        self.set_keep_alive(Condition::all().add(Column::Id.eq(member)), heard.0).await
     }
 
-    pub(crate) async fn last_keep_alive(&self) -> Result<Option<Timestamp>, DbError> {
-        let last = Entity::find().order_by_desc(Column::LastKeepAliveAt).one(&self.connection).await?;
-        Ok(last.map(|row| Timestamp(row.last_keep_alive_at)).filter(|at| at.0 > 0))
+    /// A member that went is in no view from now on, unless it has registered again.
+    pub async fn silence(&self, member: &Model) -> Result<(), DbError> {
+        self.set_keep_alive(as_registered(member), 0).await
     }
 
-    /// Brings what another process noted, by a clock of its own, to the clock of this one: members that were not silent
-    /// when it ended are as fresh as they were then, all others are gone.
-    pub async fn take_over_members(&self, patience: Duration, now: Timestamp) -> Result<(), DbError> {
-        let Some(last) = self.last_keep_alive().await? else { return Ok(()) };
-        let shift = now.0.saturating_sub(last.0);
-        let stamp = Expr::col(Column::LastKeepAliveAt);
-        let silent = Entity::update_many().col_expr(Column::LastKeepAliveAt, Expr::value(0));
-        let silent = silent.filter(Column::LastKeepAliveAt.lt(last.minus(patience).0));
-        silent.exec(&self.connection).await?;
-        let others = Entity::update_many().col_expr(Column::LastKeepAliveAt, stamp.add(shift));
-        others.filter(Column::LastKeepAliveAt.gt(0)).exec(&self.connection).await?;
-        Ok(())
-    }
-
-    /// A member that went is in no view from now on.
-    pub async fn silence(&self, member: i64) -> Result<(), DbError> {
-        self.set_keep_alive(member, 0).await
-    }
-
-    async fn set_keep_alive(&self, member: i64, at: i64) -> Result<(), DbError> {
+    async fn set_keep_alive(&self, member: Condition, at: i64) -> Result<(), DbError> {
         let update = Entity::update_many().col_expr(Column::LastKeepAliveAt, Expr::value(at));
-        update.filter(Column::Id.eq(member)).exec(&self.connection).await?;
+        update.filter(member).exec(&self.connection).await?;
         Ok(())
     }
 
@@ -98,7 +89,7 @@ impl Database {
         Ok(alive.order_by_asc(Column::Id).all(&self.connection).await?)
     }
 
-    /// Replaces what this scheduler said about its peers before. A peer that stays keeps its id.
+    /// Replaces what this scheduler said about its peers before, unless it has registered again. A peer that stays keeps its id.
     pub async fn replace_peers(
         &self,
         scheduler: &Model,
@@ -106,6 +97,9 @@ impl Database {
         now: Timestamp,
     ) -> Result<(), DbError> {
         let transaction = self.begin().await?;
+        if Entity::find().filter(as_registered(scheduler)).one(&transaction).await?.is_none() {
+            return Ok(());
+        }
         let known =
             peer::Entity::find().filter(peer::Column::SchedulerId.eq(scheduler.id)).all(&transaction).await?;
         let mut known: HashMap<String, peer::Model> =
@@ -140,9 +134,25 @@ impl Database {
 
     /// The peers of schedulers that said something since then.
     pub async fn peers(&self, since: Timestamp) -> Result<Vec<peer::Model>, DbError> {
-        let schedulers = self.alive(Kind::Scheduler, since).await?;
-        let of_those = peer::Column::SchedulerId.is_in(schedulers.into_iter().map(|row| row.id));
-        let peers = peer::Entity::find().filter(of_those).order_by_asc(peer::Column::Id);
-        Ok(peers.all(&self.connection).await?)
+        Ok(peers_of(&self.alive(Kind::Scheduler, since).await?).all(&self.connection).await?)
     }
+
+    /// A page of these schedulers' peers, and how many all pages have.
+    pub async fn page_of_peers(
+        &self,
+        schedulers: &[Model],
+        Selection { page, size, .. }: &Selection,
+    ) -> Result<(Vec<peer::Model>, u64), DbError> {
+        let pages = peers_of(schedulers).paginate(&self.connection, (*size).max(1));
+        Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
+    }
+}
+
+fn as_registered(member: &Model) -> Condition {
+    Condition::all().add(Column::Id.eq(member.id)).add(Column::UpdatedAt.eq(member.updated_at))
+}
+
+fn peers_of(schedulers: &[Model]) -> Select<peer::Entity> {
+    let theirs = peer::Column::SchedulerId.is_in(schedulers.iter().map(|row| row.id));
+    peer::Entity::find().filter(theirs).order_by_asc(peer::Column::Id)
 }

@@ -6,15 +6,21 @@
 )]
 
 mod people;
+mod portable;
 mod preheats;
+mod replicas;
 mod scopes;
+#[cfg(test)]
+mod tests;
 
-use sea_orm::DatabaseConnection;
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend};
 use sea_orm_migration::prelude::*;
 use sea_orm_migration::schema::{
     big_integer, big_integer_null, big_pk_auto, binary, boolean, integer, string, string_null, string_uniq,
     text,
 };
+
+use portable::{add, create, index};
 
 pub(crate) struct Migrator;
 
@@ -30,13 +36,33 @@ impl MigratorTrait for Migrator {
             Box::new(scopes::Scopes),
             Box::new(people::People),
             Box::new(preheats::Preheats),
+            Box::new(replicas::Replicas),
         ]
     }
 }
 
 impl Migrator {
+    /// Takes the steps that are missing, unless there is a [`Self::newer`] one. Other replicas wait until this one connection
+    /// is closed.
+    pub async fn bring_up(alone: &DatabaseConnection) -> Result<Option<String>, DbErr> {
+        let lock = match alone.get_database_backend() {
+            // "d7y" as a number.
+            DbBackend::Postgres => Some("SELECT pg_advisory_lock(6567801)"),
+            DbBackend::MySql => Some("DO GET_LOCK(LEFT(CONCAT('d7y ', DATABASE()), 64), 86400)"),
+            _ => None,
+        };
+        if let Some(lock) = lock {
+            alone.execute_unprepared(lock).await?;
+        }
+        let newer = Self::newer(alone).await?;
+        if newer.is_none() {
+            Self::up(alone, None).await?;
+        }
+        Ok(newer)
+    }
+
     /// The last step that the database has taken and this program does not know. Only reads.
-    pub async fn newer(connection: &DatabaseConnection) -> Result<Option<String>, DbErr> {
+    async fn newer(connection: &DatabaseConnection) -> Result<Option<String>, DbErr> {
         if !SchemaManager::new(connection).has_table("seaql_migrations").await? {
             return Ok(None);
         }
@@ -58,7 +84,7 @@ impl MigrationName for First {
 impl MigrationTrait for First {
     async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
         for table in cluster_tables().into_iter().chain(user_tables()).chain(job_tables()) {
-            manager.create_table(table).await?;
+            create(manager, table).await?;
         }
         let unique = [
             ("member", &["cluster_id", "kind", "name"][..]),
@@ -66,15 +92,10 @@ impl MigrationTrait for First {
             ("registry_credential", &["registry", "job_id"][..]),
         ];
         for (table, columns) in unique {
-            let mut index = Index::create();
-            index.name(format!("{table}_unique")).table(table).unique();
-            for column in columns {
-                index.col(*column);
-            }
-            manager.create_index(index).await?;
+            index(manager, Index::create().unique().take(), &format!("{table}_unique"), table, columns)
+                .await?;
         }
-        let by_state = Index::create().name("job_state").table("job").col("state").take();
-        manager.create_index(by_state).await
+        index(manager, Index::create(), "job_state", "job", &["state"]).await
     }
 
     async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
@@ -118,8 +139,8 @@ impl MigrationName for SettingsAndUsers {
 #[async_trait::async_trait]
 impl MigrationTrait for SettingsAndUsers {
     async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
-        for (table, mut column) in Self::columns() {
-            manager.alter_table(Table::alter().table(table).add_column(&mut column).take()).await?;
+        for (table, column) in Self::columns() {
+            add(manager, table, column).await?;
         }
         Ok(())
     }
@@ -147,8 +168,7 @@ impl MigrationName for TokensOfTokens {
 #[async_trait::async_trait]
 impl MigrationTrait for TokensOfTokens {
     async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
-        let mut column = big_integer_null("made_with");
-        manager.alter_table(Table::alter().table(TOKENS).add_column(&mut column).take()).await
+        add(manager, TOKENS, big_integer_null("made_with")).await
     }
 
     async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
@@ -196,16 +216,7 @@ impl MigrationTrait for SessionsAndAudit {
         for table in [part_of(session, "user_id", "user"), audit] {
             create(manager, table).await?;
         }
-        manager
-            .create_index(
-                Index::create()
-                    .if_not_exists()
-                    .name("audit_created_at")
-                    .table("audit")
-                    .col("created_at")
-                    .take(),
-            )
-            .await
+        index(manager, Index::create(), "audit_created_at", "audit", &["created_at"]).await
     }
 
     async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
@@ -254,28 +265,13 @@ impl MigrationTrait for Hosts {
         for table in [token, host] {
             create(manager, table).await?;
         }
-        manager
-            .create_index(Index::create().if_not_exists().name("host_name").table("host").col("name").take())
-            .await
+        index(manager, Index::create(), "host_name", "host", &["name"]).await
     }
 
     async fn down(&self, manager: &SchemaManager) -> Result<(), DbErr> {
         manager.drop_table(Table::drop().table("host").take()).await?;
         manager.drop_table(Table::drop().table("join_token").take()).await
     }
-}
-
-/// Makes a table, unless a manager that was killed in the middle of this step has.
-async fn create(manager: &SchemaManager<'_>, mut table: TableCreateStatement) -> Result<(), DbErr> {
-    manager.create_table(table.if_not_exists().take()).await
-}
-
-/// The same for a column.
-async fn add(manager: &SchemaManager<'_>, table: &'static str, mut column: ColumnDef) -> Result<(), DbErr> {
-    if manager.has_column(table, column.get_column_name()).await? {
-        return Ok(());
-    }
-    manager.alter_table(Table::alter().table(table).add_column(&mut column).take()).await
 }
 
 fn table(name: &'static str, columns: impl IntoIterator<Item = ColumnDef>) -> TableCreateStatement {

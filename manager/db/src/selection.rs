@@ -32,6 +32,11 @@ impl Selection {
     pub fn page(page: u64, size: u64) -> Self {
         Self { page, size, search: None, equal: Vec::new(), sort: None }
     }
+
+    /// True for one of all rows in the list's own order.
+    pub fn is_plain(&self) -> bool {
+        self.search.is_none() && self.equal.is_empty() && self.sort.is_none()
+    }
 }
 
 impl Database {
@@ -68,13 +73,19 @@ fn is_text(column: impl ColumnTrait) -> bool {
 }
 
 fn equal(column: impl ColumnTrait, value: &str) -> Expr {
-    match is_text(column) {
-        true => ColumnTrait::eq(&column, value),
-        false => column.is_in(value.parse::<i64>().ok()),
+    match column.def().get_column_type() {
+        ColumnType::Boolean => column.is_in(value.parse::<bool>().ok()),
+        _ if is_text(column) => ColumnTrait::eq(&column, value),
+        _ => column.is_in(value.parse::<i64>().ok()),
     }
 }
 
+/// MySQL makes all letters small, the others only those of ASCII.
 fn contains(column: impl ColumnTrait, text: &str) -> Expr {
-    let plain = text.to_ascii_lowercase().replace('!', "!!").replace('%', "!%").replace('_', "!_");
-    Func::lower(Expr::col(column)).like(LikeExpr::new(format!("%{plain}%")).escape('!'))
+    let like = |small: String| {
+        let plain = small.replace('!', "!!").replace('%', "!%").replace('_', "!_");
+        Func::lower(Expr::col(column)).like(LikeExpr::new(format!("%{plain}%")).escape('!'))
+    };
+    let found = like(text.to_ascii_lowercase());
+    if text.is_ascii() { found } else { found.or(like(text.to_lowercase())) }
 }

@@ -108,6 +108,15 @@ impl Vault {
     }
 }
 
+impl Vault {
+    /// The mark of its key, from which the key cannot be told: the tag of an empty text.
+    pub(crate) fn fingerprint(&self) -> Result<String, VaultError> {
+        let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
+        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(b"fingerprint"), &mut []);
+        tag.map(hex::encode).map_err(|_| VaultError::Key)
+    }
+}
+
 impl fmt::Debug for Vault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Vault")

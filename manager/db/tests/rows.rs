@@ -1,24 +1,29 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-//! The database as the manager uses it: a file, opened again and again.
+//! The database as the manager uses it: opened again and again. Every test with a [`Fixture`] runs on SQLite, PostgreSQL and
+//! MariaDB.
 
 #[path = "rows/people.rs"]
 mod people;
+#[path = "rows/preheats.rs"]
+mod preheats;
+#[path = "rows/replicas.rs"]
+mod replicas;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use d7y_manager_db::entity::join_token;
 use d7y_manager_db::{
-    AnyJob, Database, DbError, JobState, Kind, Lease, NewHost, NewJob, NewMember, NewToken, PeerRole,
-    Placement, PlacementState, RegistryLogin, SeenPeer, Timestamp, UserChange, UserRole, Vault,
+    AnyJob, Database, DbError, JobState, Kind, Lease, Location, NewHost, NewJob, NewMember, NewToken,
+    PeerRole, Placement, PlacementState, RegistryLogin, SeenPeer, Timestamp, UserChange, UserRole, Vault,
 };
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
-#[path = "rows/preheats.rs"]
-mod preheats;
-
 const T: Timestamp = Timestamp(1_000_000);
 
+d7y_databases::also_on_servers!("");
+
 struct Fixture {
+    location: Location,
     directory: tempfile::TempDir,
     db: Database,
     vault: Vault,
@@ -27,13 +32,15 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let db = Database::open(&directory.path().join("manager.db")).await.unwrap();
-        Self { directory, db, vault: Vault::new(&"ab".repeat(32)).unwrap() }
+        let file = Location::File(directory.path().join("manager.db"));
+        let location = d7y_databases::url_of_this_run().await.map_or(file, |url| url.parse().unwrap());
+        let db = Database::at(&location).await.unwrap();
+        Self { location, directory, db, vault: Vault::new(&"ab".repeat(32)).unwrap() }
     }
 
-    /// As after a kill: the file is opened by somebody who knows nothing.
+    /// As after a kill: it is opened by somebody who knows nothing.
     async fn again(&self) -> Database {
-        Database::open(&self.directory.path().join("manager.db")).await.unwrap()
+        Database::at(&self.location).await.unwrap()
     }
 
     async fn job(&self, login: Option<(String, RegistryLogin)>) -> i64 {
@@ -107,7 +114,7 @@ async fn members_leave_the_view_when_they_are_silent_and_keep_their_id() {
     assert_eq!(names(Kind::Seed, later).await, ["a:2"]);
     let again = db.register(member(Kind::Scheduler, "one", "b:1"), T, later).await.unwrap();
     assert_eq!((again.id, again.address.as_str()), (one.id, "b:1"));
-    db.silence(again.id).await.unwrap();
+    db.silence(&again).await.unwrap();
     assert!(names(Kind::Scheduler, T).await.is_empty());
 }
 
@@ -115,11 +122,11 @@ async fn members_leave_the_view_when_they_are_silent_and_keep_their_id() {
 async fn ended_jobs_grow_no_older_than_time_goes() {
     let keep_for = Duration::from_secs(30 * 86_400);
     let day = |days: u64| Duration::from_secs(days * 86_400);
-    for (now, left) in [
-        (T.plus(day(3650)), 2),
-        (T.minus(Duration::from_secs(3600)), 2),
-        (T.plus(day(29)), 1),
-        (T.plus(day(1)), 2),
+    for (wall, running, left) in [
+        (T.plus(day(3650)), day(0), 2),
+        (T.minus(Duration::from_secs(3600)), day(0), 2),
+        (T, day(29), 1),
+        (T, day(1), 2),
     ] {
         let fixture = Fixture::new().await;
         let db = &fixture.db;
@@ -127,7 +134,7 @@ async fn ended_jobs_grow_no_older_than_time_goes() {
             let job = fixture.job(None).await;
             db.end_job(job, JobState::Success, "", (T, ended)).await.unwrap();
         }
-        db.take_over_jobs(keep_for, now).await.unwrap();
+        let now = db.join_clock(wall).await.unwrap().plus(running);
         db.prune_jobs(now.minus(keep_for), 100).await.unwrap();
         assert_eq!(db.count_jobs().await.unwrap()["success"], left, "{now:?}");
     }
@@ -143,19 +150,18 @@ async fn another_process_finds_the_members_that_were_not_silent() {
     ] {
         let Fixture { db, directory: _directory, .. } = Fixture::new().await;
         db.default_cluster(T).await.unwrap();
-        db.take_over_members(patience, wall).await.unwrap();
         for (age, name) in [(0, "a"), (14, "b"), (16, "c"), (0, "d")] {
             let heard = then.minus(Duration::from_secs(age));
             let row = db.register(member(Kind::Seed, name, name), T, heard).await.unwrap();
             if name == "d" {
-                db.silence(row.id).await.unwrap();
+                db.silence(&row).await.unwrap();
             }
         }
-        db.take_over_members(patience, wall).await.unwrap();
-        let alive = db.alive(Kind::Seed, wall.minus(patience)).await.unwrap();
+        let now = db.join_clock(wall).await.unwrap();
+        let alive = db.alive(Kind::Seed, now.minus(patience)).await.unwrap();
         let names: Vec<_> = alive.into_iter().map(|row| row.name).collect();
         assert_eq!(names, ["a", "b"], "{name}");
-        let later = wall.plus(Duration::from_secs(1));
+        let later = now.plus(Duration::from_secs(1));
         assert!(db.alive(Kind::Seed, later).await.unwrap().is_empty(), "{name}");
     }
 }
@@ -179,7 +185,7 @@ async fn peers_are_what_a_living_scheduler_says() {
     let after = ids().await;
     assert_eq!(after.len(), 3);
     assert!(after.contains(&before[7]), "a peer that stays keeps its id");
-    db.silence(scheduler.id).await.unwrap();
+    db.silence(&scheduler).await.unwrap();
     assert!(ids().await.is_empty());
 }
 
@@ -276,29 +282,24 @@ async fn a_lease_is_held_by_one_and_taken_over_when_it_runs_out() {
     let job = fixture.job(None).await;
     let db = &fixture.db;
     let other = fixture.again().await;
-    let began = Instant::now();
-    let ids = async |db: &Database, lease: &mut Lease, wall, seconds| {
-        let now = began + Duration::from_secs(seconds);
-        let claimed = db.claim(lease, 10, (wall, now)).await.unwrap();
-        claimed.into_iter().map(|row| row.id).collect::<Vec<_>>()
+    let ids = async |db: &Database, lease: &Lease, seconds| {
+        db.wind_clock(T.plus(Duration::from_secs(seconds)), None).await.unwrap();
+        db.claim(lease, 10).await.unwrap().into_iter().map(|row| row.id).collect::<Vec<_>>()
     };
-    let (mut one, mut two) = (lease("one"), lease("two"));
-    // The wall's clock jumps as it likes.
-    let (ahead, back) = (T.plus(Duration::from_secs(10 * 365 * 86_400)), T.minus(Duration::from_secs(3600)));
-    assert_eq!(ids(db, &mut one, T, 0).await, [job]);
-    assert!(ids(&other, &mut two, ahead, 0).await.is_empty());
-    assert_eq!(ids(db, &mut one, back, 9).await, [job], "renewed");
-    assert!(ids(&other, &mut two, ahead, 10).await.is_empty(), "seen to be renewed");
-    assert!(ids(&other, &mut two, ahead, 19).await.is_empty());
-    assert_eq!(ids(&other, &mut two, back, 20).await, [job], "taken over");
-    assert!(ids(db, &mut one, ahead, 20).await.is_empty());
-    assert!(ids(db, &mut one, ahead, 29).await.is_empty());
+    let (one, two) = (lease("one"), lease("two"));
+    assert_eq!(ids(db, &one, 0).await, [job]);
+    assert!(ids(&other, &two, 0).await.is_empty());
+    assert_eq!(ids(db, &one, 9).await, [job], "renewed");
+    assert!(ids(&other, &two, 18).await.is_empty());
+    assert_eq!(ids(&other, &two, 19).await, [job], "taken over");
+    assert!(ids(db, &one, 20).await.is_empty());
+    assert!(ids(db, &one, 28).await.is_empty());
     other.free_leases().await.unwrap();
-    assert_eq!(ids(db, &mut one, T, 29).await, [job], "freed by whoever has the database to itself");
-    assert_eq!(ids(&other, &mut two, T, 30).await, [0; 0]);
-    assert_eq!(ids(&other, &mut two, T, 40).await, [job], "taken over again");
+    assert_eq!(ids(db, &one, 28).await, [job], "freed by whoever has the database to itself");
+    assert_eq!(ids(&other, &two, 30).await, [0; 0]);
+    assert_eq!(ids(&other, &two, 40).await, [job], "taken over again");
     other.end_job(job, JobState::Success, "", (T, T)).await.unwrap();
-    assert!(ids(&other, &mut two, T, 99).await.is_empty(), "it has ended");
+    assert!(ids(&other, &two, 99).await.is_empty(), "it has ended");
     assert_eq!(db.count_jobs().await.unwrap()["success"], 1);
 }
 
@@ -341,7 +342,7 @@ async fn layers_and_placements_survive() {
 #[tokio::test]
 async fn credentials_lie_sealed_and_go_with_their_job() {
     let fixture = Fixture::new().await;
-    let Fixture { db, vault, directory } = &fixture;
+    let Fixture { db, vault, directory, .. } = &fixture;
     let all = RegistryLogin::password("robot", "correct horse");
     let own = RegistryLogin::authorization("Bearer short-lived");
     let registry = "registry.example:5000";

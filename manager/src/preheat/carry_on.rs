@@ -29,7 +29,7 @@ const CLAIM_EVERY: Duration = Duration::from_secs(2);
 /// How often ended jobs are looked through for old ones.
 const PRUNE_EVERY: Duration = Duration::from_secs(10);
 /// Jobs driven at once by one manager; the rest wait.
-const MAX_JOBS: usize = 256;
+const MAX_JOBS: u64 = 256;
 /// Between two looks at a job that is under way.
 const STEP_EVERY: Duration = Duration::from_millis(300);
 /// The same when nothing has come for [`PATIENCE`], because a peer is away: the others are not to suffer for it.
@@ -100,16 +100,17 @@ impl CarryOn {
     }
 
     pub async fn run(self: Arc<Self>) {
-        let mut lease = Lease::new(hex::encode(rand::random::<[u8; 8]>()), LEASE);
+        let lease = Lease::new(hex::encode(rand::random::<[u8; 8]>()), LEASE);
         let mut pruned: Option<Instant> = None;
         loop {
             if pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY) {
                 self.prune().await;
                 pruned = Some(Instant::now());
             }
-            let now = (self.manager.clock.wall(), Instant::now());
-            match self.manager.db.claim(&mut lease, MAX_JOBS, now).await {
+            match self.manager.db.claim(&lease, MAX_JOBS).await {
                 Ok(jobs) => self.drive_all(jobs),
+                // Another replica may take them over; the pulse tells of the outage.
+                Err(DbError::Unavailable(..)) => self.held.lock().clear(),
                 Err(error) => tracing::error!("cannot look for jobs: {}", chain(&error)),
             }
             self.show().await;
@@ -122,7 +123,7 @@ impl CarryOn {
         let settings = self.manager.settings;
         let horizon = self.manager.clock.steady().minus(settings.keep_for);
         match self.manager.db.prune_jobs(horizon, settings.keep_most).await {
-            Ok(0) => {}
+            Ok(0) | Err(DbError::Unavailable(..)) => {}
             Ok(jobs) => tracing::info!(jobs, "old jobs were removed"),
             Err(error) => tracing::error!("cannot remove old jobs: {}", chain(&error)),
         }

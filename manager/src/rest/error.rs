@@ -101,7 +101,15 @@ impl From<DbError> for ApiError {
             DbError::NoRole => Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
             DbError::Changed => Self::new(StatusCode::PRECONDITION_FAILED, error.to_string()),
             DbError::Revoked => Self::new(StatusCode::UNAUTHORIZED, error.to_string()),
-            DbError::Statement(_) => Self { status: StatusCode::SERVICE_UNAVAILABLE, ..internal(&error) },
+            DbError::Unfit(_) => Self::bad(error.to_string()),
+            // The pulse has it in the log, once.
+            DbError::Unavailable(..) => Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+                .retry_after(Duration::from_secs(5)),
+            DbError::Statement(_) => Self {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                message: error.to_string(),
+                ..internal(&error)
+            },
             other => internal(&other),
         }
     }

@@ -100,7 +100,7 @@ impl<T: Listed> Listing<T> {
     /// The page of a list that is at hand.
     pub fn cut(&self, all: impl IntoIterator<Item = T>) -> Page<T> {
         let Selection { search, equal, sort, .. } = &self.selection;
-        if search.is_none() && equal.is_empty() && sort.is_none() {
+        if self.selection.is_plain() {
             return self.page.cut(&self.uri, all.into_iter());
         }
         let search = search.as_deref().map(str::to_lowercase);

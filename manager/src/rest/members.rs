@@ -127,6 +127,13 @@ pub(super) async fn peers(
         },
         scheduler_cluster_id: row.cluster_id,
     };
+    if listing.selection().is_plain() {
+        let mut schedulers = app.alive(Kind::Scheduler).await?;
+        schedulers.retain(|row| caller.reach.has(row.cluster_id));
+        let (rows, total) = app.db.page_of_peers(&schedulers, listing.selection()).await?;
+        return Ok(listing.answer(rows.into_iter().map(view), total));
+    }
+    // The database does not have `ip`, `port` and `type` as they are shown.
     Ok(listing.cut(app.peers().await?.into_iter().filter(|row| caller.reach.has(row.cluster_id)).map(view)))
 }
 

@@ -55,7 +55,8 @@ pub(crate) use jobs::may_preheat;
 pub(crate) use login::Logins;
 use permission::Permission::{Open, Own, Read, Write};
 use permission::Resource::{
-    Audits, Clusters, Credentials, Hosts, Jobs, Peers, Providers, Roles, Schedulers, SeedPeers, Support, Tasks, Tokens, Users,
+    Audits, Clusters, Credentials, Hosts, Jobs, Peers, Providers, Roles, Schedulers, SeedPeers, Support,
+    Tasks, Tokens, Users,
 };
 pub(crate) use reach::Reach;
 use routes::Routes;

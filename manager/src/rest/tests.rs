@@ -1,9 +1,9 @@
 mod bundle;
 mod clusters;
 mod contract;
+mod jobs;
 mod joining;
 mod people;
-mod jobs;
 mod permissions;
 mod sessions;
 mod streams;
@@ -31,6 +31,8 @@ use crate::metrics::Metrics;
 
 const PASSWORD: &str = "correct horse battery";
 
+d7y_databases::also_on_servers!("rest::tests");
+
 struct Api {
     manager: Arc<Manager>,
     _directory: tempfile::TempDir,
@@ -39,7 +41,9 @@ struct Api {
 impl Api {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let db = Database::open(&directory.path().join("manager.db")).await.unwrap();
+        let file = d7y_manager_db::Location::File(directory.path().join("manager.db"));
+        let location = d7y_databases::url_of_this_run().await.map_or(file, |url| url.parse().unwrap());
+        let db = Database::at(&location).await.unwrap();
         let hash = identity::hash_password(Secret::new(PASSWORD)).await.unwrap();
         db.add_user("root", &hash, UserRole::Root, Timestamp::now()).await.unwrap();
         db.add_user("guest", "none", UserRole::Guest, Timestamp::now()).await.unwrap();
@@ -55,6 +59,7 @@ impl Api {
             clock: Clock::system(),
             identity: Identity::unencrypted("manager"),
             db,
+            pulse: crate::pulse::Pulse::default(),
             vault: Vault::new(&"ab".repeat(32)).unwrap(),
             origin: Origin::new(OriginConfig::default()).unwrap(),
             settings,

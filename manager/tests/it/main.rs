@@ -9,9 +9,11 @@ mod login;
 mod manager;
 mod members;
 mod oidc;
+mod outages;
 mod preheat;
 mod process;
 mod pushes;
+mod replicas;
 
 use std::time::Duration;
 

@@ -19,10 +19,24 @@ pub const INTERVAL: Duration = Duration::from_secs(2);
 /// A manager that can be killed and started again on the same directory and ports.
 pub struct Manager {
     pub running: Running,
-    /// For the Authorization header.
-    login: String,
+    client: Client,
     tasks: Tasks,
     runtime: Option<tokio::runtime::Runtime>,
+}
+
+/// Root, at a manager's REST.
+pub struct Client {
+    rest: SocketAddr,
+    /// For the Authorization header.
+    login: String,
+}
+
+impl std::ops::Deref for Manager {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
 }
 
 impl Manager {
@@ -90,14 +104,7 @@ impl Manager {
         let starting = tasks.clone();
         let running = runtime.spawn(async move { d7y_manager::start_by(clock, config, &starting).await });
         let running = running.await.unwrap().expect("the manager starts");
-        let password = BASE64_STANDARD.encode(format!("root:{PASSWORD}"));
-        let login = format!("Basic {password}");
-        let mut manager = Self { running, login, tasks, runtime: Some(runtime) };
-        // Passwords are slow on purpose.
-        let name = serde_json::json!({ "name": "test" });
-        let made = manager.post("/api/v1/personal-access-tokens", &name).await;
-        manager.login = format!("Bearer {}", made["token"].as_str().expect("a token"));
-        manager
+        Self { client: Client::log_in(running.rest).await, running, tasks, runtime: Some(runtime) }
     }
 
     async fn kill(mut self) {
@@ -111,6 +118,22 @@ impl Manager {
         let (runtime, tasks) = (self.runtime.take().expect("stopped once"), self.tasks.clone());
         runtime.spawn(async move { tasks.finish().await }).await.unwrap().expect("an orderly stop");
         runtime.shutdown_background();
+    }
+}
+
+impl Client {
+    pub async fn log_in(rest: SocketAddr) -> Self {
+        let password = BASE64_STANDARD.encode(format!("root:{PASSWORD}"));
+        let by_password = Self { rest, login: format!("Basic {password}") };
+        // Passwords are slow on purpose.
+        let name = serde_json::json!({ "name": "test" });
+        let made = by_password.post("/api/v1/personal-access-tokens", &name).await;
+        Self { rest, login: format!("Bearer {}", made["token"].as_str().expect("a token")) }
+    }
+
+    /// At another replica.
+    pub fn at(self, rest: SocketAddr) -> Self {
+        Self { rest, ..self }
     }
 
     pub async fn get(&self, path: &str) -> Value {
@@ -133,7 +156,7 @@ impl Manager {
         let length = body.len();
         let request =
             format!("{head}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}");
-        let answer = http(self.running.rest, &request).await;
+        let answer = http(self.rest, &request).await;
         let status = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
         let body = answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default();
         (status, body)

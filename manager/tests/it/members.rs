@@ -25,13 +25,23 @@ pub struct Member {
 
 impl Member {
     pub async fn join(grpc: SocketAddr, kind: Kind, name: &str, cluster: &str) -> Result<Self, Status> {
+        Self::join_at(grpc, kind, name, cluster, "0.0.0.0:4000").await
+    }
+
+    pub async fn join_at(
+        grpc: SocketAddr,
+        kind: Kind,
+        name: &str,
+        cluster: &str,
+        address: &str,
+    ) -> Result<Self, Status> {
         let mut client = connect(grpc).await;
         let (say, said) = mpsc::channel(8);
         let register = Register {
             kind: kind.into(),
             name: name.into(),
             cluster: cluster.into(),
-            address: "0.0.0.0:4000".into(),
+            address: address.into(),
             version: "1".into(),
         };
         say.send(MemberMessage { message: Some(Message::Register(register)) }).await.unwrap();
@@ -46,7 +56,7 @@ impl Member {
         self.beats.abort();
     }
 
-    async fn say(&self, message: Message) {
+    pub async fn say(&self, message: Message) {
         self.say.send(MemberMessage { message: Some(message) }).await.unwrap();
     }
 }
@@ -70,7 +80,7 @@ async fn connect(grpc: SocketAddr) -> ManagerClient<Channel> {
     ManagerClient::new(Endpoint::from_shared(format!("http://{grpc}")).unwrap().connect().await.unwrap())
 }
 
-async fn discover(grpc: SocketAddr, cluster: &str) -> Result<Discovery, Status> {
+pub async fn discover(grpc: SocketAddr, cluster: &str) -> Result<Discovery, Status> {
     let mut client = connect(grpc).await;
     let request = DiscoverRequest { cluster: cluster.into(), ..DiscoverRequest::default() };
     client.discover(request).await.map(tonic::Response::into_inner)

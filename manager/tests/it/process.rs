@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-fn manager(directory: &Path, arguments: &[&str]) -> Command {
+pub fn manager(directory: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_d7y-manager"));
     for listen in ["rest", "grpc", "metrics"] {
         command.arg("--set").arg(format!("{listen}.listen=127.0.0.1:0"));
@@ -18,7 +18,7 @@ fn manager(directory: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-fn text(output: &Output) -> String {
+pub fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[output.stdout.as_slice(), &output.stderr].concat()).into_owned()
 }
 

@@ -52,6 +52,9 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
         packages::ensure(&["curl", "python3-venv"])?;
         python()?;
     }
+    if args.first().is_some_and(|bench| bench == "manager") && !wants_help {
+        databases();
+    }
     run::step("build the daemons and the rig (release)", build)?;
     let mut bench = Command::new(run::target_dir().join("release/d7y-bench"));
     if command != "bench" {
@@ -148,6 +151,15 @@ pub fn judges() {
                 run::to_end(Command::new("micromamba").args(create).arg(&prefix))
             });
         }
+    }
+}
+
+/// Gets the servers of PostgreSQL and MariaDB without their services. Tests that lack one are counted as skipped.
+pub fn databases() {
+    // The last two bring the libraries of PostgreSQL's server.
+    let _ = packages::ensure(&["mariadb-server-core", "libpq5", "libxml2"]);
+    if !Path::new("/usr/share/postgresql/15/postgres.bki").exists() {
+        let _ = packages::unpack("postgresql-15", &run::tools_dir().join("postgresql"));
     }
 }
 

@@ -165,6 +165,7 @@ fn install_tools(scope: Scope) {
         setup::containerd();
         setup::nydus_image();
     }
+    setup::databases();
     setup::judges();
 }
 

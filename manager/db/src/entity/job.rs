@@ -29,7 +29,7 @@ pub struct Model {
     /// The manifest that the image's name meant when the job began, once that is known.
     pub manifest: Option<String>,
     pub lease_holder: String,
-    /// Another number after every renewal; of a job that has ended, when it did, by a clock that only goes forward.
+    /// By the database's clock; of a job that has ended, when it did.
     pub lease_until: i64,
     pub deadline_at: i64,
     pub user_id: i64,

@@ -14,6 +14,7 @@ pub mod provider;
 pub mod role;
 pub mod schedule;
 pub mod session;
+pub(crate) mod shared;
 pub mod token;
 pub mod user;
 pub mod warm_up;

@@ -120,7 +120,7 @@ async fn a_cluster_is_deleted_for_good_once_nobody_is_in_it() {
         async |id: i64| api.ask(Method::DELETE, &format!("{CLUSTERS}/{id}"), Some(&root), &Value::Null).await;
     let seed = register(&api, Kind::Seed, 4).await;
     assert_eq!([delete(1).await.0, delete(4).await.0], [StatusCode::CONFLICT; 2]);
-    api.manager.db.silence(seed.id).await.unwrap();
+    api.manager.db.silence(&seed).await.unwrap();
     assert_eq!([delete(4).await.0, delete(4).await.0], [StatusCode::OK, StatusCode::NOT_FOUND]);
     let again = api.ask(Method::POST, CLUSTERS, Some(&root), &json!({ "name": "twin" })).await.1;
     assert_eq!(again["id"], 5, "the tenants of the last one are not its tenants");

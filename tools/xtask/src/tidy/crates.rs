@@ -6,6 +6,7 @@ use super::sources::Tree;
 const USES: &[(&str, &[&str])] = &[
     ("proto/types", &[]),
     ("tests/skip", &[]),
+    ("tests/databases", &["skip"]),
     ("proto/identity", &["chassis"]),
     ("proto", &["identity", "types"]),
     ("proto/chassis", &["types"]),
@@ -59,7 +60,10 @@ const USES: &[(&str, &[&str])] = &[
             "types",
         ],
     ),
-    ("tools/bench", &["identity", "image", "peer-client", "proto", "transfer", "types"]),
+    (
+        "tools/bench",
+        &["databases", "identity", "image", "manager-client", "peer-client", "proto", "transfer", "types"],
+    ),
     ("tools/xtask", &["skip"]),
     ("tests", &["bench"]),
     ("tests/sim", &["peer-core", "scheduler-core", "types"]),

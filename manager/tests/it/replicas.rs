@@ -1,0 +1,169 @@
+//! Processes of the manager on one database server.
+
+use std::collections::HashMap;
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use d7y_databases::{Dbms, Server};
+use d7y_origin::testing::FakeRegistry;
+use d7y_proto::manager::Kind;
+use d7y_proto::scheduler as wire;
+use d7y_proto::scheduler::placement_server::{Placement, PlacementServer};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Request, Response, Status};
+
+use crate::SOON;
+use crate::manager::{Client, PASSWORD};
+use crate::members::{Member, discover};
+use crate::process::{manager, text};
+
+/// The program, killed when this is dropped.
+struct Replica {
+    child: Child,
+    rest: SocketAddr,
+    grpc: SocketAddr,
+}
+
+fn command(directory: &Path, url: &str, key: &str) -> Command {
+    std::fs::create_dir_all(directory).unwrap();
+    let file = directory.join("url");
+    std::fs::write(&file, format!("{}\n", url.replacen('@', ":hunter2@", 1))).unwrap();
+    let config = json!({
+        "database": { "urlFile": file },
+        "secrets": { "key": key.repeat(32) },
+        "initialRootPassword": PASSWORD,
+        "origin": { "registries": [{ "host": "127.0.0.1" }] },
+    });
+    let file = directory.join("manager.yaml");
+    std::fs::write(&file, config.to_string()).unwrap();
+    manager(directory, &["--config", file.to_str().unwrap()])
+}
+
+impl Replica {
+    fn start(directory: &Path, url: &str) -> Self {
+        let mut child = command(directory, url, "ab").stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let log: Vec<_> = lines.by_ref().take_while(|line| !line.contains("is ready")).collect();
+        std::thread::spawn(move || lines.count());
+        let fields: HashMap<_, _> =
+            log.iter().flat_map(|line| line.split(' ')).filter_map(|word| word.split_once('=')).collect();
+        let address = |name| fields.get(name).unwrap_or_else(|| panic!("{log:?}")).parse().unwrap();
+        let replica = Self { rest: address("rest"), grpc: address("grpc"), child };
+        assert!(!log.concat().contains("hunter2"), "{log:?}");
+        replica
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// A scheduler whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
+#[derive(Clone, Default)]
+struct Holding(Arc<AtomicBool>);
+
+#[tonic::async_trait]
+impl Placement for Holding {
+    async fn preheat(
+        &self,
+        _: Request<wire::PreheatRequest>,
+    ) -> Result<Response<wire::PreheatReport>, Status> {
+        let state = if self.0.load(Ordering::Relaxed) {
+            wire::PreheatState::Done
+        } else {
+            wire::PreheatState::Fetching
+        };
+        let progress = wire::LayerProgress { peer: "node".into(), state: state.into(), ..Default::default() };
+        Ok(Response::new(wire::PreheatReport {
+            peers: vec!["node".into()],
+            changed: vec![progress],
+            ..Default::default()
+        }))
+    }
+
+    async fn end_preheat(
+        &self,
+        _: Request<wire::EndPreheatRequest>,
+    ) -> Result<Response<wire::EndPreheatResponse>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+}
+
+async fn another_replica_finishes_the_job_of_a_killed_one(dbms: Dbms) {
+    let Some(server) = Server::for_test(dbms) else { return };
+    let (place, url) = (tempfile::tempdir().unwrap(), server.url());
+    let start = |name: &str| Replica::start(&place.path().join(name), &url);
+    // Together on an empty database; then one alone, so that it is the one at work.
+    let first = std::thread::scope(|scope| {
+        let other = scope.spawn(|| start("other"));
+        let first = start("first");
+        other.join().unwrap();
+        first
+    });
+    let refused = command(&place.path().join("stranger"), &url, "cd").output().unwrap();
+    assert!(!refused.status.success() && text(&refused).contains("secrets.keyFile"), "{}", text(&refused));
+
+    let registry = FakeRegistry::start().await;
+    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
+    let (holding, listener) = (Holding::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let address = listener.local_addr().unwrap().to_string();
+    let serving = tonic::transport::Server::builder().add_service(PlacementServer::new(holding.clone()));
+    tokio::spawn(serving.serve_with_incoming(TcpIncoming::from(listener)));
+    let at_first = Member::join_at(first.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
+    let client = Client::log_in(first.rest).await;
+    assert_eq!(client.get("/api/v1/users").await.as_array().unwrap().len(), 1);
+    let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()), "scope": "all-peers" });
+    let job = client.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
+    let job = format!("/api/v1/jobs/{}", job["id"]);
+    client.wait(&job, |job| job.to_string().contains("\"node\"")).await;
+
+    let second = start("second");
+    let client = client.at(second.rest);
+    assert_eq!(discover(second.grpc, "").await.unwrap().schedulers, [address.as_str()], "the other's member");
+    let _at_second = Member::join_at(second.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
+    drop((first, at_first));
+    holding.0.store(true, Ordering::Relaxed);
+    let ended = client.wait(&job, |job| job["state"] == "SUCCESS" || job["state"] == "FAILURE").await;
+    assert_eq!(ended["state"], "SUCCESS", "{ended}");
+
+    let third = start("third");
+    client.post("/api/v1/clusters", &json!({ "name": "late" })).await;
+    let _seed = Member::join(second.grpc, Kind::Seed, "seed", "late").await.unwrap();
+    let began = Instant::now();
+    while discover(third.grpc, "late").await.unwrap().seeds.is_empty() {
+        assert!(began.elapsed() < SOON, "the other replica does not learn of it");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_outlives_its_replica_on_postgresql() {
+    another_replica_finishes_the_job_of_a_killed_one(Dbms::Postgres).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_outlives_its_replica_on_mariadb() {
+    another_replica_finishes_the_job_of_a_killed_one(Dbms::MariaDb).await;
+}
+
+#[test]
+fn a_server_without_the_tls_that_the_url_demands_is_refused_and_the_url_is_not_shown() {
+    for (dbms, tls) in [(Dbms::Postgres, "sslmode=verify-full"), (Dbms::MariaDb, "ssl-mode=verify_identity")]
+    {
+        let Some(server) = Server::for_test(dbms) else { continue };
+        let place = tempfile::tempdir().unwrap();
+        let refused = command(place.path(), &format!("{}&{tls}", server.url()), "ab").output().unwrap();
+        let said = text(&refused);
+        assert!(said.contains("database.url") && said.contains("TLS") && !said.contains("hunter2"), "{said}");
+    }
+}
