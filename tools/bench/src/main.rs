@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cold_start, doors, files, flood, idle, miss, models, pull, sick, spread, warm, warm_start,
+    cold_start, doors, files, flood, idle, manager, miss, models, pull, sick, spread, warm, warm_start,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo};
@@ -20,6 +20,7 @@ enum Command {
     Files(files::Options),
     Flood(flood::Options),
     Idle(idle::Options),
+    Manager(manager::Options),
     Miss(miss::Options),
     Models(models::Options),
     Pull(pull::Options),
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         Command::Files(options) => files::run(&options),
         Command::Flood(options) => flood::run(&options),
         Command::Idle(options) => idle::run(&options),
+        Command::Manager(options) => manager::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
         Command::Pull(options) => pull::run(&options),

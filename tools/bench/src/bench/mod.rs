@@ -6,6 +6,7 @@ pub mod files;
 pub mod flood;
 pub mod idle;
 mod kernels;
+pub mod manager;
 pub mod miss;
 pub mod models;
 pub mod pull;
