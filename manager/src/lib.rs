@@ -52,6 +52,7 @@ use d7y_proto::manager::manager_server::ManagerServer;
 use d7y_proto::manager::warm_ups_server::WarmUpsServer;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 pub use clock::Clock;
@@ -165,16 +166,8 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     serve_grpc(tasks, manager.clone(), grpc);
     serve_rest(tasks, manager.clone(), rest, door);
     let carry_on = preheat::CarryOn::new(manager.clone(), tasks.clone());
-    let (identity, closing) = (manager.identity.clone(), tasks.shutdown().closing());
-    tasks.spawn("cluster secret", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(identity.watch()).await;
-        Ok::<_, Infallible>(())
-    });
-    let stopping = tasks.shutdown().stopping();
-    tasks.spawn("job reconciler", OnEnd::Fatal, async move {
-        stopping.run_until_cancelled(carry_on.run()).await;
-        Ok::<_, Infallible>(())
-    });
+    keep(tasks, "cluster secret", tasks.shutdown().closing(), manager.identity.clone().watch());
+    keep(tasks, "job reconciler", tasks.shutdown().stopping(), carry_on.run());
     tasks.on_flush("database", async move { Ok(db.close().await?) });
     tracing::info!(rest = %rest_address, grpc = %grpc_address, metrics = %metrics_address, "listening");
     let first_password = secrets::first_user(&manager.db, &config).await?;
@@ -192,11 +185,8 @@ async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
     clock.join(db.join_clock(clock.wall()).await?);
     db.default_cluster(clock.wall()).await?;
     manager.issuing.list_revoked(db).await?;
-    let (manager, stopping) = (manager.clone(), tasks.shutdown().stopping());
-    tasks.spawn("pulse", OnEnd::Fatal, async move {
-        stopping.run_until_cancelled(manager.keep_pulse()).await;
-        Ok::<_, Infallible>(())
-    });
+    let manager = manager.clone();
+    keep(tasks, "pulse", tasks.shutdown().stopping(), async move { manager.keep_pulse().await });
     Ok(())
 }
 
@@ -242,29 +232,28 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
 }
 
 fn serve_rest(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener, door: rest::Door) {
-    let (renewing, closing) = (door.web.clone().watch(), tasks.shutdown().closing());
-    tasks.spawn("certificate for people", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(renewing).await;
-        Ok::<_, Infallible>(())
-    });
-    let (surveyor, closing) = (manager.clone(), tasks.shutdown().closing());
-    tasks.spawn("survey", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(surveyor.keep_surveying()).await;
-        Ok::<_, Infallible>(())
-    });
-    let (watcher, closing) = (manager.clone(), tasks.shutdown().closing());
-    tasks.spawn("changes", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(watcher.changes.keep_looking(&watcher.db)).await;
-        Ok::<_, Infallible>(())
-    });
-    let (scheduling, closing) = (manager.clone(), tasks.shutdown().closing());
-    tasks.spawn("schedules", OnEnd::Fatal, async move {
-        closing.run_until_cancelled(scheduling.keep_schedules()).await;
-        Ok::<_, Infallible>(())
-    });
+    let (closing, [surveyor, watcher, scheduling]) =
+        (|| tasks.shutdown().closing(), [(); 3].map(|()| manager.clone()));
+    keep(tasks, "certificate for people", closing(), door.web.clone().watch());
+    keep(tasks, "survey", closing(), async move { surveyor.keep_surveying().await });
+    keep(tasks, "changes", closing(), async move { watcher.changes.keep_looking(&watcher.db).await });
+    keep(tasks, "schedules", closing(), async move { scheduling.keep_schedules().await });
     let serving = rest::serve(listener, rest::router(manager), door, rest::Limits::default(), tasks.clone());
     tasks.spawn("rest server", OnEnd::Fatal, async move {
         serving.await;
+        Ok::<_, Infallible>(())
+    });
+}
+
+/// Runs a loop until a phase of the shutdown.
+fn keep(
+    tasks: &Tasks,
+    name: &'static str,
+    until: CancellationToken,
+    work: impl Future<Output: Send> + Send + 'static,
+) {
+    tasks.spawn(name, OnEnd::Fatal, async move {
+        until.run_until_cancelled(work).await;
         Ok::<_, Infallible>(())
     });
 }

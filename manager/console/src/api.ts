@@ -103,7 +103,7 @@ export function usePaged<T>(path: string, filters: Record<string, string> = {}, 
 
 export const useOneself = () => useLive<User & { permissions: string[] }>("user", { refreshInterval: 30_000 });
 export const useUser = () => useOneself().data;
-export const useIsRoot = () => useUser()?.role === "root";
+export const useMayMakeClusters = () => [useMay("write clusters"), useUser()?.clusters === null].every(Boolean);
 /** Whether the manager would let the user: `useMay("write jobs")`. What he may not is not asked for, as each refusal has a record. */
 export const useMay = (permission: string) => useUser()?.permissions.includes(permission) ?? false;
 export const useOverview = () => useLive<Overview>(useMay("read peers") ? "live/overview" : null);

@@ -344,7 +344,6 @@ export const zh = {
   Pause: "暂停",
   Paused: "已暂停",
   "Times that pass during a pause are not made up for.": "暂停期间错过的时间不会补做。",
-  Delete: "删除",
   "{0} is no longer preheated at these times.": "{0} 将不再按这些时间预热。",
   "Next time": "下次时间",
   "Last preheat": "上次预热",

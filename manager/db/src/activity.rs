@@ -1,6 +1,6 @@
 //! The newest rows of the tables that show what goes on. Cheap enough to be read every few seconds, however long the tables are.
 
-use sea_orm::{ColumnTrait, DbBackend, EntityTrait, QueryFilter, QueryOrder, QuerySelect};
+use sea_orm::{ColumnTrait, ConnectionTrait, DbBackend, EntityTrait, QueryFilter, QueryOrder, QuerySelect};
 
 use crate::database::{Database, DbError};
 use crate::entity::{audit, job};

@@ -64,15 +64,6 @@ impl Manager {
         Ok(self.origin_for(reader, name).await?.image_or_files(name, platform).await?)
     }
 
-    /// With no login, neither a stored one nor one of `origin.dockerConfig`.
-    pub(crate) async fn resolve_as_nobody(
-        &self,
-        name: &ImageName,
-        platform: &Platform,
-    ) -> Result<Image, ResolveError> {
-        Ok(self.origin.for_visitor(&name.registry, None).image_or_files(name, platform).await?)
-    }
-
     /// What others need to read the layers of the image.
     pub(super) async fn pull_access(
         &self,

@@ -31,7 +31,7 @@ const CSRF_TOKEN: &str = "x-csrf-token";
 const NOTE_USE_EVERY: Duration = Duration::from_secs(60);
 /// A request waits no longer for that note.
 const NOTE_USE_WITHIN: Duration = Duration::from_millis(500);
-/// The tokens of a provider's user are good for so long after his last sign-in: the provider does not say when he has left.
+/// Tokens and schedules of a provider's user are good for so long after his last sign-in: the provider does not say when he has left.
 const VOUCHED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// From where a request came.
@@ -59,6 +59,12 @@ impl fmt::Display for Credential {
 /// What is kept of a session's two secrets.
 pub(super) fn session_hash(cookie: &str, csrf_token: &str) -> String {
     identity::token_hash(&format!("{cookie};{csrf_token}"))
+}
+
+/// True while tokens and schedules may act for this user.
+pub(super) fn may_act_unattended(user: &user::Model, now: Timestamp) -> bool {
+    let is_vouched_for = user.vouched_at.is_some_and(|at| now < Timestamp(at).plus(VOUCHED_FOR));
+    !user.disabled && (user.provider.is_none() || is_vouched_for)
 }
 
 pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -218,14 +224,10 @@ impl Guard {
     async fn by_token(&self, token: &str, address: IpAddr) -> Result<Caller, ApiError> {
         let (app, now) = (&self.app, self.app.clock.wall());
         let found = app.db.token(&identity::token_hash(token), now).await?;
-        let is_vouched_for = |user: &user::Model| {
-            user.provider.is_none() || user.vouched_at.is_some_and(|at| now < Timestamp(at).plus(VOUCHED_FOR))
-        };
-        let good =
-            found.filter(|(_, user)| !user.disabled && is_vouched_for(user)).and_then(|(token, user)| {
-                let scopes = Right::parse(&serde_json::from_str::<Vec<String>>(&token.scopes).ok()?).ok()?;
-                Some((token, user, scopes))
-            });
+        let good = found.filter(|(_, user)| may_act_unattended(user, now)).and_then(|(token, user)| {
+            let scopes = Right::parse(&serde_json::from_str::<Vec<String>>(&token.scopes).ok()?).ok()?;
+            Some((token, user, scopes))
+        });
         let Some((token, user, scopes)) = good else {
             if app.logins.pace.admit(Payer::Strangers, Cost::Refusal).is_ok() {
                 Record::of_login(address)

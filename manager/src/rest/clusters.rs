@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::access::Caller;
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
@@ -129,7 +130,7 @@ pub(super) async fn get(
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(new): Json<NewCluster>,
+    Sent(new): Sent<NewCluster>,
 ) -> Changed<Tagged<ClusterView>> {
     caller.reach.is_needed_whole("make a cluster")?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
@@ -148,7 +149,7 @@ pub(super) async fn change(
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
-    Json(wanted): Json<ClusterPatch>,
+    Sent(wanted): Sent<ClusterPatch>,
 ) -> Changed<Tagged<ClusterView>> {
     let before = find(&app, &caller, id).await?;
     if wanted.scopes.is_some() {

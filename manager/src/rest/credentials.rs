@@ -1,6 +1,5 @@
 //! Registry credentials: written, replaced, removed, used; never shown.
 
-use axum::Json;
 use axum::extract::{Path, State};
 use d7y_manager_db::{AnyJob, CredentialName, RegistryLogin};
 use d7y_origin::image::ImageName;
@@ -10,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
@@ -52,7 +52,7 @@ pub(super) async fn list(
     Ok(listing.cut(app.db.credentials().await?.into_iter().map(view)))
 }
 
-pub(super) async fn keep(State(app): State<App>, Json(new): Json<NewCredential>) -> Changed<StatusCode> {
+pub(super) async fn keep(State(app): State<App>, Sent(new): Sent<NewCredential>) -> Changed<StatusCode> {
     // A host that can stand in an image's name.
     let host: Result<ImageName, _> = format!("{}/x", new.registry).parse();
     let registry = host.ok().map(|name| name.registry).filter(|host| *host == new.registry);

@@ -2,6 +2,8 @@
 
 use d7y_origin::file_url;
 use d7y_types::{Content, FileRef, Sha256Digest};
+use schemars::{Schema, SchemaGenerator, json_schema};
+use serde_json::json;
 
 use super::error::ApiError;
 
@@ -10,6 +12,25 @@ const MAX_FILES: usize = 1024;
 /// Of a URL, as usual servers take them, and of each other word.
 const MAX_URL_BYTES: usize = 8192;
 const MAX_WORD_BYTES: usize = 2048;
+
+/// Of a list of `FileRef`.
+pub(super) fn schema(_: &mut SchemaGenerator) -> Schema {
+    let (text, number) = (
+        json!({ "type": "string" }),
+        json!({ "type": ["integer", "null"], "minimum": 0, "format": "int64" }),
+    );
+    let version = json!({ "entity_tag": text, "modified": text, "bytes": number });
+    let file = json!({
+        "url": text,
+        "ignored_parameters": { "type": "array", "items": text },
+        "tag": text,
+        "application": text,
+        "title": text,
+        "digest": { "type": ["string", "null"], "pattern": "^sha256:[0-9a-f]{64}$" },
+        "version": { "type": "object", "properties": version },
+    });
+    json_schema!({ "type": "array", "items": { "type": "object", "properties": file, "required": ["url", "version"] } })
+}
 
 /// The name of all together, by which peers are chosen, and each as peers name it.
 pub(super) fn tasks(files: &[FileRef]) -> Result<(String, Vec<Content>), ApiError> {
@@ -48,8 +69,6 @@ pub(super) fn shown(url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::access::Caller;
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
@@ -114,7 +115,7 @@ pub(super) async fn tokens(
 pub(super) async fn create_token(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(new): Json<NewJoinToken>,
+    Sent(new): Sent<NewJoinToken>,
 ) -> Changed<Json<JoinTokenView>> {
     let terms = TokenTerms {
         roles: new.roles.unwrap_or_else(|| vec!["node".to_owned()]),

@@ -12,10 +12,11 @@ use d7y_types::FileRef;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::access::Caller;
+use super::access::{Caller, may_act_unattended};
 use super::audit::{self, Change, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::files;
 use super::job_view::JobView;
@@ -23,6 +24,7 @@ use super::listing::Listing;
 use super::pages::Page;
 use super::permission::{Permission, Resource};
 use super::reach::Reach;
+use super::rights::Rights;
 use crate::manager::{App, Manager};
 use crate::preheat::{DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Terms, Unwished, Wish};
 
@@ -59,7 +61,7 @@ struct ArgsRequest {
     url: String,
     /// For the type `file`, as `d7y preheat` lists them; `url` is then their name for people.
     #[serde(default)]
-    #[schemars(with = "Vec<serde_json::Map<String, Value>>")]
+    #[schemars(schema_with = "files::schema")]
     files: Vec<FileRef>,
     /// Such as linux/arm64; the manager's own without it.
     #[serde(default)]
@@ -167,7 +169,7 @@ pub(crate) fn exercise(body: &[u8]) {
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(request): Json<JobRequest>,
+    Sent(request): Sent<JobRequest>,
 ) -> Changed<Json<JobView>> {
     let job = add(&app, &caller, request).await?;
     Ok((made(&job), Json(JobView::of(&job))))
@@ -185,7 +187,7 @@ pub(super) async fn retry(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
-    Json(login): Json<BroughtLogin>,
+    Sent(login): Sent<BroughtLogin>,
 ) -> Changed<Json<JobView>> {
     let failed = find(&app, &caller, id).await?;
     if failed.state != JobState::Failure {
@@ -245,8 +247,9 @@ pub(super) fn only(reach: &Reach) -> Option<&[i64]> {
 }
 
 /// True while the door would let this user begin a job.
-pub(crate) async fn may_preheat(_: &Manager, user: &user::Model) -> Result<bool, DbError> {
-    Ok(!user.disabled && Permission::Write(Resource::Jobs).is_given_to(user.role))
+pub(crate) async fn may_preheat(app: &Manager, user: &user::Model) -> Result<bool, DbError> {
+    let rights = Rights::of_user(app, user).await?;
+    Ok(may_act_unattended(user, app.clock.wall()) && rights.have(Permission::Write(Resource::Jobs)))
 }
 
 pub(super) fn made(job: &job::Model) -> Extension<Change> {

@@ -6,9 +6,11 @@
 
 mod access;
 mod audit;
+mod body;
 mod clusters;
 mod console;
 mod credentials;
+mod document;
 mod error;
 mod events;
 mod files;
@@ -74,7 +76,7 @@ pub(crate) fn router(manager: Arc<Manager>) -> Router {
 
 /// The REST API in OpenAPI 3.1.
 pub fn openapi() -> &'static Value {
-    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| openapi::document(routes().operations()));
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| document::of(routes().operations()));
     &DOCUMENT
 }
 

@@ -1,6 +1,5 @@
-//! The API in OpenAPI 3.1. It is read off the types of the handlers, so that it cannot say anything else than they do.
+//! Handlers that describe themselves in OpenAPI, by the types of their arguments and their answer.
 
-use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use axum::extract::{Path, Query, State};
@@ -11,17 +10,14 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
-use super::error::{ApiError, PROBLEM, ProblemDetails};
-use super::permission::Permission;
-use super::routes::Route;
+use super::error::ApiError;
 
-const TOKENS: &str = "A personal access token. To make the first one, name and password are taken too (Basic); they are slow and throttled";
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 /// One operation while it is being described.
 pub(super) struct Operation<'a> {
     /// Has the schemas of all answers, by name.
-    answers: &'a mut SchemaGenerator,
+    pub answers: &'a mut SchemaGenerator,
     /// The Operation Object (OpenAPI 3.1, 4.8.10).
     pub object: Value,
 }
@@ -43,53 +39,6 @@ pub(super) trait Signature<T> {
 
 /// An answer that was made of a `T`, or of an error.
 pub(super) struct Answered<T>(Response, PhantomData<fn() -> T>);
-
-pub(super) fn document(routes: &[Route]) -> Value {
-    let settings = SchemaSettings::draft2020_12().for_serialize();
-    let mut answers = settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
-    let problem = json!({
-        "description": "Problem details (RFC 9457)",
-        "content": { PROBLEM: { "schema": answers.subschema_for::<ProblemDetails<'_>>() } },
-    });
-    let mut paths: BTreeMap<&str, BTreeMap<String, Value>> = BTreeMap::new();
-    for route in routes {
-        let mut operation = Operation { answers: &mut answers, object: outline(route) };
-        for name in route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')) {
-            let schema =
-                if name == "id" { taken::<i64>() } else { json!({ "type": "string", "minLength": 1 }) };
-            operation.parameter(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
-        }
-        (route.describe)(&mut operation);
-        paths.entry(route.path).or_default().insert(route.method.as_str().to_lowercase(), operation.object);
-    }
-    json!({
-        "openapi": "3.1.0",
-        "info": { "title": "d7y manager", "version": env!("CARGO_PKG_VERSION") },
-        "security": [{ "token": [] }],
-        "paths": paths,
-        "components": {
-            "schemas": answers.take_definitions(true),
-            "responses": { "Problem": problem },
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": TOKENS } },
-        },
-    })
-}
-
-fn outline(route: &Route) -> Value {
-    let problem = json!({ "$ref": "#/components/responses/Problem" });
-    let mut object = json!({
-        "operationId": route.name,
-        "tags": [route.name.split('.').next()],
-        "summary": route.summary,
-        "x-permission": route.permission.to_string(),
-        "parameters": [],
-        "responses": { "200": { "description": "Done" }, "4XX": problem, "5XX": problem },
-    });
-    if route.permission == Permission::Open {
-        object["security"] = json!([]);
-    }
-    object
-}
 
 /// The schema of what is read as a `T`, whole and without references.
 pub(super) fn taken<T: JsonSchema>() -> Value {
@@ -126,13 +75,6 @@ impl<T> Input for Extension<T> {}
 impl<T> Input for Path<T> {}
 impl Input for Uri {}
 impl Input for HeaderMap {}
-
-impl<T: JsonSchema> Input for Json<T> {
-    fn describe(operation: &mut Operation<'_>) {
-        operation.object["requestBody"] =
-            json!({ "required": true, "content": { JSON: { "schema": taken::<T>() } } });
-    }
-}
 
 impl<T: JsonSchema> Input for Query<T> {
     fn describe(operation: &mut Operation<'_>) {

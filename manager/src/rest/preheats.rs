@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Caller;
 use super::audit::Changed;
+use super::body::Sent;
 use super::error::ApiError;
 use super::jobs::{self, JobRequest};
 use super::pages::time;
@@ -52,7 +53,7 @@ pub(super) struct OldJob {
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(image): Json<Image>,
+    Sent(image): Sent<Image>,
 ) -> Changed<Json<OldJobId>> {
     let job = jobs::add(&app, &caller, JobRequest::preheat(image.url, image.headers)).await?;
     Ok((jobs::made(&job), Json(OldJobId { id: job.id.to_string() })))

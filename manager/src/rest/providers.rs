@@ -1,7 +1,7 @@
 //! OpenID providers. A client's secret is written and used, never shown; and as the issuer stays, it is never sent to another.
 
+use axum::Extension;
 use axum::extract::{Path, State};
-use axum::{Extension, Json};
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::provider;
 use http::StatusCode;
@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::access::Caller;
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
@@ -112,7 +113,7 @@ pub(super) async fn get(
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(new): Json<NewProvider>,
+    Sent(new): Sent<NewProvider>,
 ) -> Changed<Tagged<ProviderView>> {
     check_label(&new.name)?;
     if new.name == LDAP {
@@ -145,7 +146,7 @@ pub(super) async fn change(
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
-    Json(wanted): Json<ProviderPatch>,
+    Sent(wanted): Sent<ProviderPatch>,
 ) -> Changed<Tagged<ProviderView>> {
     let before = find(&app, id).await?;
     version.seen(&before, &view(&before))?;

@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::access::Caller;
 use super::audit::{self, Changed, Record};
+use super::body::Sent;
 use super::error::ApiError;
 use super::openapi::Answered;
 use super::pace::Cost;
@@ -115,7 +116,7 @@ pub(super) async fn notified(
     Extension(caller): Extension<Caller>,
     Query(query): Query<PushQuery>,
     uri: Uri,
-    Json(notification): Json<Notification>,
+    Sent(notification): Sent<Notification>,
 ) -> Result<Answered<Json<Notified>>, ApiError> {
     let (mut planned, mut outcome) = (Vec::new(), Notified::default());
     // Before there is a push, so that a registry's test of the address finds a mistake.

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use d7y_manager_db::UserRole;
 use d7y_manager_db::entity::{role, user};
+use d7y_manager_db::{DbError, UserRole};
 
-use super::error::ApiError;
 use super::permission::{Permission, Resource};
 use crate::manager::Manager;
 
@@ -70,7 +69,7 @@ impl Rights {
         })
     }
 
-    pub(super) async fn of_role(app: &Manager, role: &UserRole) -> Result<Self, ApiError> {
+    pub(super) async fn of_role(app: &Manager, role: &UserRole) -> Result<Self, DbError> {
         match Self::built_in(role) {
             Some(rights) => Ok(rights),
             None => Ok(Self::of_row(&app.db.role_named(&role.to_string()).await?)),
@@ -78,7 +77,7 @@ impl Rights {
     }
 
     /// Those of the role, less what a tenant cannot have.
-    pub(super) async fn of_user(app: &Manager, user: &user::Model) -> Result<Self, ApiError> {
+    pub(super) async fn of_user(app: &Manager, user: &user::Model) -> Result<Self, DbError> {
         let rights = Self::of_role(app, &user.role).await?;
         Ok(rights.only(|permission| user.clusters.is_none() || permission.is_for_tenants()))
     }

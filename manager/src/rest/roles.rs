@@ -1,7 +1,7 @@
 //! Roles: names for permissions. `root` and `guest` are built in.
 
+use axum::Extension;
 use axum::extract::{Path, State};
-use axum::{Extension, Json};
 use d7y_manager_db::entity::role;
 use d7y_manager_db::{DbError, UserRole};
 use http::StatusCode;
@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::access::Caller;
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::Page;
@@ -81,7 +82,7 @@ pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<T
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(new): Json<NewRole>,
+    Sent(new): Sent<NewRole>,
 ) -> Changed<Tagged<RoleView>> {
     check_label(&new.name)?;
     check_text("bio", &new.bio)?;
@@ -96,7 +97,7 @@ pub(super) async fn change(
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
-    Json(wanted): Json<RolePatch>,
+    Sent(wanted): Sent<RolePatch>,
 ) -> Changed<Tagged<RoleView>> {
     let before = custom(&app, id).await?;
     check_text("bio", wanted.bio.as_deref().unwrap_or_default())?;

@@ -1,7 +1,7 @@
 //! Schedules: preheats that are begun again and again.
 
+use axum::Extension;
 use axum::extract::{Path, State};
-use axum::{Extension, Json};
 use d7y_manager_db::entity::schedule;
 use d7y_manager_db::{MAX_SCHEDULES, MAX_SCHEDULES_OF_A_USER};
 use http::StatusCode;
@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::access::Caller;
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::jobs::{self, MAX_BIO_CHARS};
 use super::listing::{Listed, Listing};
@@ -116,7 +117,7 @@ pub(super) async fn get(
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(new): Json<NewSchedule>,
+    Sent(new): Sent<NewSchedule>,
 ) -> Changed<Tagged<ScheduleView>> {
     let (platform, scope) = (new.platform.unwrap_or_default(), new.scope.unwrap_or_default());
     let args = PreheatArgs {
@@ -162,7 +163,7 @@ pub(super) async fn change(
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
-    Json(wanted): Json<SchedulePatch>,
+    Sent(wanted): Sent<SchedulePatch>,
 ) -> Changed<Tagged<ScheduleView>> {
     let (row, before) = find(&app, &caller, id).await?;
     let (cron, bio) =

@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::access::{COOKIE, Caller, Credential, Remote, session_hash};
 use super::audit::{self, Changed, Record};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
@@ -80,7 +81,7 @@ pub(super) async fn create(
     Extension(Remote(address)): Extension<Remote>,
     headers: HeaderMap,
     uri: Uri,
-    Json(given): Json<SignIn>,
+    Sent(given): Sent<SignIn>,
 ) -> Result<Answered<Json<BegunSession>>, ApiError> {
     let user = login::check(&app, address, &given.name, given.password).await?.ok_or_else(login::wrong)?;
     Arrival { address, headers, uri, credential: Credential::Password.to_string() }.admit(app, user).await

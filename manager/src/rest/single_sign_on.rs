@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::access::{Remote, cookie};
+use super::body::Sent;
 use super::error::{ApiError, internal};
 use super::login::{Attempt, Voucher};
 use super::openapi::Answered;
@@ -65,7 +66,7 @@ pub(super) async fn ways(State(app): State<App>) -> Result<Json<SignInWays>, Api
 pub(super) async fn begin(
     State(app): State<App>,
     headers: HeaderMap,
-    Json(to): Json<Departure>,
+    Sent(to): Sent<Departure>,
 ) -> Result<([(HeaderName, String); 1], Json<ProviderPage>), ApiError> {
     let (provider, secret) = (named(&app, &to.provider).await?, identity::new_token());
     let url =
@@ -79,7 +80,7 @@ pub(super) async fn finish(
     Extension(Remote(address)): Extension<Remote>,
     headers: HeaderMap,
     uri: Uri,
-    Json(answer): Json<ProviderAnswer>,
+    Sent(answer): Sent<ProviderAnswer>,
 ) -> Result<Answered<Json<BegunSession>>, ApiError> {
     let provider = named(&app, &answer.provider).await?;
     let (client_secret, relying) = (provider.expose_secret(&app.vault)?, app.logins.relying(&app)?);

@@ -125,10 +125,10 @@ impl From<job::Model> for JobInBrief {
     fn from(row: job::Model) -> Self {
         Self {
             id: row.id,
+            clusters: row.cluster_ids(),
             state: format!("{:?}", row.state).to_uppercase(),
             note: row.note,
             args: serde_json::from_str(&row.args).unwrap_or_default(),
-            clusters: serde_json::from_str(&row.clusters).unwrap_or_default(),
             created_at: time(row.created_at),
             updated_at: time(row.updated_at),
         }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{Caller, Credential};
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
@@ -87,7 +88,7 @@ pub(super) async fn own(
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(request): Json<TokenRequest>,
+    Sent(request): Sent<TokenRequest>,
 ) -> Changed<Json<MadeToken>> {
     check_text("name", &request.name)?;
     if request.name.is_empty() || request.name.chars().count() > MAX_NAME_CHARS {

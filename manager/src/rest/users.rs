@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::access::Caller;
 use super::audit::{self, Changed};
+use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
@@ -135,7 +136,7 @@ pub(super) async fn own(
 pub(super) async fn create(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
-    Json(new): Json<NewUser>,
+    Sent(new): Sent<NewUser>,
 ) -> Changed<Json<MadeUser>> {
     let role = roles::to_give(&app, &caller, &new.role).await?;
     if !login::is_name(&new.name) {
@@ -157,7 +158,7 @@ pub(super) async fn change(
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
-    Json(wanted): Json<UserPatch>,
+    Sent(wanted): Sent<UserPatch>,
 ) -> Changed<Tagged<UserView>> {
     let before = find(&app, id).await?;
     let mut seen = version.seen(&before, &view(&before))?;
@@ -200,7 +201,7 @@ pub(super) async fn reset_password(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
-    Json(wanted): Json<PasswordReset>,
+    Sent(wanted): Sent<PasswordReset>,
 ) -> Result<StatusCode, ApiError> {
     let foreign = || ApiError::new(StatusCode::FORBIDDEN, "everybody changes the own password only");
     if caller.user_id != id {

@@ -72,7 +72,7 @@ impl Scene {
     async fn shows(&mut self, cause: &str) {
         self.suffers(cause).await;
         let overview = self.manager.get("/api/v1/live/overview").await;
-        assert!(overview["unhealthy"].to_string().contains(cause), "{overview}");
+        assert!(overview["problems"].to_string().contains(cause), "{overview}");
         assert_eq!(self.manager.get("/api/v1/schedulers").await[0]["host_name"], "s");
     }
 

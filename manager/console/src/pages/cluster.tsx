@@ -1,6 +1,6 @@
 import { Button, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { Link, useLocation } from "wouter";
-import { change, query, useIsRoot, useLive, useOverview, useParam } from "../api";
+import { change, query, useMayMakeClusters, useLive, useOverview, useParam } from "../api";
 import { t } from "../i18n";
 import { Configuration } from "../parts/configuration";
 import { Ask, Form, QUIET } from "../parts/forms";
@@ -10,7 +10,7 @@ import { Dashboard } from "../parts/traffic";
 import type { Cluster, Fit, SeedPeer } from "../types";
 
 export function ClusterPage({ params }: { params: { id: string } }) {
-  const [id, [, navigate], isRoot] = [Number(params.id), useLocation(), useIsRoot()];
+  const [id, [, navigate], mayWrite] = [Number(params.id), useLocation(), useMayMakeClusters()];
   const path = `clusters/${id}`;
   const cluster = useLive<Cluster>(path);
   const live = useOverview().data?.clusters.find((row) => row.id === id);
@@ -25,7 +25,7 @@ export function ClusterPage({ params }: { params: { id: string } }) {
           <Button component={Link} href={`/peers?cluster=${id}`} {...QUIET}>
             {t("Its peers")}
           </Button>
-          {isRoot && cluster.data?.is_default === false && (
+          {mayWrite && cluster.data?.is_default === false && (
             <Ask verb={t("Delete cluster")} look={QUIET} danger submit={remove}>
               <Text>{t("{0} and its settings are gone for good. Stop its schedulers and seeds first.", name)}</Text>
             </Ask>

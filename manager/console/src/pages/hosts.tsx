@@ -1,5 +1,5 @@
 import { Code, NativeSelect, Text, TextInput } from "@mantine/core";
-import { change, useLive, usePaged, useParam } from "../api";
+import { change, useLive, useMay, usePaged, useParam } from "../api";
 import { date } from "../format";
 import { t } from "../i18n";
 import { Ask, type Fields, IN_ROW } from "../parts/forms";
@@ -11,7 +11,7 @@ export function HostsPage() {
     <Page
       title={t("Hosts")}
       about={t("Hosts that have joined with a token. Those that have the cluster's secret are not listed.")}
-      actions={<NewJoinToken />}
+      actions={useMay("write hosts") && <NewJoinToken />}
     >
       <JoinTokens />
       <Joined />
@@ -25,6 +25,7 @@ function stateOf({ revoked_at, expired_at }: Host) {
 }
 
 function Joined() {
+  const mayWrite = useMay("write hosts");
   const hosts = usePaged<Host[]>("hosts", { search: useParam("search")[0], sort: "name" });
   const revoke = ({ name }: Host) => (
     <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `hosts/${encodeURIComponent(name)}`)}>
@@ -48,7 +49,7 @@ function Joined() {
               [t("Joined at"), (row) => date(row.created_at)],
               [t("Join token"), (row) => `#${row.token_id}`],
               [t("Certificate until"), (row) => date(row.expired_at)],
-              [t("Actions"), (row) => !row.revoked_at && revoke(row)],
+              [t("Actions"), (row) => mayWrite && !row.revoked_at && revoke(row)],
             ]}
           />
         )}
@@ -58,6 +59,7 @@ function Joined() {
 }
 
 function JoinTokens() {
+  const mayWrite = useMay("write hosts");
   const tokens = useLive<JoinToken[]>("join-tokens?per_page=1000");
   const revoke = ({ id }: JoinToken) => (
     <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `join-tokens/${id}`)}>
@@ -79,7 +81,7 @@ function JoinTokens() {
               [t("Host name"), (row) => row.name ?? "–"],
               [t("Uses left"), (row) => row.uses_left],
               [t("Expires"), (row) => date(row.expired_at)],
-              [t("Actions"), revoke],
+              [t("Actions"), (row) => mayWrite && revoke(row)],
             ]}
           />
         )}

@@ -1,7 +1,7 @@
 import { Alert, Button, Group, TextInput, type TextInputProps } from "@mantine/core";
 import { useState } from "react";
 import { Link } from "wouter";
-import { query, request, useIsRoot, usePaged, useParam } from "../api";
+import { query, request, useMay, usePaged, useParam } from "../api";
 import { bytes, short, sum } from "../format";
 import { t } from "../i18n";
 import { roleOf } from "./peers";
@@ -12,7 +12,7 @@ import type { Holders, Image, Layer } from "../types";
 
 /** Only a click asks a registry: a link that somebody else has made does not. */
 export function ImagesPage() {
-  const [[name, setName], isRoot] = [useParam("name"), useIsRoot()];
+  const [[name, setName], mayWrite] = [useParam("name"), useMay("write jobs")];
   const [found, setFound] = useState<{ asked: string; platform: string; image: Image }>();
   const areTasks = (name: string) => name.startsWith("sha256:");
   const lookUp = async (fields: Fields) => {
@@ -43,13 +43,13 @@ export function ImagesPage() {
           <Group>
             <TextInput
               name="name"
-              label={isRoot ? t("Image or task") : t("Task")}
-              placeholder={isRoot ? "registry.example/app:1.2" : "sha256:…"}
+              label={mayWrite ? t("Image or task") : t("Task")}
+              placeholder={mayWrite ? "registry.example/app:1.2" : "sha256:…"}
               defaultValue={name}
               required
               flex="1 1 16rem"
             />
-            {isRoot && <PlatformInput />}
+            {mayWrite && <PlatformInput />}
           </Group>
         </Form>
       </Section>

@@ -1,5 +1,5 @@
 import { TextInput } from "@mantine/core";
-import { change, useIsRoot, useOverview } from "../api";
+import { change, useMayMakeClusters, useOverview } from "../api";
 import { bytes } from "../format";
 import { t } from "../i18n";
 import { SupportBundle } from "./settings";
@@ -18,7 +18,7 @@ export function OverviewPage() {
       title={t("Overview")}
       about={t("Traffic is counted since the schedulers started.")}
       actions={
-        useIsRoot() && (
+        useMayMakeClusters() && (
           <>
             <SupportBundle />
             <NewCluster />

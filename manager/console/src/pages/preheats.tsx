@@ -1,7 +1,7 @@
 import { Alert, Box, Button, Group, NativeSelect, Text, TextInput } from "@mantine/core";
 import { useState } from "react";
 import { Link, useLocation } from "wouter";
-import { ONCE, change, query, useIsRoot, useLive, useOverview, usePaged, useParam } from "../api";
+import { ONCE, change, query, useMay, useLive, useOverview, usePaged, useParam } from "../api";
 import { bytes, date, duration, percent, sum } from "../format";
 import { t } from "../i18n";
 import { PlatformInput } from "./images";
@@ -49,7 +49,7 @@ export function PreheatsPage() {
       title={t("Preheats")}
       about={t("Images on the disks before a rollout.")}
       actions={
-        useIsRoot() && (
+        useMay("write jobs") && (
           <Button component={Link} href="/preheats/new">
             {t("New preheat")}
           </Button>
@@ -214,7 +214,7 @@ function byPeer({ layers, placements }: NonNullable<Job["progress"]>) {
 export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   const path = `jobs/${Number(id)}`;
   const live = useLive<Job>(path, { refreshInterval: whileUnderWay });
-  const [job, begin, isRoot] = [live.data, useBegin(), useIsRoot()];
+  const [job, begin, mayWrite] = [live.data, useBegin(), useMay("write jobs")];
   const progress = job?.progress ?? { layers: [], placements: [] };
   const [peers, size] = [byPeer(progress), sum(progress.layers, (layer) => layer.size)];
   const page = useCut(peers);
@@ -256,7 +256,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
       title={t("Preheat {0}", id)}
       about={job && `${job.args.url} · ${job.args.platform}`}
       actions={
-        isRoot && (
+        mayWrite && (
           <Group gap="xs">
             {retry}
             {action}

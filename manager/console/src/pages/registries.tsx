@@ -1,5 +1,5 @@
 import { Text, TextInput } from "@mantine/core";
-import { change, useIsRoot, usePaged } from "../api";
+import { change, useMay, usePaged } from "../api";
 import { date } from "../format";
 import { t } from "../i18n";
 import { Ask, IN_ROW } from "../parts/forms";
@@ -26,7 +26,7 @@ export function RegistriesPage() {
     <Page
       title={t("Registries")}
       about={t("Logins for preheats of private images. They are sealed, and never shown again.")}
-      actions={useIsRoot() && add}
+      actions={useMay("write registry-credentials") && add}
     >
       <Section>
         <Loaded of={logins}>

@@ -1,5 +1,5 @@
 import { Group, Text } from "@mantine/core";
-import { change, useIsRoot, useLive } from "../api";
+import { change, useMay, useLive } from "../api";
 import { date } from "../format";
 import { t } from "../i18n";
 import { Ask, IN_ROW } from "../parts/forms";
@@ -33,7 +33,7 @@ function Actions({ id, paused, image }: Schedule) {
 
 /** Nothing while there is none. */
 export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => string }) {
-  const [schedules, isRoot] = [useLive<Schedule[]>("schedules?per_page=1000"), useIsRoot()];
+  const [schedules, mayWrite] = [useLive<Schedule[]>("schedules?per_page=1000"), useMay("write jobs")];
   if (!schedules.data?.length) return null;
   return (
     <Section title={t("Schedules")}>
@@ -55,7 +55,7 @@ export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => str
                   </>
                 ),
               ],
-              ["", (row) => isRoot && <Actions {...row} />],
+              ["", (row) => mayWrite && <Actions {...row} />],
             ]}
           />
         )}

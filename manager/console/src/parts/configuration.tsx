@@ -1,6 +1,6 @@
 import { Button, Checkbox, Group, Paper, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { useState } from "react";
-import { Outdated, change, request, useIsRoot, useLive } from "../api";
+import { Outdated, change, request, useMay, useLive } from "../api";
 import { t } from "../i18n";
 import { Ask, Difference, QUIET } from "./forms";
 import { Note, Section } from "./layout";
@@ -78,7 +78,7 @@ const compared = ({ peer_cluster_config, scheduler_cluster_config, ...rest }: Cl
 export function Configuration({ path, ...now }: Version & { path: string }) {
   const [draft, setDraft] = useState<Version & { edits: Edits }>();
   const { cluster, etag, edits } = draft ?? { ...now, edits: {} as Edits };
-  const [shown, readOnly] = [edited(cluster, edits), !useIsRoot()];
+  const [shown, readOnly] = [edited(cluster, edits), !useMay("write clusters")];
   const edit = (more: Edits) => setDraft({ cluster, etag, edits: { ...edits, ...more } });
   const scope = (more: Edits["scopes"]) => edit({ scopes: { ...edits.scopes, ...more } });
   const apply = async () => {

@@ -9,8 +9,8 @@ use indicatif::{HumanBytes, MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::Job;
-use super::print::Printed;
 use crate::manager::Api;
+use crate::output::Form;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The manager ends a job that is overdue itself; one that is away so long is not waited for.
@@ -33,7 +33,7 @@ struct Seen {
 }
 
 /// Follows the jobs, and says how each ended. Success only when every image is on every peer that it was meant for.
-pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, printed: Printed) -> Result<ExitCode> {
+pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, form: Form) -> Result<ExitCode> {
     let bars = MultiProgress::new();
     let following =
         jobs.iter().map(|job| Following { job, bar: bars.add(bar(&job.image)), seen: Seen::default() });
@@ -70,7 +70,7 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, printed: Pri
             "note": seen.note,
         }));
     }
-    printed.print(&values.into(), &lines.concat())?;
+    form.print(&values.into(), &lines.concat())?;
     for Following { job: Job { image, id }, seen, .. } in following.iter().filter(|one| !one.seen.is_done()) {
         match seen.overdue {
             true => eprintln!(

@@ -4,7 +4,6 @@
 
 mod files;
 mod follow;
-mod print;
 mod stat;
 
 use std::io::Read;
@@ -16,8 +15,8 @@ use d7y_origin::{TreeProtocol, origin_url};
 use serde_json::{Value, json};
 
 use crate::manager::{Api, At};
+use crate::output::Form;
 use crate::source::args::Choice;
-use print::Printed;
 
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -52,8 +51,8 @@ pub struct Args {
     #[arg(long, value_name = "IP", visible_alias = "peers", value_delimiter = ',', conflicts_with_all = ["scope", "count"])]
     ips: Vec<String>,
     /// For people, or for programs
-    #[arg(short, long, value_enum, default_value_t = Printed::Text)]
-    output: Printed,
+    #[arg(short, long, value_enum, default_value_t = Form::Text)]
+    output: Form,
     /// Wait until every image is where it should be; with --wait=false only start, and print the jobs' numbers
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     wait: bool,
@@ -128,12 +127,12 @@ async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitC
 }
 
 /// A job that has ended stays as it is, and that is said.
-async fn cancel(api: &Api, id: i64, printed: Printed) -> Result<()> {
+async fn cancel(api: &Api, id: i64, form: Form) -> Result<()> {
     let path = format!("/api/v1/jobs/{id}");
     api.ask("DELETE", &path, None).await?;
     let job = api.get(&path).await?;
     let how = job["note"].as_str().filter(|note| !note.is_empty()).unwrap_or("done already");
-    printed.print(&job, &format!("job {id}: {how}\n"))
+    form.print(&job, &format!("job {id}: {how}\n"))
 }
 
 async fn schedule(api: &Api, args: &Args, cron: &str) -> Result<()> {

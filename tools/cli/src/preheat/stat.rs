@@ -3,8 +3,8 @@
 use anyhow::Result;
 use serde_json::Value;
 
-use super::print::Printed;
 use crate::manager::Api;
+use crate::output::Form;
 use crate::status::table::Table;
 
 /// As many as the manager gives at once.
@@ -14,7 +14,7 @@ const NAMED: usize = 3;
 const UNTIL: &str = "Nothing ends at a time: a peer keeps it until it needs the room (store.limit; what was used longest ago goes \
                      first), and a node drops an image's layers when that image is removed there.";
 
-pub async fn run(api: &Api, image: &str, printed: Printed) -> Result<()> {
+pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
     let answer = api.get(&format!("/api/v1/preheated?per_page={ROWS}&image={image}")).await?;
     let rows = answer.as_array().map_or(&[][..], Vec::as_slice);
@@ -36,7 +36,7 @@ pub async fn run(api: &Api, image: &str, printed: Printed) -> Result<()> {
         eprintln!("d7y: these are the newest {ROWS}; name an image for others");
     }
     match rows.is_empty() {
-        true => printed.print(&answer, "No job that is still kept has preheated this.\n"),
-        false => printed.print(&answer, &format!("{}\n{UNTIL}\n", table.text())),
+        true => form.print(&answer, "No job that is still kept has preheated this.\n"),
+        false => form.print(&answer, &format!("{}\n{UNTIL}\n", table.text())),
     }
 }

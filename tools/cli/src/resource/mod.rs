@@ -14,20 +14,26 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::manager::{Api, At, Refused};
+use crate::output::Form;
 use field::{Field, Part};
-use show::Form;
 
 /// The nouns that are commands. Their verbs are looked up only when one is used: other commands begin sooner.
 const NOUNS: &[(&str, &str)] = &[
     ("audit", "List what was changed at the manager, and who was refused"),
     ("cluster", "Make a cluster's secret, let hosts join; list, make and set the manager's clusters"),
-    ("job", "List, show and end the manager's jobs"),
+    ("host", "List and revoke the hosts that have joined the manager"),
+    ("job", "List, show, end and retry the manager's jobs"),
+    ("join-token", "List, make and take back the tokens with which hosts join"),
     ("live", "Show what goes on in the manager's clusters now"),
+    ("oidc-provider", "Let people sign in to the manager at an OpenID provider"),
     ("peer", "List the peers of the manager's clusters"),
     ("registry-credential", "Keep logins of registries at the manager, for preheats"),
+    ("role", "List, make and change the manager's roles"),
+    ("schedule", "List, pause and delete the schedules of preheats"),
     ("scheduler", "List the schedulers of the manager's clusters"),
     ("seed-peer", "List the seed peers of the manager's clusters"),
     ("session", "List and end sessions of the manager's console"),
+    ("support", "Show the manager's settings, and a bundle for whoever is asked for help"),
     ("token", "List, make and take back personal access tokens"),
     ("user", "List, make and change the manager's users"),
 ];

@@ -1,33 +1,24 @@
 //! The manager's answers: lists as tables, all else in YAML.
 
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::ValueEnum;
 use serde_json::Value;
 
+use crate::output::Form;
 use crate::status::table::aligned;
 
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    Text,
-    Json,
-    Yaml,
-}
-
-/// Nothing for an empty answer. A reader that has seen enough, as `head` has, is no failure.
+/// Nothing for an empty answer.
 pub fn print(answer: &Value, form: Form, columns: &[&str]) -> Result<ExitCode> {
-    let text = match (form, answer) {
-        (_, Value::Null) => String::new(),
-        (Form::Json, _) => format!("{answer:#}\n"),
-        (Form::Text, Value::Array(rows)) if !columns.is_empty() => table(rows, columns),
-        (Form::Text | Form::Yaml, _) => serde_saphyr::to_string(answer)?,
-    };
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(ExitCode::SUCCESS),
+    match (form, answer) {
+        (_, Value::Null) => {}
+        (Form::Text, Value::Array(rows)) if !columns.is_empty() => {
+            form.print(answer, &table(rows, columns))?
+        }
+        (Form::Text, _) => Form::Yaml.print(answer, "")?,
+        _ => form.print(answer, "")?,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn table(rows: &[Value], columns: &[&str]) -> String {
