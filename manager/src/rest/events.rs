@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, StatusCode, header};
 use tokio::sync::broadcast;
 
-use super::access::{Caller, Guard};
+use super::access::{Caller, Guard, Recorder};
 use super::error::ApiError;
 use super::openapi::{Input, Operation, Output};
 use super::permission::{Permission, Resource};
@@ -60,7 +60,7 @@ pub(super) async fn listen(
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(WHEN_FULL)
     })?;
     let notices = app.changes.listen();
-    let guard = Guard { app, permission: Permission::Own(Resource::Users) };
+    let guard = Guard { app, permission: Permission::Own(Resource::Users), recorder: Recorder::Guard };
     let listener = Listener { guard, headers, address: caller.address, notices, _place: place };
     let later = stream::unfold(listener, Listener::next).flat_map(stream::iter);
     let topics = stream::iter([Topic::Everything]).chain(later).take_until(ending.cancelled_owned());
