@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 
-/// After a start nobody's certificate counts as expired for this long, or a sixth of its life: four attempts to renew it.
+/// After a start or an outage nobody's certificate counts as expired for this long, or a sixth of its life: four attempts to renew it.
 const TIME_TO_RENEW: Duration = Duration::from_secs(120);
 /// Applications that are at the database at once, so that a crowd of hosts keeps nobody else from it.
 const AT_ONCE: usize = 4;
@@ -27,7 +27,8 @@ pub(crate) struct Issuing {
     pub turns: Arc<Semaphore>,
     identity: Identity,
     clock: Clock,
-    started: Instant,
+    /// The start, or the last time that the database took no renewal.
+    able_since: parking_lot::Mutex<Instant>,
     /// Held from reading the revoked keys until they count, so that no older list comes after a newer one.
     listing: Mutex<()>,
 }
@@ -35,7 +36,12 @@ pub(crate) struct Issuing {
 impl Issuing {
     pub fn new(life: Duration, identity: Identity, clock: Clock) -> Self {
         let turns = Arc::new(Semaphore::new(AT_ONCE));
-        Self { life, turns, identity, clock, started: Instant::now(), listing: Mutex::default() }
+        Self { life, turns, identity, clock, able_since: Instant::now().into(), listing: Mutex::default() }
+    }
+
+    /// Time stands still for certificates, as it does while the manager is away.
+    pub fn cannot_renew(&self) {
+        *self.able_since.lock() = Instant::now();
     }
 
     /// Refuses the revoked hosts from now on, and has all others told.
@@ -63,13 +69,30 @@ impl Issuing {
         if self.has_waited() { self.surely_past() } else { Timestamp(0) }
     }
 
-    /// True when hosts have had the time to renew since the start.
+    /// True when hosts have had the time to renew since they can.
     fn has_waited(&self) -> bool {
-        self.started.elapsed() >= TIME_TO_RENEW.min(self.life / 6)
+        self.able_since.lock().elapsed() >= TIME_TO_RENEW.min(self.life / 6)
     }
 
     /// Now, by the earlier of two clocks: one that has jumped ahead frees no name and forgives no host.
     fn surely_past(&self) -> Timestamp {
         self.clock.wall().min(self.clock.unset_wall())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_certificate_is_over_until_hosts_could_renew_again() {
+        let issuing =
+            Issuing::new(Duration::from_secs(3600), Identity::unencrypted("manager"), Clock::system());
+        tokio::time::advance(TIME_TO_RENEW).await;
+        assert!(issuing.has_waited());
+        issuing.cannot_renew();
+        assert_eq!(issuing.gone_before(), Timestamp(0));
+        tokio::time::advance(TIME_TO_RENEW).await;
+        assert!(issuing.has_waited());
     }
 }

@@ -250,7 +250,7 @@ pub(crate) fn peers(seen: wire::Peers) -> Vec<SeenPeer> {
     unique.into_values().collect()
 }
 
-fn unavailable(error: &DbError) -> Status {
+pub(crate) fn unavailable(error: &DbError) -> Status {
     match error {
         DbError::Unavailable(outage, _) => Status::unavailable(outage.to_string()),
         other => internal(other),

@@ -1,5 +1,7 @@
 //! The same with a manager: peers know nobody but it, and it may be killed. Preheats end whatever else is killed.
 
+mod scopes;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -16,6 +18,8 @@ use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer, in_cluster, runtime, wait_for_metric_at};
 
 const PASSWORD: &str = "correct horse battery";
+/// `root:` and that, in Base64.
+const LOGIN: &str = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
 /// Leases, reconnects and retries add up; a test that waits this long has failed.
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -124,8 +128,7 @@ impl Site {
         let manager = manager(directory.path().to_owned(), any(), any()).await;
         let scheduler = scheduler(manager.addresses[1], any()).await;
         let mut site = Self { cluster: Cluster::new(), directory, manager, scheduler, token: String::new() };
-        let login = base64(&format!("root:{PASSWORD}"));
-        site.token = format!("Basic {login}");
+        site.token = format!("Basic {LOGIN}");
         let name = json!({ "name": "test" });
         let made = site.ask("POST", "/api/v1/personal-access-tokens", &name).await;
         site.token = format!("Bearer {}", made["token"].as_str().unwrap());
@@ -221,21 +224,6 @@ impl Site {
     }
 }
 
-fn base64(text: &str) -> String {
-    const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    text.as_bytes()
-        .chunks(3)
-        .flat_map(|part| {
-            let bits = (0..3).fold(0u32, |bits, n| bits << 8 | u32::from(part.get(n).copied().unwrap_or(0)));
-            let letter = move |n: usize| match n <= part.len() {
-                true => char::from(LETTERS[(bits >> (18 - 6 * n) & 63) as usize]),
-                false => '=',
-            };
-            (0..4).map(letter)
-        })
-        .collect()
-}
-
 /// An image of two layers in the registry.
 pub fn image(registry: &FakeRegistry) -> (String, Vec<(LayerRef, TestLayer)>) {
     let layers: Vec<_> = [TestLayer::random(40, 50_000), TestLayer::random(20, 30_000)]
@@ -252,24 +240,6 @@ pub fn layer_requests(registry: &FakeRegistry, layers: &[(LayerRef, TestLayer)])
     let of_layers =
         |target: &str| layers.iter().any(|(layer, _)| target.ends_with(&layer.digest.to_string()));
     seen.iter().filter(|seen| of_layers(&seen.target)).count()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_running_node_moves_to_the_cluster_whose_scopes_fit_it_and_a_seed_stays() {
-    let site = Site::new().await;
-    let in_east = |config: &mut Config| config.manager.idc = "east".into();
-    let _peers = [
-        site.start_with("seed", Role::Seed, in_east).await,
-        site.start_with("node", Role::Node, in_east).await,
-    ];
-    let of = |cluster: i64| format!("/api/v1/peers?scheduler_cluster_id={cluster}");
-    site.wait(&of(1), |peers| peers.as_array().unwrap().len() == 2).await;
-    site.ask("POST", "/api/v1/clusters", &json!({ "name": "east", "scopes": { "idc": "east" } })).await;
-    let at = ManagerConfig { cluster: "east".into(), ..at(site.manager.addresses[1]) };
-    let _scheduler = scheduler_of(at, "east", any()).await;
-    let only = |name| move |peers: &Value| peers[0]["host_name"] == name && peers[1].is_null();
-    site.wait(&of(2), only("node")).await;
-    site.wait(&of(1), only("seed")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,23 +29,11 @@ impl Database {
     pub async fn keep_credential(
         &self,
         vault: &Vault,
-        (registry, owner): (&str, AnyJob),
+        place: (&str, AnyJob),
         login: &RegistryLogin,
         now: Timestamp,
     ) -> Result<(), DbError> {
-        let row = ActiveModel {
-            registry: Set(registry.to_owned()),
-            job_id: Set(owner.id()),
-            sealed: Set(vault.seal(registry, login)?),
-            created_at: Set(now.0),
-            updated_at: Set(now.0),
-            ..Default::default()
-        };
-        let same = OnConflict::columns([Column::Registry, Column::JobId])
-            .update_columns([Column::Sealed, Column::UpdatedAt])
-            .to_owned();
-        Entity::insert(row).on_conflict(same).exec_without_returning(&self.connection).await?;
-        Ok(())
+        keep(&self.connection, vault, place, login, now).await
     }
 
     /// What a job logs in to a registry with: what it brought itself, else what all may use.
@@ -97,6 +85,28 @@ impl Database {
         Entity::delete_many().filter(Column::JobId.eq(job)).exec(connection).await?;
         Ok(())
     }
+}
+
+pub(crate) async fn keep(
+    on: &impl ConnectionTrait,
+    vault: &Vault,
+    (registry, owner): (&str, AnyJob),
+    login: &RegistryLogin,
+    now: Timestamp,
+) -> Result<(), DbError> {
+    let row = ActiveModel {
+        registry: Set(registry.to_owned()),
+        job_id: Set(owner.id()),
+        sealed: Set(vault.seal(registry, login)?),
+        created_at: Set(now.0),
+        updated_at: Set(now.0),
+        ..Default::default()
+    };
+    let same = OnConflict::columns([Column::Registry, Column::JobId])
+        .update_columns([Column::Sealed, Column::UpdatedAt])
+        .to_owned();
+    Entity::insert(row).on_conflict(same).exec_without_returning(on).await?;
+    Ok(())
 }
 
 impl AnyJob {

@@ -10,6 +10,9 @@ use crate::migration::Migrator;
 use crate::outage::{self, Outage};
 use crate::vault::VaultError;
 
+/// Of pending jobs, and of tokens.
+pub(crate) const MOST_OF_A_USER: u64 = 1000;
+
 /// Milliseconds since 1970, UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub i64);
@@ -65,6 +68,8 @@ pub enum DbError {
     NoRole,
     #[error("{0} still has this role; give it another one first")]
     RoleInUse(String),
+    #[error("a user has at most 1000 {0}; end some first")]
+    TooMany(&'static str),
     #[error("somebody has changed it meanwhile; look at it again")]
     Changed,
 }

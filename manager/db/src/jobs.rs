@@ -1,16 +1,16 @@
 //! Jobs, the leases on them, and how far they are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use d7y_types::Content;
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
-    ActiveValue::Set, ColumnTrait, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder, QuerySelect,
+    ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder,
+    QuerySelect,
 };
 
-use crate::credentials::AnyJob;
-use crate::database::{Database, DbError, Timestamp, taken};
+use crate::credentials::{self, AnyJob};
+use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{layer, placement};
 use crate::selection::Selection;
@@ -20,7 +20,7 @@ use crate::vault::{RegistryLogin, Vault};
 const PRUNED_AT_ONCE: u64 = 500;
 /// Rows of how far layers are on peers, some 80 bytes each: a job for all of a thousand peers has 15,000.
 const MOST_PLACEMENTS: u64 = 5_000_000;
-/// Jobs removed in one step when there are more, and by one statement.
+/// Jobs removed in one step when there are more.
 const LARGE_AT_ONCE: u64 = 10;
 /// Rows in one INSERT: SQLite allows 32,766 variables.
 const ROWS_PER_INSERT: usize = 1000;
@@ -46,6 +46,7 @@ pub struct NewJob {
 pub type Placement = placement::Model;
 
 impl Database {
+    /// With its login and its tasks, or not at all.
     pub async fn add_job(&self, vault: &Vault, new: NewJob, now: Timestamp) -> Result<Model, DbError> {
         let row = ActiveModel {
             kind: Set(new.kind),
@@ -55,9 +56,8 @@ impl Database {
             state: Set(State::Pending),
             note: Set(String::new()),
             manifest: Set(None),
-            // Nobody carries it on before its credential is there.
             lease_holder: Set(String::new()),
-            lease_until: Set(now.plus(Duration::from_secs(5)).0),
+            lease_until: Set(0),
             deadline_at: Set(new.deadline.0),
             user_id: Set(new.user_id),
             cause: Set(new.cause),
@@ -65,15 +65,20 @@ impl Database {
             updated_at: Set(now.0),
             ..Default::default()
         };
-        let job = Entity::insert(row).exec_with_returning(&self.connection).await.map_err(taken)?;
+        let transaction = self.begin().await?;
+        let pending =
+            Entity::find().filter(Column::State.eq(State::Pending)).filter(Column::UserId.eq(new.user_id));
+        if pending.count(&transaction).await? >= MOST_OF_A_USER {
+            return Err(DbError::TooMany("pending jobs"));
+        }
+        let job = Entity::insert(row).exec_with_returning(&transaction).await.map_err(taken)?;
         if let Some((registry, login)) = &new.login {
-            self.keep_credential(vault, (registry, AnyJob::Only(job.id)), login, now).await?;
+            credentials::keep(&transaction, vault, (registry, AnyJob::Only(job.id)), login, now).await?;
         }
         if let Some((name, tasks)) = &new.resolved {
-            self.keep_layers(job.id, name, tasks, now).await?;
+            put_layers(&transaction, job.id, name, tasks, now).await?;
         }
-        let free = Entity::update_many().col_expr(Column::LeaseUntil, Expr::value(0));
-        free.filter(Column::Id.eq(job.id)).exec(&self.connection).await?;
+        transaction.commit().await?;
         Ok(job)
     }
 
@@ -177,9 +182,8 @@ impl Database {
         }
         let mut removed = 0;
         // A statement has some seconds, and others wait for it.
-        for gone in Vec::from_iter(gone).chunks(LARGE_AT_ONCE as usize) {
-            let rows = Entity::delete_many().filter(Column::Id.is_in(gone.iter().copied()));
-            removed += rows.exec(&self.connection).await?.rows_affected;
+        for job in gone {
+            removed += Entity::delete_by_id(job).exec(&self.connection).await?.rows_affected;
         }
         Ok(removed)
     }
@@ -193,15 +197,7 @@ impl Database {
         now: Timestamp,
     ) -> Result<(), DbError> {
         let transaction = self.begin().await?;
-        layer::Entity::delete_many().filter(layer::Column::JobId.eq(job)).exec(&transaction).await?;
-        let rows: Vec<_> = (0..).zip(layers).map(|(number, task)| layer_row(job, number, task)).collect();
-        for rows in rows.chunks(ROWS_PER_INSERT) {
-            layer::Entity::insert_many(rows.iter().cloned()).exec_without_returning(&transaction).await?;
-        }
-        let update = Entity::update_many()
-            .col_expr(Column::Manifest, Expr::value(manifest))
-            .col_expr(Column::UpdatedAt, Expr::value(now.0));
-        update.filter(Column::Id.eq(job)).exec(&transaction).await?;
+        put_layers(&transaction, job, manifest, layers, now).await?;
         Ok(transaction.commit().await?)
     }
 
@@ -228,6 +224,9 @@ impl Database {
     /// Keeps how far placements are; rows that did not change need not be given.
     pub async fn keep_placements(&self, changed: Vec<Placement>) -> Result<(), DbError> {
         use placement::Column as P;
+        if changed.is_empty() {
+            return Ok(());
+        }
         let same = OnConflict::columns([P::JobId, P::ClusterId, P::Peer, P::Layer])
             .update_columns([P::State, P::BytesDone, P::BytesTotal, P::Error, P::UpdatedAt])
             .to_owned();
@@ -251,6 +250,25 @@ impl Database {
         }
         Ok(counts)
     }
+}
+
+async fn put_layers(
+    on: &impl ConnectionTrait,
+    job: i64,
+    manifest: &str,
+    layers: &[Content],
+    now: Timestamp,
+) -> Result<(), DbError> {
+    layer::Entity::delete_many().filter(layer::Column::JobId.eq(job)).exec(on).await?;
+    let rows: Vec<_> = (0..).zip(layers).map(|(number, task)| layer_row(job, number, task)).collect();
+    for rows in rows.chunks(ROWS_PER_INSERT) {
+        layer::Entity::insert_many(rows.iter().cloned()).exec_without_returning(on).await?;
+    }
+    let update = Entity::update_many()
+        .col_expr(Column::Manifest, Expr::value(manifest))
+        .col_expr(Column::UpdatedAt, Expr::value(now.0));
+    update.filter(Column::Id.eq(job)).exec(on).await?;
+    Ok(())
 }
 
 fn layer_row(job: i64, number: i32, task: &Content) -> layer::ActiveModel {

@@ -4,7 +4,7 @@ use sea_orm::{
     PaginatorTrait, QueryFilter, QueryOrder, QueryTrait, TryIntoModel,
 };
 
-use crate::database::{Database, DbError, Timestamp, taken, unchanged};
+use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken, unchanged};
 use crate::entity::{token, user};
 use crate::selection::Selection;
 use crate::{roles, sessions};
@@ -157,6 +157,14 @@ impl Database {
             && token::Entity::find_by_id(with).one(&transaction).await?.is_none()
         {
             return Err(DbError::Revoked);
+        }
+        let is_theirs = || token::Column::UserId.eq(new.user_id);
+        if token::Entity::find().filter(is_theirs()).count(&transaction).await? >= MOST_OF_A_USER {
+            let expired =
+                token::Entity::delete_many().filter(is_theirs()).filter(token::Column::ExpiresAt.lte(now.0));
+            if expired.exec(&transaction).await?.rows_affected == 0 {
+                return Err(DbError::TooMany("tokens"));
+            }
         }
         let row = token::ActiveModel {
             user_id: Set(new.user_id),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel, QueryFilter, QueryOrder,
+    QuerySelect, QueryTrait,
 };
 
 use crate::database::{Database, DbError, Timestamp};
@@ -40,10 +41,13 @@ impl Database {
         if has_wave_near(&transaction, node.cluster_id, gap, now).await? {
             return Ok(());
         }
+        // One that has given up and gone would keep the wave's jobs pending.
+        let present = peer::Entity::find().filter(peer::Column::ClusterId.eq(node.cluster_id));
         let waiting = Entity::update_many()
             .col_expr(Column::Wave, Expr::value(now.0))
             .filter(Column::ClusterId.eq(node.cluster_id))
             .filter(Column::Platform.eq(node.platform.as_str()))
+            .filter(Column::Peer.in_subquery(present.select_only().column(peer::Column::Name).into_query()))
             .filter(Column::Wave.is_null());
         waiting.exec(&transaction).await?;
         Entity::delete_many().filter(Column::AskedAt.lt(now.minus(KEEP_FOR).0)).exec(&transaction).await?;

@@ -100,13 +100,12 @@ impl CarryOn {
     }
 
     pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.keep_claiming(), self.keep_pruning());
+    }
+
+    async fn keep_claiming(self: &Arc<Self>) {
         let lease = Lease::new(hex::encode(rand::random::<[u8; 8]>()), LEASE);
-        let mut pruned: Option<Instant> = None;
         loop {
-            if pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY) {
-                self.prune().await;
-                pruned = Some(Instant::now());
-            }
             match self.manager.db.claim(&lease, MAX_JOBS).await {
                 Ok(jobs) => self.drive_all(jobs),
                 // Another replica may take them over; the pulse tells of the outage.
@@ -119,13 +118,16 @@ impl CarryOn {
     }
 
     /// Old jobs go, so that the database is bounded.
-    async fn prune(&self) {
+    async fn keep_pruning(&self) {
         let settings = self.manager.settings;
-        let horizon = self.manager.clock.steady().minus(settings.keep_for);
-        match self.manager.db.prune_jobs(horizon, settings.keep_most).await {
-            Ok(0) | Err(DbError::Unavailable(..)) => {}
-            Ok(jobs) => tracing::info!(jobs, "old jobs were removed"),
-            Err(error) => tracing::error!("cannot remove old jobs: {}", chain(&error)),
+        loop {
+            let horizon = self.manager.clock.steady().minus(settings.keep_for);
+            match self.manager.db.prune_jobs(horizon, settings.keep_most).await {
+                Ok(0) | Err(DbError::Unavailable(..)) => {}
+                Ok(jobs) => tracing::info!(jobs, "old jobs were removed"),
+                Err(error) => tracing::error!("cannot remove old jobs: {}", chain(&error)),
+            }
+            tokio::time::sleep(PRUNE_EVERY).await;
         }
     }
 
@@ -177,7 +179,7 @@ impl CarryOn {
             let pause = match stepped {
                 Ok(Step::Ended) => return,
                 Ok(_) if !is_idle => STEP_EVERY,
-                Ok(_) => IDLE_STEP_EVERY,
+                Ok(_) | Err(DbError::Unavailable(..)) => IDLE_STEP_EVERY,
                 Err(error) => {
                     tracing::error!(job = id, "a step failed: {}", chain(&error));
                     IDLE_STEP_EVERY
@@ -345,7 +347,7 @@ impl CarryOn {
                 return Ok(Some(format!("cluster {name} {why}")));
             }
             [only] if wanted.scope.to_wire().is_some() => {
-                self.ask(only, wanted, (&rows, driver)).await.map(|answer| {
+                self.ask(only, wanted, (&rows, driver)).await?.map(|answer| {
                     let gathering = if answer.settling { " (its scheduler has just started)" } else { "" };
                     answer.nobody.then_some(gathering)
                 })
@@ -381,7 +383,7 @@ impl CarryOn {
             if theirs.is_empty() {
                 continue;
             }
-            if let Err(why) = self.ask(scheduler, wanted, (&theirs, driver)).await {
+            if let Err(why) = self.ask(scheduler, wanted, (&theirs, driver)).await? {
                 silent.get_or_insert(why);
             }
         }
@@ -394,19 +396,21 @@ impl CarryOn {
         scheduler: &member::Model,
         wanted: &Wanted<'_>,
         (rows, driver): (&[Placement], &mut Driver),
-    ) -> Result<Answer, String> {
+    ) -> Result<Result<Answer, String>, DbError> {
         let place = (wanted.cluster, scheduler.id);
         let seen = driver.seen.get(&place).cloned().unwrap_or_default();
-        let mut answer = self.schedulers.place(&scheduler.address, wanted, (rows, seen)).await?;
+        let mut answer = match self.schedulers.place(&scheduler.address, wanted, (rows, seen)).await {
+            Ok(answer) => answer,
+            Err(why) => return Ok(Err(why)),
+        };
         self.count(rows, &answer.changed);
         let has_changed = !answer.changed.is_empty();
-        let kept = self.manager.db.keep_placements(std::mem::take(&mut answer.changed)).await;
-        kept.map_err(|error| chain(&error))?;
+        self.manager.db.keep_placements(std::mem::take(&mut answer.changed)).await?;
         if has_changed {
             driver.moved = Instant::now();
         }
         driver.seen.insert(place, answer.seen.clone());
-        Ok(answer)
+        Ok(Ok(answer))
     }
 
     async fn schedulers(&self, cluster: i64) -> Result<Vec<member::Model>, DbError> {

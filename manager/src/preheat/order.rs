@@ -213,9 +213,9 @@ impl Manager {
 
 /// The refusal of a cluster whose switch is off.
 pub(super) fn switched_off(cluster: &cluster::Model) -> String {
-    let cluster::Model { id, name, .. } = cluster;
+    let name = &cluster.name;
     format!(
-        r#"the switch `preheats` of cluster {name} is off; turn it on with PATCH /api/v1/clusters/{id} {{"preheats": true}}"#
+        "the switch `preheats` of cluster {name} is off; `d7y cluster set {name} --preheats true` turns it on"
     )
 }
 

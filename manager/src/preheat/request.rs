@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MAX_IPS: usize = 1000;
 /// A DNS name's limit.
 const MAX_NAME_BYTES: usize = 253;
+pub(super) const MAX_PLATFORM_BYTES: usize = 64;
 
 /// The content of a preheat, and the peers that are to have it. No credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -68,6 +69,9 @@ impl PreheatArgs {
     pub fn checked(self) -> Result<Self, String> {
         let platform = match self.platform.as_str() {
             "" => Platform::own(),
+            text if text.len() > MAX_PLATFORM_BYTES => {
+                return Err("the platform is os/architecture".to_owned());
+            }
             text => text.parse().map_err(|error| format!("{error}"))?,
         };
         let scope = self.parsed_scope()?;

@@ -30,7 +30,7 @@ impl ResolveError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Image(error) => error.is_transient(),
-            Self::Credential(_) => false,
+            Self::Credential(error) => matches!(error, DbError::Unavailable(..)),
         }
     }
 

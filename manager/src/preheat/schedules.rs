@@ -36,8 +36,9 @@ impl Manager {
     /// For ever.
     pub(crate) async fn keep_schedules(&self) {
         loop {
-            if let Err(error) = self.run_schedules(self.clock.wall()).await {
-                tracing::error!("cannot begin the jobs of schedules: {}", chain(&error));
+            match self.run_schedules(self.clock.wall()).await {
+                Ok(()) | Err(DbError::Unavailable(..)) => {}
+                Err(error) => tracing::error!("cannot begin the jobs of schedules: {}", chain(&error)),
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -50,7 +51,7 @@ impl Manager {
                 Ok(Some(job)) => (Some(job), String::new()),
                 // Another manager is at it; if it is killed now, the next look finds its job.
                 Ok(None) => continue,
-                Err(Unwished::Database(error)) => return Err(error),
+                Err(Unwished::Database(error)) if !matches!(error, DbError::TooMany(_)) => return Err(error),
                 Err(why) => {
                     tracing::warn!(schedule = row.id, "no job was begun: {why}");
                     (row.last_job_id, why.to_string())

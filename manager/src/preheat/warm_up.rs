@@ -17,9 +17,9 @@ use d7y_types::Sha256Digest;
 use tonic::{Request, Response, Status};
 
 use super::order::{Unwished, Wish, switched_off};
-use super::request::PreheatArgs;
+use super::request::{MAX_PLATFORM_BYTES, PreheatArgs};
 use crate::manager::{App, Manager};
-use crate::members::{internal, name};
+use crate::members::{name, unavailable};
 use crate::rest::Reach;
 
 /// Between two waves of a cluster.
@@ -31,7 +31,6 @@ const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Pending jobs of waves, of one cluster and of all: half of the jobs that a manager drives are left to people.
 const MAX_JOBS_OF_A_CLUSTER: usize = 64;
 const MAX_JOBS: usize = 128;
-const MAX_PLATFORM_BYTES: usize = 64;
 /// The beginning of the causes of these jobs.
 const CAUSE: &str = "warm-up ";
 /// The user of these jobs.
@@ -60,7 +59,7 @@ impl warm_ups_server::WarmUps for WarmUps {
             return Err(Status::invalid_argument("the platform is os/architecture"));
         }
         let cluster =
-            self.0.db.cluster_named(&name(asked.cluster)?).await.map_err(|error| internal(&error))?;
+            self.0.db.cluster_named(&name(asked.cluster)?).await.map_err(|error| unavailable(&error))?;
         let cluster = cluster.ok_or_else(|| Status::not_found("there is no such cluster"))?;
         let node = warm_up::Model {
             cluster_id: cluster.id,
@@ -70,7 +69,7 @@ impl warm_ups_server::WarmUps for WarmUps {
             wave: None,
             asked_at: self.0.clock.steady().0,
         };
-        let images = self.0.warm_up(&cluster, node).await.map_err(|error| internal(&error))?;
+        let images = self.0.warm_up(&cluster, node).await.map_err(|error| unavailable(&error))?;
         Ok(Response::new(wire::WarmUpReport { images }))
     }
 }

@@ -95,7 +95,7 @@ pub(super) async fn as_problem(answer: Response) -> Response {
 impl From<DbError> for ApiError {
     fn from(error: DbError) -> Self {
         match error {
-            DbError::Taken | DbError::LastRoot | DbError::RoleInUse(_) => {
+            DbError::Taken | DbError::LastRoot | DbError::RoleInUse(_) | DbError::TooMany(_) => {
                 Self::new(StatusCode::CONFLICT, error.to_string())
             }
             DbError::NoRole => Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),

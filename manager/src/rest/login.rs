@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::audit::{self, Record};
 use super::error::{ApiError, internal};
-use super::pace::Pace;
+use super::pace::{Cost, Pace, Payer};
 use super::reach::Reach;
 use super::throttle::{Charge, Line, Throttle, Try};
 use crate::groups::{GroupMapping, Person};
@@ -186,12 +186,18 @@ impl<'a> Attempt<'a> {
         Ok(user)
     }
 
-    pub async fn failed(self, credential: &str) {
-        self.note_failure(credential, credential).await;
-    }
-
-    async fn failed_as(self, name: &str) {
-        self.note_failure(name, &format!("password of {name}")).await;
+    /// A provider's code cannot be guessed, and all behind one address would wait for a stranger: so this is not held against anybody.
+    pub async fn unconfirmed(self, provider: &str, why: &str) {
+        let Self { app, charge, source } = self;
+        count(app, "wrong");
+        app.logins.throttle.lock().take_back(charge, Instant::now());
+        if app.logins.pace.admit(Payer::Strangers, Cost::Refusal).is_ok() {
+            tracing::warn!(provider, %source, ?why, "a provider has vouched for nobody");
+            Record::of_login(source)
+                .by("", format!("provider {provider}"))
+                .refused(app, StatusCode::UNAUTHORIZED)
+                .await;
+        }
     }
 
     async fn at_directory(self, name: &str, password: &Secret) -> Result<Option<user::Model>, ApiError> {
@@ -201,7 +207,7 @@ impl<'a> Attempt<'a> {
             tracing::warn!("the directory of ldap.url cannot be asked: {error:#}");
             let problem =
                 "the directory cannot be asked; see the manager's log, or use a personal access token";
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem)
+            self.given_up(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem))
         })?;
         let Some(person) = person else {
             self.failed_as(UNKNOWN).await;
@@ -224,7 +230,7 @@ impl<'a> Attempt<'a> {
         why
     }
 
-    async fn note_failure(self, name: &str, credential: &str) {
+    async fn failed_as(self, name: &str) {
         let Self { app, charge, source } = self;
         count(app, "wrong");
         let line = app.logins.throttle.lock().failed(charge, Instant::now());
@@ -241,7 +247,7 @@ impl<'a> Attempt<'a> {
             }
             None => return,
         };
-        Record::of_login(source).by("", credential).refused(app, status).await;
+        Record::of_login(source).by("", format!("password of {name}")).refused(app, status).await;
     }
 }
 

@@ -148,7 +148,7 @@ pub(super) async fn change(
     version: IfMatch,
     Sent(wanted): Sent<ProviderPatch>,
 ) -> Changed<Tagged<ProviderView>> {
-    let before = find(&app, id).await?;
+    let before = to_change(&app, &caller, id).await?;
     version.seen(&before, &view(&before))?;
     let mut row = wanted.applied(&app, &caller, before.clone()).await?;
     // A group can be shut out while the provider is away.
@@ -159,18 +159,27 @@ pub(super) async fn change(
 
 pub(super) async fn delete(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {
-    let before = find(&app, id).await?;
+    let before = to_change(&app, &caller, id).await?;
     match app.db.remove_provider(id, version.seen(&before, &view(&before))?).await? {
         true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
         false => Err(missing(id)),
     }
 }
 
+/// Who changes anything of a provider decides who gets its roles, and so has to have them all.
+async fn to_change(app: &App, caller: &Caller, id: i64) -> Result<provider::Model, ApiError> {
+    let row = find(app, id).await?;
+    for mapping in mappings(&row) {
+        roles::to_give(app, caller, &mapping.role).await?;
+    }
+    Ok(row)
+}
+
 impl ProviderPatch {
-    /// Who changes anything of a provider decides who gets its roles, and so has to have them all.
     async fn applied(
         self,
         app: &App,

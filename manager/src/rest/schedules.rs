@@ -166,6 +166,10 @@ pub(super) async fn change(
     Sent(wanted): Sent<SchedulePatch>,
 ) -> Changed<Tagged<ScheduleView>> {
     let (row, before) = find(&app, &caller, id).await?;
+    // It runs with its user's logins.
+    if row.user_id != caller.user_id && (wanted.cron.is_some() || wanted.paused == Some(false)) {
+        caller.reach.is_needed_whole("start another user's schedule")?;
+    }
     let (cron, bio) =
         (wanted.cron.unwrap_or_else(|| row.cron.clone()), wanted.bio.map(jobs::bio).transpose()?);
     let next_at = next_time(&cron, app.clock.wall()).map_err(ApiError::bad)?.0;

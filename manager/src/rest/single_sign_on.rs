@@ -88,7 +88,7 @@ pub(super) async fn finish(
     let attempt = Attempt::begin(&app, address, &credential)?;
     let flow = cookie(&headers, COOKIE).map(|secret| CodeFlow { provider: &provider, secret });
     let Some(flow) = flow.filter(|flow| flow.state() == answer.state) else {
-        attempt.failed(&credential).await;
+        attempt.unconfirmed(&provider.name, "another browser has begun").await;
         return Err(ApiError::unauthorized(
             "this sign-in was not begun in this browser, or too long ago; begin anew",
         ));
@@ -96,8 +96,7 @@ pub(super) async fn finish(
     let person = match relying.redeem(&flow, client_secret, answer.code.expose().to_owned()).await {
         Ok(person) => person,
         Err(error) => {
-            tracing::warn!(provider = provider.name, why = ?format!("{error:#}"), "a provider has vouched for nobody");
-            attempt.failed(&credential).await;
+            attempt.unconfirmed(&provider.name, &format!("{error:#}")).await;
             let problem = "the provider has not confirmed this sign-in; begin anew, or see the manager's log";
             return Err(ApiError::unauthorized(problem));
         }

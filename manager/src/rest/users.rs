@@ -186,11 +186,17 @@ pub(super) async fn change(
 /// For good, with its tokens and sessions. Its jobs and its records stay.
 pub(super) async fn delete(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {
     let before = find(&app, id).await?;
-    match app.db.remove_user(id, version.seen(&before, &view(&before))?).await? {
+    version.seen(&before, &view(&before))?;
+    // The row is all that keeps a provider's user out.
+    if before.disabled && before.provider.is_some() {
+        roles::to_give(&app, &caller, &before.role.to_string()).await?;
+    }
+    match app.db.remove_user(id, Some(&before)).await? {
         true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
         false => Err(missing(id)),
     }

@@ -157,7 +157,9 @@ async fn a_directory_checks_the_names_that_nobody_has_here_and_its_groups_give_t
         assert_eq!(log_in(&manager, name, password).await.0, expected, "{name}:{password}");
     }
     slapd.process.kill().await.unwrap();
-    assert_eq!(log_in(&manager, "ann", "sesame").await.0, 503);
+    for _ in 0..15 {
+        assert_eq!(log_in(&manager, "ann", "sesame").await.0, 503, "it is no wrong password");
+    }
     assert_eq!(log_in(&manager, "root", PASSWORD).await.0, 200);
 }
 

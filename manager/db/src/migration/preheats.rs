@@ -3,7 +3,7 @@ use sea_orm_migration::schema::{
     big_integer, big_integer_null, big_pk_auto, boolean, string, string_null, text,
 };
 
-use super::{add, create, part_of, table};
+use super::{add, create, index, part_of, table};
 
 /// The causes of jobs that nobody asks for by hand: schedules, pushes, and nodes that warm up.
 pub(super) struct Preheats;
@@ -49,11 +49,6 @@ impl MigrationTrait for Preheats {
         create(manager, part_of(schedule, "user_id", "user")).await?;
         create(manager, part_of(warm_up, "cluster_id", "cluster")).await?;
         add(manager, "job", string_null("cause")).await?;
-        if manager.has_index("job", "job_cause").await? {
-            return Ok(());
-        }
-        manager
-            .create_index(Index::create().name("job_cause").table("job").col("cause").unique().take())
-            .await
+        index(manager, Index::create().unique().take(), "job_cause", "job", &["cause"]).await
     }
 }

@@ -70,7 +70,10 @@ async fn a_wave_is_of_those_who_wait_with_one_platform_and_keeps_its_distance() 
         let (peer, platform) = (peer.to_owned(), platform.to_owned());
         warm_up::Model { cluster_id, peer, attempt: -1, platform, wave: None, asked_at: T.0 }
     };
-    for (peer, platform) in [("a", "arm"), ("a", "amd"), ("b", "amd"), ("c", "arm")] {
+    let scheduler = db.register(member(Kind::Scheduler, "s", "s:1"), T, T).await.unwrap();
+    let seen = |name: &str| SeenPeer { name: name.into(), role: PeerRole::Node, address: "n:1".into() };
+    db.replace_peers(&scheduler, ["a", "b", "c"].map(seen).into(), T).await.unwrap();
+    for (peer, platform) in [("a", "arm"), ("a", "amd"), ("b", "amd"), ("c", "arm"), ("gone", "amd")] {
         db.keep_warm_up(node(peer, platform)).await.unwrap();
     }
     db.begin_wave(&node("a", "amd"), gap, T).await.unwrap();
@@ -79,4 +82,35 @@ async fn a_wave_is_of_those_who_wait_with_one_platform_and_keeps_its_distance() 
     assert_eq!(db.warm_up(cluster_id, "c").await.unwrap(), Some(node("c", "arm")));
     db.begin_wave(&node("c", "arm"), gap, T.plus(gap * 2)).await.unwrap();
     assert_eq!(db.wave(cluster_id, T.plus(gap * 2).0).await.unwrap(), ["c"]);
+}
+
+#[tokio::test]
+async fn a_user_has_so_many_jobs_and_tokens_and_a_step_without_news_writes_nothing() {
+    let fixture = Fixture::new().await;
+    let db = &fixture.db;
+    let before = db.changes();
+    fixture.job(Some(("a.example".into(), RegistryLogin::password("me", "x")))).await;
+    db.keep_placements(Vec::new()).await.unwrap();
+    assert_eq!(db.changes(), before + 1, "a job is made with its login, at once");
+    // The rule is the same everywhere, and two thousand commits take their time.
+    if db.is_shared() {
+        return;
+    }
+    for _ in 1..1000 {
+        fixture.job(None).await;
+    }
+    assert!(matches!(job(&fixture, &[1], None).await, Err(DbError::TooMany(_))));
+    db.restore_root("root", "none", T).await.unwrap();
+    let token = |number: i64| {
+        let (name, hash, prefix) = ("t".into(), number.to_string(), "d7y_".into());
+        let expires_at = (number == 0).then_some(T);
+        db.add_token(
+            NewToken { user_id: 1, name, hash, prefix, scopes: Vec::new(), expires_at, made_with: None },
+            T,
+        )
+    };
+    for number in 0..=1000 {
+        token(number).await.expect("the one that has expired makes room");
+    }
+    assert!(matches!(token(1001).await, Err(DbError::TooMany(_))));
 }

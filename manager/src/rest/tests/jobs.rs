@@ -159,10 +159,7 @@ async fn a_cluster_whose_switch_is_off_is_refused_by_name_and_left_out_of_all() 
     api.expect(OK, "PATCH /api/v1/clusters/2", &root, json!({ "preheats": false })).await;
     for (login, clusters) in [(&root, &["east", "west"][..]), (&api.tenant(&[2]).await, &[][..])] {
         let refused = api.preheat(StatusCode::CONFLICT, login, clusters, &[]).await;
-        assert!(says(
-            &refused,
-            "`preheats` of cluster east is off; turn it on with PATCH /api/v1/clusters/2"
-        ));
+        assert!(says(&refused, "`preheats` of cluster east is off; `d7y cluster set east --preheats true`"));
     }
     api.preheat(OK, &root, &[], &[]).await;
     assert_eq!(api.aim(1).await.0, [1, 3]);
@@ -234,6 +231,18 @@ async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
         &api.expect(StatusCode::CONFLICT, "POST /api/v1/schedules", &root, new).await,
         "at most 100"
     ));
+}
+
+#[tokio::test]
+async fn a_tenant_may_pause_a_schedule_that_has_the_stored_logins_and_not_start_it() {
+    let (api, root) = site(0).await;
+    let new = json!({ "cron": "0 3 * * *", "image": "app", "clusters": ["east"] });
+    api.expect(OK, "POST /api/v1/schedules", &root, new).await;
+    let (tenant, set) = (api.tenant(&[2]).await, "PATCH /api/v1/schedules/1");
+    api.expect(OK, set, &tenant, json!({ "paused": true })).await;
+    for change in [json!({ "paused": false }), json!({ "cron": "* * * * *" })] {
+        api.expect(StatusCode::FORBIDDEN, set, &tenant, change).await;
+    }
 }
 
 fn distribution(action: &str, tag: &str, digest: &str) -> Value {

@@ -1,5 +1,5 @@
 use d7y_manager_db::Vouched;
-use d7y_manager_db::entity::audit;
+use d7y_manager_db::entity::{audit, provider};
 
 use super::*;
 
@@ -104,6 +104,40 @@ async fn the_last_root_of_all_clusters_with_a_password_stays() {
     .await;
     api.manager.db.restore_root("root", "new", Timestamp::now()).await.unwrap();
     api.get("/api/v1/clusters/1", &root).await;
+}
+
+#[tokio::test]
+async fn nobody_lets_a_root_in_by_deleting_or_changing_what_keeps_him_out() {
+    let api = Api::new().await;
+    let (hr, root) = (api.of_role("hr", &["users", "oidc-providers"]).await, api.token(1, &[]).await);
+    api.manager.db.vouch(vouched(), Timestamp::now()).await.unwrap();
+    add_provider(&api).await;
+    api.follow(&[
+        (&hr, "PATCH users/4", json!({ "state": "disable" }), 200),
+        (&hr, "DELETE users/4", json!({}), 403),
+        (&hr, "PATCH oidc-providers/1", json!({ "mappings": [], "groups_claim": "nickname" }), 403),
+        (&hr, "DELETE oidc-providers/1", json!({}), 403),
+        (&root, "DELETE users/4", json!({}), 200),
+        (&root, "DELETE oidc-providers/1", json!({}), 200),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn strangers_do_not_close_the_way_to_a_provider() {
+    let api = Api::new().await;
+    add_provider(&api).await;
+    for _ in 0..30 {
+        let junk = json!({ "provider": "corp", "code": "x", "state": "y" });
+        assert_eq!(api.said("", "POST sign-in/finish", junk).await.0, 401);
+    }
+}
+
+async fn add_provider(api: &Api) {
+    let (name, mappings) = ("corp".into(), r#"[{"group":"*","role":"root"}]"#.into());
+    let mut corp = provider::Model { name, mappings, ..Default::default() };
+    corp.seal(&api.manager.vault, "s").unwrap();
+    api.manager.db.keep_provider(corp, None).await.unwrap();
 }
 
 fn vouched() -> Vouched {

@@ -5,6 +5,7 @@
 mod field;
 mod show;
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -140,7 +141,10 @@ impl Call {
 
     fn fields(self) -> Vec<Field> {
         let parameters = self.object["parameters"].as_array().into_iter().flatten();
-        parameters.filter_map(Field::of_parameter).chain(Field::of_body(self.body())).collect()
+        let all = parameters.filter_map(Field::of_parameter).chain(Field::of_body(self.body()));
+        // The id in the path of a list, and not that of its rows.
+        let mut names = HashSet::new();
+        all.filter(|field| names.insert(field.name)).collect()
     }
 
     /// Those of a list: the ones that it names, else the fields of its rows in their order.
