@@ -74,6 +74,8 @@ impl PreheatArgs {
             }
             text => text.parse().map_err(|error| format!("{error}"))?,
         };
+        // Also where the scope has no use for it.
+        Scope::parse("all_peers", self.percentage)?;
         let scope = self.parsed_scope()?;
         let is_name = |word: &String| {
             (1..=MAX_NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())

@@ -5,13 +5,13 @@ use axum::extract::{FromRequest, Request};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::error::ApiError;
 use super::openapi::{Input, JSON, Operation, taken};
 
-/// As axum's `Json`, which would also read a list as the fields of a struct in their order.
+/// As axum's `Json`, but as JSON Schema has it where serde differs: a list is not the fields of a struct in their order, and 3.0 is an
+/// integer.
 pub(super) struct Sent<T>(pub T);
 
 impl<S: Send + Sync, T: DeserializeOwned + JsonSchema> FromRequest<S> for Sent<T> {
@@ -20,27 +20,29 @@ impl<S: Send + Sync, T: DeserializeOwned + JsonSchema> FromRequest<S> for Sent<T
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let refused =
             |why: axum::extract::rejection::JsonRejection| ApiError::new(why.status(), why.body_text());
-        let Json(text) = Json::<Box<RawValue>>::from_request(request, state).await.map_err(refused)?;
-        let Json(read) = Json::<T>::from_bytes(text.get().as_bytes()).map_err(refused)?;
-        let Json(value) = Json::<Value>::from_bytes(text.get().as_bytes()).map_err(refused)?;
-        match has_list_for_object(&value, &taken::<T>()) {
-            true => Err(ApiError::new(
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "the body has a list where fields belong",
-            )),
-            false => Ok(Self(read)),
-        }
+        let Json(mut value) = Json::<Value>::from_request(request, state).await.map_err(refused)?;
+        fit(&mut value, &taken::<T>())?;
+        // From text, for a refusal that names the field.
+        Ok(Self(Json::<T>::from_bytes(value.to_string().as_bytes()).map_err(refused)?.0))
     }
 }
 
-fn has_list_for_object(value: &Value, schema: &Value) -> bool {
+fn fit(value: &mut Value, schema: &Value) -> Result<(), ApiError> {
     match value {
-        Value::Array(_) if schema.get("properties").is_some() => true,
-        Value::Array(items) => items.iter().any(|item| has_list_for_object(item, &schema["items"])),
-        Value::Object(fields) => {
-            fields.iter().any(|(name, field)| has_list_for_object(field, &schema["properties"][name]))
+        Value::Array(_) if schema.get("properties").is_some() => {
+            Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "the body has a list where fields belong"))
         }
-        _ => false,
+        Value::Array(items) => items.iter_mut().try_for_each(|item| fit(item, &schema["items"])),
+        Value::Object(fields) => {
+            fields.iter_mut().try_for_each(|(name, field)| fit(field, &schema["properties"][name]))
+        }
+        Value::Number(number) if number.is_f64() => {
+            // Rust writes a whole one without its point.
+            *number =
+                number.as_f64().and_then(|it| it.to_string().parse().ok()).unwrap_or_else(|| number.clone());
+            Ok(())
+        }
+        _ => Ok(()),
     }
 }
 

@@ -13,6 +13,8 @@ async fn every_refusal_is_a_problem_in_json() {
         (Method::GET, "/api/v1/cluster-scores?ip=x", "", 400),
         (Method::POST, "/api/v1/clusters", "{", 400),
         (Method::POST, "/api/v1/clusters", "{}", 422),
+        (Method::PATCH, "/api/v1/users/1", r#"{"clusters": [1.0]}"#, 409),
+        (Method::PATCH, "/api/v1/users/1", r#"{"clusters": [1.5]}"#, 422),
         (Method::POST, "/api/v1/clusters", r#"["a", "", null]"#, 422),
         (Method::POST, "/api/v1/clusters", r#"{"name": "a", "scopes": []}"#, 422),
         (Method::POST, "/api/v1/clusters", &" ".repeat(MAX_BODY_BYTES + 1), 413),
