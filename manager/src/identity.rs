@@ -8,7 +8,7 @@ use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use d7y_chassis::Secret;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Password hashes at once: each takes 19 MiB and a core for some 20 ms, whoever asks.
 const HASHES: usize = 2;
@@ -52,6 +52,12 @@ struct Turns {
     hashing: Arc<Semaphore>,
 }
 
+/// The right to have one password hashed.
+pub(crate) struct PlaceInLine {
+    place: OwnedSemaphorePermit,
+    hashing: Arc<Semaphore>,
+}
+
 impl Turns {
     fn new(at_once: usize) -> Self {
         Self { wanted: Arc::new(Semaphore::new(WANTED)), hashing: Arc::new(Semaphore::new(at_once)) }
@@ -82,21 +88,29 @@ pub(crate) async fn hash_password(password: Secret) -> Result<String, IdentityEr
 impl Hashing {
     /// [`hash_password`], after those who wait already.
     pub async fn hash(&self, password: Secret) -> Result<String, IdentityError> {
-        self.in_turn(Lane::Known, move || {
-            let hash: PasswordHash = Argon2::default().hash_password(password.expose().as_bytes())?;
-            Ok(hash.to_string())
-        })
-        .await
+        self.line_up(Lane::Known)?
+            .in_turn(move || {
+                let hash: PasswordHash = Argon2::default().hash_password(password.expose().as_bytes())?;
+                Ok(hash.to_string())
+            })
+            .await
     }
 
+    /// Before the user is looked up, so that those who guess do not crowd the database either.
+    pub fn line_up(&self, lane: Lane) -> Result<PlaceInLine, IdentityError> {
+        let Turns { wanted, hashing } = match lane {
+            Lane::Anybody => &self.anybody,
+            Lane::Known => &self.known,
+        };
+        let place = wanted.clone().try_acquire_owned().map_err(|_| IdentityError::Busy)?;
+        Ok(PlaceInLine { place, hashing: hashing.clone() })
+    }
+}
+
+impl PlaceInLine {
     /// As slow for a user that does not exist as for a wrong password.
-    pub async fn password_fits(
-        &self,
-        password: Secret,
-        hash: Option<String>,
-        lane: Lane,
-    ) -> Result<bool, IdentityError> {
-        self.in_turn(lane, move || {
+    pub async fn password_fits(self, password: Secret, hash: Option<String>) -> Result<bool, IdentityError> {
+        self.in_turn(move || {
             let Some(hash) = hash else {
                 let _: PasswordHash = Argon2::default().hash_password(password.expose().as_bytes())?;
                 return Ok(false);
@@ -108,16 +122,11 @@ impl Hashing {
     }
 
     async fn in_turn<T: Send + 'static>(
-        &self,
-        lane: Lane,
+        self,
         work: impl FnOnce() -> Result<T, IdentityError> + Send + 'static,
     ) -> Result<T, IdentityError> {
-        let Turns { wanted, hashing } = match lane {
-            Lane::Anybody => &self.anybody,
-            Lane::Known => &self.known,
-        };
-        let place = wanted.clone().try_acquire_owned().map_err(|_| IdentityError::Busy)?;
-        let turn = hashing.clone().acquire_owned().await.expect("never closed");
+        let Self { place, hashing } = self;
+        let turn = hashing.acquire_owned().await.expect("never closed");
         // Whoever asked may go away; the work goes on, and counts until it has ended.
         let worked = tokio::task::spawn_blocking(move || {
             let done = work();
@@ -152,7 +161,9 @@ mod tests {
             [(&one, Some(&hash), true), (&two, Some(&hash), false), (&one, None, false)]
         {
             let fits = Hashing::default()
-                .password_fits(Secret::new(password), hash.cloned(), Lane::Known)
+                .line_up(Lane::Known)
+                .unwrap()
+                .password_fits(Secret::new(password), hash.cloned())
                 .await
                 .unwrap();
             assert_eq!(fits, expected);

@@ -1,7 +1,7 @@
 //! The way of every statement to the database, the same for all three kinds.
 //!
 //! Reads go to several connections. All that writes goes to one, in a transaction that holds the database's one lock, also
-//! when it is a single statement: so there is one writer at a time among all replicas, and nothing deadlocks. No statement
+//! when it is a single statement: so there is one writer at a time among all replicas, and nothing deadlocks. No write
 //! is waited for beyond [`PATIENCE`]; one that was given up is rolled back, unless it was the commit.
 
 use std::sync::Arc;
@@ -21,6 +21,8 @@ use crate::outage::Outage;
 
 /// For a connection, the lock, or a statement's answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+/// The same for reading a file. That has no server to lose, and no writer to wait for: a read is late when this process is busy.
+pub(crate) const FILE_READ_PATIENCE: Duration = Duration::from_secs(25);
 /// A database that had no room counts as full for this long: rows that are only changed may still fit.
 const FULL_FOR: Duration = Duration::from_secs(10);
 
@@ -121,7 +123,9 @@ impl ConnectionTrait for Connection {
 
     async fn query_all_raw(&self, statement: Statement) -> Result<Vec<QueryResult>, DbErr> {
         if statement.sql.starts_with("SELECT ") {
-            return in_time(self.readers.query_all_raw(without_nul(statement))).await;
+            let patience =
+                if statement.db_backend == DbBackend::Sqlite { FILE_READ_PATIENCE } else { PATIENCE };
+            return within(patience, self.readers.query_all_raw(without_nul(statement))).await;
         }
         let transaction = self.begin().await?;
         let done = transaction.query_all_raw(statement).await;
@@ -153,8 +157,12 @@ impl ConnectionTrait for Transaction {
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
+    within(PATIENCE, work).await
+}
+
+async fn within<T>(patience: Duration, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
     let late = DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
-    tokio::time::timeout(PATIENCE, work).await.unwrap_or(Err(late))
+    tokio::time::timeout(patience, work).await.unwrap_or(Err(late))
 }
 
 /// PostgreSQL has no NUL in a text; it is U+FFFD in all databases, when it is kept and when it is looked for.

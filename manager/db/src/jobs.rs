@@ -60,12 +60,16 @@ impl Database {
             lease_until: Set(0),
             deadline_at: Set(new.deadline.0),
             user_id: Set(new.user_id),
-            cause: Set(new.cause),
+            cause: Set(new.cause.clone()),
             created_at: Set(now.0),
             updated_at: Set(now.0),
             ..Default::default()
         };
         let transaction = self.begin().await?;
+        // An insert that is refused would use up an id on a server.
+        if Entity::find().filter(Column::Cause.is_in(new.cause)).count(&transaction).await? > 0 {
+            return Err(DbError::Taken);
+        }
         let pending =
             Entity::find().filter(Column::State.eq(State::Pending)).filter(Column::UserId.eq(new.user_id));
         if pending.count(&transaction).await? >= MOST_OF_A_USER {

@@ -13,7 +13,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{ConnectOptions, Connection, Executor, MySql, Postgres, Sqlite};
 use url::Url;
 
-use crate::connection::PATIENCE;
+use crate::connection::{FILE_READ_PATIENCE, PATIENCE};
 
 /// A connection to a server is made anew after this long: its name may lead to another primary by then.
 const CONNECTION_LIFE: Duration = Duration::from_secs(60);
@@ -76,7 +76,12 @@ impl Location {
                     // A token that was taken back is not good again after a power cut.
                     .synchronous(SqliteSynchronous::Full)
                     .disable_statement_logging();
-                pool::<Sqlite>(duty).test_before_acquire(false).connect_with(file).await?.into()
+                pool::<Sqlite>(duty)
+                    .acquire_timeout(FILE_READ_PATIENCE)
+                    .test_before_acquire(false)
+                    .connect_with(file)
+                    .await?
+                    .into()
             }
             Self::Postgres(server) => server_pool::<Postgres>(duty, duty.postgres_session())
                 .connect_with(*server.clone())

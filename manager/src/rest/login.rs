@@ -19,7 +19,7 @@ use super::pace::{Cost, Pace, Payer};
 use super::reach::Reach;
 use super::throttle::{Charge, Line, Throttle, Try};
 use crate::groups::{GroupMapping, Person};
-use crate::identity::{Hashing, IdentityError, Lane};
+use crate::identity::{Hashing, Lane};
 use crate::ldap::{LDAP, LdapConfig};
 use crate::manager::Manager;
 use crate::metrics::ByResult;
@@ -71,14 +71,12 @@ pub(super) async fn check(
 ) -> Result<Option<user::Model>, ApiError> {
     // To a directory, and to some databases, names that differ in case are one.
     let attempt = Attempt::begin(app, source, &name.to_ascii_lowercase())?;
-    let user = if is_name(name) { app.db.user_named(name).await? } else { None };
-    let hash = user.as_ref().map(|user| user.password_hash.clone());
     let lane = if attempt.charge.known { Lane::Known } else { Lane::Anybody };
-    let fits = match app.logins.hashing.password_fits(password.clone(), hash, lane).await {
-        Ok(fits) => fits,
-        Err(IdentityError::Busy) => return Err(attempt.given_up(busy())),
-        Err(other) => return Err(other.into()),
-    };
+    let place = app.logins.hashing.line_up(lane).map_err(|_| attempt.given_up(busy()))?;
+    let user = if is_name(name) { app.db.user_named(name).await } else { Ok(None) };
+    let user = user.map_err(|error| attempt.given_up(error.into()))?;
+    let hash = user.as_ref().map(|user| user.password_hash.clone());
+    let fits = place.password_fits(password.clone(), hash).await?;
     match user {
         Some(user) if fits && !user.disabled => {
             attempt.succeeded();

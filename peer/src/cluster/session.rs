@@ -87,7 +87,11 @@ impl Session {
         for attempt in 0.. {
             let scheduler = self.scheduler(attempt).await;
             let began = Instant::now();
-            let ended = self.speak(&scheduler).await;
+            let ended = tokio::select! {
+                biased;
+                () = self.moved() => Ok(()),
+                ended = self.speak(&scheduler) => ended,
+            };
             let was_heard = self.cluster.end_session();
             self.budgets().lift();
             self.tell(Event::Session(SessionState::Ended)).await;
@@ -134,6 +138,20 @@ impl Session {
             // The manager's task is gone: the peer is stopping.
             None => std::future::pending().await,
         }
+    }
+
+    /// Returns when the manager has sent this peer to another cluster.
+    async fn moved(&self) {
+        let mut discovered = self.discovered.clone();
+        // An older version has kept no name.
+        let named =
+            discovered.wait_for(|known| !known.cluster.is_empty()).await.map(|known| known.cluster.clone());
+        if let Some(first) = named.ok().filter(|_| self.scheduler.is_empty())
+            && discovered.wait_for(|known| known.cluster != first).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
     }
 
     async fn speak(&self, scheduler: &str) -> Result<(), SessionError> {

@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::manager::{self, Api, Place};
 
+const MAX_LIFE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 const TOKENS: &str = "/api/v1/personal-access-tokens";
 
 #[derive(clap::Args, Debug)]
@@ -33,9 +34,22 @@ pub struct Args {
     /// What the token is good for, such as jobs or clusters; may be given many times. all: whatever you may do
     #[arg(long, value_name = "RESOURCE", default_value = "jobs")]
     scope: Vec<String>,
-    /// How long the token is good
-    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = humantime::parse_duration)]
-    expires: Duration,
+    /// How long the token is good, or never. Only one that never ends makes users, roles and providers, which do not either
+    #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = end)]
+    expires: TokenEnd,
+}
+
+/// In RFC 3339; none for never.
+#[derive(Clone, Debug)]
+struct TokenEnd(Option<String>);
+
+fn end(text: &str) -> Result<TokenEnd> {
+    if text == "never" {
+        return Ok(TokenEnd(None));
+    }
+    let life = humantime::parse_duration(text)?;
+    ensure!(life <= MAX_LIFE, "that is more than a hundred years; say never");
+    Ok(TokenEnd(Some(humantime::format_rfc3339_seconds(SystemTime::now() + life).to_string())))
 }
 
 /// What `d7y login` keeps.
@@ -51,7 +65,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let password = password(args)?;
     let place = Place::parse(&args.manager);
     let api = Api::with_password(&place, &args.username, &password);
-    let until = humantime::format_rfc3339_seconds(SystemTime::now() + args.expires).to_string();
+    let TokenEnd(until) = &args.expires;
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = format!("d7y login {}", host.trim());
     let name: String = name.trim_end().chars().take(64).collect();
@@ -62,6 +76,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let token = made["token"].as_str().context("the manager's answer has no token")?.to_owned();
     let kept = Login { manager: place.to_string(), token };
     kept.save(&path).with_context(|| format!("cannot write {}", path.display()))?;
+    let until = until.as_deref().unwrap_or("the token is taken back");
     eprintln!(
         "d7y: {} is logged in to {} until {until}; the token is in {}",
         args.username,

@@ -25,7 +25,11 @@ impl Form {
         let text = match self {
             Self::Text => text.to_owned(),
             Self::Json => format!("{value:#}\n"),
-            Self::Yaml => serde_saphyr::to_string(value)?,
+            // A token stays on its line.
+            Self::Yaml => serde_saphyr::to_string_with_options(
+                value,
+                serde_saphyr::ser_options! { prefer_block_scalars: false },
+            )?,
         };
         match io::stdout().write_all(text.as_bytes()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),

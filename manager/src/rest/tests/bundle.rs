@@ -46,8 +46,15 @@ async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
     for secret in secrets {
         assert!(!bundle.contains(&secret) && !settings.contains(&secret), "{secret}: {bundle}");
     }
-    let kept =
-        ["proxy.example:3128", "SQLite", "second", "scheduler-1", "node-7", "bucket/a fails", "db.example"];
+    let kept = [
+        "proxy.example:3128",
+        api.manager.db.product(),
+        "second",
+        "scheduler-1",
+        "node-7",
+        "bucket/a fails",
+        "db.example",
+    ];
     for part in kept.into_iter().chain(["r.example/b", "store.example/blob", "d7y_manager_"]) {
         assert!(bundle.contains(part), "{part}: {bundle}");
     }

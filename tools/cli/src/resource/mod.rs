@@ -108,7 +108,9 @@ impl Call {
         };
         let (code, hint) = match error.downcast_ref().map(|Refused { status, .. }| *status) {
             Some(404) => (4, ""),
-            Some(401 | 403) => (5, ". `d7y login --scope all` makes a token for all that you may do"),
+            Some(401 | 403) => {
+                (5, ". `d7y login --scope all --expires never` makes a token for all that you may do")
+            }
             Some(409 | 412) => (6, ""),
             _ => return Err(error),
         };

@@ -90,6 +90,27 @@ async fn secrets_come_from_files_and_a_narrow_token_is_told_of_a_wider_one() {
     assert!(ended.code == Some(5) && ended.stderr.contains("--scope all"), "{ended:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_for_everything_makes_people() {
+    let site = Site::start().await;
+    let script = r#"d7y=$0; set -e
+        echo correct horse battery | $d7y login --password-stdin --scope all --expires never
+        $d7y role create ci --permissions jobs --permissions peers:read
+        $d7y user create ann --role ci --clusters 1
+        $d7y user set ann --clusters null -o json
+        $d7y user sessions ann
+        $d7y token create ci --scopes jobs"#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_d7y")]).env_remove("D7Y_TOKEN");
+    shell.env("D7Y_MANAGER", site.rest.to_string()).env("XDG_CONFIG_HOME", site.directory.path());
+    let ended = tokio::task::block_in_place(|| shell.output()).unwrap();
+    let said = String::from_utf8_lossy(&ended.stdout);
+    assert!(
+        ended.status.success() && said.contains(r#""clusters": null"#) && said.contains("\ntoken: d7y_"),
+        "{ended:?}"
+    );
+}
+
 #[test]
 fn shells_and_man_know_the_commands() {
     let directory = tempfile::tempdir().unwrap();
