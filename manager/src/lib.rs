@@ -162,6 +162,8 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
         _lock: lock,
     });
     take_up(&manager, tasks).await?;
+    // Before anybody is answered: who finds the manager healthy can log in.
+    let first_password = secrets::first_user(&manager.db, &config).await?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], manager.about.registry.clone(), health);
     serve_grpc(tasks, manager.clone(), grpc);
     serve_rest(tasks, manager.clone(), rest, door);
@@ -170,7 +172,6 @@ pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Re
     keep(tasks, "job reconciler", tasks.shutdown().stopping(), carry_on.run());
     tasks.on_flush("database", async move { Ok(db.close().await?) });
     tracing::info!(rest = %rest_address, grpc = %grpc_address, metrics = %metrics_address, "listening");
-    let first_password = secrets::first_user(&manager.db, &config).await?;
     Ok(Running { rest: rest_address, grpc: grpc_address, metrics: metrics_address, first_password })
 }
 

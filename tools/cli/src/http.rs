@@ -9,6 +9,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Longer than the manager takes for a request: who gives a change up does not know whether it is made.
+const PATIENCE_OF_A_CHANGE: Duration = Duration::from_secs(35);
 /// Larger answers are cut: a daemon's status is some kilobytes.
 const MAX_ANSWER_BYTES: u64 = 8 << 20;
 
@@ -59,7 +61,9 @@ pub async fn send_as<S: AsyncRead + AsyncWrite + Unpin>(
         stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer).await?;
         anyhow::Ok(answer)
     };
-    let answer = timeout(PATIENCE, exchange).await.context("no answer within 5s")??;
+    let patience = if request.method == "GET" { PATIENCE } else { PATIENCE_OF_A_CHANGE };
+    let answer =
+        timeout(patience, exchange).await.with_context(|| format!("no answer within {patience:?}"))??;
     parse(&String::from_utf8_lossy(&answer)).context("what answers there does not speak HTTP")
 }
 
