@@ -46,6 +46,14 @@ pub(crate) struct Members {
     tasks: Tasks,
 }
 
+/// A scheduler's peers, which it says only when they change.
+#[derive(Default)]
+struct PeerRows {
+    /// Unknown at first, and after a write that failed: that may have been committed.
+    written: Option<Vec<SeenPeer>>,
+    unwritten: Option<Vec<SeenPeer>>,
+}
+
 #[tonic::async_trait]
 impl manager_server::Manager for Members {
     type KeepAliveStream = Outbound;
@@ -165,8 +173,7 @@ impl Members {
     async fn listen(&self, member: &member::Model, inbound: &mut Streaming<wire::MemberMessage>) -> String {
         let patience = self.manager.settings.patience();
         let closing = self.tasks.shutdown().closing();
-        // A scheduler says its peers only when they change.
-        let mut unwritten = None;
+        let mut crowd = PeerRows::default();
         loop {
             let message = tokio::select! {
                 biased;
@@ -180,9 +187,9 @@ impl Members {
                 Err(_) => return format!("it was silent for {patience:?}"),
             };
             if let (Some(Message::Peers(seen)), Kind::Scheduler) = (message, member.kind) {
-                unwritten = Some(peers(seen));
+                crowd.unwritten = Some(peers(seen));
             }
-            match self.note(member, &mut unwritten).await {
+            match self.note(member, &mut crowd).await {
                 // The pulse tells of an outage.
                 Ok(()) | Err(DbError::Unavailable(..)) => {}
                 Err(error) => {
@@ -192,16 +199,15 @@ impl Members {
         }
     }
 
-    async fn note(
-        &self,
-        member: &member::Model,
-        unwritten: &mut Option<Vec<SeenPeer>>,
-    ) -> Result<(), DbError> {
+    async fn note(&self, member: &member::Model, crowd: &mut PeerRows) -> Result<(), DbError> {
         let Manager { db, clock, .. } = &*self.manager;
         let heard = clock.steady();
-        if let Some(peers) = unwritten.clone() {
-            db.replace_peers(member, peers, clock.wall()).await?;
-            *unwritten = None;
+        if let Some(peers) = &crowd.unwritten {
+            match crowd.written.take() {
+                Some(before) => db.change_peers(member, &before, peers, clock.wall()).await?,
+                None => db.replace_peers(member, peers.clone(), clock.wall()).await?,
+            }
+            crowd.written = crowd.unwritten.take();
         }
         db.keep_alive(member.id, heard).await
     }

@@ -1,6 +1,6 @@
 //! Who keeps alive, and the peers that schedulers speak of.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use sea_orm::sea_query::Expr;
 use sea_orm::{
@@ -8,6 +8,7 @@ use sea_orm::{
     QueryOrder, Select,
 };
 
+use crate::connection::Transaction;
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::member::{ActiveModel, Column, Entity, Kind, Model};
 use crate::entity::peer;
@@ -27,7 +28,7 @@ pub struct NewMember {
 }
 
 /// A peer as its scheduler sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SeenPeer {
     pub name: String,
     pub role: peer::Role,
@@ -97,39 +98,22 @@ impl Database {
         now: Timestamp,
     ) -> Result<(), DbError> {
         let transaction = self.begin().await?;
-        if Entity::find().filter(as_registered(scheduler)).one(&transaction).await?.is_none() {
-            return Ok(());
-        }
-        let known =
-            peer::Entity::find().filter(peer::Column::SchedulerId.eq(scheduler.id)).all(&transaction).await?;
-        let mut known: HashMap<String, peer::Model> =
-            known.into_iter().map(|row| (row.name.clone(), row)).collect();
-        let mut fresh = Vec::new();
-        for seen in seen {
-            match known.get(&seen.name) {
-                Some(row) if row.role == seen.role && row.address == seen.address => {
-                    known.remove(&seen.name);
-                }
-                _ => fresh.push(peer::ActiveModel {
-                    cluster_id: Set(scheduler.cluster_id),
-                    scheduler_id: Set(scheduler.id),
-                    name: Set(seen.name),
-                    role: Set(seen.role),
-                    address: Set(seen.address),
-                    created_at: Set(now.0),
-                    ..Default::default()
-                }),
-            }
-        }
-        let gone: Vec<i64> = known.into_values().map(|row| row.id).collect();
-        for gone in gone.chunks(ROWS_PER_INSERT) {
-            let rows = peer::Entity::delete_many().filter(peer::Column::Id.is_in(gone.iter().copied()));
-            rows.exec(&transaction).await?;
-        }
-        for fresh in fresh.chunks(ROWS_PER_INSERT) {
-            peer::Entity::insert_many(fresh.iter().cloned()).exec_without_returning(&transaction).await?;
-        }
-        Ok(transaction.commit().await?)
+        let rows = peers_of(std::slice::from_ref(scheduler)).all(&transaction).await?;
+        let known = |peer::Model { name, role, address, .. }| SeenPeer { name, role, address };
+        let before: Vec<_> = rows.into_iter().map(known).collect();
+        write_difference(transaction, scheduler, [&before, &seen], now).await
+    }
+
+    /// The same for who has written `before` himself, and knows that it was committed. No row is read: a node that joins ten thousand
+    /// keeps no writer waiting.
+    pub async fn change_peers(
+        &self,
+        scheduler: &Model,
+        before: &[SeenPeer],
+        seen: &[SeenPeer],
+        now: Timestamp,
+    ) -> Result<(), DbError> {
+        write_difference(self.begin().await?, scheduler, [before, seen], now).await
     }
 
     /// The peers of schedulers that said something since then.
@@ -146,6 +130,38 @@ impl Database {
         let pages = peers_of(schedulers).paginate(&self.connection, (*size).max(1));
         Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
     }
+}
+
+async fn write_difference(
+    transaction: Transaction,
+    scheduler: &Model,
+    [before, seen]: [&[SeenPeer]; 2],
+    now: Timestamp,
+) -> Result<(), DbError> {
+    if Entity::find().filter(as_registered(scheduler)).one(&transaction).await?.is_none() {
+        return Ok(());
+    }
+    let mut gone: HashSet<_> = before.iter().collect();
+    let fresh: Vec<_> = seen.iter().filter(|peer| !gone.remove(peer)).collect();
+    let gone: Vec<_> = gone.into_iter().map(|peer| peer.name.as_str()).collect();
+    for gone in gone.chunks(ROWS_PER_INSERT) {
+        let rows = peer::Entity::delete_many().filter(peer::Column::ClusterId.eq(scheduler.cluster_id));
+        let rows = rows.filter(peer::Column::SchedulerId.eq(scheduler.id));
+        rows.filter(peer::Column::Name.is_in(gone.iter().copied())).exec(&transaction).await?;
+    }
+    let row = |peer: &&SeenPeer| peer::ActiveModel {
+        cluster_id: Set(scheduler.cluster_id),
+        scheduler_id: Set(scheduler.id),
+        name: Set(peer.name.clone()),
+        role: Set(peer.role),
+        address: Set(peer.address.clone()),
+        created_at: Set(now.0),
+        ..Default::default()
+    };
+    for fresh in fresh.chunks(ROWS_PER_INSERT) {
+        peer::Entity::insert_many(fresh.iter().map(row)).exec_without_returning(&transaction).await?;
+    }
+    Ok(transaction.commit().await?)
 }
 
 fn as_registered(member: &Model) -> Condition {

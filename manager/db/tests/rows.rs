@@ -181,10 +181,18 @@ async fn peers_are_what_a_living_scheduler_says() {
     let before = ids().await;
     assert_eq!(before.len(), 2500);
     let some = vec![seen("n7", PeerRole::Node), seen("n8", PeerRole::Seed), seen("new", PeerRole::Node)];
-    db.replace_peers(&scheduler, some, T).await.unwrap();
+    db.replace_peers(&scheduler, some.clone(), T).await.unwrap();
     let after = ids().await;
     assert_eq!(after.len(), 3);
     assert!(after.contains(&before[7]), "a peer that stays keeps its id");
+    let other = db.register(member(Kind::Scheduler, "t", "b:1"), T, T).await.unwrap();
+    db.replace_peers(&other, vec![seen("n8", PeerRole::Seed)], T).await.unwrap();
+    let later = [seen("n7", PeerRole::Node), seen("N8", PeerRole::Seed), seen("new", PeerRole::Seed)];
+    db.change_peers(&scheduler, &some, &later, T).await.unwrap();
+    let (names, numbers): (Vec<_>, Vec<_>) = ids().await.into_iter().unzip();
+    assert_eq!(names, ["n7", "n8", "N8", "new"], "the other scheduler's stays");
+    assert_eq!(numbers[0], before[7].1);
+    db.silence(&other).await.unwrap();
     db.silence(&scheduler).await.unwrap();
     assert!(ids().await.is_empty());
 }
