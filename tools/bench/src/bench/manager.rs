@@ -4,7 +4,6 @@
 //! real protocols: it keeps alive, loses and gains a peer every second, and answers the manager's survey.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,8 @@ use tonic::{Request, Response, Status};
 use super::{Results, percentile};
 use crate::rig::command::{self, command};
 use crate::rig::daemon::Daemon;
-use crate::rig::places::{Places, make_dir};
+use crate::rig::lab::Lab;
+use crate::rig::places::Places;
 use crate::rig::{http, usage};
 use crate::table::Table;
 
@@ -89,10 +89,10 @@ type Timing = (&'static str, Result<f64>);
 /// # Errors
 /// The manager or a database does not come up.
 pub fn run(options: &Options) -> Result<()> {
-    let places = Places::find()?;
-    let (results, mut all) = (Results::new("manager", &places)?, Vec::new());
+    let (results, mut all) = (Results::new("manager", &Places::find()?)?, Vec::new());
     for database in &options.databases {
-        all.extend(measure(&places, options, *database)?);
+        let lab = Lab::open(Places::find()?)?;
+        all.extend(lab.keep_logs(measure(&lab, options, *database))?);
         results.save(&all)?;
     }
     let mut table = Table::new(&[
@@ -116,19 +116,17 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn measure(places: &Places, options: &Options, database: Kept) -> Result<Vec<Asked>> {
-    make_dir(&places.labs)?;
-    let directory = tempfile::tempdir_in(&places.labs)?;
+fn measure(lab: &Lab, options: &Options, database: Kept) -> Result<Vec<Asked>> {
     let dbms = match database {
         Kept::Sqlite => None,
         Kept::Postgresql => Some(Dbms::Postgres),
         Kept::Mariadb => Some(Dbms::MariaDb),
     };
     let server = dbms.map(|dbms| Server::start(dbms, Commits::Synced)).transpose()?;
-    let secret_file = directory.path().join("cluster.secret");
-    command::run(command(places.daemon("d7y")?, ["cluster", "init", "--file"]).arg(&secret_file))?;
+    let secret_file = lab.dir().join("cluster.secret");
+    command::run(command(lab.places.daemon("d7y")?, ["cluster", "init", "--file"]).arg(&secret_file))?;
     let cluster = ClusterConfig { secret_file, ..ClusterConfig::default() };
-    let (daemon, rest, grpc) = start(places, directory.path(), &cluster, server.as_ref())?;
+    let (daemon, rest, grpc) = start(lab, &cluster, server.as_ref())?;
     let root = format!("Basic {}", BASE64_STANDARD.encode(format!("root:{PASSWORD}")));
     let made = http::post(rest, "/api/v1/personal-access-tokens", &root, r#"{"name":"bench"}"#)?;
     let made: Value = serde_json::from_str(&made)?;
@@ -167,27 +165,24 @@ fn measure(places: &Places, options: &Options, database: Kept) -> Result<Vec<Ask
 
 /// The manager, and its addresses for people and for daemons.
 fn start(
-    places: &Places,
-    directory: &Path,
+    lab: &Lab,
     cluster: &ClusterConfig,
     server: Option<&Server>,
 ) -> Result<(Daemon, SocketAddr, SocketAddr)> {
     let any = json!({ "listen": "127.0.0.1:0" });
     let config = json!({
         "rest": any, "grpc": any, "metrics": any,
-        "directory": directory.join("manager"),
+        "directory": lab.dir().join("manager"),
         "cluster": { "secretFile": cluster.secret_file },
         "database": { "url": server.map(Server::url).unwrap_or_default() },
         "initialRootPassword": PASSWORD,
     });
-    let (file, log) = (directory.join("manager.yaml"), directory.join("manager.log"));
+    let file = lab.dir().join("manager.yaml");
     std::fs::write(&file, config.to_string())?;
-    let daemon = Daemon::start(
-        "manager",
-        Command::new(places.daemon("d7y-manager")?).arg("--config").arg(file),
-        &log,
-    )?;
-    daemon.wait_ready(SOON, || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("is ready")))?;
+    let daemon =
+        lab.start("manager", Command::new(lab.places.daemon("d7y-manager")?).arg("--config").arg(file))?;
+    let log = daemon.log();
+    daemon.wait_ready(SOON, || std::fs::read_to_string(log).is_ok_and(|log| log.contains("is ready")))?;
     let log = std::fs::read_to_string(log)?;
     let address = |field| {
         let found = log.split_whitespace().find_map(|word| word.strip_prefix(field)?.parse().ok());
