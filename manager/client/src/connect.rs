@@ -26,5 +26,22 @@ pub async fn connect(manager: &str, identity: &Identity) -> Result<Channel, Stri
 /// An error and all its causes in one line.
 pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    // A status would show its cause too, and as a debugger does.
+    let said = |error: &(dyn std::error::Error + 'static)| {
+        let message = error.downcast_ref().map(tonic::Status::message).filter(|message| !message.is_empty());
+        message.map_or_else(|| error.to_string(), str::to_owned)
+    };
+    causes.map(said).collect::<Vec<_>>().join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_stream_is_told_in_words() {
+        let mut status = tonic::Status::unknown("cannot read a body");
+        status.set_source(std::sync::Arc::new(std::io::Error::other("it hung up")));
+        assert_eq!(chain(&status), "cannot read a body: it hung up");
+    }
 }
