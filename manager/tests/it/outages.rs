@@ -20,18 +20,23 @@ use crate::SOON;
 use crate::manager::{INTERVAL, Manager, http};
 use crate::members::{Member, discover};
 
+/// The environment variable with the outage that lasts an hour: read-only, down, slow or full.
+const LONG: &str = "D7Y_LONG_OUTAGE";
+
 /// A manager with a scheduler, through one outage after the other.
 struct Scene {
     manager: Manager,
     scheduler: Member,
     outages: usize,
+    /// The number of those that it has answered for.
+    clusters: usize,
 }
 
 impl Scene {
     async fn new(manager: Manager) -> Self {
         let scheduler = Member::join(manager.running.grpc, Kind::Scheduler, "s", "").await.unwrap();
         assert_eq!(discover(manager.running.grpc, "").await.unwrap().schedulers.len(), 1);
-        Self { manager, scheduler, outages: 0 }
+        Self { manager, scheduler, outages: 0, clusters: 1 }
     }
 
     async fn wait_for_health(&self, wanted: &str) {
@@ -48,24 +53,34 @@ impl Scene {
 
     /// Until the scheduler would have vanished, had the time counted.
     async fn suffers(&mut self, cause: &str) {
-        self.outages += 1;
-        let began = Instant::now();
-        let peer =
-            Peer { name: format!("n{}", self.outages), role: Role::Node.into(), address: "n:1".into() };
+        self.gains_a_peer().await;
+        let is_long = std::env::var(LONG).is_ok_and(|long| cause.ends_with(&long));
+        let end = Instant::now() + if is_long { Duration::from_secs(3600) } else { INTERVAL * 7 / 2 };
         let refused = async {
-            let (status, said) = self.manager.ask("POST", "/api/v1/clusters", r#"{"name":"refused"}"#).await;
-            assert!(status == 503 && said.contains(cause), "{status} {said}");
-            assert!(began.elapsed() < Duration::from_secs(20), "after {:?}", began.elapsed());
-            self.wait_for_health(cause).await;
+            while Instant::now() < end {
+                let began = Instant::now();
+                let (status, said) =
+                    self.manager.ask("POST", "/api/v1/clusters", r#"{"name":"refused"}"#).await;
+                assert!(status == 503 && said.contains(cause), "{status} {said}");
+                assert!(began.elapsed() < Duration::from_secs(20), "after {:?}", began.elapsed());
+                self.wait_for_health(cause).await;
+                tokio::time::sleep_until((began + INTERVAL * 7 / 2).into()).await;
+            }
         };
         let answered = async {
-            self.scheduler.say(Message::Peers(Peers { peers: vec![peer] })).await;
-            while began.elapsed() < INTERVAL * 7 / 2 {
+            while Instant::now() < end {
                 assert_eq!(discover(self.manager.running.grpc, "").await.unwrap().schedulers.len(), 1);
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(if is_long { INTERVAL } else { Duration::from_millis(100) }).await;
             }
         };
         tokio::join!(refused, answered);
+    }
+
+    async fn gains_a_peer(&mut self) {
+        self.outages += 1;
+        let peer =
+            Peer { name: format!("n{}", self.outages), role: Role::Node.into(), address: "n:1".into() };
+        self.scheduler.say(Message::Peers(Peers { peers: vec![peer] })).await;
     }
 
     /// The same where rows can be read.
@@ -77,7 +92,7 @@ impl Scene {
     }
 
     /// With all that it had taken, and what the scheduler has said meanwhile.
-    async fn recovers(&self) {
+    async fn recovers(&mut self) {
         self.wait_for_health(" 200 ").await;
         // Connections for reading may still wait for late answers.
         let began = Instant::now();
@@ -88,8 +103,9 @@ impl Scene {
         let peer = format!("n{}", self.outages);
         self.manager.wait("/api/v1/peers", |peers| peers[0]["host_name"] == *peer).await;
         self.manager.post("/api/v1/clusters", &json!({ "name": format!("after-{}", self.outages) })).await;
-        let clusters = self.manager.get("/api/v1/clusters").await;
-        assert_eq!(clusters.as_array().unwrap().len(), 1 + self.outages, "{clusters}");
+        self.clusters += 1;
+        let clusters = self.manager.get("/api/v1/clusters?per_page=1000").await;
+        assert_eq!(clusters.as_array().unwrap().len(), self.clusters, "{clusters}");
     }
 }
 
@@ -187,7 +203,7 @@ struct SmallDisk(Child);
 
 impl SmallDisk {
     fn mount(at: &Path) -> Option<Self> {
-        let script = r#"mount -t tmpfs -o size=8m none "$0" && { echo; read -r _; umount -l "$0"; }"#;
+        let script = r#"mount -t tmpfs -o size=16m none "$0" && { echo; read -r _; umount -l "$0"; }"#;
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).arg(at).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut disk = Self(shell.spawn().ok()?);
@@ -201,13 +217,52 @@ impl Drop for SmallDisk {
     }
 }
 
+fn fill(disk: &Path) {
+    std::fs::write(disk.join("ballast"), vec![1; 16 << 20]).unwrap_err();
+}
+
+/// A server takes what fits into the pages that its tables have.
+async fn a_server_runs_full(dbms: Dbms) {
+    let (directory, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let Some(_mounted) = SmallDisk::mount(disk.path()) else { return d7y_skip::test("a tmpfs") };
+    let Some(server) = Server::for_test(dbms) else { return };
+    let url = server.url_of_one_on(disk.path()).await.unwrap();
+    let manager =
+        Manager::start_with(directory.path(), |config| config.database.url = Secret::new(url)).await;
+    let mut scene = Scene::new(manager).await;
+    fill(disk.path());
+    let (status, said) = loop {
+        let cluster = json!({ "name": format!("fits-{}", scene.clusters), "bio": "b".repeat(1000) });
+        match scene.manager.ask("POST", "/api/v1/clusters", &cluster.to_string()).await {
+            (200, _) => scene.clusters += 1,
+            refusal => break refusal,
+        }
+    };
+    assert!(status == 503 && said.contains("database is full"), "{status} {said}");
+    scene.wait_for_health("database is full").await;
+    scene.gains_a_peer().await;
+    assert_eq!(discover(scene.manager.running.grpc, "").await.unwrap().schedulers.len(), 1);
+    std::fs::remove_file(disk.path().join("ballast")).unwrap();
+    scene.recovers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_disk_of_postgresql_is_full() {
+    a_server_runs_full(Dbms::Postgres).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_disk_of_mariadb_is_full() {
+    a_server_runs_full(Dbms::MariaDb).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_disk_of_sqlite_is_full() {
     let directory = tempfile::tempdir().unwrap();
     let disk = directory.path();
     let Some(_mounted) = SmallDisk::mount(disk) else { return d7y_skip::test("a tmpfs") };
     let mut scene = Scene::new(Manager::start(disk).await).await;
-    std::fs::write(disk.join("ballast"), vec![1; 8 << 20]).unwrap_err();
+    fill(disk);
     scene.wait_for_health("full").await;
     scene.shows("database is full").await;
     std::fs::remove_file(disk.join("ballast")).unwrap();

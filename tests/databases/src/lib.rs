@@ -160,6 +160,22 @@ impl Server {
         }
     }
 
+    /// The URL of an empty database whose tables lie on another disk; the server's journal does not.
+    ///
+    /// # Errors
+    /// The server's account cannot be given a directory there.
+    pub async fn url_of_one_on(&self, disk: &Path) -> Result<String> {
+        let tables = disk.join("tables");
+        run(unprivileged(Path::new("mkdir"), disk).arg(&tables))?;
+        if self.dbms == Dbms::Postgres {
+            execute(&self.url(), &format!("CREATE TABLESPACE other LOCATION '{}'", tables.display())).await?;
+            return Ok(format!("{}&options=-cdefault_tablespace%3Dother", self.url()));
+        }
+        std::os::unix::fs::symlink(tables, self.directory.join("data/other"))?;
+        execute(&self.url(), "SET GLOBAL innodb_file_per_table = 1").await?;
+        Ok(self.url().replace("/d7y?", "/other?"))
+    }
+
     pub fn socket(&self) -> PathBuf {
         self.directory.join(if self.dbms == Dbms::Postgres { ".s.PGSQL.5432" } else { "socket" })
     }
