@@ -58,10 +58,7 @@ fn set_shares(engine: &Engine, config: &Config) {
     );
     store.set_quotas(all().map(|one| (one.name.clone(), one.quota.as_u64())).filter(|(_, quota)| *quota > 0));
     priorities.set(all().map(|one| (one.name.clone(), one.priority)));
-    // A configuration with a pattern that is none has been refused.
-    if let Ok(blocklist) = regex::RegexSet::new(&config.proxy.block) {
-        *engine.blocklist.write() = blocklist;
-    }
+    engine.blocklist.set(&config.proxy.block);
 }
 
 fn send_if_other<T: PartialEq>(to: &watch::Sender<T>, new: T) {

@@ -34,7 +34,8 @@ pub struct ProxyConfig {
     pub ca_file: Option<PathBuf>,
     /// Its key, in PEM (PKCS #8).
     pub ca_key_file: Option<PathBuf>,
-    /// Regular expressions of URLs, without their query, that are answered 403. A tunnel's is `https://host/`.
+    /// Regular expressions of URLs, without their query, that proxy, mirror, `d7y get` and preheats refuse. A tunnel's is
+    /// `https://host/`, an image's `https://registry/v2/repository/`.
     pub block: Vec<String>,
     /// The ports to which CONNECT may lead.
     pub connect_ports: Vec<u16>,

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::config::PrivateContent;
 use crate::engine::access::Access;
+use crate::engine::blocklist::Blocklist;
 use crate::engine::cluster::Cluster;
 use crate::engine::content::OriginReads;
 use crate::engine::content::ranges::Ranges;
@@ -77,8 +78,7 @@ pub struct Engine {
     pub engaged: Arc<Engaged>,
     pub rates: Arc<Rates>,
     pub priorities: Priorities,
-    /// The URLs of `proxy.block`.
-    pub blocklist: parking_lot::RwLock<regex::RegexSet>,
+    pub blocklist: Blocklist,
 }
 
 /// The parts that [`Engine::new`] puts together.
@@ -165,7 +165,7 @@ impl Engine {
             engaged,
             rates,
             priorities: Priorities::default(),
-            blocklist: parking_lot::RwLock::default(),
+            blocklist: Blocklist::default(),
         });
         (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
     }

@@ -7,6 +7,7 @@
 mod access;
 mod answers;
 mod back_to_source;
+pub mod blocklist;
 pub mod bring;
 pub mod clock;
 pub mod cluster;

@@ -22,6 +22,7 @@ use self::admission::{Admissions, Client};
 use self::manifests::{Manifest, Manifests};
 use self::paths::{MirrorPath, MirrorRequest};
 use crate::config::MirrorConfig;
+use crate::engine::blocklist::BLOCKED;
 use crate::engine::entry::Engine;
 use crate::engine::failure::of_origin;
 use crate::engine::reader;
@@ -67,6 +68,10 @@ impl Mirror {
             let problem = "it is not a path of a registry (distribution specification)";
             return refuse(StatusCode::NOT_FOUND, "NAME_UNKNOWN", problem);
         };
+        let Client { registry, repository, .. } = &asked.client;
+        if asked.what != MirrorPath::Base && self.engine.blocklist.has_repository(registry, repository) {
+            return refuse(StatusCode::FORBIDDEN, "DENIED", BLOCKED);
+        }
         let answered = match (&asked.what, request.method().as_str()) {
             (MirrorPath::Upload(_), "GET" | "POST" | "PATCH" | "PUT" | "DELETE")
             | (MirrorPath::Manifest(_), "PUT" | "DELETE")

@@ -29,13 +29,13 @@ use self::gate::Gate;
 use self::rules::{Rules, Target};
 use self::sharing::Sharing;
 use crate::config::Config;
+use crate::engine::blocklist::BLOCKED;
 use crate::engine::metrics::Way;
 use crate::front::gateway::Gateway;
 use crate::front::web::{self, Visit, WebAnswer};
 
 /// Requests at once in one connection of HTTP/2: the least that RFC 9113 recommends (section 6.5.2).
 const MAX_STREAMS: u32 = 100;
-const BLOCKED: &str = "this URL is listed under proxy.block";
 
 pub struct Proxy {
     gateway: Arc<Gateway>,
@@ -86,7 +86,7 @@ impl Proxy {
             refusal.headers_mut().insert(RETRY_AFTER, 1.into());
             return Some(refusal);
         }
-        let is_blocked = target.is_among(&self.gateway.engine.blocklist.read());
+        let is_blocked = self.gateway.engine.blocklist.has(&target.url);
         is_blocked.then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
     }
 
@@ -211,10 +211,16 @@ impl Proxy {
 pub(crate) fn exercise(uri: &http::Uri, mut headers: http::HeaderMap) {
     static RULES: std::sync::LazyLock<Rules> =
         std::sync::LazyLock::new(|| Rules::new(&Config::default().proxy).expect("the defaults are right"));
+    static BLOCKLIST: std::sync::LazyLock<crate::engine::blocklist::Blocklist> =
+        std::sync::LazyLock::new(|| {
+            let blocklist = crate::engine::blocklist::Blocklist::default();
+            blocklist.set(&["^none$".to_owned()]);
+            blocklist
+        });
     for target in [Method::GET, Method::CONNECT].iter().filter_map(|method| Target::of(method, uri)) {
         assert!(target.uri.host().is_some());
         let _ = (
-            target.is_among(&regex::RegexSet::empty()),
+            BLOCKLIST.has(&target.url),
             RULES.decrypts(&target),
             RULES.apply(&Method::GET, &target, &mut headers),
         );

@@ -219,6 +219,7 @@ impl Preheater {
 
     /// Opens the layer and waits for all of it; returns how many bytes that are.
     async fn attempt(&self, layer: &Content, teller: &Teller<'_>) -> Result<u64, Missing> {
+        self.engine.blocklist.admit(layer)?;
         let ready = match self.engine.open(layer, Asker::Local).await.map_err(Missing::from)? {
             Open::Ready(ready) => ready,
             Open::Following(progress) => follow(progress, teller).await?,

@@ -38,7 +38,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         run(curl.arg(format!("http://{}/api/v1/clusters/1", manager.rest())))?;
         let file = lab.dir().join("file");
         fs::write(&file, "urgent")?;
-        let url = cluster.registry.put(&file, "files")?;
+        let (url, blocked) = (cluster.registry.put(&file, "urgent")?, cluster.registry.put(&file, "files")?);
         // They ask the manager as soon as they run, and then only after half a minute.
         cluster.scheduler.daemon.kill()?;
         cluster.scheduler.restart(lab)?;
@@ -58,7 +58,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         set_on_host(&node.service, "shedding: {delay: 0s}")?;
         wait_until("the budget is gone", || Ok(!has_budget()?))?;
         wait_until("nothing is shed", || Ok(shed()? == 0.0))?;
-        the_blocklist_holds_until_the_host_has_its_own(lab, &mut node, &url)
+        the_blocklist_holds_until_the_host_has_its_own(lab, &mut node, &blocked)
     })
 }
 

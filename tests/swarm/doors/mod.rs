@@ -1,5 +1,6 @@
 //! The doors for other programs: with those programs as clients and nginx as the origin (`site`), or with both scripted (`scripted`).
 
+mod blocklist;
 mod clients;
 mod dfget;
 mod endpoint;

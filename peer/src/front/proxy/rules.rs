@@ -2,11 +2,11 @@
 
 use d7y_types::{FileRef, FileVersion, Priority};
 use http::{HeaderMap, Method, Uri};
-use percent_encoding::percent_decode_str;
 use regex::RegexSet;
 use url::{Position, Url};
 
 use crate::config::ProxyConfig;
+use crate::engine::blocklist::plain;
 use crate::front::gateway::Bypass;
 use crate::front::web;
 
@@ -77,35 +77,6 @@ impl Target {
         self.host() == other.host()
             && (one.port() == two.port() || one.port_or_known_default() == two.port_or_known_default())
     }
-
-    pub fn is_among(&self, patterns: &RegexSet) -> bool {
-        patterns.is_match(&self.plain()) || patterns.is_match(&self.resolved())
-    }
-
-    /// As rules see it: without the query, and without what spells the same URL in another way.
-    fn plain(&self) -> String {
-        self.plain_with(&percent_decode_str(self.url.path()).decode_utf8_lossy())
-    }
-
-    /// The same as a server reads it that resolves dots after decoding and merges slashes, as nginx does.
-    fn resolved(&self) -> String {
-        let (path, mut kept) = (percent_decode_str(self.url.path()).decode_utf8_lossy(), Vec::new());
-        for segment in path.split('/') {
-            match segment {
-                "" | "." => {}
-                ".." => drop(kept.pop()),
-                name => kept.push(name),
-            }
-        }
-        let is_directory = matches!(path.rsplit('/').next(), Some("" | "." | ".."));
-        kept.extend(is_directory.then_some(""));
-        self.plain_with(&format!("/{}", kept.join("/")))
-    }
-
-    fn plain_with(&self, path: &str) -> String {
-        let (scheme, port) = (self.url.scheme(), &self.url[Position::AfterHost..Position::BeforePath]);
-        format!("{scheme}://{}{port}{path}", self.host())
-    }
 }
 
 impl Rules {
@@ -139,7 +110,7 @@ impl Rules {
         let ours: HeaderMap =
             ours.into_iter().filter_map(|name| headers.remove(&name).map(|value| (name, value))).collect();
         let said = |name: &str| web::text(&ours, format!("x-dragonfly-{name}")).unwrap_or_default();
-        let rule = self.rules.matches(&asked.plain()).iter().next().map(|at| &self.config.rules[at]);
+        let rule = self.rules.matches(&plain(&asked.url)).iter().next().map(|at| &self.config.rules[at]);
         let moved = rule.filter(|_| matches!(*method, Method::GET | Method::HEAD)).and_then(|rule| {
             let scheme = if rule.use_tls { "https" } else { asked.url.scheme() };
             let host = if rule.redirect.is_empty() { asked.url.authority() } else { &rule.redirect };
@@ -178,6 +149,7 @@ impl Rules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::blocklist::Blocklist;
 
     fn rules(json: &str) -> Rules {
         Rules::new(&serde_json::from_str(json).unwrap()).unwrap()
@@ -220,11 +192,12 @@ mod tests {
         let rules = rules(
             r#"{"block": ["^http://bad\\.example/x", "//10\\.0\\.0\\.1/"], "decrypt": ["A.example", "*.b.example"]}"#,
         );
-        let block = RegexSet::new(&rules.config.block).unwrap();
+        let block = Blocklist::default();
+        block.set(&rules.config.block);
         for url in ["BAD.example/x", "bad.example.:80/x", "bad.example/y/../%78", "0xa.1/", "167772161/"] {
-            assert!(target(&format!("http://{url}")).is_among(&block), "{url}");
+            assert!(block.has(&target(&format!("http://{url}")).url), "{url}");
         }
-        assert!(!target("http://bad.example/y").is_among(&block));
+        assert!(!block.has(&target("http://bad.example/y").url));
         let decrypts = |host| rules.decrypts(&target(&format!("https://{host}/")));
         assert_eq!(["a.example", "x.y.b.example"].map(decrypts), [true; 2]);
         assert_eq!(["x.a.example", "b.example", "xb.example", "a.example.evil"].map(decrypts), [false; 4]);
@@ -305,7 +278,8 @@ mod tests {
 
     #[test]
     fn no_spelling_of_a_path_gets_past_the_blocklist() {
-        let block = RegexSet::new(["^http://a.example/secret/"]).unwrap();
+        let block = Blocklist::default();
+        block.set(&["^http://a.example/secret/".into()]);
         for (path, is_blocked) in [
             ("//secret/x", true),
             ("/y/..%2fsecret/x", true),
@@ -316,7 +290,7 @@ mod tests {
         ] {
             let target =
                 Target::of(&Method::GET, &format!("http://a.example{path}").parse().unwrap()).unwrap();
-            assert_eq!(target.is_among(&block), is_blocked, "{path}");
+            assert_eq!(block.has(&target.url), is_blocked, "{path}");
         }
     }
 }

@@ -1,0 +1,72 @@
+//! `proxy.block` at the doors beside the proxy.
+
+use std::time::Duration;
+
+use d7y_bench::rig::places::Places;
+use d7y_origin::RegistryConfig;
+use d7y_origin::testing::FakeRegistry;
+use d7y_proto::dfdaemon::dfdaemon_download_client::DfdaemonDownloadClient;
+use d7y_proto::dfdaemon::{Download, DownloadTaskRequest};
+
+use super::site::Site;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn get_and_mirror_refuse_what_is_listed_and_give_the_rest() {
+    let (site, registry) = (Site::start().await, FakeRegistry::start().await);
+    let host = registry.host();
+    let [bad, _] = ["bad", "good"].map(|name| {
+        site.serve(name, name.into());
+        let blob = registry.add_blob(name, name);
+        registry.add_image(name, "1", std::slice::from_ref(&blob));
+        blob
+    });
+    let set = |config: &mut d7y_peer::Config| {
+        config.proxy.block = vec!["/bad$".into(), format!("^https://{host}/v2/bad/")];
+        config.origin.registries.push(RegistryConfig::new(host.clone()));
+        config.mirror.default_registry = host.clone();
+    };
+    let node = site.peer("node", &[], set).await;
+    let mirror = format!("curl -s --fail-with-body http://{}/v2", node.running.mirror.unwrap());
+    let get = "d7y get --peer node.yaml -o got";
+    for (command, expected) in [
+        (format!("{get} $HTTP/good"), "given"),
+        (format!("{get} $HTTP/bad"), "blocked"),
+        (format!("{get} $HTTP/b%61d?x"), "blocked"),
+        (format!("{get} -r oci://{host}/bad:1"), "blocked"),
+        (format!("{mirror}/good/manifests/1"), "given"),
+        (format!("{mirror}/bad/manifests/1"), "blocked"),
+        (format!("{mirror}/bad/blobs/{}", bad.digest), "blocked"),
+    ] {
+        let script = format!(
+            "rm -rf got; if {command} >said 2>&1; then echo given; elif grep -q proxy.block said; then echo blocked; else cat said; fi"
+        );
+        assert_eq!(site.sh(None, &script).await, expected, "{command}");
+    }
+    assert_eq!(site.asked("/b").await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dfdaemon_refuses_what_is_listed() {
+    let site = Site::start().await;
+    site.serve("bad", "bad".into());
+    let _node = site.peer("node", &[], |config| config.proxy.block = vec!["/bad$".into()]).await;
+    let mut dfdaemon = tokio::process::Command::new(Places::find().unwrap().daemon("d7y").unwrap());
+    dfdaemon.args(["dfdaemon", "--peer", "node.yaml", "--socket"]).arg(site.path("df.sock"));
+    let _running = dfdaemon.env_clear().current_dir(site.path("")).kill_on_drop(true).spawn().unwrap();
+    let connecting = async {
+        loop {
+            match DfdaemonDownloadClient::connect(format!("unix://{}", site.path("df.sock").display())).await
+            {
+                Ok(client) => return client,
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    let mut client = tokio::time::timeout(Duration::from_secs(60), connecting).await.unwrap();
+    let (url, output_path) = (format!("http://{}/bad", site.http), site.path("got").display().to_string());
+    let download = Some(Download { url, output_path, ..Download::default() });
+    let mut said = client.download_task(DownloadTaskRequest { download }).await.unwrap().into_inner();
+    let _started = said.message().await.unwrap();
+    let refusal = said.message().await.unwrap_err();
+    assert!(refusal.message().contains("proxy.block") && !site.path("got").exists(), "{refusal}");
+}
