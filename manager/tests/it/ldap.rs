@@ -1,7 +1,6 @@
 //! Passwords that OpenLDAP's slapd checks.
 
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use base64::Engine;
@@ -48,10 +47,7 @@ struct Slapd {
 
 impl Slapd {
     async fn start() -> Option<Self> {
-        let target = std::env::var_os("D7Y_TARGET_DIR").map(PathBuf::from);
-        let root = target
-            .unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"))
-            .join("tools/slapd");
+        let root = d7y_skip::tools().join("slapd");
         if !root.exists() {
             d7y_skip::test("slapd, which cargo xtask test unpacks");
             return None;

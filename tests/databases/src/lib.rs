@@ -253,8 +253,7 @@ impl Dbms {
 
 /// The place where `cargo xtask test` unpacks PostgreSQL, whose installation would start a service.
 fn unpacked() -> PathBuf {
-    let own = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
-    std::env::var_os("D7Y_TARGET_DIR").map_or_else(own, PathBuf::from).join("tools/postgresql")
+    d7y_skip::tools().join("postgresql")
 }
 
 fn unprivileged(program: &Path, directory: &Path) -> Command {

@@ -53,6 +53,12 @@ pub fn tell(extent: Extent, want: impl fmt::Display) {
     }
 }
 
+/// The directory into which `cargo xtask test` puts the programs without which tests are skipped.
+pub fn tools() -> PathBuf {
+    let own = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
+    std::env::var_os("D7Y_TARGET_DIR").map_or_else(own, PathBuf::from).join("tools")
+}
+
 /// The harness names each thread after its test; cargo adds a dash and 16 digits to the binary's name.
 fn this_test() -> String {
     let program = std::env::current_exe().unwrap_or_default();

@@ -11,11 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Debian's, and the one that `cargo xtask test` builds where Go is.
 fn containerds() -> Vec<PathBuf> {
-    let target = std::env::var_os("D7Y_TARGET_DIR").map_or_else(
-        || Path::new(env!("CARGO_BIN_EXE_d7y")).ancestors().nth(2).unwrap().to_path_buf(),
-        PathBuf::from,
-    );
-    let candidates = [PathBuf::from("containerd"), target.join("tools/containerd")];
+    let candidates = [PathBuf::from("containerd"), d7y_skip::tools().join("containerd")];
     let (found, missing): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|program| {
         Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
     });
