@@ -75,7 +75,7 @@ impl PreheatArgs {
             text => text.parse().map_err(|error| format!("{error}"))?,
         };
         // Also where the scope has no use for it.
-        Scope::parse("all_peers", self.percentage)?;
+        self.percentage.map(Scope::share).transpose()?;
         let scope = self.parsed_scope()?;
         let is_name = |word: &String| {
             (1..=MAX_NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())
@@ -121,16 +121,17 @@ impl Scope {
     /// rename that Harbor still sends by default (`single_peer`: a seed peer in Dragonfly too), and the CLI's
     /// (`single-seed`, `all-seeds`, `all-peers`, `25%`). Nothing means one seed.
     pub fn parse(text: &str, percentage: Option<u32>) -> Result<Self, String> {
-        let scope = match text {
-            "" => Self::SingleSeed,
-            "all_peers" => percentage.map_or(Self::AllPeers, Self::Share),
-            other => other.parse()?,
-        };
-        match scope {
-            Self::Share(percent) if !(1..=100).contains(&percent) => {
-                Err("a share is from 1% to 100%".to_owned())
-            }
-            scope => Ok(scope),
+        match text {
+            "" => Ok(Self::SingleSeed),
+            "all_peers" => percentage.map_or(Ok(Self::AllPeers), Self::share),
+            other => other.parse(),
+        }
+    }
+
+    fn share(percent: u32) -> Result<Self, String> {
+        match percent {
+            1..=100 => Ok(Self::Share(percent)),
+            _ => Err("a share is from 1% to 100%".to_owned()),
         }
     }
 
@@ -173,7 +174,7 @@ impl FromStr for Scope {
             "all-peers" | "all_peers" => Ok(Self::AllPeers),
             share => {
                 let percent = share.strip_suffix('%').and_then(|number| number.parse().ok());
-                percent.map(Self::Share).ok_or_else(refuse)
+                Self::share(percent.ok_or_else(refuse)?)
             }
         }
     }

@@ -133,12 +133,33 @@ pub(super) struct Guard {
     pub recorder: Recorder,
 }
 
-/// The writer of the audit records of requests that are let through and may change something.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The one who uses the [`PendingRecord`] of a request that is let through.
+#[derive(Clone, Copy)]
 pub(super) enum Recorder {
+    /// For a route that changes nothing.
+    Nobody,
     Guard,
     /// For a route most of whose requests change nothing.
     Handler,
+}
+
+/// The audit record of a request, not yet written or paid for.
+#[derive(Clone)]
+pub(super) struct PendingRecord {
+    pub app: App,
+    payer: Payer,
+    record: Record,
+}
+
+impl PendingRecord {
+    /// As [`Record::around`], at the pace of its payer.
+    pub async fn around(
+        self,
+        work: impl Future<Output = Response> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        self.app.logins.pace.admit(self.payer, Cost::Record)?;
+        self.record.around(self.app, work).await
+    }
 }
 
 /// Stands before every route.
@@ -166,19 +187,23 @@ impl Guard {
             request.extensions_mut().insert(Remote(address));
             return Ok(next.run(request).await);
         }
-        let caller = self.caller(request.headers(), address).await?;
+        let caller = Caller::of(&self.app, request.headers(), address).await?;
         let record =
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
         let (may, payer) = (caller.rights.have(self.permission), caller.payer());
         request.extensions_mut().insert(caller);
-        let only_reads = request.method().is_safe() && !matches!(self.permission, Permission::Write(_));
-        if may && (only_reads || self.recorder == Recorder::Handler) {
-            return Ok(next.run(request).await);
+        if may {
+            let pending = PendingRecord { app: self.app.clone(), payer, record };
+            return match self.recorder {
+                Recorder::Nobody => Ok(next.run(request).await),
+                Recorder::Guard => pending.around(next.run(request)).await,
+                Recorder::Handler => {
+                    request.extensions_mut().insert(pending);
+                    Ok(next.run(request).await)
+                }
+            };
         }
         self.app.logins.pace.admit(payer, Cost::Record)?;
-        if may {
-            return record.around(self.app.clone(), next.run(request)).await;
-        }
         record.refused(&self.app, StatusCode::FORBIDDEN).await;
         Err(ApiError::new(
             StatusCode::FORBIDDEN,
@@ -188,10 +213,13 @@ impl Guard {
             ),
         ))
     }
+}
 
-    pub async fn caller(&self, headers: &HeaderMap, address: IpAddr) -> Result<Caller, ApiError> {
+impl Caller {
+    /// By the credential in these headers.
+    pub async fn of(app: &App, headers: &HeaderMap, address: IpAddr) -> Result<Self, ApiError> {
         if let Some(csrf_token) = headers.get(CSRF_TOKEN) {
-            return self.by_session(headers, csrf_token, address).await;
+            return Self::by_session(app, headers, csrf_token, address).await;
         }
         let missing = || {
             ApiError::unauthorized(
@@ -201,28 +229,28 @@ impl Guard {
         let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let (scheme, rest) = value.and_then(|value| value.split_once(' ')).ok_or_else(missing)?;
         match scheme.to_ascii_lowercase().as_str() {
-            "bearer" => self.by_token(rest.trim(), address).await,
-            "basic" => self.by_password(rest.trim(), address).await,
+            "bearer" => Self::by_token(app, rest.trim(), address).await,
+            "basic" => Self::by_password(app, rest.trim(), address).await,
             _ => Err(missing()),
         }
     }
 
     async fn by_session(
-        &self,
+        app: &App,
         headers: &HeaderMap,
         csrf_token: &HeaderValue,
         address: IpAddr,
-    ) -> Result<Caller, ApiError> {
+    ) -> Result<Self, ApiError> {
         let over = || ApiError::unauthorized("the session is over; sign in again");
         let hash =
             session_hash(cookie(headers, COOKIE).ok_or_else(over)?, csrf_token.to_str().map_err(|_| over())?);
-        let found = self.app.db.session(&hash, self.app.clock.wall()).await?;
+        let found = app.db.session(&hash, app.clock.wall()).await?;
         let (session, user) = found.filter(|(_, user)| !user.disabled).ok_or_else(over)?;
-        Caller::new(&self.app, user, Credential::Session(session.id), address).await
+        Self::new(app, user, Credential::Session(session.id), address).await
     }
 
-    async fn by_token(&self, token: &str, address: IpAddr) -> Result<Caller, ApiError> {
-        let (app, now) = (&self.app, self.app.clock.wall());
+    async fn by_token(app: &App, token: &str, address: IpAddr) -> Result<Self, ApiError> {
+        let now = app.clock.wall();
         let found = app.db.token(&identity::token_hash(token), now).await?;
         let good = found.filter(|(_, user)| may_act_unattended(user, now)).and_then(|(token, user)| {
             let scopes = Right::parse(&serde_json::from_str::<Vec<String>>(&token.scopes).ok()?).ok()?;
@@ -239,28 +267,28 @@ impl Guard {
                 "the token is unknown, taken back or expired, or its user is disabled or has to sign in again",
             ));
         };
-        self.note_use(&token, now).await;
-        let caller = Caller::new(app, user, Credential::Token(token.id), address).await?;
+        Self::note_use(app, &token, now).await;
+        let caller = Self::new(app, user, Credential::Token(token.id), address).await?;
         let good_for = Rights::of_scopes(&scopes);
         let rights = caller.rights.only(|permission| good_for.have(permission));
-        Ok(Caller { rights, scopes, until: token.expires_at.map(Timestamp), ..caller })
+        Ok(Self { rights, scopes, until: token.expires_at.map(Timestamp), ..caller })
     }
 
     /// A database that takes no writes keeps nobody from reading.
-    async fn note_use(&self, token: &token::Model, now: Timestamp) {
+    async fn note_use(app: &App, token: &token::Model, now: Timestamp) {
         let recent = now.minus(NOTE_USE_EVERY).0..now.plus(NOTE_USE_EVERY).0;
         if !token.last_used_at.is_some_and(|at| recent.contains(&at)) {
-            let _ = tokio::time::timeout(NOTE_USE_WITHIN, self.app.db.note_use(token, now)).await;
+            let _ = tokio::time::timeout(NOTE_USE_WITHIN, app.db.note_use(token, now)).await;
         }
     }
 
-    async fn by_password(&self, encoded: &str, address: IpAddr) -> Result<Caller, ApiError> {
+    async fn by_password(app: &App, encoded: &str, address: IpAddr) -> Result<Self, ApiError> {
         let wrong = login::wrong;
         let plain = BASE64_STANDARD.decode(encoded).ok().and_then(|plain| String::from_utf8(plain).ok());
         let plain = plain.ok_or_else(wrong)?;
         let (name, password) = plain.split_once(':').ok_or_else(wrong)?;
-        let user = login::check(&self.app, address, name, Secret::new(password)).await?;
+        let user = login::check(app, address, name, Secret::new(password)).await?;
         let user = user.ok_or_else(wrong)?;
-        Caller::new(&self.app, user, Credential::Password, address).await
+        Self::new(app, user, Credential::Password, address).await
     }
 }

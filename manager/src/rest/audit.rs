@@ -39,6 +39,7 @@ pub(super) fn made(what: impl Serialize) -> Extension<Change> {
 }
 
 /// A record that is not written yet.
+#[derive(Clone)]
 pub(super) struct Record(audit::Model);
 
 impl Record {

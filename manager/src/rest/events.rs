@@ -15,10 +15,9 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, StatusCode, header};
 use tokio::sync::broadcast;
 
-use super::access::{Caller, Guard, Recorder};
+use super::access::Caller;
 use super::error::ApiError;
 use super::openapi::{Input, Operation, Output};
-use super::permission::{Permission, Resource};
 use super::reach::Reach;
 use super::serve::{Ending, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS};
 use crate::changes::{Audience, Notices, Topic};
@@ -34,7 +33,7 @@ pub(super) struct Streams(Quotas);
 pub(super) struct EventStream(Response);
 
 struct Listener {
-    guard: Guard,
+    app: App,
     /// With the credential.
     headers: HeaderMap,
     address: IpAddr,
@@ -60,8 +59,7 @@ pub(super) async fn listen(
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(WHEN_FULL)
     })?;
     let notices = app.changes.listen();
-    let guard = Guard { app, permission: Permission::Own(Resource::Users), recorder: Recorder::Guard };
-    let listener = Listener { guard, headers, address: caller.address, notices, _place: place };
+    let listener = Listener { app, headers, address: caller.address, notices, _place: place };
     let later = stream::unfold(listener, Listener::next).flat_map(stream::iter);
     let topics = stream::iter([Topic::Everything]).chain(later).take_until(ending.cancelled_owned());
     let events = topics.map(|topic| Ok::<_, Infallible>(Event::default().data(word(topic))));
@@ -73,7 +71,7 @@ impl Listener {
     /// None also when it has fallen behind.
     async fn next(mut self) -> Option<(BTreeSet<Topic>, Self)> {
         let notices = self.notices.recv().await.ok()?;
-        let caller = self.guard.caller(&self.headers, self.address).await.ok()?;
+        let caller = Caller::of(&self.app, &self.headers, self.address).await.ok()?;
         let hears = |audience: &Audience| match audience {
             Audience::All => true,
             Audience::Cluster(id) => caller.reach.has(*id),

@@ -23,7 +23,6 @@ use super::job_view::JobView;
 use super::listing::Listing;
 use super::pages::Page;
 use super::permission::{Permission, Resource};
-use super::reach::Reach;
 use super::rights::Rights;
 use crate::manager::{App, Manager};
 use crate::preheat::{DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Terms, Unwished, Wish};
@@ -204,7 +203,7 @@ pub(super) async fn list(
     Extension(caller): Extension<Caller>,
     listing: Listing<JobView>,
 ) -> Result<Page<JobView>, ApiError> {
-    let (jobs, total) = app.db.jobs(only(&caller.reach), listing.selection()).await?;
+    let (jobs, total) = app.db.jobs(caller.reach.ids(), listing.selection()).await?;
     Ok(listing.answer(jobs.iter().map(JobView::of), total))
 }
 
@@ -236,14 +235,6 @@ pub(super) async fn end(
 pub(super) async fn find(app: &App, caller: &Caller, id: i64) -> Result<job::Model, ApiError> {
     let job = app.db.job(id).await?.filter(|job| job.cluster_ids().iter().all(|id| caller.reach.has(*id)));
     job.ok_or_else(|| ApiError::not_found(format!("there is no job {id}")))
-}
-
-/// The clusters of a tenant.
-pub(super) fn only(reach: &Reach) -> Option<&[i64]> {
-    match reach {
-        Reach::Whole => None,
-        Reach::Only(ids) => Some(ids),
-    }
 }
 
 /// True while the door would let this user begin a job.

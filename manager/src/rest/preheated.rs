@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Caller;
 use super::error::ApiError;
+use super::job_view;
 use super::pace::Cost;
 use super::pages::{Page, PageQuery, time};
-use super::{job_view, jobs};
 use crate::manager::App;
 use crate::preheat::{PreheatArgs, Terms};
 
@@ -80,7 +80,7 @@ pub(super) async fn list(
         image.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
     let newest =
         Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, MAX_JOBS) };
-    let (jobs, _) = app.db.jobs(jobs::only(&caller.reach), &newest).await?;
+    let (jobs, _) = app.db.jobs(caller.reach.ids(), &newest).await?;
     let clusters = app.db.clusters().await?;
     let all = brought(&jobs, &clusters, &image);
     if page.of(&all).len() > MAX_ROWS {

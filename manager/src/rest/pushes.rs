@@ -5,23 +5,22 @@
 
 use std::time::Duration;
 
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use d7y_manager_db::{Caused, JobState, NewJob};
 use d7y_origin::image::{ImageName, Version};
 use d7y_types::Sha256Digest;
-use http::{Method, Uri};
+use http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::Caller;
-use super::audit::{self, Changed, Record};
+use super::access::{Caller, PendingRecord};
+use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::openapi::Answered;
-use super::pace::Cost;
 use crate::manager::App;
 use crate::preheat::{DEFAULT_TIMEOUT, PreheatArgs, Unwished, Wish};
 
@@ -112,13 +111,13 @@ struct Push {
 }
 
 pub(super) async fn notified(
-    State(app): State<App>,
     Extension(caller): Extension<Caller>,
+    Extension(pending): Extension<PendingRecord>,
     Query(query): Query<PushQuery>,
     uri: Uri,
     Sent(notification): Sent<Notification>,
 ) -> Result<Answered<Json<Notified>>, ApiError> {
-    let (mut planned, mut outcome) = (Vec::new(), Notified::default());
+    let (app, mut planned, mut outcome) = (pending.app.clone(), Vec::new(), Notified::default());
     // Before there is a push, so that a registry's test of the address finds a mistake.
     let args = query.args()?;
     for push in notification.pushes().filter(|push| query.wants(push)).take(MAX_PUSHES) {
@@ -142,10 +141,7 @@ pub(super) async fn notified(
     if planned.is_empty() {
         return Ok(Json(outcome).into_response().into());
     }
-    app.logins.pace.admit(caller.payer(), Cost::Record)?;
-    let record = Record::of(&Method::POST, uri.path(), caller.address).by(&caller.name, caller.credential);
-    let beginning = begin(app.clone(), planned, outcome);
-    Ok(record.around(app, async { beginning.await.into_response() }).await?.into())
+    Ok(pending.around(async { begin(app, planned, outcome).await.into_response() }).await?.into())
 }
 
 /// A job that is not begun yet.

@@ -22,7 +22,7 @@ impl Reach {
     }
 
     /// None for all.
-    pub fn ids(self) -> Option<Vec<i64>> {
+    pub fn ids(&self) -> Option<&[i64]> {
         match self {
             Self::Whole => None,
             Self::Only(ids) => Some(ids),

@@ -80,7 +80,8 @@ impl Routes {
     {
         let filter = MethodFilter::try_from(method.clone()).expect("the methods above are HTTP's own");
         let (describe, handler) = (H::describe, on(filter, handler));
-        let recorder = Recorder::Guard;
+        let only_reads = method.is_safe() && !matches!(permission, Permission::Write(_));
+        let recorder = if only_reads { Recorder::Nobody } else { Recorder::Guard };
         Unnamed(self, Route { name: "", summary: "", method, path, permission, describe, recorder, handler })
     }
 
@@ -94,7 +95,7 @@ impl Routes {
             .into_iter()
             .map(|route| (route.path, route.permission, route.recorder, route.handler));
         let pages =
-            self.pages.into_iter().map(|(path, handler)| (path, Permission::Open, Recorder::Guard, handler));
+            self.pages.into_iter().map(|(path, handler)| (path, Permission::Open, Recorder::Nobody, handler));
         let router =
             operations.chain(pages).fold(Router::new(), |router, (path, permission, recorder, handler)| {
                 let guarded = Guard { app: app.clone(), permission, recorder };
@@ -113,7 +114,7 @@ impl Routes {
 }
 
 impl Unnamed {
-    /// The handler writes the audit record, before it changes something. Refusals at the door have theirs as ever.
+    /// The handler is given the `PendingRecord`, and uses it when it changes something. Refusals at the door have theirs as ever.
     pub fn recorded_by_handler(self) -> Self {
         Self(self.0, Route { recorder: Recorder::Handler, ..self.1 })
     }

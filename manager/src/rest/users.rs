@@ -272,7 +272,7 @@ fn view(user: &user::Model) -> UserView {
         id: user.id,
         name: user.name.clone(),
         role: user.role.to_string(),
-        clusters: Reach::of(user).ids(),
+        clusters: Reach::of(user).ids().map(Vec::from),
         state: if user.disabled { "disable" } else { "enable" },
         provider: user.provider.clone(),
         created_at: time(user.created_at),

@@ -114,3 +114,16 @@ async fn a_user_has_so_many_jobs_and_tokens_and_a_step_without_news_writes_nothi
     }
     assert!(matches!(token(1001).await, Err(DbError::TooMany(_))));
 }
+
+/// One statement for all would outlast the patience of other writers.
+#[tokio::test]
+async fn old_jobs_go_one_by_one() {
+    let fixture = Fixture::new().await;
+    let db = &fixture.db;
+    for _ in 0..3 {
+        db.end_job(fixture.job(None).await, JobState::Success, "", (T, T)).await.unwrap();
+    }
+    let before = db.changes();
+    assert_eq!(db.prune_jobs(T.plus(Duration::from_secs(1)), 100).await.unwrap(), 3);
+    assert_eq!(db.changes(), before + 3);
+}
