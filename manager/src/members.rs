@@ -95,7 +95,7 @@ impl manager_server::Manager for Members {
         let refresh_ms = millis(self.manager.settings.refresh);
         self.manager.metrics.discoveries.inc();
         let config = match asked.kind() {
-            wire::Kind::Scheduler => cluster.scheduler_settings(),
+            wire::Kind::Scheduler => cluster.told_to_schedulers(),
             wire::Kind::Seed | wire::Kind::Unspecified => cluster.peer_settings(),
         };
         let config = config.into_iter().collect();
@@ -129,7 +129,7 @@ impl Members {
         let welcome = wire::manager_message::Message::Welcome(wire::Welcome { interval_ms });
         let _ = answers.send(Ok(wire::ManagerMessage { message: Some(welcome) })).await;
         tracing::info!(name = member.name, kind = ?member.kind, address = member.address, "a member is here");
-        let end = self.listen(&member, &mut inbound).await;
+        let end = self.listen(&member, &mut inbound, &answers).await;
         tracing::info!(name = member.name, kind = ?member.kind, "a member is gone: {end}");
         // A manager that stops says nothing about those who were with it.
         let draining = self.tasks.shutdown().has_begun();
@@ -170,7 +170,12 @@ impl Members {
     }
 
     /// Until the stream ends, one way or the other; says how.
-    async fn listen(&self, member: &member::Model, inbound: &mut Streaming<wire::MemberMessage>) -> String {
+    async fn listen(
+        &self,
+        member: &member::Model,
+        inbound: &mut Streaming<wire::MemberMessage>,
+        answers: &Answers,
+    ) -> String {
         let patience = self.manager.settings.patience();
         let closing = self.tasks.shutdown().closing();
         let mut crowd = PeerRows::default();
@@ -190,8 +195,9 @@ impl Members {
                 crowd.unwritten = Some(peers(seen));
             }
             match self.note(member, &mut crowd).await {
-                // The pulse tells of an outage.
-                Ok(()) | Err(DbError::Unavailable(..)) => {}
+                Ok(()) => {}
+                // The pulse tells of an outage. Whether other replicas have it too only the member can find out: this has it try.
+                Err(DbError::Unavailable(..)) => drop(answers.try_send(Ok(wire::ManagerMessage::default()))),
                 Err(error) => {
                     tracing::warn!(name = member.name, "cannot note that a member is alive: {error}")
                 }

@@ -12,7 +12,9 @@ use serde_json::Value;
 const LEAST_STORE_BYTES: u64 = 1 << 20;
 const LEAST_RATE_BYTES: u64 = 1 << 20;
 const LEAST_SCRUB_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_VALUE_CHARS: usize = 1024;
+/// Room for as many applications as a peer takes.
+const MAX_VALUE_CHARS: usize = 32 << 10;
+pub(crate) const APPLICATIONS: &str = "applications";
 
 /// A key, and what is wrong with a value of it.
 type Setting = (&'static str, fn(&str) -> Result<(), String>);
@@ -27,7 +29,7 @@ const PEER: &[Setting] = &[
     ("store.scrub.rate", scrub_rate),
     ("store.scrub.interval", scrub_interval),
     ("shedding.delay", duration),
-    ("applications", check_value::<Vec<ApplicationConfig>>),
+    (APPLICATIONS, check_value::<Vec<ApplicationConfig>>),
     ("proxy.block", check_value::<Patterns>),
 ];
 const SCHEDULER: &[Setting] =

@@ -36,6 +36,8 @@ pub struct Config {
     /// The most that all peers of this scheduler together ask of an origin host. They wait for their turn; a host that is not listed has no
     /// budget, and none has one while the scheduler is away.
     pub origin_budgets: Vec<OriginBudgetConfig>,
+    /// False to refuse all peers, which go on as without a scheduler. A manager sets it by its cluster's switch of this name.
+    pub schedule: bool,
     pub log: LogConfig,
     pub tracing: TracingConfig,
     pub shutdown: ShutdownConfig,
@@ -73,6 +75,7 @@ impl Default for Config {
             advertise: String::new(),
             settle: HumanDuration::from_secs(3),
             origin_budgets: Vec::new(),
+            schedule: true,
             log: LogConfig::default(),
             tracing: TracingConfig::default(),
             shutdown: ShutdownConfig::default(),
@@ -121,6 +124,6 @@ impl DaemonConfig for Config {
     }
 
     fn reloadable() -> Vec<&'static str> {
-        vec!["log.level", "originBudgets"]
+        vec!["log.level", "originBudgets", "schedule"]
     }
 }

@@ -101,9 +101,9 @@ async fn run_with(
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], Arc::new(registry), Health::new());
 
     let hub = Arc::new(Hub::new(config.settle.get(), metrics));
-    hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
     let sessions = Sessions::new(hub.clone(), tasks.clone(), config.heartbeat.interval.get());
-    let service = SchedulerServer::new(sessions).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    sessions.set(&config);
+    let service = SchedulerServer::new(sessions.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let incoming = d7y_identity::incoming(server, identity.clone());
     let closing = tasks.shutdown().closing();
     let (allowance, of_manager) = (Allowance::default(), Long::RequestsOf(Component::Manager));
@@ -128,7 +128,7 @@ async fn run_with(
         manager::follow(discovered, tasks, reloads);
     }
     if let Some(reloads) = reloads {
-        take_over(reloads, hub.clone(), tasks);
+        take_over(reloads, sessions, tasks);
     }
     let watching = closing.clone();
     tasks.spawn("cluster secret", OnEnd::Fatal, async move {
@@ -143,12 +143,12 @@ async fn run_with(
     Ok(Addresses { server: server_address, metrics: metrics_address })
 }
 
-/// Takes the budgets over whenever the configuration is read again.
-fn take_over(mut reloads: Reloads<Config>, hub: Arc<Hub>, tasks: &Tasks) {
+/// Takes budgets and switch over whenever the configuration is read again.
+fn take_over(mut reloads: Reloads<Config>, sessions: Sessions, tasks: &Tasks) {
     let closing = tasks.shutdown().closing();
     tasks.spawn("reloads", OnEnd::Expected, async move {
         while let Some(Ok(())) = closing.run_until_cancelled(reloads.changed()).await {
-            hub.set_budgets(reloads.borrow_and_update().origin_budgets.iter().map(Into::into).collect());
+            sessions.set(&reloads.borrow_and_update());
         }
         Ok::<_, Infallible>(())
     });

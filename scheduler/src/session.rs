@@ -11,10 +11,11 @@ use d7y_proto::scheduler::peer_message::Message;
 use d7y_proto::scheduler::{PeerMessage, SchedulerMessage, scheduler_server};
 use d7y_types::Role;
 use futures_util::{Stream, stream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::config::Config;
 use crate::convert;
 use crate::hub::{Hub, Member};
 use crate::outbox::{Next, Outbox, Outgoing};
@@ -34,6 +35,8 @@ pub(crate) struct Sessions {
     tasks: Tasks,
     heartbeat: Duration,
     unannounced: Arc<Semaphore>,
+    /// The switch `schedule`.
+    schedules: watch::Sender<bool>,
 }
 
 type Outbound = Pin<Box<dyn Stream<Item = Result<SchedulerMessage, Status>> + Send>>;
@@ -45,6 +48,9 @@ impl scheduler_server::Scheduler for Sessions {
     async fn session(&self, request: Request<Streaming<PeerMessage>>) -> Result<Response<Outbound>, Status> {
         if self.tasks.shutdown().has_begun() {
             return Err(Status::unavailable(SessionEnd::Draining.to_string()));
+        }
+        if !*self.schedules.borrow() {
+            return Err(Status::failed_precondition(SessionEnd::SwitchedOff.to_string()));
         }
         let newcomer = self.unannounced.clone().try_acquire_owned();
         let newcomer =
@@ -70,7 +76,14 @@ struct Arrival {
 
 impl Sessions {
     pub fn new(hub: Arc<Hub>, tasks: Tasks, heartbeat: Duration) -> Self {
-        Self { hub, tasks, heartbeat, unannounced: Arc::new(Semaphore::new(MAX_UNANNOUNCED)) }
+        let (unannounced, schedules) = (Arc::new(Semaphore::new(MAX_UNANNOUNCED)), watch::Sender::new(true));
+        Self { hub, tasks, heartbeat, unannounced, schedules }
+    }
+
+    /// Takes over the keys that can change while the scheduler runs.
+    pub fn set(&self, config: &Config) {
+        self.hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
+        self.schedules.send_replace(config.schedule);
     }
 
     async fn attend(self, mut arrival: Arrival) {
@@ -82,7 +95,11 @@ impl Sessions {
         let end = match announced {
             Ok(member) => {
                 drop(arrival.newcomer);
-                let end = self.listen(&member, arrival.inbound, &outbox).await;
+                let mut schedules = self.schedules.subscribe();
+                let end = tokio::select! {
+                    end = self.listen(&member, arrival.inbound, &outbox) => end,
+                    _ = schedules.wait_for(|is_on| !is_on) => SessionEnd::SwitchedOff,
+                };
                 tracing::info!(peer = %member.peer, "session ended: {end}");
                 // The cluster is not smaller because the scheduler goes.
                 if !matches!(end, SessionEnd::Draining) {

@@ -37,6 +37,8 @@ pub(crate) enum SessionEnd {
     Taken { peer: PeerId, address: String },
     #[error("the scheduler is shutting down; reconnect later or to another one")]
     Draining,
+    #[error("the switch `schedule` is off; `d7y cluster set NAME --schedule true` turns it on")]
+    SwitchedOff,
 }
 
 impl SessionEnd {
@@ -63,7 +65,7 @@ impl SessionEnd {
             Self::NoAnnounce(_) => "no_announce",
             Self::Malformed(_) => "malformed",
             Self::Denied(_) | Self::OtherName => "denied",
-            Self::Refused(_) => "refused",
+            Self::Refused(_) | Self::SwitchedOff => "refused",
             Self::Silent(_) => "silent",
             Self::NotReading => "not_reading",
             Self::Replaced => "replaced",
@@ -85,6 +87,7 @@ impl SessionEnd {
             Self::Denied(component) => component.denied(),
             Self::OtherName => Status::permission_denied(text),
             Self::Refused(_) | Self::NotReading => Status::resource_exhausted(text),
+            Self::SwitchedOff => Status::failed_precondition(text),
             Self::Silent(_) => Status::deadline_exceeded(text),
             Self::Replaced => Status::aborted(text),
             Self::Taken { .. } => Status::already_exists(text),

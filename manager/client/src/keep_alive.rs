@@ -1,3 +1,4 @@
+use std::pin::Pin;
 use std::time::Duration;
 
 use d7y_identity::Identity;
@@ -66,36 +67,69 @@ async fn stream<C: Crowd>(
     identity: &Identity,
     member: &mut Member<C>,
 ) -> Result<(), String> {
-    let mut client = ManagerClient::new(connect(&config.address, identity).await?);
-    let (say, said) = mpsc::channel(OUTBOUND_QUEUE);
-    let tell = async |message| {
-        let told = say.send(MemberMessage { message: Some(message) }).await;
-        told.map_err(|_| "the stream broke".to_owned())
-    };
-    tell(Message::Register(member.register.clone())).await?;
-    let heard = client.keep_alive(ReceiverStream::new(said)).await.map_err(|status| chain(&status))?;
-    let mut heard = heard.into_inner();
-    let interval = welcome(&mut heard).await?;
+    let register = member.register.clone();
+    let mut link = Registration::open(config, identity, &register).await?;
     tracing::info!(manager = config.address, "with the manager");
-    let mut look = tokio::time::interval(interval.min(LOOK_EVERY));
+    let mut look = tokio::time::interval(link.interval.min(LOOK_EVERY));
     let (mut fresh, mut last_word) = (true, Instant::now());
+    let mut next: Option<Pin<Box<dyn Future<Output = Registration> + Send + '_>>> = None;
     loop {
         tokio::select! {
-            message = heard.message() => match message.map_err(|status| chain(&status))? {
+            message = link.heard.message() => match message.map_err(|status| chain(&status))? {
+                Some(ManagerMessage { message: None }) if next.is_none() => {
+                    next = Some(Box::pin(Registration::open_at_last(config, identity, &register)));
+                }
                 Some(_) => {}
                 None => return Ok(()),
             },
+            Some(opened) = async { Some(next.as_mut()?.await) } => (link, fresh, next) = (opened, true, None),
             _ = look.tick() => {
                 let peers = member.crowd.peers(std::mem::take(&mut fresh));
                 match peers {
-                    Some(peers) => tell(Message::Peers(Peers { peers })).await?,
-                    None if last_word.elapsed() >= interval => tell(Message::Beat(Beat {})).await?,
+                    Some(peers) => tell(&link.say, Message::Peers(Peers { peers })).await?,
+                    None if last_word.elapsed() >= link.interval => tell(&link.say, Message::Beat(Beat {})).await?,
                     None => continue,
                 }
                 last_word = Instant::now();
             }
         }
     }
+}
+
+/// A stream on which the member was welcomed, so one to a replica that could write to the database then.
+///
+/// A replica that cannot any more sends an empty message. The member then looks for another stream, and keeps to this one until it has
+/// that: all replicas may be without their database.
+struct Registration {
+    say: mpsc::Sender<MemberMessage>,
+    heard: Streaming<ManagerMessage>,
+    interval: Duration,
+}
+
+impl Registration {
+    async fn open(config: &ManagerConfig, identity: &Identity, register: &Register) -> Result<Self, String> {
+        let mut client = ManagerClient::new(connect(&config.address, identity).await?);
+        let (say, said) = mpsc::channel(OUTBOUND_QUEUE);
+        tell(&say, Message::Register(register.clone())).await?;
+        let heard = client.keep_alive(ReceiverStream::new(said)).await.map_err(|status| chain(&status))?;
+        let mut heard = heard.into_inner();
+        Ok(Self { say, interval: welcome(&mut heard).await?, heard })
+    }
+
+    /// Each attempt has a connection of its own, which a balancer may lead elsewhere.
+    async fn open_at_last(config: &ManagerConfig, identity: &Identity, register: &Register) -> Self {
+        let mut backoff = backoff();
+        loop {
+            match Self::open(config, identity, register).await {
+                Ok(opened) => return opened,
+                Err(_) => tokio::time::sleep(backoff.next_delay()).await,
+            }
+        }
+    }
+}
+
+async fn tell(say: &mpsc::Sender<MemberMessage>, message: Message) -> Result<(), String> {
+    say.send(MemberMessage { message: Some(message) }).await.map_err(|_| "the stream broke".to_owned())
 }
 
 async fn welcome(heard: &mut Streaming<ManagerMessage>) -> Result<Duration, String> {

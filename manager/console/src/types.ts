@@ -29,6 +29,7 @@ export type Cluster = {
   bio: string;
   is_default: boolean;
   preheats: boolean;
+  schedule: boolean;
   warm_up: string[];
   scopes: { idc: string; location: string; cidrs: string[]; hostnames: string[] };
 } & Record<Daemons, Record<string, string | undefined>>;

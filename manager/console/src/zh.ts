@@ -71,11 +71,12 @@ export const zh = {
   Add: "添加",
   "Rates, room and priority of the programs that give this name.": "使用该名称的程序的速率、配额和优先级。",
   "The most that all peers together ask of one host.": "所有节点对同一源站的请求总上限。",
-  "Regular expressions of URLs that the proxy refuses.": "代理拒绝访问的 URL（正则表达式）。",
+  "Regular expressions of URLs and images that peers refuse.": "节点拒绝访问的 URL 和镜像（正则表达式）。",
   "Somebody else has changed this cluster meanwhile. Above is the difference to that: look, and apply again.":
     "该集群已被他人修改。上方是与最新版本的差异，请确认后再次应用。",
   General: "常规",
   "Allow preheats": "允许预热",
+  "Schedulers take peers": "调度器接受节点",
   "Images that a new node takes before it is ready": "新节点就绪前需获取的镜像",
   "Its nodes": "节点范围",
   "A node that names no cluster is sent to the one that fits best.": "未指定集群的节点会被分配到最匹配的集群。",

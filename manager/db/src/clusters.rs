@@ -24,6 +24,7 @@ pub struct ClusterChange {
     /// In JSON.
     pub scopes: Option<String>,
     pub preheats: Option<bool>,
+    pub schedule: Option<bool>,
     pub warm_up: Option<Vec<String>>,
 }
 
@@ -38,6 +39,12 @@ impl Model {
     /// What its schedulers are set to.
     pub fn scheduler_settings(&self) -> BTreeMap<String, String> {
         serde_json::from_str(&self.scheduler_config).unwrap_or_default()
+    }
+
+    /// The same with the switch `schedule`, as they are told it. They know that key only since the switch exists.
+    pub fn told_to_schedulers(&self) -> BTreeMap<String, String> {
+        let switch = (!self.schedule).then(|| ("schedule".to_owned(), false.to_string()));
+        self.scheduler_settings().into_iter().chain(switch).collect()
     }
 
     /// The images that a node takes before it is ready.
@@ -56,6 +63,7 @@ impl Model {
             scheduler_config: "{}".to_owned(),
             scopes: "{}".to_owned(),
             preheats: true,
+            schedule: true,
             warm_up: "[]".to_owned(),
             created_at: now.0,
             updated_at: now.0,
@@ -70,6 +78,7 @@ impl Model {
             scheduler_config: merged(&self.scheduler_config, change.scheduler_config)?,
             scopes: change.scopes.unwrap_or(self.scopes),
             preheats: change.preheats.unwrap_or(self.preheats),
+            schedule: change.schedule.unwrap_or(self.schedule),
             warm_up: warm_up.unwrap_or(self.warm_up),
             updated_at: now.0,
             ..self
@@ -150,12 +159,24 @@ impl Database {
         change: ClusterChange,
         now: Timestamp,
     ) -> Result<Option<Model>, DbError> {
+        let edit = |row: &Model| unchanged(row, seen).map(|()| (change, ()));
+        Ok(self.edit_cluster(id, now, edit).await?.map(|(row, ())| row))
+    }
+
+    /// The same with a change that is made of the row as it is, while nobody else writes; also gives what `edit` says beside it.
+    pub async fn edit_cluster<T, E: From<DbError>>(
+        &self,
+        id: i64,
+        now: Timestamp,
+        edit: impl FnOnce(&Model) -> Result<(ClusterChange, T), E>,
+    ) -> Result<Option<(Model, T)>, E> {
         let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(None) };
-        unchanged(&row, seen)?;
-        let row = row.with(change, now)?.update(&transaction).await?;
-        transaction.commit().await?;
-        Ok(Some(row))
+        let found = Entity::find_by_id(id).one(&transaction).await.map_err(DbError::from)?;
+        let Some(row) = found else { return Ok(None) };
+        let (change, said) = edit(&row)?;
+        let row = row.with(change, now)?.update(&transaction).await.map_err(DbError::from)?;
+        transaction.commit().await.map_err(DbError::from)?;
+        Ok(Some((row, said)))
     }
 
     /// With its members and their peers. False when there was none.
@@ -163,12 +184,7 @@ impl Database {
     /// # Errors
     /// [`DbError::Changed`] when it is not as it was `seen`.
     pub async fn remove_cluster(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
-        unchanged(&row, seen)?;
-        Entity::delete_by_id(id).exec(&transaction).await?;
-        transaction.commit().await?;
-        Ok(true)
+        self.remove::<Entity>(id, seen).await
     }
 
     async fn insert_cluster(&self, row: ActiveModel) -> Result<Model, DbError> {

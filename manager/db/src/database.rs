@@ -1,7 +1,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use sea_orm::{ConnectionTrait, DbBackend, DbErr};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, EntityTrait, PrimaryKeyTrait};
 use sea_orm_migration::MigratorTrait;
 
 use crate::connection::{Connection, Transaction};
@@ -134,6 +134,19 @@ impl Database {
     /// A transaction beside which nothing is written, by any replica: what it has read holds until its end.
     pub(crate) async fn begin(&self) -> Result<Transaction, DbError> {
         Ok(self.connection.begin().await?)
+    }
+
+    /// Deletes a row that is still as it was `seen`. False when there was none.
+    pub(crate) async fn remove<E>(&self, id: i64, seen: Option<&E::Model>) -> Result<bool, DbError>
+    where
+        E: EntityTrait<Model: PartialEq, PrimaryKey: PrimaryKeyTrait<ValueType = i64>>,
+    {
+        let transaction = self.begin().await?;
+        let Some(row) = E::find_by_id(id).one(&transaction).await? else { return Ok(false) };
+        unchanged(&row, seen)?;
+        E::delete_by_id(id).exec(&transaction).await?;
+        transaction.commit().await?;
+        Ok(true)
     }
 
     /// Waits for what is under way and closes the connections.

@@ -225,6 +225,12 @@ impl Database {
         Ok(rows.all(&self.connection).await?)
     }
 
+    /// Those in one cluster, in no order.
+    pub async fn placements_in(&self, job: i64, cluster: i64) -> Result<Vec<Placement>, DbError> {
+        let rows = placement::Entity::find().filter(placement::Column::JobId.eq(job));
+        Ok(rows.filter(placement::Column::ClusterId.eq(cluster)).all(&self.connection).await?)
+    }
+
     /// Keeps how far placements are; rows that did not change need not be given.
     pub async fn keep_placements(&self, changed: Vec<Placement>) -> Result<(), DbError> {
         use placement::Column as P;

@@ -10,6 +10,7 @@ mod portable;
 mod preheats;
 mod replicas;
 mod scopes;
+mod switches;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,7 @@ impl MigratorTrait for Migrator {
             Box::new(people::People),
             Box::new(preheats::Preheats),
             Box::new(replicas::Replicas),
+            Box::new(switches::ScheduleSwitch),
         ]
     }
 }

@@ -73,11 +73,6 @@ impl Database {
     /// # Errors
     /// [`DbError::Changed`] when it is not as it was `seen`.
     pub async fn remove_schedule(&self, id: i64, seen: Option<&Model>) -> Result<bool, DbError> {
-        let transaction = self.begin().await?;
-        let Some(row) = Entity::find_by_id(id).one(&transaction).await? else { return Ok(false) };
-        unchanged(&row, seen)?;
-        Entity::delete_by_id(id).exec(&transaction).await?;
-        transaction.commit().await?;
-        Ok(true)
+        self.remove::<Entity>(id, seen).await
     }
 }

@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 use d7y_chassis::spans::About;
 use d7y_chassis::{OnEnd, Tasks};
 use d7y_manager_db::entity::{job, member};
-use d7y_manager_db::{DbError, JobState, Kind, Lease, Placement, Timestamp};
+use d7y_manager_db::{DbError, JobState, Kind, Lease, Timestamp};
 use d7y_origin::image::{ImageName, Platform};
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use super::access::Access;
 use super::order::Terms;
-use super::outcome::{Step, outcome, unfinished};
-use super::place::{Answer, Schedulers, Seen, Wanted};
+use super::outcome::{Step, unfinished};
+use super::place::{Answer, Schedulers, Seen, SoFar, Wanted};
+use super::placed::Placed;
 use super::resolve::Reader;
 use super::spread::Crowd;
 use crate::channels::chain;
@@ -61,6 +62,7 @@ struct Driver {
     ends: Instant,
     /// By cluster and scheduler.
     seen: HashMap<(i64, i64), Seen>,
+    placed: Placed,
     access: Access,
     /// Since when a cluster lacks whom the job is for.
     lacks_since: HashMap<i64, Instant>,
@@ -84,6 +86,7 @@ impl Driver {
         Self {
             ends: now + left,
             seen,
+            placed: Placed::default(),
             access,
             lacks_since,
             moved: now,
@@ -207,8 +210,7 @@ impl CarryOn {
                 let since = *driver.stuck_since.get_or_insert_with(Instant::now);
                 // Peers that were chosen may take all the time there is to come back; a job that cannot even begin
                 // is answered soon.
-                let begun = !self.manager.db.placements(job.id).await?.is_empty();
-                match !begun && since.elapsed() > PATIENCE {
+                match !driver.placed.has_begun() && since.elapsed() > PATIENCE {
                     true => Step::Fails(why.clone()),
                     false => step,
                 }
@@ -263,12 +265,13 @@ impl CarryOn {
             return self.resolve(reader, &image, &platform).await;
         };
         let Ok(manifest) = manifest.parse::<Sha256Digest>() else { return Ok(broken()) };
+        driver.placed.recall(&self.manager.db, job.id, &clusters).await?;
         if let Some(image) = &image
             && let Err(error) = driver.access.keep(&self.manager, reader, (image, manifest)).await
         {
             match error.is_transient() {
                 // Peers may have the layers from each other, or from before.
-                true if !self.manager.db.placements(job.id).await?.is_empty() => {}
+                true if driver.placed.has_begun() => {}
                 true => return Ok(Step::Waits(error.sentence())),
                 false => return Ok(Step::Fails(error.sentence())),
             }
@@ -291,8 +294,7 @@ impl CarryOn {
             };
             let since = *driver.lacks_since.entry(cluster).or_insert_with(Instant::now);
             // Peers that were chosen may come back; a cluster in which nobody can be keeps no other one waiting.
-            let begun = self.manager.db.placements(job).await?.iter().any(|row| row.cluster_id == cluster);
-            match !begun && since.elapsed() > PATIENCE {
+            match !driver.placed.has_begun_in(cluster) && since.elapsed() > PATIENCE {
                 true => given_up.get_or_insert(why),
                 false => waits.get_or_insert(why),
             };
@@ -300,7 +302,7 @@ impl CarryOn {
         if let Some(why) = waits {
             return Ok(Step::Waits(why));
         }
-        let outcome = match (outcome(&self.manager.db.placements(job.id).await?), given_up) {
+        let outcome = match (driver.placed.outcome(), given_up) {
             (Step::Ended, Some(why)) => Step::Fails(why),
             (outcome, _) => outcome,
         };
@@ -333,12 +335,10 @@ impl CarryOn {
         driver: &mut Driver,
     ) -> Result<Option<String>, DbError> {
         let schedulers = self.schedulers(wanted.cluster).await?;
-        let mut rows = self.manager.db.placements(wanted.job).await?;
-        rows.retain(|row| row.cluster_id == wanted.cluster);
-        if rows.is_empty() && chosen.iter().any(|(cluster, _)| *cluster == wanted.cluster) {
+        if !driver.placed.has_begun_in(wanted.cluster) {
             let here = chosen.iter().filter(|(cluster, _)| *cluster == wanted.cluster);
-            rows = wanted.all_waiting(here.map(|(_, peer)| peer), self.manager.clock.wall().0);
-            self.manager.db.keep_placements(rows.clone()).await?;
+            let rows = wanted.all_waiting(here.map(|(_, peer)| peer), self.manager.clock.wall().0);
+            driver.placed.keep(&self.manager.db, rows).await?;
         }
         let missing = |gathering| format!("in cluster {name} {}{gathering}", wanted.scope.missing());
         let nobody = match schedulers.as_slice() {
@@ -347,12 +347,13 @@ impl CarryOn {
                 return Ok(Some(format!("cluster {name} {why}")));
             }
             [only] if wanted.scope.to_wire().is_some() => {
-                self.ask(only, wanted, (&rows, driver)).await?.map(|answer| {
+                let peers: Vec<_> = driver.placed.peers(wanted.cluster).cloned().collect();
+                self.ask(only, wanted, &peers, driver).await?.map(|answer| {
                     let gathering = if answer.settling { " (its scheduler has just started)" } else { "" };
                     answer.nobody.then_some(gathering)
                 })
             }
-            many => self.spread(many, wanted, (rows, driver)).await?.map(|nobody| nobody.then_some("")),
+            many => self.spread(many, wanted, driver).await?.map(|nobody| nobody.then_some("")),
         };
         Ok(match nobody {
             Ok(Some(gathering)) if !wanted.layers.is_empty() => Some(missing(gathering)),
@@ -367,27 +368,26 @@ impl CarryOn {
         &self,
         schedulers: &[member::Model],
         wanted: &Wanted<'_>,
-        (mut rows, driver): (Vec<Placement>, &mut Driver),
+        driver: &mut Driver,
     ) -> Result<Result<bool, String>, DbError> {
         let crowd = Crowd::of(self.manager.peers().await?, wanted.cluster);
-        if rows.is_empty() {
-            rows =
+        if !driver.placed.has_begun_in(wanted.cluster) {
+            let rows =
                 wanted.all_waiting(&crowd.choose(wanted.scope, &wanted.image), self.manager.clock.wall().0);
-            self.manager.db.keep_placements(rows.clone()).await?;
+            driver.placed.keep(&self.manager.db, rows).await?;
         }
-        let chosen: BTreeSet<&str> = rows.iter().map(|row| row.peer.as_str()).collect();
         let mut silent = None;
         for scheduler in schedulers {
-            let reached = crowd.reached_by(scheduler.id, &chosen);
-            let theirs: Vec<_> = rows.iter().filter(|row| reached.contains(&row.peer)).cloned().collect();
+            let chosen: BTreeSet<&str> = driver.placed.peers(wanted.cluster).map(String::as_str).collect();
+            let theirs: Vec<_> = crowd.reached_by(scheduler.id, &chosen).into_iter().collect();
             if theirs.is_empty() {
                 continue;
             }
-            if let Err(why) = self.ask(scheduler, wanted, (&theirs, driver)).await? {
+            if let Err(why) = self.ask(scheduler, wanted, &theirs, driver).await? {
                 silent.get_or_insert(why);
             }
         }
-        Ok(silent.map_or(Ok(rows.is_empty()), Err))
+        Ok(silent.map_or(Ok(!driver.placed.has_begun_in(wanted.cluster)), Err))
     }
 
     /// Says to one scheduler what is wanted of its peers, and keeps what it answers.
@@ -395,18 +395,19 @@ impl CarryOn {
         &self,
         scheduler: &member::Model,
         wanted: &Wanted<'_>,
-        (rows, driver): (&[Placement], &mut Driver),
+        peers: &[String],
+        driver: &mut Driver,
     ) -> Result<Result<Answer, String>, DbError> {
         let place = (wanted.cluster, scheduler.id);
         let seen = driver.seen.get(&place).cloned().unwrap_or_default();
-        let mut answer = match self.schedulers.place(&scheduler.address, wanted, (rows, seen)).await {
+        let so_far = SoFar { peers, placed: &driver.placed, seen };
+        let mut answer = match self.schedulers.place(&scheduler.address, wanted, so_far).await {
             Ok(answer) => answer,
             Err(why) => return Ok(Err(why)),
         };
-        self.count(rows, &answer.changed);
-        let has_changed = !answer.changed.is_empty();
-        self.manager.db.keep_placements(std::mem::take(&mut answer.changed)).await?;
-        if has_changed {
+        if !answer.changed.is_empty() {
+            let more = driver.placed.keep(&self.manager.db, std::mem::take(&mut answer.changed)).await?;
+            self.manager.metrics.placed_bytes.inc_by(u64::try_from(more).unwrap_or(0));
             driver.moved = Instant::now();
         }
         driver.seen.insert(place, answer.seen.clone());
@@ -417,17 +418,6 @@ impl CarryOn {
         let mut alive = self.manager.alive(Kind::Scheduler).await?;
         alive.retain(|row| row.cluster_id == cluster);
         Ok(alive)
-    }
-
-    fn count(&self, before: &[Placement], changed: &[Placement]) {
-        if changed.is_empty() {
-            return;
-        }
-        let place = |row: &Placement| (row.peer.clone(), row.layer);
-        let before: HashMap<_, _> = before.iter().map(|row| (place(row), row.bytes_done)).collect();
-        let more: i64 =
-            changed.iter().map(|row| row.bytes_done - before.get(&place(row)).copied().unwrap_or(0)).sum();
-        self.manager.metrics.placed_bytes.inc_by(u64::try_from(more).unwrap_or(0));
     }
 
     async fn end(&self, job: &job::Model, state: JobState, note: &str) -> Result<(), DbError> {

@@ -11,6 +11,7 @@ mod carry_on;
 mod order;
 mod outcome;
 mod place;
+mod placed;
 mod request;
 mod resolve;
 mod schedules;

@@ -192,10 +192,8 @@ impl Manager {
     /// Those that are named; else, of those that take preheats, all that have a scheduler now; else the first, which may still get one.
     async fn open_clusters(&self, reach: &Reach, named: &[i64]) -> Result<Vec<i64>, Unwished> {
         let known = self.clusters_in(reach).await?;
-        let open = |id: &i64| {
-            let cluster = find(&known, *id)?;
-            if cluster.preheats { Ok(*id) } else { Err(Unwished::Conflict(switched_off(cluster))) }
-        };
+        let open =
+            |id: &i64| switched_off(find(&known, *id)?).map_or(Ok(*id), |why| Err(Unwished::Conflict(why)));
         if !named.is_empty() {
             return named.iter().map(open).collect();
         }
@@ -211,12 +209,13 @@ impl Manager {
     }
 }
 
-/// The refusal of a cluster whose switch is off.
-pub(super) fn switched_off(cluster: &cluster::Model) -> String {
-    let name = &cluster.name;
-    format!(
-        "the switch `preheats` of cluster {name} is off; `d7y cluster set {name} --preheats true` turns it on"
-    )
+/// The refusal of a cluster in which a switch is off that preheats need.
+pub(super) fn switched_off(cluster: &cluster::Model) -> Option<String> {
+    let switches = [("preheats", cluster.preheats), ("schedule", cluster.schedule)];
+    let ((switch, _), name) = (switches.into_iter().find(|(_, is_on)| !is_on)?, &cluster.name);
+    Some(format!(
+        "the switch `{switch}` of cluster {name} is off; `d7y cluster set {name} --{switch} true` turns it on"
+    ))
 }
 
 fn find(known: &[cluster::Model], id: i64) -> Result<&cluster::Model, Unwished> {

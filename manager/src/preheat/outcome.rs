@@ -13,14 +13,11 @@ pub(super) enum Step {
     Fails(String),
 }
 
-/// Done when every placement is; failed when nothing is left to wait for and one has failed.
-pub(super) fn outcome(rows: &[Placement]) -> Step {
+/// Of placements that have all ended: failed when one has.
+pub(super) fn outcome(rows: &[&Placement]) -> Step {
     let of = |state| rows.iter().filter(move |row| row.state == state);
     if of(PlacementState::Done).count() == rows.len() {
         return Step::Ended;
-    }
-    if of(PlacementState::Done).count() + of(PlacementState::Failed).count() < rows.len() {
-        return Step::UnderWay;
     }
     let failed: HashSet<&str> = of(PlacementState::Failed).map(|row| row.peer.as_str()).collect();
     let peers: HashSet<&str> = rows.iter().map(|row| row.peer.as_str()).collect();

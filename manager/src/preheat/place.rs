@@ -9,6 +9,7 @@ use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_types::{Content, Sha256Digest};
 use tonic::transport::Channel;
 
+use super::placed::Placed;
 use super::request::Scope;
 use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
 
@@ -31,6 +32,14 @@ pub(super) struct Seen {
     version: u64,
 }
 
+/// A job as far as one scheduler is concerned.
+pub(super) struct SoFar<'a> {
+    /// Sorted; without any the scheduler chooses.
+    pub peers: &'a [String],
+    pub placed: &'a Placed,
+    pub seen: Seen,
+}
+
 /// What a scheduler answered.
 pub(super) struct Answer {
     pub settling: bool,
@@ -50,17 +59,15 @@ impl Schedulers {
         Self(Channels::new(identity))
     }
 
-    /// Says what is wanted, and hears how far it is. `rows` are this cluster's.
+    /// Says what is wanted, and hears how far it is.
     pub async fn place(
         &self,
         scheduler: &str,
         wanted: &Wanted<'_>,
-        (rows, seen): (&[Placement], Seen),
+        SoFar { peers, placed, seen }: SoFar<'_>,
     ) -> Result<Answer, String> {
         // A scope does not count where peers are named.
         let (scope, percent) = wanted.scope.to_wire().unwrap_or((wire::Scope::SingleSeed, 0));
-        let mut peers: Vec<String> = rows.iter().map(|row| row.peer.clone()).collect();
-        peers.dedup();
         let (mut layers, mut files) = (Vec::new(), Vec::new());
         for task in wanted.layers {
             match task {
@@ -75,7 +82,7 @@ impl Schedulers {
             files,
             scope: scope.into(),
             percent,
-            peers,
+            peers: peers.to_vec(),
             incarnation: seen.incarnation,
             version: seen.version,
             grant: wanted.grant.clone(),
@@ -85,7 +92,7 @@ impl Schedulers {
         let seen = Seen { incarnation: report.incarnation.clone(), version: report.version };
         let nobody = report.peers.is_empty();
         let settling = report.settling;
-        Ok(Answer { settling, nobody, changed: wanted.changed(rows, report), seen })
+        Ok(Answer { settling, nobody, changed: wanted.changed(peers, placed, report), seen })
     }
 
     /// Tells a scheduler that a job has ended. It finds out by itself when this fails.
@@ -106,20 +113,16 @@ impl Wanted<'_> {
     }
 
     /// Rows for whom the scheduler chose, and how far it says they are.
-    fn changed(&self, rows: &[Placement], report: wire::PreheatReport) -> Vec<Placement> {
+    fn changed(&self, peers: &[String], placed: &Placed, report: wire::PreheatReport) -> Vec<Placement> {
         let now = Timestamp::now().0;
-        let mut known: HashMap<(String, i32), Placement> =
-            rows.iter().map(|row| ((row.peer.clone(), row.layer), row.clone())).collect();
-        let mut changed = HashMap::new();
-        if rows.is_empty() {
-            for row in self.all_waiting(&report.peers, now) {
-                known.insert((row.peer.clone(), row.layer), row.clone());
-                changed.insert((row.peer.clone(), row.layer), row);
-            }
-        }
+        let chosen = if peers.is_empty() { self.all_waiting(&report.peers, now) } else { Vec::new() };
+        let mut changed: HashMap<_, _> =
+            chosen.into_iter().map(|row| ((row.peer.clone(), row.layer), row)).collect();
         for progress in report.changed {
             let key = (progress.peer.clone(), i32::try_from(progress.layer).unwrap_or(i32::MAX));
-            let Some(before) = known.get(&key) else { continue };
+            // A scheduler has no word on a peer that has gone to another one.
+            let kept = peers.binary_search(&key.0).ok().and_then(|_| placed.get(self.cluster, &key.0, key.1));
+            let Some(before) = changed.get(&key).or(kept) else { continue };
             let row = Placement {
                 state: state(progress.state()),
                 bytes_done: bytes(progress.bytes_done),
@@ -210,13 +213,17 @@ mod tests {
             scope: Scope::AllPeers,
             grant: None,
         };
-        let first = wanted.changed(&[], report(&["a", "b"], &[("a", 1, Fetching, 4), ("c", 0, Done, 9)]));
+        let (peers, mut placed) = (["a", "b"].map(String::from), Placed::default());
+        let first =
+            wanted.changed(&[], &placed, report(&["a", "b"], &[("a", 1, Fetching, 4), ("c", 0, Done, 9)]));
         assert_eq!(first.len(), 4, "a row for each layer on each chosen peer, none for others");
         let fetching: Vec<_> = first.iter().filter(|row| row.state == PlacementState::Fetching).collect();
         assert_eq!((fetching.len(), fetching[0].peer.as_str(), fetching[0].bytes_done), (1, "a", 4));
-        let same = wanted.changed(&first, report(&["a", "b"], &[("a", 1, Fetching, 4)]));
+        placed.note(first);
+        let same = wanted.changed(&peers, &placed, report(&["a", "b"], &[("a", 1, Fetching, 4)]));
         assert!(same.is_empty(), "what is as it was is not written again");
-        let more = wanted.changed(&first, report(&["a", "b"], &[("b", 0, Done, 9), ("b", 7, Done, 9)]));
+        let more =
+            wanted.changed(&peers, &placed, report(&["a", "b"], &[("b", 0, Done, 9), ("b", 7, Done, 9)]));
         assert_eq!((more.len(), more[0].state), (1, PlacementState::Done));
         assert_eq!(wanted.key(), "1.2");
     }

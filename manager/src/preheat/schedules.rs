@@ -15,6 +15,8 @@ use crate::rest::{Reach, may_preheat};
 
 /// The most by which a job is late.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Between two looks for times that a wrong clock has set; also the most by which two right ones differ.
+const RECALL_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const MAX_CRON_BYTES: usize = 128;
 
 /// The first time after `now` that five fields of crontab(5) name, in UTC.
@@ -35,13 +37,23 @@ pub(crate) fn next_time(cron: &str, now: Timestamp) -> Result<Timestamp, String>
 impl Manager {
     /// For ever.
     pub(crate) async fn keep_schedules(&self) {
-        loop {
-            match self.run_schedules(self.clock.wall()).await {
-                Ok(()) | Err(DbError::Unavailable(..)) => {}
-                Err(error) => tracing::error!("cannot begin the jobs of schedules: {}", chain(&error)),
+        tokio::join!(
+            every(LOOK_EVERY, || self.run_schedules(self.clock.wall())),
+            every(RECALL_EVERY, || self.recall_schedules(self.clock.wall())),
+        );
+    }
+
+    /// Brings back the next times that were counted from a clock that was ahead.
+    async fn recall_schedules(&self, now: Timestamp) -> Result<(), DbError> {
+        for row in self.db.schedules().await? {
+            if let Ok(Timestamp(next_at)) = next_time(&row.cron, now.plus(RECALL_EVERY))
+                && next_at < row.next_at
+            {
+                tracing::info!(schedule = row.id, "its next time was set by a clock that was ahead");
+                self.db.advance_schedule(Timestamp(row.next_at), &schedule::Model { next_at, ..row }).await?;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
         }
+        Ok(())
     }
 
     /// All times of a schedule that have passed give one job together.
@@ -91,6 +103,16 @@ impl Manager {
         let timeout = Duration::from_secs(row.timeout_seconds.unsigned_abs());
         let wish = Wish { clusters, ..Wish::new(args, format!("schedule {}", row.id), timeout) };
         self.plan(user.id, &Reach::of(&user), wish).await
+    }
+}
+
+async fn every<F: Future<Output = Result<(), DbError>>>(pause: Duration, look: impl Fn() -> F) {
+    loop {
+        match look().await {
+            Ok(()) | Err(DbError::Unavailable(..)) => {}
+            Err(error) => tracing::error!("cannot look after schedules: {}", chain(&error)),
+        }
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -83,8 +83,11 @@ impl Manager {
     ) -> Result<Vec<wire::WarmUpImage>, DbError> {
         let images = cluster.warm_up_images();
         let all = |state, note: &str| images.iter().map(|image| said(image, state, note)).collect();
-        if images.is_empty() || !cluster.preheats {
-            return Ok(all(State::Failed, &switched_off(cluster)));
+        if images.is_empty() {
+            return Ok(Vec::new());
+        }
+        if let Some(why) = switched_off(cluster) {
+            return Ok(all(State::Failed, &why));
         }
         let now = Timestamp(node.asked_at);
         let mut node = match self.enrolled(node, &images).await? {

@@ -42,6 +42,8 @@ pub(super) struct ClusterView {
     scopes: Scopes,
     /// The switch without which no preheat begins in it.
     preheats: bool,
+    /// The switch without which its schedulers take no peers.
+    schedule: bool,
     /// Images that a node takes before it is ready.
     warm_up: Vec<String>,
     scheduler_cluster_config: BTreeMap<String, String>,
@@ -53,7 +55,7 @@ pub(super) struct ClusterView {
 }
 
 impl Listed for ClusterView {
-    const FIELDS: &'static [&'static str] = &["id", "name", "is_default", "preheats", "bio"];
+    const FIELDS: &'static [&'static str] = &["id", "name", "is_default", "preheats", "schedule", "bio"];
 }
 
 /// Other keys, which Dragonfly's clients send, are passed over.
@@ -80,6 +82,8 @@ pub(super) struct ClusterPatch {
     scopes: Option<Scopes>,
     /// False to refuse preheats in it.
     preheats: Option<bool>,
+    /// False to have its schedulers refuse all peers, which go on with the seeds; no preheat begins then.
+    schedule: Option<bool>,
     /// Images that a node takes before it is ready.
     #[schemars(length(max = MAX_WARM_UP_IMAGES))]
     warm_up: Option<Vec<String>>,
@@ -242,6 +246,7 @@ fn audited(row: &cluster::Model) -> Value {
         "bio": row.bio,
         "scopes": Scopes::of(row),
         "preheats": row.preheats,
+        "schedule": row.schedule,
         "warm_up": row.warm_up_images(),
         "peers": row.peer_settings(),
         "schedulers": row.scheduler_settings(),
@@ -266,6 +271,7 @@ impl ClusterPatch {
             scopes: self.scopes.map(Scopes::checked).transpose()?,
             warm_up: self.warm_up.map(|images| images.iter().map(name).collect()).transpose()?,
             preheats: self.preheats,
+            schedule: self.schedule,
             bio: self.bio,
         })
     }
@@ -282,6 +288,7 @@ impl From<&cluster::Model> for ClusterView {
             seed_peer_cluster_id: row.id,
             scopes: Scopes::of(row),
             preheats: row.preheats,
+            schedule: row.schedule,
             warm_up: row.warm_up_images(),
             scheduler_cluster_config: row.scheduler_settings(),
             seed_peer_cluster_config: BTreeMap::new(),

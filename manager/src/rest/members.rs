@@ -19,8 +19,8 @@ pub(super) struct SchedulerView {
     #[serde(flatten)]
     member: MemberView,
     scheduler_cluster_id: i64,
-    /// `schedule`, and `preheat` unless its cluster's switch is off.
-    features: &'static [&'static str],
+    /// `schedule` and `preheat`, as far as its cluster's switches are on.
+    features: Vec<&'static str>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -92,8 +92,10 @@ pub(super) async fn schedulers(
 ) -> Result<Page<SchedulerView>, ApiError> {
     let clusters = app.db.clusters().await?;
     let view = |row: member::Model| {
-        let preheats = clusters.iter().any(|cluster| cluster.id == row.cluster_id && cluster.preheats);
-        let features: &[_] = if preheats { &["schedule", "preheat"] } else { &["schedule"] };
+        let own = clusters.iter().filter(|cluster| cluster.id == row.cluster_id);
+        let switches =
+            own.flat_map(|cluster| [("schedule", cluster.schedule), ("preheat", cluster.preheats)]);
+        let features = switches.filter_map(|(name, is_on)| is_on.then_some(name)).collect();
         SchedulerView { scheduler_cluster_id: row.cluster_id, features, member: MemberView::of(&app, row) }
     };
     let alive = app.alive(Kind::Scheduler).await?.into_iter();

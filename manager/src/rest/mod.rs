@@ -5,6 +5,7 @@
 //! [`routes`] says who may ask.
 
 mod access;
+mod applications;
 mod audit;
 mod body;
 mod clusters;
@@ -102,6 +103,16 @@ fn of_clusters(routes: Routes) -> Routes {
         .named("cluster.keys", "List the keys that can be set for a cluster's daemons")
         .get("/api/v1/cluster-scores", Read(Clusters), clusters::explain)
         .named("cluster.explain", "Show which cluster a node is sent to, and why")
+        .get("/api/v1/applications", Read(Clusters), applications::list)
+        .named("application.ls", "List the applications of all clusters")
+        .post("/api/v1/applications", Write(Clusters), applications::create)
+        .named("application.create", "Give an application a priority and limits in a cluster")
+        .get("/api/v1/applications/{name}", Read(Clusters), applications::get)
+        .named("application.get", "Show an application")
+        .patch("/api/v1/applications/{name}", Write(Clusters), applications::change)
+        .named("application.set", "Change an application; peers take it over while they run")
+        .delete("/api/v1/applications/{name}", Write(Clusters), applications::delete)
+        .named("application.rm", "Delete an application; its programs go on without limits")
         .get("/api/v1/schedulers", Read(Schedulers), members::schedulers)
         .named("scheduler.ls", "List the schedulers that are alive")
         .get("/api/v1/seed-peers", Read(SeedPeers), members::seed_peers)

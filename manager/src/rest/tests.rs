@@ -1,8 +1,10 @@
+mod applications;
 mod bundle;
 mod clusters;
 mod contract;
 mod jobs;
 mod joining;
+mod outage;
 mod people;
 mod permissions;
 mod sessions;

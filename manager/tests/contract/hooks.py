@@ -21,6 +21,7 @@ tokens = [post(user, "personal-access-tokens", name="a").json()["token"] for use
 turns = itertools.cycle(tokens)
 post("root", "jobs", type="preheat", args={"url": "registry.example/app"})
 post("root", "schedules", cron="0 3 * * *", image="registry.example/app")
+post("root", "applications", name="a")
 post("root", "roles", name="a", permissions=["jobs"])
 post("root", "registry-credentials", registry="registry.example", username="a", password="b")
 with open("tokens", "w") as file:

@@ -63,3 +63,16 @@ async fn a_clock_that_jumps_loses_no_job_and_no_member() {
         manager.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_does_not_wait_for_the_time_of_a_clock_that_was_ahead() {
+    let directory = tempfile::tempdir().unwrap();
+    let ahead = || Clock::of(|| Timestamp(Timestamp::now().0 + TEN_YEARS_MS));
+    let manager = Manager::start_by(ahead, directory.path()).await;
+    let new = json!({ "cron": "0 3 1 1 *", "image": "127.0.0.1:1/app" });
+    let far = manager.post("/api/v1/schedules", &new).await;
+    let manager = manager.again_by(Clock::system, directory.path()).await;
+    let right = manager.post("/api/v1/schedules", &new).await;
+    assert_ne!(far["next_at"], right["next_at"]);
+    manager.wait("/api/v1/schedules/1", |first| first["next_at"] == right["next_at"]).await;
+}

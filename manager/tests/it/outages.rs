@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use d7y_chassis::Secret;
 use d7y_databases::{Dbms, Server, execute};
 use d7y_proto::manager::member_message::Message;
-use d7y_proto::manager::{Kind, Peer, Peers, Role};
-use serde_json::json;
+use d7y_proto::manager::{Kind, Peer, Peers, Register, Role};
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -196,6 +196,49 @@ async fn postgresql_is_read_only_down_and_slow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_is_read_only_down_and_slow() {
     a_server_fails_in_three_ways(Dbms::MariaDb).await;
+}
+
+/// A port that leads its first connection to one address, and all later ones to the other.
+async fn balancer(first: SocketAddr, later: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        let mut to = first;
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(std::mem::replace(&mut to, later)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_leaves_the_replica_that_alone_has_lost_the_database() {
+    let Some(server) = Server::for_test(Dbms::Postgres) else { return };
+    let delay = watch::Sender::new(Duration::ZERO);
+    let relayed = format!("postgres://d7y@{}/postgres", relay(server.socket(), delay.subscribe()).await);
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let at = |url: String| {
+        move |config: &mut d7y_manager::Config| {
+            (config.database.url, config.secrets.key) = (Secret::new(url), Secret::new("ab".repeat(32)));
+        }
+    };
+    let lonely = Manager::start_with(directories[0].path(), at(relayed)).await;
+    let other = Manager::start_with(directories[1].path(), at(server.url())).await;
+    let address = balancer(lonely.running.grpc, other.running.grpc).await.to_string();
+    let register =
+        Register { kind: Kind::Seed.into(), name: "s".into(), address: "s:1".into(), ..Register::default() };
+    tokio::spawn(d7y_manager_client::keep_alive(
+        d7y_manager_client::ManagerConfig { address, ..Default::default() },
+        d7y_identity::Identity::unencrypted("s"),
+        d7y_manager_client::Member { register, crowd: () },
+    ));
+    let registered = |seeds: &Value| seeds[0]["updated_at"].as_str().map(str::to_owned);
+    let first = other.wait("/api/v1/seed-peers", |seeds| seeds[0]["host_name"] == "s").await;
+    delay.send_replace(Duration::from_secs(3600));
+    let moved = other.wait("/api/v1/seed-peers", |seeds| registered(seeds) > registered(&first)).await;
+    let beat = |seeds: &Value| seeds[0]["last_keep_alive_at"].as_str().map(|at| at[..19].to_owned());
+    other.wait("/api/v1/seed-peers", |seeds| beat(seeds) > beat(&moved)).await;
 }
 
 /// A shell that has mounted a small tmpfs, and unmounts it when its input ends: however this process does.

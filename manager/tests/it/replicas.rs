@@ -16,11 +16,12 @@ use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::placement_server::{Placement, PlacementServer};
 use serde_json::json;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
 use crate::SOON;
-use crate::manager::{Client, PASSWORD};
+use crate::manager::{Client, Manager, PASSWORD};
 use crate::members::{Member, discover};
 use crate::process::{manager, text};
 
@@ -70,7 +71,31 @@ impl Drop for Replica {
 
 /// A scheduler whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
 #[derive(Clone, Default)]
-struct Holding(Arc<AtomicBool>);
+struct Holding {
+    is_let_go: Arc<AtomicBool>,
+    questions: watch::Sender<u32>,
+}
+
+impl Holding {
+    /// With its address.
+    async fn start() -> (Self, String) {
+        let (holding, listener) = (Self::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let address = listener.local_addr().unwrap().to_string();
+        let serving = tonic::transport::Server::builder().add_service(PlacementServer::new(holding.clone()));
+        tokio::spawn(serving.serve_with_incoming(TcpIncoming::from(listener)));
+        (holding, address)
+    }
+}
+
+/// The path of a job that is placed on the one peer.
+async fn placed_job(client: &Client, registry: &FakeRegistry) -> String {
+    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
+    let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()), "scope": "all-peers" });
+    let job = client.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
+    let job = format!("/api/v1/jobs/{}", job["id"]);
+    client.wait(&job, |job| job.to_string().contains("\"node\"")).await;
+    job
+}
 
 #[tonic::async_trait]
 impl Placement for Holding {
@@ -78,7 +103,8 @@ impl Placement for Holding {
         &self,
         _: Request<wire::PreheatRequest>,
     ) -> Result<Response<wire::PreheatReport>, Status> {
-        let state = if self.0.load(Ordering::Relaxed) {
+        self.questions.send_modify(|count| *count += 1);
+        let state = if self.is_let_go.load(Ordering::Relaxed) {
             wire::PreheatState::Done
         } else {
             wire::PreheatState::Fetching
@@ -114,25 +140,18 @@ async fn another_replica_finishes_the_job_of_a_killed_one(dbms: Dbms) {
     assert!(!refused.status.success() && text(&refused).contains("secrets.keyFile"), "{}", text(&refused));
 
     let registry = FakeRegistry::start().await;
-    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
-    let (holding, listener) = (Holding::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let address = listener.local_addr().unwrap().to_string();
-    let serving = tonic::transport::Server::builder().add_service(PlacementServer::new(holding.clone()));
-    tokio::spawn(serving.serve_with_incoming(TcpIncoming::from(listener)));
+    let (holding, address) = Holding::start().await;
     let at_first = Member::join_at(first.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
     let client = Client::log_in(first.rest).await;
     assert_eq!(client.get("/api/v1/users").await.as_array().unwrap().len(), 1);
-    let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()), "scope": "all-peers" });
-    let job = client.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
-    let job = format!("/api/v1/jobs/{}", job["id"]);
-    client.wait(&job, |job| job.to_string().contains("\"node\"")).await;
+    let job = placed_job(&client, &registry).await;
 
     let second = start("second");
     let client = client.at(second.rest);
     assert_eq!(discover(second.grpc, "").await.unwrap().schedulers, [address.as_str()], "the other's member");
     let _at_second = Member::join_at(second.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
     drop((first, at_first));
-    holding.0.store(true, Ordering::Relaxed);
+    holding.is_let_go.store(true, Ordering::Relaxed);
     let ended = client.wait(&job, |job| job["state"] == "SUCCESS" || job["state"] == "FAILURE").await;
     assert_eq!(ended["state"], "SUCCESS", "{ended}");
 
@@ -166,4 +185,23 @@ fn a_server_without_the_tls_that_the_url_demands_is_refused_and_the_url_is_not_s
         let said = text(&refused);
         assert!(said.contains("database.url") && said.contains("TLS") && !said.contains("hunter2"), "{said}");
     }
+}
+
+/// A driver that read its rows would find one other than the scheduler says, and write it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_without_news_reads_no_placement() {
+    let directory = tempfile::tempdir().unwrap();
+    let (manager, registry) = (Manager::start(directory.path()).await, FakeRegistry::start().await);
+    let (holding, address) = Holding::start().await;
+    let _scheduler = Member::join_at(manager.running.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
+    let job = placed_job(&manager, &registry).await;
+    let db = d7y_manager_db::Database::open(&directory.path().join("manager.db")).await.unwrap();
+    let mut marked = db.placements(1).await.unwrap();
+    marked[0].bytes_done = 1;
+    db.keep_placements(marked.clone()).await.unwrap();
+    let (mut questions, so_far) = (holding.questions.subscribe(), *holding.questions.borrow());
+    tokio::time::timeout(SOON, questions.wait_for(|count| *count >= so_far + 3)).await.unwrap().unwrap();
+    assert_eq!(db.placements(1).await.unwrap(), marked);
+    holding.is_let_go.store(true, Ordering::Relaxed);
+    manager.wait(&job, |job| job["state"] == "SUCCESS").await;
 }

@@ -65,15 +65,17 @@ pub enum Order {
 
 /// The reason why there is no session.
 enum SessionError {
-    /// Another peer has this one's id.
-    Taken(String),
+    /// Another peer has this one's id, or the switch `schedule` is off.
+    Refused(String),
     Lost(String),
 }
 
 impl From<tonic::Status> for SessionError {
     fn from(status: tonic::Status) -> Self {
         match status.code() {
-            tonic::Code::AlreadyExists => Self::Taken(status.message().to_owned()),
+            tonic::Code::AlreadyExists | tonic::Code::FailedPrecondition => {
+                Self::Refused(status.message().to_owned())
+            }
             _ => Self::Lost(chain(&status)),
         }
     }
@@ -83,7 +85,7 @@ impl Session {
     /// Keeps the session up for as long as the peer runs.
     pub async fn run(self) {
         let mut backoff = Backoff::new(RECONNECT_FIRST, RECONNECT_MOST);
-        let (mut taken, mut told) = (false, false);
+        let (mut refused, mut told) = (false, false);
         for attempt in 0.. {
             let scheduler = self.scheduler(attempt).await;
             let began = Instant::now();
@@ -97,8 +99,8 @@ impl Session {
             self.tell(Event::Session(SessionState::Ended)).await;
             match ended {
                 Ok(()) => {}
-                Err(SessionError::Taken(error)) if !taken => {
-                    taken = true;
+                Err(SessionError::Refused(error)) if !refused => {
+                    refused = true;
                     tracing::error!(scheduler, error, "the scheduler refuses this peer");
                 }
                 // The loss of a session is told below.
@@ -106,7 +108,7 @@ impl Session {
                     told = true;
                     tracing::warn!(scheduler, error, "the scheduler cannot be reached; going on without it");
                 }
-                Err(SessionError::Taken(error) | SessionError::Lost(error)) => {
+                Err(SessionError::Refused(error) | SessionError::Lost(error)) => {
                     tracing::debug!(scheduler, error, "no scheduler session");
                 }
             }
@@ -116,7 +118,7 @@ impl Session {
             }
             self.ask_manager.notify_one();
             if began.elapsed() > RECONNECT_MOST {
-                taken = false;
+                refused = false;
                 backoff.reset();
             }
             tokio::time::sleep(backoff.next_delay()).await;

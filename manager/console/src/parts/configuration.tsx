@@ -18,7 +18,7 @@ const HINTS: Record<string, string> = {
   "shedding.delay": t("Such as {0}", "50ms"),
   applications: t("Rates, room and priority of the programs that give this name."),
   originBudgets: t("The most that all peers together ask of one host."),
-  "proxy.block": t("Regular expressions of URLs that the proxy refuses."),
+  "proxy.block": t("Regular expressions of URLs and images that peers refuse."),
   "store.limit": t("Such as {0}", "200GiB"),
   "store.scrub.interval": t("Such as {0}", "24h"),
 };
@@ -117,6 +117,13 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
               disabled={readOnly}
               checked={shown.preheats}
               onChange={({ target }) => edit({ preheats: target.checked })}
+            />
+            <Checkbox
+              mt="xs"
+              label={t("Schedulers take peers")}
+              disabled={readOnly}
+              checked={shown.schedule}
+              onChange={({ target }) => edit({ schedule: target.checked })}
             />
           </div>
           <Lines

@@ -18,6 +18,8 @@ pub struct Model {
     pub scopes: String,
     /// The switch for preheats.
     pub preheats: bool,
+    /// The switch without which its schedulers take no peers.
+    pub schedule: bool,
     /// Names of the images that a node takes before it is ready, in JSON.
     pub warm_up: String,
     pub created_at: i64,

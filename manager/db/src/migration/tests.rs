@@ -71,6 +71,7 @@ async fn rows_of_the_first_step_survive_all_others_and_each_step_its_repetition(
     let (db, now) = (Database::at(&location).await.unwrap(), Timestamp(100));
     let cluster = db.default_cluster(now).await.unwrap();
     assert_eq!((&*cluster.name, &*cluster.peer_config, cluster.preheats), ("old", "{}", true));
+    assert!(cluster.schedule);
     let (token, user) = db.token("aa", now).await.unwrap().unwrap();
     assert_eq!((token.made_with, user.role, user.disabled), (None, UserRole::Root, false));
     assert_eq!(db.job(1).await.unwrap().unwrap().note, "n");

@@ -35,7 +35,7 @@ async fn site(nodes: u16) -> (Api, String) {
 
 impl Api {
     /// The answer, which has this status.
-    async fn expect(&self, status: StatusCode, request: &str, login: &str, body: Value) -> Value {
+    pub(super) async fn expect(&self, status: StatusCode, request: &str, login: &str, body: Value) -> Value {
         let (method, path) = request.split_once(' ').unwrap();
         let answer = self.ask(method.parse().unwrap(), path, Some(login), &body).await;
         assert_eq!(answer.0, status, "{request} {body}: {}", answer.1);
@@ -163,6 +163,11 @@ async fn a_cluster_whose_switch_is_off_is_refused_by_name_and_left_out_of_all() 
     }
     api.preheat(OK, &root, &[], &[]).await;
     assert_eq!(api.aim(1).await.0, [1, 3]);
+
+    api.expect(OK, "PATCH /api/v1/clusters/3", &root, json!({ "schedule": false })).await;
+    let refused = api.preheat(StatusCode::CONFLICT, &root, &["west"], &[]).await;
+    assert!(says(&refused, "`schedule` of cluster west is off; `d7y cluster set west --schedule true`"));
+    assert_eq!(api.get("/api/v1/schedulers", &root).await[2]["features"], json!(["preheat"]));
 }
 
 #[tokio::test]

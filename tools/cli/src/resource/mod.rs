@@ -20,6 +20,7 @@ use field::{Field, Part};
 
 /// The nouns that are commands. Their verbs are looked up only when one is used: other commands begin sooner.
 const NOUNS: &[(&str, &str)] = &[
+    ("application", "List, make and set the priorities and limits of applications in the manager's clusters"),
     ("audit", "List what was changed at the manager, and who was refused"),
     ("cluster", "Make a cluster's secret, let hosts join; list, make and set the manager's clusters"),
     ("host", "List and revoke the hosts that have joined the manager"),

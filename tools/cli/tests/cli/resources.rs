@@ -55,9 +55,9 @@ async fn a_cluster_is_made_set_explained_and_deleted() {
         shell.json("cluster set 2 --peer-cluster-config store.limit=9GiB --peer-cluster-config log.level=");
     assert_eq!(set["peer_cluster_config"], json!({ "store.limit": "9GiB" }));
     let list = shell.text("cluster ls --sort -name");
-    let lines: Vec<Vec<_>> = list.lines().map(|line| line.split_whitespace().take(6).collect()).collect();
-    assert_eq!(lines[0], ["ID", "NAME", "IS_DEFAULT", "PREHEATS", "BIO", "CREATED_AT"]);
-    assert_eq!(lines[1], ["2", "east", "false", "false", "a", "[2Jb"]);
+    let lines: Vec<Vec<_>> = list.lines().map(|line| line.split_whitespace().take(7).collect()).collect();
+    assert_eq!(lines[0], ["ID", "NAME", "IS_DEFAULT", "PREHEATS", "SCHEDULE", "BIO", "CREATED_AT"]);
+    assert_eq!(lines[1], ["2", "east", "false", "false", "true", "a", "[2Jb"]);
     assert!(shell.text("cluster get east -o yaml").contains("\nname: east\n"));
     assert_eq!(
         shell.text("cluster explain --ip 10.2.0.9 --hostname web-1 --idc 7"),
@@ -123,4 +123,15 @@ fn shells_and_man_know_the_commands() {
     for (page, part) in [("d7y.1", "d7y\\-preheat(1)"), ("d7y-cluster-explain.1", "\\-\\-idc")] {
         assert!(std::fs::read_to_string(directory.path().join(page)).unwrap().contains(part), "{page}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_is_made_set_and_deleted() {
+    let shell = Shell::with("[]").await;
+    shell.text("application create training --priority low --rate 200MiB");
+    let set = shell.json("application set training --cluster default --quota 5GiB");
+    assert_eq!([&set["priority"], &set["rate"], &set["quota"]], ["low", "200MiB", "5GiB"]);
+    assert_eq!(shell.json("application ls"), json!([set]));
+    shell.text("application rm training");
+    assert_eq!(shell.run("application get training").code, Some(4));
 }
