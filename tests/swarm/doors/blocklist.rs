@@ -7,6 +7,7 @@ use d7y_origin::RegistryConfig;
 use d7y_origin::testing::FakeRegistry;
 use d7y_proto::dfdaemon::dfdaemon_download_client::DfdaemonDownloadClient;
 use d7y_proto::dfdaemon::{Download, DownloadTaskRequest};
+use tonic::transport::Endpoint;
 
 use super::site::Site;
 
@@ -53,11 +54,11 @@ async fn dfdaemon_refuses_what_is_listed() {
     let mut dfdaemon = tokio::process::Command::new(Places::find().unwrap().daemon("d7y").unwrap());
     dfdaemon.args(["dfdaemon", "--peer", "node.yaml", "--socket"]).arg(site.path("df.sock"));
     let _running = dfdaemon.env_clear().current_dir(site.path("")).kill_on_drop(true).spawn().unwrap();
+    let endpoint = Endpoint::from_shared(format!("unix://{}", site.path("df.sock").display())).unwrap();
     let connecting = async {
         loop {
-            match DfdaemonDownloadClient::connect(format!("unix://{}", site.path("df.sock").display())).await
-            {
-                Ok(client) => return client,
+            match endpoint.connect().await {
+                Ok(channel) => return DfdaemonDownloadClient::new(channel),
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }

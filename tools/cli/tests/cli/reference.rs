@@ -75,5 +75,6 @@ fn what_the_manager_can_set_is_what_the_daemons_reload() {
     use d7y_chassis::DaemonConfig;
     use d7y_manager::settings::{Of, keys};
     assert_eq!(keys(Of::Peer), d7y_peer::Config::reloadable());
-    assert_eq!(keys(Of::Scheduler), d7y_scheduler::Config::reloadable());
+    // That one is told by the cluster's switch.
+    assert_eq!([keys(Of::Scheduler), vec!["schedule"]].concat(), d7y_scheduler::Config::reloadable());
 }
