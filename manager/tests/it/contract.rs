@@ -1,12 +1,11 @@
 //! The manager against its own OpenAPI document, as schemathesis reads that.
 
-use std::path::Path;
 use std::process::Command;
 
 /// `D7Y_EXAMPLES` and `D7Y_SEED` look further.
 #[test]
 fn privileged_schemathesis_finds_nothing() {
-    let schemathesis = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/python/bin/schemathesis");
+    let schemathesis = d7y_skip::tools().join("python/bin/schemathesis");
     if !schemathesis.exists() {
         return d7y_skip::test("schemathesis: cargo xtask setup");
     }
