@@ -1,5 +1,12 @@
 //! Little-endian fields of foreign bytes.
 
+/// A record of these fields, each with its position, and zeros between them.
+pub(crate) fn record<const N: usize>(fields: &[(usize, &[u8])]) -> [u8; N] {
+    let mut out = [0; N];
+    fields.iter().for_each(|(at, field)| out[*at..][..field.len()].copy_from_slice(field));
+    out
+}
+
 /// Fields by position. Callers have checked the length.
 #[derive(Clone, Copy)]
 pub(crate) struct Fields<'a>(pub &'a [u8]);

@@ -21,9 +21,9 @@ use crate::tree::{
     MAX_NAME_BYTES, Node, NodeId, NodeKind, OPAQUE_XATTR, OVERLAY_XATTR_PREFIX, Tree, TreeError, components,
 };
 
-const WHITEOUT_PREFIX: &[u8] = b".wh.";
+pub(crate) const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
-const OPAQUE_NAME: &[u8] = b".wh..wh..opq";
+pub(crate) const OPAQUE_NAME: &[u8] = b".wh..wh..opq";
 /// overlayfs shows `trusted.overlay.overlay.x` to its users as `trusted.overlay.x`.
 const ESCAPED_XATTR_PREFIX: &[u8] = b"trusted.overlay.overlay.";
 const CAPABILITY_XATTR: &[u8] = b"security.capability";
@@ -348,6 +348,15 @@ pub(crate) fn escape_xattrs(node: &mut Node) {
             *name = [ESCAPED_XATTR_PREFIX, rest].concat();
         }
     }
+}
+
+/// The attributes that overlayfs shows of a node, which are those that its tar had.
+pub(crate) fn shown_xattrs(node: &Node) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let shown = |(name, value): &(Vec<u8>, Vec<u8>)| match name.strip_prefix(ESCAPED_XATTR_PREFIX) {
+        Some(rest) => Some(([OVERLAY_XATTR_PREFIX, rest].concat(), value.clone())),
+        None => (!name.starts_with(OVERLAY_XATTR_PREFIX)).then(|| (name.clone(), value.clone())),
+    };
+    node.xattrs.iter().filter_map(shown).collect()
 }
 
 /// Takes the attributes of another entry for the same file, and keeps those that it has besides.

@@ -4,35 +4,19 @@
 mod fixture;
 
 use std::io::Read;
-use std::os::unix::fs::FileExt;
 
 use d7y_image::{
-    BuildError, BuildOptions, Codec, Fault, IndexSigner, LayerIndex, NodeKind, build_erofs_layer,
-    decode_span, index_of_rafs, index_of_toc, index_of_ztoc, layer_tree, read_index,
+    BuildError, BuildOptions, Fault, LayerIndex, NodeKind, build_erofs_layer, decode_span, index_of_rafs,
+    index_of_toc, index_of_ztoc, layer_tree, read_index,
 };
 use d7y_types::{ByteRange, Compression, Format, LayerRef};
-use fixture::{Built, Store, build, compress, layer_ref, listing, sha256};
+use fixture::{Built, Store, build, compress, layer_ref, listing, sha256, unpacked};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 const TAR: &[u8] = include_bytes!("foreign/files.tar");
 const BOOTSTRAP: &[u8] = include_bytes!("foreign/batch.boot");
 const BLOB: &[u8] = include_bytes!("foreign/batch.blob");
-
-/// As a node has it: from the sealed index, frame by frame.
-fn unpacked(index: &LayerIndex, blobs: &[&[u8]]) -> Option<Built> {
-    let sealed = IndexSigner::from_hex(&"1".repeat(64)).unwrap().seal(index).unwrap();
-    let (index, spans, store) =
-        (LayerIndex::decode(&sealed).unwrap(), LayerIndex::spans_in(&sealed), Store::new());
-    store.device.set_len(index.device_bytes()).unwrap();
-    for (number, chunk) in (0..).zip(&index.chunks).filter(|(_, chunk)| chunk.codec != Codec::Zero) {
-        let spans = spans.as_ref().unwrap();
-        let frame = spans.frame(number, 0, blobs[usize::from(spans.places[number as usize].blob)]).unwrap();
-        assert_eq!(frame.len(), chunk.frame_bytes as usize);
-        store.device.write_all_at(&decode_span(chunk, &frame)?, chunk.device_range().offset).unwrap();
-    }
-    Some(Built { index, store })
-}
 
 fn of_rafs(bootstrap: &[u8]) -> Result<LayerIndex, BuildError> {
     let read = &mut |_, range: ByteRange| Ok(BLOB[range.offset as usize..range.end() as usize].to_vec());

@@ -22,6 +22,7 @@ mod xattr;
 pub(crate) use foreign::{FileExtent, Foreign, read_foreign};
 pub use read::{ReadError, layer_tree, read_bootstrap};
 pub use uuid::ImageUuid;
+pub(crate) use write::write_rafs_inodes;
 pub use write::{Bootstrap, WriteError, write_bootstrap, write_bootstrap_as, write_image_head};
 pub(crate) use xattr::{area_bytes as xattr_area_bytes, is_representable};
 
@@ -31,9 +32,15 @@ const SUPER_OFFSET: usize = 1024;
 const SUPER_BYTES: usize = 128;
 const SLOT_BYTES: usize = 128;
 const SLOT_OFFSET: usize = SUPER_OFFSET + SUPER_BYTES;
+/// Nydus has a superblock of its own in the place of the first two slots.
+pub(crate) const RAFS_SUPER_OFFSET: usize = SLOT_OFFSET;
+pub(crate) const RAFS_SLOTS_OFFSET: usize = SLOT_OFFSET + 2 * SLOT_BYTES;
+/// nydusd knows one chunk size for all files of an image.
+pub(crate) const RAFS_CHUNK_BITS: u32 = 20;
 const MAGIC: u32 = 0xE0F5_E1E2;
 /// The superblock carries a CRC-32C of the rest of its block.
 const COMPAT_CHECKSUM: u32 = 0x1;
+pub(crate) const COMPAT_RAFS_V6: u32 = 0x4000_0000;
 const INCOMPAT_CHUNKED_FILE: u32 = 0x4;
 const INCOMPAT_DEVICE_TABLE: u32 = 0x8;
 const INCOMPAT: u32 = INCOMPAT_CHUNKED_FILE | INCOMPAT_DEVICE_TABLE;

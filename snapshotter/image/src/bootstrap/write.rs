@@ -39,6 +39,21 @@ pub fn write_image_head(tree: &Tree, uuid: ImageUuid) -> Result<Vec<u8>, WriteEr
     write(tree, uuid, DevicePlace::Behind).map(|head| head.bytes)
 }
 
+/// Writes the EROFS image in a bootstrap of Nydus, with room for Nydus's superblock and the slots. Each file with content has its chunk indexes
+/// in `indexes`.
+pub(crate) fn write_rafs_inodes(
+    tree: &Tree,
+    blobs: u8,
+    indexes: impl Iterator<Item = (NodeId, Vec<u8>)>,
+) -> Result<Vec<u8>, WriteError> {
+    let plan = Plan::new(tree, DevicePlace::Blobs(blobs))?;
+    let mut bytes = write_planned(tree, &plan, ImageUuid::NIL)?;
+    for (file, indexes) in indexes {
+        bytes[plan.get(file).chunk_indexes()..][..indexes.len()].copy_from_slice(&indexes);
+    }
+    Ok(bytes)
+}
+
 /// The place of the files' content.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DevicePlace {
@@ -46,19 +61,61 @@ enum DevicePlace {
     External,
     /// The same file, from the end of the metadata on.
     Behind,
+    /// So many devices of Nydus, chunk by chunk.
+    Blobs(u8),
+}
+
+impl DevicePlace {
+    fn first_inode(self) -> usize {
+        match self {
+            Self::External | Self::Behind => BLOCK,
+            // Later versions of nydusd take each slot for twice as long when they check what follows.
+            Self::Blobs(blobs) => {
+                (RAFS_SLOTS_OFFSET + 2 * SLOT_BYTES * usize::from(blobs)).next_multiple_of(BLOCK)
+            }
+        }
+    }
+
+    /// The bytes of a block that a directory may fill.
+    fn dirent_room(self) -> usize {
+        match self {
+            Self::External | Self::Behind => BLOCK,
+            // nydusd 2.2 reads the last name of a full last block on into the next.
+            Self::Blobs(_) => BLOCK - 1,
+        }
+    }
+
+    /// The size of a file's chunks, as a power of two. On our device one covers the file, if the five bits for it allow.
+    fn chunk_bits(self, size: u64) -> u32 {
+        let needed = u64::BITS - size.saturating_sub(1).leading_zeros();
+        match self {
+            Self::External | Self::Behind => needed.clamp(BLOCK_BITS, BLOCK_BITS + CHUNK_BITS_MASK),
+            Self::Blobs(_) => RAFS_CHUNK_BITS,
+        }
+    }
+
+    fn chunk_count(self, size: u64) -> u64 {
+        size.div_ceil(1 << self.chunk_bits(size))
+    }
 }
 
 fn write(tree: &Tree, uuid: ImageUuid, device: DevicePlace) -> Result<Bootstrap, WriteError> {
     let plan = Plan::new(tree, device)?;
-    let mut bytes = vec![0; plan.image_bytes()?];
-    write_super(&mut bytes, &plan, uuid);
-    for (order, id) in plan.order.iter().enumerate() {
-        write_node(tree, &plan, *id, order, &mut bytes);
-    }
+    let mut bytes = write_planned(tree, &plan, uuid)?;
     let checksum = super_checksum(&bytes);
     bytes[SUPER_OFFSET + 4..SUPER_OFFSET + 8].copy_from_slice(&checksum.to_le_bytes());
     let nids = plan.places.iter().map(|place| place.as_ref().map_or(0, Place::nid)).collect();
     Ok(Bootstrap { bytes, nids })
+}
+
+/// All but the checksum.
+fn write_planned(tree: &Tree, plan: &Plan, uuid: ImageUuid) -> Result<Vec<u8>, WriteError> {
+    let mut bytes = vec![0; plan.image_bytes()?];
+    write_super(&mut bytes, plan, uuid);
+    for (order, id) in plan.order.iter().enumerate() {
+        write_node(tree, plan, *id, order, &mut bytes);
+    }
+    Ok(bytes)
 }
 
 /// Where a node's parts go.
@@ -76,6 +133,10 @@ struct Place {
 impl Place {
     fn nid(&self) -> u64 {
         (self.inode / NID_BYTES) as u64
+    }
+
+    fn chunk_indexes(&self) -> usize {
+        (self.inode + INODE_BYTES + self.xattr_bytes).next_multiple_of(CHUNK_INDEX_BYTES)
     }
 
     fn blocks(&self) -> usize {
@@ -97,8 +158,14 @@ struct Plan {
 impl Plan {
     fn new(tree: &Tree, device: DevicePlace) -> Result<Self, WriteError> {
         let places = std::iter::repeat_with(|| None).take(tree.nodes.len()).collect();
-        let mut plan =
-            Self { order: Vec::new(), places, inodes_end: BLOCK, blocks: 0, device_blocks: 0, device };
+        let mut plan = Self {
+            order: Vec::new(),
+            places,
+            inodes_end: device.first_inode(),
+            blocks: 0,
+            device_blocks: 0,
+            device,
+        };
         plan.place(tree, NodeId::ROOT, NodeId::ROOT)?;
         let mut open = vec![NodeId::ROOT];
         while let Some(directory) = open.pop() {
@@ -122,7 +189,7 @@ impl Plan {
         let head = INODE_BYTES + xattr_bytes;
         let (mut content, mut tail) = (0, 0);
         match &node.kind {
-            NodeKind::Directory { .. } => content = directory_bytes(tree, id),
+            NodeKind::Directory { .. } => content = directory_bytes(tree, id, self.device),
             NodeKind::Symlink(target) if (1..=MAX_SYMLINK_BYTES).contains(&target.len()) => {
                 content = target.len();
             }
@@ -130,8 +197,8 @@ impl Plan {
             NodeKind::Regular { device_offset, size } => {
                 let device = device_end(*device_offset, *size).ok_or(WriteError::Device { node: id.0 })?;
                 self.device_blocks = self.device_blocks.max(device);
-                if self.device == DevicePlace::External {
-                    let indexes = CHUNK_INDEX_BYTES * chunk_count(*size) as usize;
+                if self.device != DevicePlace::Behind {
+                    let indexes = CHUNK_INDEX_BYTES * self.device.chunk_count(*size) as usize;
                     tail = head.next_multiple_of(CHUNK_INDEX_BYTES) - head + indexes;
                 }
             }
@@ -165,7 +232,9 @@ impl Plan {
     /// All that the image's own block addresses reach.
     fn image_blocks(&self) -> usize {
         match self.device {
-            DevicePlace::External => self.metadata_blocks(),
+            // nydusd refuses an image that has blocks and no device.
+            DevicePlace::Blobs(0) => 0,
+            DevicePlace::External | DevicePlace::Blobs(_) => self.metadata_blocks(),
             DevicePlace::Behind => self.metadata_blocks() + self.device_blocks as usize,
         }
     }
@@ -193,16 +262,6 @@ fn device_end(offset: u64, size: u64) -> Option<u32> {
     (offset.is_multiple_of(BLOCK as u64) && end <= MAX_DEVICE_BLOCKS).then_some(end as u32)
 }
 
-/// The size of a file's chunks, as a power of two: one covers the file, if the five bits for it allow.
-fn chunk_bits(size: u64) -> u32 {
-    let needed = u64::BITS - size.saturating_sub(1).leading_zeros();
-    needed.clamp(BLOCK_BITS, BLOCK_BITS + CHUNK_BITS_MASK)
-}
-
-fn chunk_count(size: u64) -> u64 {
-    size.div_ceil(1 << chunk_bits(size))
-}
-
 /// A directory's entries in byte order, `.` and `..` among them: Linux searches by halving, and some names sort
 /// before the dots.
 fn dirents(tree: &Tree, id: NodeId, parent: NodeId) -> Vec<(&[u8], NodeId)> {
@@ -219,13 +278,14 @@ fn dirents(tree: &Tree, id: NodeId, parent: NodeId) -> Vec<(&[u8], NodeId)> {
 /// Splits entries into runs that fill one block each.
 fn dirent_blocks<'e, 'n>(
     entries: &'e [(&'n [u8], NodeId)],
+    device: DevicePlace,
 ) -> impl Iterator<Item = &'e [(&'n [u8], NodeId)]> {
     let mut rest = entries;
     std::iter::from_fn(move || {
         let mut used = 0;
         let fits = rest.iter().take_while(|(name, _)| {
             used += DIRENT_BYTES + name.len();
-            used <= BLOCK
+            used <= device.dirent_room()
         });
         let (block, after) = rest.split_at(fits.count());
         rest = after;
@@ -238,9 +298,10 @@ fn block_bytes(block: &[(&[u8], NodeId)]) -> usize {
 }
 
 /// A directory's `i_size`: full blocks, and what the last one uses.
-fn directory_bytes(tree: &Tree, id: NodeId) -> usize {
+fn directory_bytes(tree: &Tree, id: NodeId, device: DevicePlace) -> usize {
     let entries = dirents(tree, id, id);
-    let (count, last) = dirent_blocks(&entries).fold((0, 0), |(n, _), block| (n + 1, block_bytes(block)));
+    let (count, last) =
+        dirent_blocks(&entries, device).fold((0, 0), |(n, _), block| (n + 1, block_bytes(block)));
     (count - 1) * BLOCK + last
 }
 
@@ -249,17 +310,24 @@ fn write_super(image: &mut [u8], plan: &Plan, uuid: ImageUuid) {
     let root = plan.get(NodeId::ROOT).nid() as u16;
     let mut put = |at: usize, value: &[u8]| image[SUPER_OFFSET + at..][..value.len()].copy_from_slice(value);
     put(0, &MAGIC.to_le_bytes());
-    put(8, &COMPAT_CHECKSUM.to_le_bytes());
     put(12, &[BLOCK_BITS as u8]);
     put(14, &root.to_le_bytes());
     put(16, &(plan.order.len() as u64).to_le_bytes());
     put(36, &blocks.to_le_bytes());
     put(48, &uuid.0);
-    if plan.device == DevicePlace::External {
+    let (compat, slots) = match plan.device {
+        DevicePlace::External => {
+            put(SUPER_BYTES + 64, &plan.device_blocks.to_le_bytes());
+            (COMPAT_CHECKSUM, Some((1, SLOT_OFFSET)))
+        }
+        DevicePlace::Behind => (COMPAT_CHECKSUM, None),
+        DevicePlace::Blobs(blobs) => (COMPAT_RAFS_V6, Some((u16::from(blobs), RAFS_SLOTS_OFFSET))),
+    };
+    put(8, &compat.to_le_bytes());
+    if let Some((count, offset)) = slots {
         put(80, &INCOMPAT.to_le_bytes());
-        put(86, &1u16.to_le_bytes());
-        put(88, &((SLOT_OFFSET / SLOT_BYTES) as u16).to_le_bytes());
-        put(SUPER_BYTES + 64, &plan.device_blocks.to_le_bytes());
+        put(86, &count.to_le_bytes());
+        put(88, &((offset / SLOT_BYTES) as u16).to_le_bytes());
     }
 }
 
@@ -288,9 +356,8 @@ fn write_node(tree: &Tree, plan: &Plan, id: NodeId, order: usize, image: &mut [u
             let at = if place.inline { tail } else { plan.block_address(place) * BLOCK };
             image[at..at + target.len()].copy_from_slice(target);
         }
-        NodeKind::Regular { device_offset, size } if layout == LAYOUT_CHUNKED => {
-            let at = tail.next_multiple_of(CHUNK_INDEX_BYTES);
-            write_chunk_indexes(*device_offset, *size, &mut image[at..]);
+        NodeKind::Regular { device_offset, size } if plan.device == DevicePlace::External => {
+            write_chunk_indexes(*device_offset, *size, &mut image[place.chunk_indexes()..]);
         }
         _ => {}
     }
@@ -312,9 +379,12 @@ fn shape(node: &Node, plan: &Plan, place: &Place) -> (u16, u16, u64, u32) {
             let block = plan.metadata_blocks() as u64 + device_offset / BLOCK as u64;
             (TYPE_REGULAR, LAYOUT_PLAIN, *size, block as u32)
         }
-        NodeKind::Regular { size, .. } => {
-            (TYPE_REGULAR, LAYOUT_CHUNKED, *size, CHUNK_INDEXES | (chunk_bits(*size) - BLOCK_BITS))
-        }
+        NodeKind::Regular { size, .. } => (
+            TYPE_REGULAR,
+            LAYOUT_CHUNKED,
+            *size,
+            CHUNK_INDEXES | (plan.device.chunk_bits(*size) - BLOCK_BITS),
+        ),
         NodeKind::CharDevice(number) => (TYPE_CHAR, LAYOUT_PLAIN, 0, *number),
         NodeKind::BlockDevice(number) => (TYPE_BLOCK, LAYOUT_PLAIN, 0, *number),
         NodeKind::Fifo => (TYPE_FIFO, LAYOUT_PLAIN, 0, 0),
@@ -323,8 +393,9 @@ fn shape(node: &Node, plan: &Plan, place: &Place) -> (u16, u16, u64, u32) {
 }
 
 fn write_chunk_indexes(device_offset: u64, size: u64, out: &mut [u8]) {
-    let blocks_per_chunk = 1u64 << (chunk_bits(size) - BLOCK_BITS);
-    for (n, index) in out.chunks_exact_mut(CHUNK_INDEX_BYTES).take(chunk_count(size) as usize).enumerate() {
+    let blocks_per_chunk = 1u64 << (DevicePlace::External.chunk_bits(size) - BLOCK_BITS);
+    let count = DevicePlace::External.chunk_count(size);
+    for (n, index) in out.chunks_exact_mut(CHUNK_INDEX_BYTES).take(count as usize).enumerate() {
         let block = (device_offset / BLOCK as u64 + n as u64 * blocks_per_chunk) as u32;
         index[2..4].copy_from_slice(&DEVICE_ID.to_le_bytes());
         index[4..].copy_from_slice(&block.to_le_bytes());
@@ -335,7 +406,7 @@ fn write_directory(tree: &Tree, plan: &Plan, id: NodeId, image: &mut [u8]) {
     let place = plan.get(id);
     let (tail, first) = (place.inode + INODE_BYTES + place.xattr_bytes, plan.block_address(place));
     let entries = dirents(tree, id, place.parent);
-    for (n, block) in dirent_blocks(&entries).enumerate() {
+    for (n, block) in dirent_blocks(&entries, plan.device).enumerate() {
         let at = if n < place.blocks() { (first + n) * BLOCK } else { tail };
         write_dirents(tree, plan, block, &mut image[at..at + block_bytes(block)]);
     }

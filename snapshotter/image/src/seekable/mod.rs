@@ -17,8 +17,11 @@ use d7y_types::{Format, LayerRef};
 use crate::build::{BuildError, BuildOptions};
 use crate::index::LayerIndex;
 pub use layout::ReadRange;
+pub(crate) use rafs::RAFS_BOOTSTRAP;
 pub use rafs::index_of_rafs;
+pub(crate) use rafs_blob::{BLOB_BYTES, CHUNK_INFO_BYTES, HEADER_BYTES, HEADER_MAGIC};
 pub use toc::index_of_toc;
+pub(crate) use toc::{LANDMARK, NO_LANDMARK, TOC_NAME};
 pub use ztoc::index_of_ztoc;
 
 /// Reads the metadata of a layer whose format [`is_seekable`](Format::is_seekable), and checks it against the digests in `spec`.

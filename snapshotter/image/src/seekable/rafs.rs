@@ -9,7 +9,7 @@ use d7y_types::{BLOCK_BYTES, ByteRange, LayerRef, Sha256Digest};
 use super::layout::{File, Layout, MAX_SLICES, ReadRange, read_metadata};
 use super::nydus_v3;
 use super::rafs_blob::{BLOB_BYTES, Blob, CHUNK_INFO_BYTES, MALFORMED};
-use crate::bootstrap::{FileExtent, Foreign, read_foreign};
+use crate::bootstrap::{COMPAT_RAFS_V6, FileExtent, Foreign, RAFS_SUPER_OFFSET, read_foreign};
 use crate::build::{BuildError, BuildOptions, Limit, assemble, read_files_of};
 use crate::fields::Fields;
 use crate::index::{LayerIndex, MAX_BOOTSTRAP_BYTES};
@@ -18,10 +18,8 @@ use crate::recipe::{Algorithm, Slice};
 use crate::tar::FoundFile;
 use crate::tree::{NodeId, OPAQUE_XATTR, Tree};
 
-const BOOTSTRAP: &[u8] = b"image/image.boot";
+pub(crate) const RAFS_BOOTSTRAP: &str = "image/image.boot";
 const V5_MAGIC: &[u8] = b"SFAR";
-/// Among the compatible features of the superblock.
-const RAFS_V6: u32 = 0x4000_0000;
 const TARFS: u64 = 0x200;
 const MAX_CHUNK_BYTES: u32 = 16 << 20;
 
@@ -47,11 +45,12 @@ pub(super) fn unwrap(
     options: &BuildOptions,
 ) -> Result<(Vec<u8>, Vec<FoundFile>), BuildError> {
     let blob = read_metadata(read, spec.digest, ByteRange::new(0, spec.size))?;
-    let is_wanted = |name: &[u8]| name == BOOTSTRAP || name.ends_with(nydus_v3::TABLE_SUFFIX.as_bytes());
+    let is_wanted =
+        |name: &[u8]| name == RAFS_BOOTSTRAP.as_bytes() || name.ends_with(nydus_v3::TABLE_SUFFIX.as_bytes());
     let mut files = read_files_of(spec, &*blob, is_wanted, MAX_BOOTSTRAP_BYTES as u64, options)?;
-    let at = files.iter().position(|(name, _)| name == BOOTSTRAP).ok_or(BuildError::Metadata(
-        "it is called a Nydus bootstrap and has no image/image.boot of 256 MiB at most",
-    ))?;
+    let at = files.iter().position(|(name, _)| name == RAFS_BOOTSTRAP.as_bytes()).ok_or(
+        BuildError::Metadata("it is called a Nydus bootstrap and has no image/image.boot of 256 MiB at most"),
+    )?;
     let (_, image) = files.remove(at);
     files.retain(|(_, content)| content.starts_with(nydus_v3::TABLE_MAGIC));
     Ok((image, files))
@@ -115,8 +114,8 @@ fn extended_superblock(image: &[u8]) -> Result<Fields<'_>, BuildError> {
     if image.starts_with(V5_MAGIC) {
         return refuse("it is a Nydus image of RAFS version 5; convert it again with --fs-version 6");
     }
-    let head = Fields::within(image, 1152, 256).ok_or(MALFORMED)?;
-    if Fields(image).u32(1024 + 8) & RAFS_V6 == 0 {
+    let head = Fields::within(image, RAFS_SUPER_OFFSET as u64, 256).ok_or(MALFORMED)?;
+    if Fields(image).u32(1024 + 8) & COMPAT_RAFS_V6 == 0 {
         return refuse(
             "its bootstrap is neither RAFS version 6 nor Nydus v3 with the tables of its blobs; run the image that it was made of",
         );

@@ -9,8 +9,8 @@ use crate::build::BuildError;
 use crate::fields::Fields;
 use crate::recipe::{Algorithm, Coding, Member, Resume, Slice};
 
-pub(super) const BLOB_BYTES: usize = 256;
-pub(super) const CHUNK_INFO_BYTES: usize = 80;
+pub(crate) const BLOB_BYTES: usize = 256;
+pub(crate) const CHUNK_INFO_BYTES: usize = 80;
 pub(super) const MALFORMED: BuildError = BuildError::Metadata("its Nydus metadata is malformed");
 
 /// Features of a blob. With the first, its data is a gzip layer; with the second, its table lies in another blob.
@@ -24,8 +24,8 @@ const UNKNOWN: u32 = 0x40 | 0xf800;
 /// The compression information of a blob: entries of version 2, contexts, windows; behind it a header.
 const ENTRY_BYTES: u64 = 24;
 const CONTEXT_BYTES: u64 = 40;
-const HEADER_BYTES: u64 = 4096;
-const HEADER_MAGIC: u32 = 0xb10b_b10b;
+pub(crate) const HEADER_BYTES: u64 = 4096;
+pub(crate) const HEADER_MAGIC: u32 = 0xb10b_b10b;
 /// Each stands for a MiB or so, and takes some 100 bytes of memory.
 const MAX_CONTEXTS: u32 = 1 << 18;
 const ENTRY_ZRAN: u8 = 0x2;

@@ -21,10 +21,10 @@ use crate::tar::{Entry, TarReader};
 
 /// An empty gzip member whose extra field has the table's offset.
 const FOOTER_BYTES: u64 = 51;
-const TOC_NAME: &[u8] = b"stargz.index.json";
+pub(crate) const TOC_NAME: &str = "stargz.index.json";
 /// What stands before it is to be prefetched.
-const LANDMARK: &str = ".prefetch.landmark";
-const NO_LANDMARK: &str = ".no.prefetch.landmark";
+pub(crate) const LANDMARK: &str = ".prefetch.landmark";
+pub(crate) const NO_LANDMARK: &str = ".no.prefetch.landmark";
 
 pub(super) const MALFORMED: BuildError = BuildError::Metadata("its table of contents is malformed");
 
@@ -80,8 +80,11 @@ pub(super) fn read(spec: &LayerRef, read: ReadRange<'_>) -> Result<Vec<u8>, Buil
                 .ok_or(BuildError::Metadata("its footer names no table of contents within the blob"))?;
             let stored = read_metadata(read, spec.digest, ByteRange::new(offset, end - offset))?;
             let mut tar = TarReader::new(Gzip::new(&*stored, u64::MAX).take(MAX_METADATA_BYTES));
-            let (_, json) =
-                tar.find_file(|name| name == TOC_NAME, MAX_METADATA_BYTES).ok().flatten().ok_or(MALFORMED)?;
+            let (_, json) = tar
+                .find_file(|name| name == TOC_NAME.as_bytes(), MAX_METADATA_BYTES)
+                .ok()
+                .flatten()
+                .ok_or(MALFORMED)?;
             check(&json, toc).map(|()| json)
         }
         Format::ZstdChunked { toc, offset, length } if offset.saturating_add(length) <= spec.size => {
