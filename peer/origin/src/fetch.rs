@@ -1,6 +1,5 @@
 use std::sync::Arc;
 
-use bytes::Bytes;
 use d7y_types::{ByteRange, Sha256Digest};
 use http::header::{ACCEPT, AUTHORIZATION, LOCATION, RANGE, REFERER};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -12,6 +11,7 @@ use crate::challenge::Challenge;
 use crate::error::{OriginError, RedirectFault};
 use crate::grant::PullAccess;
 use crate::patience::Patience;
+use crate::payload::Payload;
 use crate::refusal::refusal;
 use crate::token::{Authorization, Target, Tokens};
 use crate::transport::{Ask, Lane, Reply, Transport, host_and_port};
@@ -206,7 +206,7 @@ impl Fetcher {
                 method: want.method(),
                 url: &url,
                 headers,
-                body: Bytes::new(),
+                body: Payload::NONE,
             };
             let reply = self.transport.send(sent, patience).await?;
             // A blob is there for us when the registry leads to it.

@@ -38,6 +38,7 @@ mod origin;
 mod pace;
 mod passing;
 mod patience;
+mod payload;
 mod ping;
 mod proxy;
 mod public;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use http::header::DATE;
 use http::{Method, StatusCode};
 use url::Url;
@@ -12,6 +11,7 @@ use url::Url;
 use crate::error::OriginError;
 use crate::origin::Origin;
 use crate::patience::Patience;
+use crate::payload::Payload;
 use crate::registry::Endpoint;
 use crate::transport::{Ask, Lane, Paused};
 
@@ -102,7 +102,7 @@ impl Origin {
             method: Method::GET,
             url: &place.url,
             headers: place.endpoint.headers.clone(),
-            body: Bytes::new(),
+            body: Payload::NONE,
         };
         let reply = transport.send(ask, &mut patience).await?;
         let date = reply.headers.get(DATE).and_then(|date| date.to_str().ok()).map(str::to_owned);

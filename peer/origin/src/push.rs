@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt, Limited};
@@ -23,6 +22,7 @@ use crate::fetch::location;
 use crate::origin::Origin;
 use crate::passing::PassedOn;
 use crate::patience::Patience;
+use crate::payload::Payload;
 use crate::token::Target;
 use crate::transport::{Ask, Lane, Paused, StreamedBody, unreachable_host};
 
@@ -83,7 +83,7 @@ impl Origin {
         headers.extend(body.size_hint().exact().map(|length| (CONTENT_LENGTH, length.into())));
         let url = endpoint.url_below(&format!("{repository}/{path}"), query.as_deref());
         let (client, if_paused, lane) = (&endpoint.client, Paused::Wait, Lane::Bulk);
-        let ask = Ask { if_paused, lane, client, method, url: &url, headers, body: Bytes::new() };
+        let ask = Ask { if_paused, lane, client, method, url: &url, headers, body: Payload::NONE };
         let request = self.fetcher.transport.request(&ask)?.map(|_| body);
         let (mut head, body) = self.send_while_it_flows(&ask, request, &endpoint.name).await?.into_parts();
 
@@ -112,7 +112,7 @@ impl Origin {
     ) -> Result<Option<HeaderValue>, OriginError> {
         let (client, url) = (&target.endpoint.client, &target.endpoint.url_below("", None));
         let (if_paused, lane, headers) = (Paused::Wait, Lane::Quick, HeaderMap::new());
-        let ask = Ask { if_paused, lane, client, method: Method::GET, url, headers, body: Bytes::new() };
+        let ask = Ask { if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE };
         let reply = self.fetcher.transport.send(ask, patience).await?;
         reply.body.read_whole(MAX_ANSWER_BYTES, patience).await;
         let Some(Challenge::Bearer(bearer)) = Challenge::choose(&reply.headers) else { return Ok(None) };

@@ -22,6 +22,7 @@ use crate::error::{Detail, OriginError, ProtocolFault, Wait};
 use crate::grant::{PullAccess, PullToken};
 use crate::logged_in::LoggedIn;
 use crate::patience::Patience;
+use crate::payload::Payload;
 use crate::refusal::refusal;
 use crate::registry::Endpoint;
 use crate::transport::{Ask, Lane, Transport, host_and_port};
@@ -455,7 +456,7 @@ async fn fetch_token(
         method: request.method,
         url: &request.url,
         headers: request.headers,
-        body: request.body,
+        body: Payload::Held(request.body),
     };
     let reply = transport.send(ask, patience).await?;
     if reply.status != StatusCode::OK {

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use d7y_types::Expense;
 use http::header::{ACCEPT_ENCODING, HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Builder, Client};
@@ -24,6 +23,8 @@ use crate::budget::{BudgetTurn, BudgetTurns};
 use crate::config::Timeouts;
 use crate::error::{Cause, Detail, OriginError, Wait};
 use crate::patience::{Patience, Stopwatch};
+use crate::payload::Payload;
+pub use crate::payload::StreamedBody;
 use crate::proxy::{Proxies, ProxyConnector};
 use crate::refusal::retry_after;
 use crate::stats::{Host, Hosts};
@@ -36,9 +37,6 @@ const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 8;
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
-
-/// The body of a request or an answer that is passed on while it comes.
-pub type StreamedBody = UnsyncBoxBody<Bytes, io::Error>;
 
 pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, StreamedBody>;
 type Unsent = hyper_util::client::legacy::Error;
@@ -97,7 +95,7 @@ pub(crate) struct Ask<'a> {
     pub method: Method,
     pub url: &'a Url,
     pub headers: HeaderMap,
-    pub body: Bytes,
+    pub body: Payload,
 }
 
 pub(crate) struct Reply {
@@ -338,8 +336,7 @@ impl Body {
 fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<StreamedBody>, OriginError> {
     let bad_name = || OriginError::Name(host_and_port(ask.url));
     let uri: Uri = ask.url.as_str().parse().map_err(|_| bad_name())?;
-    let mut request =
-        Request::new(Full::new(ask.body.clone()).map_err(|never| match never {}).boxed_unsync());
+    let mut request = Request::new(ask.body.body());
     *request.method_mut() = ask.method.clone();
     *request.uri_mut() = uri;
     *request.headers_mut() = ask.headers.clone();

@@ -1,7 +1,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use d7y_types::FileVersion;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, LAST_MODIFIED, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
@@ -14,6 +13,7 @@ use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault};
 use crate::fetch::{is_redirect, location};
 use crate::patience::Patience;
+use crate::payload::Payload;
 use crate::refusal::retry_after;
 use crate::transport::{Ask, Body, HttpClient, Lane, Paused, Transport};
 
@@ -88,7 +88,7 @@ impl FileClient {
                 method: if part == Part::Head { Method::HEAD } else { Method::GET },
                 url: &url,
                 headers,
-                body: Bytes::new(),
+                body: Payload::NONE,
             };
             let reply = self.transport.send(ask, patience).await?;
             if !is_redirect(reply.status) {

@@ -1,10 +1,10 @@
 //! Artifacts: manifests whose layers are files (OCI image specification 1.1, "Guidelines for Artifact Usage").
 
 use std::collections::HashMap;
+use std::fs::File;
 
 use d7y_types::{Format, LayerRef, Sha256Digest};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::documents::{Descriptor, Platform};
 use super::name::ImageName;
@@ -13,6 +13,7 @@ use super::resolve::{Image, ImageError, blob};
 use crate::error::OriginError;
 use crate::fetch::Object;
 use crate::origin::Origin;
+use crate::payload::Payload;
 
 /// The annotations that name a layer's file: ModelPack's, its forerunner's, and that of the OCI image specification.
 const NAMES: [&str; 3] = ["org.cncf.model.filepath", "org.cnai.model.filepath", TITLE];
@@ -83,12 +84,37 @@ impl Origin {
         name: &ImageName,
         content: Vec<u8>,
     ) -> Result<(Pushed, bool), OriginError> {
-        let place = place(name, &content);
+        let pushed = Pushed::of(&content);
+        self.push_unless_there(name, pushed, Payload::Held(content.into()))
+            .await
+            .map(|was_there| (pushed, was_there))
+    }
+
+    /// The same for a blob in a file, whose digest and length the caller knows.
+    ///
+    /// # Errors
+    /// As [`Self::push_blob`].
+    pub async fn push_missing_file(
+        &self,
+        name: &ImageName,
+        file: File,
+        blob: Pushed,
+    ) -> Result<bool, OriginError> {
+        self.push_unless_there(name, blob, Payload::File(file.into(), blob.bytes)).await
+    }
+
+    async fn push_unless_there(
+        &self,
+        name: &ImageName,
+        blob: Pushed,
+        content: Payload,
+    ) -> Result<bool, OriginError> {
+        let place = place(name, blob);
         let was_there = self.probe(&place).await.is_ok();
         if !was_there {
-            self.push(&place, Object::Blob(place.digest), content.into()).await?;
+            self.push(&place, Object::Blob(blob.digest), content).await?;
         }
-        Ok((Pushed { digest: place.digest, bytes: place.size }, was_there))
+        Ok(was_there)
     }
 
     /// Gives the name to a manifest of these descriptors, with an empty config of this media type. Says its digest.
@@ -129,14 +155,13 @@ impl Origin {
         let manifest =
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers })
                 .to_string();
-        let place = place(name, manifest.as_bytes());
-        self.push(&place, Object::Manifest(&name.version.to_string()), manifest.into())
+        let place = place(name, Pushed::of(manifest.as_bytes()));
+        self.push(&place, Object::Manifest(&name.version.to_string()), Payload::Held(manifest.into()))
             .await
             .map(|()| place.digest)
     }
 }
 
-fn place(name: &ImageName, content: &[u8]) -> LayerRef {
-    let (digest, size) = (Sha256Digest(Sha256::digest(content).into()), content.len() as u64);
+fn place(name: &ImageName, Pushed { digest, bytes: size }: Pushed) -> LayerRef {
     blob(name, &Descriptor { media_type: String::new(), digest, size, annotations: None })
 }

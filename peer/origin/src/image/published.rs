@@ -1,6 +1,5 @@
 //! The index and the pack of a layer as an artifact in the layer's repository (`docs/formats/published.md`).
 
-use bytes::Bytes;
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, StatusCode};
@@ -16,6 +15,7 @@ use crate::error::OriginError;
 use crate::fetch::{Object, location};
 use crate::origin::Origin;
 use crate::patience::Patience;
+use crate::payload::Payload;
 use crate::refusal::refusal;
 use crate::token::Target;
 use crate::transport::{Ask, Lane, Paused, Reply};
@@ -34,12 +34,18 @@ pub struct Pushed {
     pub bytes: u64,
 }
 
+impl Pushed {
+    pub(super) fn of(content: &[u8]) -> Self {
+        Self { digest: Sha256Digest(Sha256::digest(content).into()), bytes: content.len() as u64 }
+    }
+}
+
 /// One request of a push (distribution specification, "Push").
 struct Upload<'a> {
     method: Method,
     url: Url,
     media_type: &'static str,
-    body: &'a Bytes,
+    body: &'a Payload,
 }
 
 /// A layer may be in many images, and a seed is asked for layers: the artifact is found by the layer alone.
@@ -77,9 +83,8 @@ impl Origin {
     /// # Errors
     /// Failures that retrying did not mend; [`OriginError::Unauthorized`] without the right to push.
     pub async fn push_blob(&self, beside: &LayerRef, content: Vec<u8>) -> Result<Pushed, OriginError> {
-        let pushed =
-            Pushed { digest: Sha256Digest(Sha256::digest(&content).into()), bytes: content.len() as u64 };
-        self.push(beside, Object::Blob(pushed.digest), content.into()).await.map(|()| pushed)
+        let pushed = Pushed::of(&content);
+        self.push(beside, Object::Blob(pushed.digest), Payload::Held(content.into())).await.map(|()| pushed)
     }
 
     /// Makes an index, whose pack has been pushed in these parts, that of a layer.
@@ -97,14 +102,14 @@ impl Origin {
         let mut layers = vec![descriptor(INDEX, &self.push_blob(layer, index).await?)];
         layers.extend(pack.iter().map(|part| descriptor(PACK, part)));
         let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": descriptor(ARTIFACT, &config), "layers": layers });
-        self.push(layer, Object::Manifest(&tag(layer)), manifest.to_string().into()).await
+        self.push(layer, Object::Manifest(&tag(layer)), Payload::Held(manifest.to_string().into())).await
     }
 
     pub(super) async fn push(
         &self,
         beside: &LayerRef,
         object: Object<'_>,
-        body: Bytes,
+        body: Payload,
     ) -> Result<(), OriginError> {
         let mut route =
             self.route(&beside.registry, &beside.repository, Capability::Pull).await?.registry_only();
@@ -124,7 +129,7 @@ impl Origin {
         &self,
         target: Target<'_>,
         object: Object<'_>,
-        body: &Bytes,
+        body: &Payload,
         patience: &mut Patience,
     ) -> Result<(), OriginError> {
         let url = target.endpoint.url(target.repository, object);
@@ -135,7 +140,7 @@ impl Origin {
             let Reply { headers, host, .. } = self
                 .upload(
                     target,
-                    Upload { method: Method::POST, url: url.clone(), body: &Bytes::new(), ..put },
+                    Upload { method: Method::POST, url: url.clone(), body: &Payload::NONE, ..put },
                     patience,
                 )
                 .await?;
@@ -162,7 +167,7 @@ impl Origin {
             }
             headers.extend([
                 (CONTENT_TYPE, HeaderValue::from_static(upload.media_type)),
-                (CONTENT_LENGTH, upload.body.len().into()),
+                (CONTENT_LENGTH, upload.body.bytes().into()),
             ]);
             let (client, method, body) =
                 (&target.endpoint.client, upload.method.clone(), upload.body.clone());
