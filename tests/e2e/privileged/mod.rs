@@ -6,6 +6,7 @@ mod chaos;
 mod cleanup;
 mod console;
 mod containerds;
+mod convert;
 mod deleted;
 mod doctor;
 mod doors;

@@ -163,12 +163,23 @@ pub fn databases() {
     }
 }
 
-/// Builds Nydus's own builder from its crate, unoptimised and with the machine's OpenSSL: in less than half the time.
-pub fn nydus_image() {
-    if !run::tools_dir().join("bin/nydus-image").exists() {
+/// Builds Nydus's own builder and daemon from their crate, unoptimised and with the machine's OpenSSL: in less than half the time.
+pub fn nydus() {
+    if !run::tools_dir().join("bin/nydusd").exists() {
         let mut install = run::cargo();
         install
-            .args(["install", "--quiet", "--locked", "--debug", NYDUS, "--bin", "nydus-image", "--root"])
+            .args([
+                "install",
+                "--quiet",
+                "--locked",
+                "--debug",
+                NYDUS,
+                "--bin",
+                "nydus-image",
+                "--bin",
+                "nydusd",
+            ])
+            .arg("--root")
             .arg(run::tools_dir());
         install.envs([
             ("OPENSSL_NO_VENDOR", "1"),

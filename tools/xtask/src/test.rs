@@ -163,7 +163,7 @@ fn install_tools(scope: Scope) {
         console::browser();
         setup::nerdctl();
         setup::containerd();
-        setup::nydus_image();
+        setup::nydus();
     }
     setup::databases();
     setup::judges();

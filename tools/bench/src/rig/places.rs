@@ -80,6 +80,11 @@ impl Places {
         Some(self.tools.join("bin/nydus-image")).filter(|path| path.is_file())
     }
 
+    /// Nydus's daemon, where it was installed. Its builder stands beside it.
+    pub fn nydusd(&self) -> Option<PathBuf> {
+        Some(self.tools.join("bin/nydusd")).filter(|path| path.is_file())
+    }
+
     /// nerdctl, where Go was there to build it.
     pub fn nerdctl(&self) -> Option<PathBuf> {
         Some(self.tools.join("nerdctl")).filter(|path| path.is_file())

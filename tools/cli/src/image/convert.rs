@@ -1,33 +1,39 @@
 //! `d7y image convert`: an image with the same files, in layers of another format.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, BufWriter, Read};
 
 use anyhow::{Context, Result, ensure};
-use d7y_image::{ImageUuid, Tree, layer_tree, write_image_head};
-use d7y_origin::image::{Image, ImageName, Version};
+use d7y_image::{
+    EstargzLayer, Hashed, ImageUuid, RafsImage, Tree, layer_tree, write_estargz, write_image_head,
+};
+use d7y_origin::image::{Image, ImageName, Pushed, Version};
 use d7y_types::{Format, LayerRef, Sha256Digest};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::registry::Registry;
 use crate::status::table::{amount, short};
 
-/// Of a converted layer, compressed. It is held in memory, and pushed in one request.
-const MAX_LAYER_BYTES: usize = 2 << 30;
-const EROFS_ZSTD: &str = "application/vnd.erofs.layer.v1+zstd";
+const TAR_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+const BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug)]
 pub enum TargetFormat {
     /// Native EROFS layers, for containerd 2.3 and later
     Erofs,
+    /// Tars in gzip that every runtime unpacks, and that d7y and stargz-snapshotter read on demand
+    Estargz,
+    /// RAFS version 6, which d7y and nydusd read on demand, and nothing else
+    Nydus,
 }
 
 /// Says the digest of the new manifest.
-pub fn to_erofs(
+pub fn convert(
     registry: &Registry,
     source: &ImageName,
     image: &Image,
     target: &ImageName,
+    format: TargetFormat,
 ) -> Result<Sha256Digest> {
     let Registry { origin, runtime } = registry;
     ensure!(matches!(target.version, Version::Tag(_)), "{target} has a digest; give the new image a tag");
@@ -40,49 +46,145 @@ pub fn to_erofs(
         "{source} has layers that are neither tar nor EROFS; convert the image that it was made of"
     );
     let mut config: Value = serde_json::from_slice(&runtime.block_on(origin.config_of(source, image))?)?;
-    let not_pushed = || format!("cannot push to {target}");
-    let (mut trees, mut descriptors, mut diff_ids) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut converter, mut new) = (
+        LayerConverter::new(format),
+        NewImage { registry, target, descriptors: Vec::new(), diff_ids: Vec::new() },
+    );
     for layer in &image.layers {
-        let (tree, Packed { diff_id, blob }) =
-            convert(registry, layer, &trees).with_context(|| format!("layer {}", layer.digest))?;
-        let diff_id = Sha256Digest(diff_id.finalize().into());
-        let (pushed, _) = runtime.block_on(origin.push_missing(target, blob)).with_context(not_pushed)?;
-        let (before, after) = (layer.digest.to_string(), pushed.digest.to_string());
-        eprintln!("{} {} -> {} {}", short(&before), amount(layer.size), short(&after), amount(pushed.bytes));
-        descriptors.push(json!({ "mediaType": EROFS_ZSTD, "digest": pushed.digest, "size": pushed.bytes }));
-        diff_ids.push(diff_id);
-        trees.push(tree);
+        let was = format!("{} {}", short(&layer.digest.to_string()), amount(layer.size));
+        new.add(&was, |blob| converter.layer(registry, layer, blob))
+            .with_context(|| format!("layer {}", layer.digest))?;
     }
-    *config.pointer_mut("/rootfs/diff_ids").context("its config names no layers")? = json!(diff_ids);
+    if let LayerConverter::Nydus(rafs) = converter {
+        new.add("bootstrap", |blob| Ok(Some(NewLayer::nydus_bootstrap(rafs.finish(blob)?))))?;
+        tell_history_anew(&mut config, new.diff_ids.len());
+    }
+    *config.pointer_mut("/rootfs/diff_ids").context("its config names no layers")? = json!(new.diff_ids);
     runtime
-        .block_on(origin.push_image(target, config.to_string().into(), descriptors))
-        .with_context(not_pushed)
+        .block_on(origin.push_image(target, config.to_string().into(), new.descriptors))
+        .with_context(|| not_pushed(target))
 }
 
-/// An EROFS image, compressed.
-struct Packed {
-    diff_id: Sha256,
-    blob: Vec<u8>,
+/// A blob on its way into a file of `$TMPDIR`.
+type Spool = Hashed<BufWriter<File>>;
+
+/// The writer of a format, with what it keeps of the layers so far.
+enum LayerConverter {
+    /// Their trees: EROFS cannot leave a directory's attributes to them, as a tar can.
+    Erofs(Vec<Tree>),
+    Estargz,
+    Nydus(RafsImage),
 }
 
-/// `below` has the trees of the layers before it. EROFS cannot leave a directory's attributes to them, as a tar can.
-fn convert(registry: &Registry, layer: &LayerRef, below: &[Tree]) -> Result<(Tree, Packed)> {
-    let device = tempfile::tempfile().context("cannot make a file in $TMPDIR")?;
-    let index = registry.read_whole(layer, Some(&device))?;
-    device.set_len(index.device_bytes())?;
-    let mut tree = layer_tree(&index)?;
-    tree.inherit_implied(&below.iter().rev().collect::<Vec<_>>());
-    let head = write_image_head(&tree, ImageUuid::derived(layer.diff_id, layer.diff_id, None))?;
-    let mut image = io::Cursor::new(head).chain(device);
-    let (mut diff_id, mut part) = (Sha256::new(), vec![0; 1 << 20]);
-    let mut blob = zstd::Encoder::new(Vec::new(), zstd::DEFAULT_COMPRESSION_LEVEL)?;
-    while let bytes @ 1.. = image.read(&mut part)? {
-        diff_id.update(&part[..bytes]);
-        blob.write_all(&part[..bytes])?;
-        ensure!(
-            blob.get_ref().len() <= MAX_LAYER_BYTES,
-            "it has more than 2 GiB; use `ctr images convert --erofs`"
-        );
+impl LayerConverter {
+    fn new(format: TargetFormat) -> Self {
+        match format {
+            TargetFormat::Erofs => Self::Erofs(Vec::new()),
+            TargetFormat::Estargz => Self::Estargz,
+            TargetFormat::Nydus => Self::Nydus(RafsImage::default()),
+        }
     }
-    Ok((tree, Packed { diff_id, blob: blob.finish()? }))
+
+    /// Gives nothing where the layer needs no blob of its own.
+    fn layer(&mut self, registry: &Registry, layer: &LayerRef, blob: &mut Spool) -> Result<Option<NewLayer>> {
+        let device = scratch()?;
+        let index = registry.read_whole(layer, Some(&device))?;
+        device.set_len(index.device_bytes())?;
+        let mut tree = layer_tree(&index)?;
+        Ok(match self {
+            Self::Erofs(below) => {
+                tree.inherit_implied(&below.iter().rev().collect::<Vec<_>>());
+                let head = write_image_head(&tree, ImageUuid::derived(layer.diff_id, layer.diff_id, None))?;
+                below.push(tree);
+                let mut image = Hashed::new(zstd::Encoder::new(blob, zstd::DEFAULT_COMPRESSION_LEVEL)?);
+                let plain = io::Cursor::new(head).chain(device);
+                io::copy(&mut io::BufReader::with_capacity(BUFFER_BYTES, plain), &mut image)?;
+                let diff_id = image.digest();
+                image.into_inner().finish()?;
+                Some(NewLayer::erofs(diff_id))
+            }
+            Self::Estargz => Some(NewLayer::estargz(write_estargz(&tree, &device, blob)?)),
+            Self::Nydus(rafs) => rafs.add_layer(tree, &device, blob)?.map(NewLayer::nydus_blob),
+        })
+    }
+}
+
+/// A layer as config and manifest tell of it, without its blob's digest and size.
+struct NewLayer {
+    diff_id: Sha256Digest,
+    descriptor: Value,
+}
+
+impl NewLayer {
+    fn erofs(diff_id: Sha256Digest) -> Self {
+        Self { diff_id, descriptor: json!({ "mediaType": "application/vnd.erofs.layer.v1+zstd" }) }
+    }
+
+    fn estargz(EstargzLayer { diff_id, toc, tar_bytes }: EstargzLayer) -> Self {
+        let annotations = json!({
+            "containerd.io/snapshot/stargz/toc.digest": toc,
+            "io.containers.estargz.uncompressed-size": tar_bytes.to_string(),
+        });
+        Self { diff_id, descriptor: json!({ "mediaType": TAR_GZIP, "annotations": annotations }) }
+    }
+
+    fn nydus_blob(digest: Sha256Digest) -> Self {
+        let descriptor = json!({
+            "mediaType": "application/vnd.oci.image.layer.nydus.blob.v1",
+            "annotations": { "containerd.io/snapshot/nydus-blob": "true" },
+        });
+        Self { diff_id: digest, descriptor }
+    }
+
+    fn nydus_bootstrap(diff_id: Sha256Digest) -> Self {
+        let annotations = json!({
+            "containerd.io/snapshot/nydus-bootstrap": "true",
+            "containerd.io/snapshot/nydus-fs-version": "6",
+        });
+        Self { diff_id, descriptor: json!({ "mediaType": TAR_GZIP, "annotations": annotations }) }
+    }
+}
+
+struct NewImage<'a> {
+    registry: &'a Registry,
+    target: &'a ImageName,
+    descriptors: Vec<Value>,
+    diff_ids: Vec<Sha256Digest>,
+}
+
+impl NewImage<'_> {
+    /// Pushes what `write` writes, and says what it `was`.
+    fn add(&mut self, was: &str, write: impl FnOnce(&mut Spool) -> Result<Option<NewLayer>>) -> Result<()> {
+        let mut blob = Hashed::new(BufWriter::with_capacity(BUFFER_BYTES, scratch()?));
+        let Some(NewLayer { diff_id, mut descriptor }) = write(&mut blob)? else {
+            eprintln!("{was} -> no blob of its own");
+            return Ok(());
+        };
+        let pushed = Pushed { digest: blob.digest(), bytes: blob.bytes() };
+        let pushing =
+            self.registry.origin.push_missing_file(self.target, blob.into_inner().into_inner()?, pushed);
+        self.registry.runtime.block_on(pushing).with_context(|| not_pushed(self.target))?;
+        eprintln!("{was} -> {} {}", short(&pushed.digest.to_string()), amount(pushed.bytes));
+        (descriptor["digest"], descriptor["size"]) = (json!(pushed.digest), json!(pushed.bytes));
+        self.descriptors.push(descriptor);
+        self.diff_ids.push(diff_id);
+        Ok(())
+    }
+}
+
+/// Tools expect one step of the history for each layer. The old steps stay, as steps without one.
+fn tell_history_anew(config: &mut Value, layers: usize) {
+    let Some(steps) = config.get_mut("history").and_then(Value::as_array_mut) else { return };
+    for step in steps.iter_mut().filter_map(Value::as_object_mut) {
+        step.insert("empty_layer".into(), true.into());
+    }
+    steps.extend(std::iter::repeat_n(json!({ "created_by": "d7y image convert" }), layers));
+}
+
+fn scratch() -> Result<File> {
+    tempfile::tempfile().context("cannot make a file in $TMPDIR")
+}
+
+fn not_pushed(target: &ImageName) -> String {
+    format!("cannot push to {target}")
 }

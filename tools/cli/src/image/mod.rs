@@ -28,7 +28,7 @@ use registry::Registry;
 
 /// For one part of a pack: enough at 500 kbit/s.
 const UPLOAD: Duration = Duration::from_secs(300);
-/// For a converted layer: enough for the largest at 10 Mbit/s.
+/// For a converted layer: enough for 2 GiB at 10 Mbit/s, or 20 GiB at 100.
 const LAYER_UPLOAD: Duration = Duration::from_secs(1800);
 
 #[derive(clap::Args, Debug)]
@@ -125,7 +125,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let done = match &args.command {
         Command::Status(args) => status::image(args),
         Command::Fetch(args) => fetch::fetch(args),
-        Command::Convert { image, target, format: TargetFormat::Erofs } => convert(image, target),
+        Command::Convert { image, target, format } => convert(image, target, *format),
         Command::Inspect { image, output } => inspect(image, *output),
         Command::Tree(image) => tree(image),
         Command::Check(image) => {
@@ -186,9 +186,9 @@ fn tree(viewed: &Viewed) -> Result<ExitCode> {
     Ok(out.flush().map(|()| ExitCode::SUCCESS)?)
 }
 
-fn convert(named: &Named, target: &ImageName) -> Result<ExitCode> {
+fn convert(named: &Named, target: &ImageName, format: TargetFormat) -> Result<ExitCode> {
     let (registry, image) = named.open_to_push(LAYER_UPLOAD)?;
-    let manifest = convert::to_erofs(&registry, &named.image, &image, target)?;
+    let manifest = convert::convert(&registry, &named.image, &image, target, format)?;
     writeln!(io::stdout(), "{target}@{manifest}")?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,0 +1,141 @@
+//! Nydus and eStargz images that d7y writes, as those formats' own readers, umoci and d7y read them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use d7y_bench::rig::client::Reference;
+use d7y_bench::rig::cluster::Cluster;
+use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::compare::{self, Tree};
+use d7y_bench::rig::image::{Content, Image, assemble};
+use d7y_bench::rig::lab::Lab;
+use d7y_bench::rig::leftovers::mounts_below;
+use d7y_bench::rig::places::make_dir;
+use serde_json::{Value, json};
+
+use super::formats::{d7y_image, lazily};
+use crate::images::{STAY, everything, portable};
+use crate::stage::{SOON, UNLIMITED, in_lab, node, push, start};
+use crate::tar::Tar;
+
+/// The new image has the format's name for its repository.
+fn converted(lab: &Lab, cluster: &Cluster, image: &Image, format: &str) -> Result<Reference> {
+    let source = push(cluster, image)?.reference;
+    let target = Reference { repository: format.into(), ..source.clone() };
+    run(d7y_image(lab, "convert", &source)?.args([&target.to_string(), "--format", format]))?;
+    Ok(target)
+}
+
+fn d7y_reads_on_demand(lab: &Lab, cluster: &Cluster, image: &Reference, expected: &Tree) -> Result<()> {
+    let inspected = output(&mut d7y_image(lab, "inspect", image)?)?;
+    ensure!(inspected.contains("on demand") && !inspected.contains("whole"), "{inspected}");
+    run(&mut d7y_image(lab, "check", image)?)?;
+    let node = node(cluster, lab, "node", &[], &[])?;
+    let (started, _) = start(&node, &lazily(image.clone()), "app")?;
+    let report = compare::container(expected, &started.rootfs)?;
+    ensure!(report.is_equal(), "d7y: {report}");
+    Ok(())
+}
+
+fn download(image: &Reference, place: &str) -> Result<()> {
+    let mut copy = command("skopeo", ["copy", "--quiet", "--preserve-digests", "--src-tls-verify=false"]);
+    run(copy.args([&format!("docker://{image}"), place]))
+}
+
+/// As nydus-snapshotter gets it: the last layer, unpacked.
+fn bootstrap(dir: &Path, image: &Reference) -> Result<PathBuf> {
+    download(image, &format!("dir:{}", dir.display()))?;
+    let manifest: Value = serde_json::from_slice(&fs::read(dir.join("manifest.json"))?)?;
+    let last = manifest["layers"].as_array().and_then(|layers| layers.last()?["digest"].as_str());
+    let last = last.context("no layers")?.trim_start_matches("sha256:");
+    run(command("tar", ["--extract", "--file", last]).current_dir(dir))?;
+    Ok(dir.join("image/image.boot"))
+}
+
+/// nydusd reads from the registry, and verifies each chunk.
+fn nydusd_shows(lab: &Lab, nydusd: &Path, image: &Reference, expected: &Tree) -> Result<()> {
+    let name = format!("nydusd-{}", image.tag);
+    let dir = lab.dir().join(&name);
+    let (root, config) = (dir.join("root"), dir.join("config.json"));
+    let bootstrap = bootstrap(&dir, image)?;
+    run(command(nydusd.with_file_name("nydus-image"), ["check", "--bootstrap"]).arg(&bootstrap))?;
+    let backend =
+        json!({ "scheme": "http", "host": image.registry, "repo": image.repository, "timeout": 60 });
+    let settings = json!({
+        "version": 2,
+        "backend": { "type": "registry", "registry": backend },
+        "cache": { "type": "filecache", "validate": true, "filecache": { "work_dir": dir.join("cache") } },
+        "rafs": { "mode": "direct", "enable_xattr": true },
+    });
+    fs::write(&config, settings.to_string())?;
+    make_dir(&root)?;
+    let mut mount = command(nydusd, ["--rlimit-nofile", "0", "--config"]);
+    mount.arg(config).arg("--bootstrap").arg(bootstrap).arg("--mountpoint").arg(&root);
+    lab.start(&name, &mut mount)?.wait_ready(SOON, || !mounts_below(&dir).is_empty())?;
+    let report = compare::trees(expected, &Tree::scan(&root)?, &BTreeSet::new());
+    ensure!(report.is_equal(), "nydusd: {report}");
+    Ok(())
+}
+
+fn with_nydusd(test: impl FnOnce(&Lab, &Cluster, &Path) -> Result<()>) -> Result<()> {
+    in_lab(|lab| match lab.places.nydusd() {
+        Some(nydusd) => test(lab, &Cluster::start(lab, UNLIMITED)?, &nydusd),
+        None => {
+            d7y_skip::test("nydusd");
+            Ok(())
+        }
+    })
+}
+
+#[test]
+fn nydusd_and_d7y_show_the_tree_of_the_tars() -> Result<()> {
+    with_nydusd(|lab, cluster, nydusd| {
+        let image = everything(lab, "all")?;
+        let (expected, new) = (compare::unpacked(lab, &image)?, converted(lab, cluster, &image, "nydus")?);
+        nydusd_shows(lab, nydusd, &new, &expected)?;
+        d7y_reads_on_demand(lab, cluster, &new, &expected)
+    })
+}
+
+#[test]
+fn nydusd_reads_an_image_without_blobs_and_a_directory_that_would_fill_its_block() -> Result<()> {
+    with_nydusd(|lab, cluster, nydusd| {
+        let (tree, mut tar) = (lab.dir().join("full"), Tar::default());
+        // 27 bytes for the dots, and 12 beside each name: 4,096. The block of the second stands behind that of the first.
+        for dir in ["a", "b"] {
+            make_dir(tree.join(dir))?;
+            for (number, bytes) in (0..40).map(|number| (number, 88)).chain([(40, 57)]) {
+                tar = tar.file(format!("{dir}/{number:x<bytes$}").as_bytes(), b"");
+            }
+        }
+        let image = assemble(lab, "full", &STAY, &[Content::Tree(&tree), Content::Tar(&tar.end())])?;
+        nydusd_shows(
+            lab,
+            nydusd,
+            &converted(lab, cluster, &image, "nydus")?,
+            &compare::unpacked(lab, &image)?,
+        )
+    })
+}
+
+#[test]
+fn estargz_is_the_same_image_for_umoci_gnu_tar_and_d7y() -> Result<()> {
+    in_lab(|lab| {
+        let (image, cluster) = (portable(lab, "all")?, Cluster::start(lab, UNLIMITED)?);
+        let (expected, new) = (compare::unpacked(lab, &image)?, converted(lab, &cluster, &image, "estargz")?);
+        let layout = lab.dir().join("estargz");
+        download(&new, &format!("oci:{}:new", layout.display()))?;
+        let copy = Image::open(&layout, "new")?;
+        let own = [&b".no.prefetch.landmark"[..], b"stargz.index.json"].map(Vec::from).into();
+        let report = compare::trees(&expected, &compare::unpacked(lab, &copy)?, &own);
+        ensure!(report.is_equal() && report.left_out.len() == 2, "umoci: {report}");
+        for (digest, _) in &copy.layers {
+            let blob = layout.join("blobs").join(digest.replace(':', "/"));
+            let names = output(command("tar", ["--list", "--gzip", "--file"]).arg(blob))?;
+            ensure!(names.trim_end().ends_with("\nstargz.index.json"), "{names}");
+        }
+        d7y_reads_on_demand(lab, &cluster, &new, &expected)
+    })
+}
