@@ -197,7 +197,10 @@ impl Members {
             match self.note(member, &mut crowd).await {
                 Ok(()) => {}
                 // The pulse tells of an outage. Whether other replicas have it too only the member can find out: this has it try.
-                Err(DbError::Unavailable(..)) => drop(answers.try_send(Ok(wire::ManagerMessage::default()))),
+                Err(DbError::Unavailable(..)) => {
+                    let unnoted = wire::manager_message::Message::Unnoted(wire::Unnoted {});
+                    let _ = answers.try_send(Ok(wire::ManagerMessage { message: Some(unnoted) }));
+                }
                 Err(error) => {
                     tracing::warn!(name = member.name, "cannot note that a member is alive: {error}")
                 }

@@ -76,7 +76,7 @@ async fn stream<C: Crowd>(
     loop {
         tokio::select! {
             message = link.heard.message() => match message.map_err(|status| chain(&status))? {
-                Some(ManagerMessage { message: None }) if next.is_none() => {
+                Some(ManagerMessage { message: Some(manager_message::Message::Unnoted(_)) }) if next.is_none() => {
                     next = Some(Box::pin(Registration::open_at_last(config, identity, &register)));
                 }
                 Some(_) => {}
@@ -98,7 +98,7 @@ async fn stream<C: Crowd>(
 
 /// A stream on which the member was welcomed, so one to a replica that could write to the database then.
 ///
-/// A replica that cannot any more sends an empty message. The member then looks for another stream, and keeps to this one until it has
+/// A replica that cannot any more says `Unnoted`. The member then looks for another stream, and keeps to this one until it has
 /// that: all replicas may be without their database.
 struct Registration {
     say: mpsc::Sender<MemberMessage>,
