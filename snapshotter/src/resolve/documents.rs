@@ -22,6 +22,7 @@ pub(super) enum Document {
 #[derive(Debug)]
 pub(super) struct Manifest {
     pub config: Sha256Digest,
+    /// Those that containerd takes for layers: one for each diff id.
     pub layers: Vec<LayerBlob>,
 }
 
@@ -76,7 +77,7 @@ pub(super) fn diff_ids(blob: &[u8]) -> Option<Vec<Sha256Digest>> {
 impl Manifest {
     /// None when a digest is no SHA-256.
     fn of(manifest: ImageManifest) -> Option<Self> {
-        let layers = manifest.layers();
+        let layers = manifest.layers().iter().filter(|blob| is_layer(blob.media_type().as_ref()));
         let digest = |descriptor: &Descriptor| descriptor.digest().to_string().parse().ok();
         let layer = |descriptor: &Descriptor| {
             let annotation = |name: &str| descriptor.annotations().as_ref()?.get(name);
@@ -87,9 +88,20 @@ impl Manifest {
                 });
             Some(LayerBlob { digest: digest(descriptor)?, size: descriptor.size(), format })
         };
-        let layers = layers.iter().map(layer).collect::<Option<Vec<_>>>()?;
+        let layers = layers.map(layer).collect::<Option<Vec<_>>>()?;
         Some(Self { config: digest(manifest.config())?, layers })
     }
+}
+
+/// A manifest may list other blobs among its layers. They have no diff id: containerd downloads them, and tells no snapshotter.
+fn is_layer(media_type: &str) -> bool {
+    [
+        "application/vnd.oci.image.layer.",
+        "application/vnd.docker.image.rootfs.",
+        "application/vnd.erofs.layer.",
+    ]
+    .iter()
+    .any(|family| media_type.starts_with(family))
 }
 
 /// What holds of every blob that is understood.
@@ -132,7 +144,8 @@ mod tests {
             Document::Other => "other".into(),
         };
         let table = [
-            (manifest(&[layer(tar), layer("foreign")]), "manifest [Some(Gzip), None]"),
+            (manifest(&[layer(tar), layer(&format!("{tar}+encrypted"))]), "manifest [Some(Gzip), None]"),
+            (manifest(&[layer("application/wasm"), layer(tar)]), "manifest [Some(Gzip)]"),
             (manifest(&[]), "manifest []"),
             (manifest(&vec![layer(tar); MAX_LAYERS + 1]), "501 layers"),
             (manifest(&[layer(tar).replace("sha256", "sha512")]), "other"),

@@ -9,6 +9,7 @@ use super::*;
 use crate::meta::Timestamp;
 
 const GZIP: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
+const FOREIGN: &str = "application/vnd.oci.image.layer.v1.tar+bzip2";
 
 /// A content store with one map per namespace.
 #[derive(Default)]
@@ -37,7 +38,7 @@ impl Fake {
         };
         let blobs: Vec<_> = layers
             .iter()
-            .map(|layer| descriptor(if *layer == "foreign" { "x" } else { GZIP }, blob(layer)))
+            .map(|layer| descriptor(if *layer == "foreign" { FOREIGN } else { GZIP }, blob(layer)))
             .collect();
         let manifest = format!(
             r#"{{"schemaVersion":2,"config":{},"layers":[{}]}}"#,
