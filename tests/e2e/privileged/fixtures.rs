@@ -16,7 +16,7 @@ use super::formats::{d7y_image, lazily};
 use crate::stage::{UNLIMITED, ctr, in_lab, metric, node, options, start};
 
 const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const READ_SOCI: [&str; 1] = ["sociIndexes=read"];
 /// Says how many files have their sums, and which are there of `d/1` and `d/9`.
 const SCRIPT: &str = "echo $(busybox sha256sum -c sums | busybox grep -c OK) d/[19]; exec sleep 600";
@@ -34,7 +34,7 @@ fn fixture(name: &str) -> Result<Vec<u8>> {
     ))?)
 }
 
-fn digest(bytes: &[u8]) -> String {
+pub fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
@@ -50,7 +50,7 @@ fn renamed(bytes: &[u8], name: &[u8]) -> Vec<u8> {
 type Layer = (Value, String);
 
 /// Pushes into one repository.
-struct Author<'a> {
+pub struct Author<'a> {
     lab: &'a Lab,
     cluster: &'a Cluster,
     layout: Layout,
@@ -59,7 +59,7 @@ struct Author<'a> {
 }
 
 impl<'a> Author<'a> {
-    fn new(lab: &'a Lab, cluster: &'a Cluster) -> Result<Self> {
+    pub fn new(lab: &'a Lab, cluster: &'a Cluster) -> Result<Self> {
         let image = assemble(lab, "busybox", &[], &[Content::Tree(&busybox(lab, "busybox")?)])?;
         let (digest, size) = &image.layers[0];
         let busybox =
@@ -67,7 +67,7 @@ impl<'a> Author<'a> {
         Ok(Self { lab, cluster, layout: Layout::create(&image.layout)?, busybox })
     }
 
-    fn blob(&self, media_type: &str, bytes: &[u8], annotations: &Value) -> Result<Value> {
+    pub fn blob(&self, media_type: &str, bytes: &[u8], annotations: &Value) -> Result<Value> {
         fs::write(self.layout.blob(&digest(bytes)), bytes)?;
         Ok(
             json!({ "mediaType": media_type, "digest": digest(bytes), "size": bytes.len(), "annotations": annotations }),
@@ -75,7 +75,7 @@ impl<'a> Author<'a> {
     }
 
     /// Gives the manifest's digest.
-    fn push(&self, tag: &str, config: &Value, layers: &[Value], annotations: &Value) -> Result<String> {
+    pub fn push(&self, tag: &str, config: &Value, layers: &[Value], annotations: &Value) -> Result<String> {
         let manifest = json!({
             "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers, "annotations": annotations,
         });
@@ -96,11 +96,11 @@ impl<'a> Author<'a> {
         Ok(digest(manifest.as_bytes()))
     }
 
-    fn named(&self, tag: &str) -> Result<Wanted> {
+    pub fn named(&self, tag: &str) -> Result<Wanted> {
         Ok(lazily(format!("{}/app:{tag}", self.cluster.registry.name()).parse()?))
     }
 
-    fn image(&self, tag: &str, layers: &[Layer], annotations: &Value) -> Result<Wanted> {
+    pub fn image(&self, tag: &str, layers: &[Layer], annotations: &Value) -> Result<Wanted> {
         let (layers, diff_ids): (Vec<_>, Vec<_>) = layers.iter().chain([&self.busybox]).cloned().unzip();
         let config = json!({
             "architecture": d7y_origin::image::Platform::own().architecture, "os": "linux",

@@ -1,7 +1,6 @@
 //! Nydus, eStargz, zstd:chunked and native EROFS images, as their own tools make them.
 
 use std::fs;
-use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -10,6 +9,7 @@ use d7y_bench::rig::cluster::{Cluster, Extra};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare;
 use d7y_bench::rig::convert::Converter;
+pub use d7y_bench::rig::convert::d7y_image;
 use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::image::{Content, Image, LayerBlob, Layout, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
@@ -34,7 +34,7 @@ const FORMATS: [(&str, &str); 5] = [
     ("podman", "skopeo"),
 ];
 
-fn with_converter(test: impl FnOnce(&Lab, &Converter, &Nerdctl) -> Result<()>) -> Result<()> {
+pub fn with_converter(test: impl FnOnce(&Lab, &Converter, &Nerdctl) -> Result<()>) -> Result<()> {
     in_lab(|lab| match (lab.places.nerdctl(), lab.places.nydus_image(), lab.places.containerd_2()) {
         (Some(nerdctl), Some(_), Some(_)) => test(lab, &Converter::start(lab)?, &Nerdctl::new(nerdctl)),
         _ => {
@@ -46,15 +46,6 @@ fn with_converter(test: impl FnOnce(&Lab, &Converter, &Nerdctl) -> Result<()>) -
 
 pub fn lazily(reference: Reference) -> Wanted {
     Wanted { reference, snapshotter: Snapshotter::D7y }
-}
-
-/// `d7y image VERB`.
-pub fn d7y_image(lab: &Lab, verb: &str, image: &Reference) -> Result<Command> {
-    let config = lab.dir().join("cli.yaml");
-    fs::write(&config, format!("origin: {{registries: [{{host: {}, scheme: http}}]}}", image.registry))?;
-    let mut d7y = Command::new(lab.places.daemon("d7y")?);
-    d7y.args(["image", verb, &image.to_string(), "--peer"]).arg(config);
-    Ok(d7y)
 }
 
 #[test]

@@ -22,6 +22,8 @@ mod gone;
 mod killed;
 mod kubelet;
 mod limits;
+mod manifests;
+mod matrix;
 mod mirror;
 mod models;
 mod preheat;

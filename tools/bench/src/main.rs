@@ -8,7 +8,7 @@ use d7y_bench::bench::{
     cold_start, doors, files, flood, idle, manager, miss, models, pull, sick, spread, warm, warm_start,
 };
 use d7y_bench::rig::interrupt;
-use d7y_bench::{chaos, demo};
+use d7y_bench::{chaos, demo, matrix};
 
 #[derive(Parser, Debug)]
 #[command(about = "Starts d7y clusters on this machine and measures them")]
@@ -21,6 +21,7 @@ enum Command {
     Flood(flood::Options),
     Idle(idle::Options),
     Manager(manager::Options),
+    Matrix(matrix::Options),
     Miss(miss::Options),
     Models(models::Options),
     Pull(pull::Options),
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
         Command::Flood(options) => flood::run(&options),
         Command::Idle(options) => idle::run(&options),
         Command::Manager(options) => manager::run(&options),
+        Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
         Command::Pull(options) => pull::run(&options),

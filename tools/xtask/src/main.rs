@@ -40,8 +40,12 @@ cargo xtask COMMAND
       --fault F,...          instead of kill: stop, drip, partition, corrupt, lie, clock
       --seed S               repeat an earlier run's order and times
       --process NAME         this one alone
+  matrix [OPTIONS]           each image format with both drivers against umoci and containerd, and random reads under faults (root, go, micromamba)
+      --layers N             generated ones, default 300
+      --real [NAME,...]      images of Debian packages, default all eight
+      --formats F,...        these alone; --help names them
   judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
-  nightly                    what is too long for test: audit, demo, judges, chaos and fuzzing (root)
+  nightly                    what is too long for test: audit, demo, judges, matrix, chaos and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
@@ -65,7 +69,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     };
     match command.as_str() {
-        "demo" | "bench" | "chaos" => setup::then_bench(command, rest),
+        "demo" | "bench" | "chaos" | "matrix" => setup::then_bench(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(test::Plan::parse(rest)?),
         "judges" => judges::run(rest),

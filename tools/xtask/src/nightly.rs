@@ -7,10 +7,11 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/testing.md has them.
-const STEPS: [&str; 7] = [
+const STEPS: [&str; 8] = [
     "audit",
     "demo",
     "judges",
+    "matrix",
     "chaos --times 20",
     "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
     "chaos --times 3 --fault clock",

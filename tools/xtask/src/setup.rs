@@ -55,6 +55,11 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
     if args.first().is_some_and(|bench| bench == "manager") && !wants_help {
         databases();
     }
+    if command == "matrix" && !wants_help {
+        packages::ensure(&["python3"])?;
+        nydus();
+        of_conda();
+    }
     run::step("build the daemons and the rig (release)", build)?;
     let mut bench = Command::new(run::target_dir().join("release/d7y-bench"));
     if command != "bench" {
@@ -143,6 +148,10 @@ pub fn judges() {
     let _ = packages::unpack("docker.io", &run::tools_dir().join("docker"));
     let _ = packages::ensure(packages::FOR_SLAPD)
         .and_then(|()| packages::unpack("slapd", &run::tools_dir().join("slapd")));
+    of_conda();
+}
+
+fn of_conda() {
     for (name, version) in OF_CONDA {
         let (prefix, package) = (run::tools_dir().join(name), format!("{name}={version}"));
         if !prefix.join("bin").exists() && run::in_path("micromamba") {

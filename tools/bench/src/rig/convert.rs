@@ -1,6 +1,7 @@
 //! Images in other formats, made by the tools of those formats.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
@@ -34,6 +35,11 @@ impl Converter {
         })
     }
 
+    /// Its containerd knows nothing of d7y.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
     /// Pushes the image anew into a repository. `how` has the options of `nerdctl image convert`, or is `skopeo` for the zstd:chunked of
     /// containers/storage.
     ///
@@ -44,7 +50,7 @@ impl Converter {
         let (from, to) = (image.to_string(), converted.to_string());
         if how == "skopeo" {
             // By way of a directory: in the same registry it would link the blobs that are there.
-            let between = format!("oci:{}:it", self.node.host.dir.join(repository).display());
+            let between = format!("oci:{}:{}", self.node.host.dir.join(repository).display(), image.tag);
             let skopeo = self.skopeo.as_ref().context("no recent skopeo is installed")?;
             let copy = || {
                 command(
@@ -64,6 +70,10 @@ impl Converter {
         }
         let nerdctl = || self.nerdctl.command(&self.node);
         run(nerdctl().args(["pull", "--quiet", "--unpack=false", &from]))?;
+        if how.contains("--estargz-external-toc") {
+            // nerdctl 2.1.2 can only replace the image of the tables, and fails where there is none.
+            run(nerdctl().args(["tag", &from, &format!("{to}-esgztoc")]))?;
+        }
         run(nerdctl()
             .args(["image", "convert", "--oci", &self.builder])
             .args(how.split(' '))
@@ -71,4 +81,16 @@ impl Converter {
         run(nerdctl().args(["push", "--quiet", &to]))?;
         Ok(converted)
     }
+}
+
+/// `d7y image VERB`, for a registry of the lab.
+///
+/// # Errors
+/// It is not built, or the disk's.
+pub fn d7y_image(lab: &Lab, verb: &str, image: &Reference) -> Result<Command> {
+    let config = lab.dir().join("cli.yaml");
+    std::fs::write(&config, format!("origin: {{registries: [{{host: {}, scheme: http}}]}}", image.registry))?;
+    let mut d7y = Command::new(lab.places.daemon("d7y")?);
+    d7y.args(["image", verb, &image.to_string(), "--peer"]).arg(config);
+    Ok(d7y)
 }

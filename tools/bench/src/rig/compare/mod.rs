@@ -70,9 +70,16 @@ impl fmt::Display for Report {
 /// # Errors
 /// Something cannot be read, or no overlay is mounted there.
 pub fn container(expected: &Tree, rootfs: &Path) -> Result<Report> {
-    let upper = upper_dir(rootfs)?;
-    let made = paths_below(&upper)?;
+    let made = made_by_runtime(rootfs)?;
     Ok(trees(expected, &Tree::scan(rootfs)?, &made))
+}
+
+/// The paths in the writable layer of a container's root.
+///
+/// # Errors
+/// As [`container`].
+pub fn made_by_runtime(rootfs: &Path) -> Result<BTreeSet<Vec<u8>>> {
+    paths_below(&upper_dir(rootfs)?)
 }
 
 /// Compares two trees except for the named paths.

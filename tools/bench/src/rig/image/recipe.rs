@@ -95,6 +95,22 @@ pub const LEARN: Recipe = Recipe {
     corners: Corners::Absent,
 };
 
+/// Eight images as people run them, for looking at: their command does nothing.
+pub fn real() -> [Recipe; 8] {
+    const NONE: Packages = Packages { names: &[], stand_ins: &[] };
+    let all: [(_, &'static [Packages]); 8] = [
+        ("python", &[PYTHON]),
+        ("node", &[Packages { names: &["nodejs"], ..NONE }]),
+        ("nginx", &[Packages { names: &["nginx"], ..NONE }]),
+        ("redis", &[Packages { names: &["redis-server"], ..NONE }]),
+        ("java", &[Packages { names: &["default-jre-headless"], ..NONE }]),
+        ("postgres", &[Packages { names: &["postgresql"], ..NONE }]),
+        ("gcc", &[Packages { names: &["gcc", "libc6-dev"], ..NONE }]),
+        ("sklearn", LEARN.packages),
+    ];
+    all.map(|(name, packages)| Recipe { name, packages, command: &["true"], ..LEARN })
+}
+
 impl Recipe {
     /// Names what building it gives: equal keys, equal images (of the packages of that day).
     pub fn key(&self) -> String {

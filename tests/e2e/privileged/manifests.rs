@@ -1,0 +1,178 @@
+//! Manifests that are no ordinary image's: artifacts as image volumes, an index with a Nydus entry, and formats that are not read.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use d7y_bench::rig::client::{Api, Client, Cri, PAUSE, Reference, VOLUME};
+use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::convert::d7y_image;
+use d7y_bench::rig::node::Containerd;
+use serde_json::{Value, json};
+
+use super::containerds::{on_containerd_2, pause};
+use super::fallback::prepares;
+use super::fixtures::{Author, MANIFEST, digest};
+use super::formats::{lazily, with_converter};
+use crate::images::{Data, Files, noise, tar};
+use crate::stage::{UNLIMITED, in_lab, node, push, start, start_with};
+use crate::tar::Tar;
+
+const TAR: &str = "application/vnd.oci.image.layer.v1.tar";
+const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+const RAW: &str = "application/vnd.cncf.model.weight.v1.raw";
+
+fn log(node: &D7yNode) -> Result<String> {
+    Ok(fs::read_to_string(node.snapshotter.daemon.log())?)
+}
+
+/// The table of docs/models.md.
+#[test]
+fn a_volume_has_the_tars_of_an_artifact_and_containerd_offers_no_other_blob() -> Result<()> {
+    on_containerd_2(|lab, containerd| {
+        let (cluster, pause) = (Cluster::start(lab, UNLIMITED)?, pause(lab)?);
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let script = format!("echo has $(ls {VOLUME}); exec sleep 600");
+        let reader = Data::make(lab, "reader", &script, Files { count: 1, bytes: 1, series: 1 })?;
+        let (reader, author) = (push(&cluster, &reader.image)?, Author::new(lab, &cluster)?);
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+        let architecture = d7y_origin::image::Platform::own().architecture;
+        let image = |ids: &[&Value]| json!({ "os": "linux", "architecture": architecture, "rootfs": { "type": "layers", "diff_ids": ids } });
+        let blob =
+            |kind: &str, bytes: &[u8]| author.blob(kind, bytes, &json!({ "org.cncf.model.filepath": "w" }));
+        let packed = |name: &str| blob(TAR, &Tar::default().file(name.as_bytes(), &noise(1, 100_000)).end());
+        let (beside, alone, weights) = (packed("beside")?, packed("alone")?, blob(RAW, &noise(2, 100_000))?);
+        let model = json!({ "modelfs": { "type": "layers", "diffIds": [weights["digest"]] } });
+        let table = [
+            ("scratch", CONFIG, image(&[]), vec![], "has"),
+            (
+                "mixed",
+                CONFIG,
+                image(&[&beside["digest"]]),
+                vec![blob(RAW, b"raw")?, beside.clone()],
+                "has beside",
+            ),
+            ("model", "application/vnd.cncf.model.config.v1+json", model, vec![weights.clone()], "has"),
+            ("oras", "application/vnd.oci.empty.v1+json", json!({}), vec![alone], "mismatched image rootfs"),
+        ];
+        for (tag, kind, config, layers, expected) in table {
+            author.push(
+                tag,
+                &author.blob(kind, config.to_string().as_bytes(), &json!({}))?,
+                &layers,
+                &json!({}),
+            )?;
+            let cri = Cri { volume: Some(author.named(tag)?), ..Cri::default() };
+            let said = start_with(&cri, &node, &reader, tag).map(|(_, line)| line);
+            let is_right = match &said {
+                Ok(line) => line == expected,
+                Err(error) => !expected.starts_with("has") && format!("{error:#}").contains(expected),
+            };
+            ensure!(is_right, "{tag}: {said:?}");
+        }
+        let taken = cluster.registry.counter.of(node.node.host.address).blobs;
+        let was_downloaded =
+            |blob: &Value| blob["digest"].as_str().is_some_and(|digest| taken.contains_key(digest));
+        ensure!(!was_downloaded(&beside), "a tar beside a blob of another kind is not lazy");
+        ensure!(was_downloaded(&weights), "containerd no longer downloads raw layers by itself");
+        Ok(())
+    })
+}
+
+/// As `nydusify convert --merge-platform` writes it.
+#[test]
+fn of_an_index_with_a_nydus_entry_the_plain_one_runs_and_the_other_by_its_digest() -> Result<()> {
+    with_converter(|lab, converter, _| {
+        let (data, cluster) = (Data::summing(lab, "data", 4, 100_000)?, Cluster::start(lab, UNLIMITED)?);
+        let plain: Reference = cluster.registry.push_as(&data.image, "app", "plain")?.parse()?;
+        let source = cluster.registry.push_as(&data.image, "source", "nydus")?.parse()?;
+        let nydus = converter.convert(&source, "app", "--nydus")?;
+        let entry = |image: &Reference, features: &[&str]| {
+            let manifest = output(&mut command(
+                "skopeo",
+                ["inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")],
+            ))?;
+            let architecture = d7y_origin::image::Platform::own().architecture;
+            anyhow::Ok(json!({
+                "mediaType": MANIFEST, "digest": digest(manifest.as_bytes()), "size": manifest.len(),
+                "platform": { "os": "linux", "architecture": architecture, "os.features": features },
+            }))
+        };
+        let entries = [entry(&plain, &[])?, entry(&nydus, &["nydus.remoteimage.v1"])?];
+        let both = Reference { tag: "both".into(), ..plain };
+        run(command("curl", ["--silent", "--show-error", "--fail", "--noproxy", "*", "--request", "PUT"])
+            .args(["--header", &format!("Content-Type: {INDEX}"), "--data-binary"])
+            .arg(json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries }).to_string())
+            .arg(format!("http://{}/v2/app/manifests/both", both.registry)))?;
+        let hex = entries[1]["digest"].as_str().context("written above")?.replace("sha256:", "");
+        let pinned = Reference { repository: "app@sha256".into(), tag: hex, ..both.clone() };
+        let pause = pause(lab)?;
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        for (name, containerd) in
+            [("old", Containerd::Packaged), ("new", lab.places.containerd_2().unwrap_or_default())]
+        {
+            let node = cluster.node(lab, name, UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+            for (image, format) in [(&both, "tar"), (&pinned, "nydus")] {
+                let (_, line) = start_with(&Cri::default(), &node, &lazily(image.clone()), format)?;
+                ensure!(line == data.sum(), "{format} on {name}: {line}");
+                // Preheats choose as this does.
+                let inspected = output(&mut d7y_image(lab, "inspect", image)?)?;
+                ensure!(inspected.contains("nydus") == (format == "nydus"), "{inspected}");
+            }
+            ensure!(node.peer.share_present(&data.image)? > 0.0, "the plain image was not read on {name}");
+            ensure!(
+                !log(&node)?.contains("containerd downloads"),
+                "a layer was left to containerd on {name}"
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn what_is_not_read_is_named_and_left_to_containerd() -> Result<()> {
+    in_lab(|lab| {
+        let Some(builder) = lab.places.nydus_image() else {
+            d7y_skip::test("nydus-image");
+            return Ok(());
+        };
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let (author, node) = (Author::new(lab, &cluster)?, node(&cluster, lab, "node", &[], &[])?);
+        let layer =
+            |kind: &str, bytes: &[u8], marks| anyhow::Ok((author.blob(kind, bytes, &marks)?, digest(bytes)));
+
+        // To containerd its block device is a file in a tar.
+        let device = Tar::default().file(b"overlaybd.commit", b"blocks").end();
+        let marks = json!({ "containerd.io/snapshot/overlaybd/blob-digest": digest(&device) });
+        let image = author.image("overlaybd", &[layer(TAR, &device, marks)?], &json!({}))?;
+        let (started, _) = start(&node, &image, "overlaybd")?;
+        ensure!(fs::read(started.rootfs.join("overlaybd.commit"))? == b"blocks");
+
+        let encrypted = layer(&format!("{TAR}+encrypted"), &noise(1, 4096), json!({}))?;
+        let refusal = Api.pull(&node.node, &author.image("encrypted", &[encrypted], &json!({}))?).err();
+        let refusal = format!("{:#}", refusal.context("a layer was read without its key")?);
+        ensure!(refusal.contains("+encrypted") || refusal.contains("ctd-decoder"), "{refusal}");
+
+        let dir = lab.dir().join("v5");
+        ["source", "image"].iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
+        fs::write(dir.join("source/file"), "content")?;
+        run(command(
+            builder,
+            "create --fs-version 5 --bootstrap image/image.boot --blob blob source".split(' '),
+        )
+        .current_dir(&dir))?;
+        let layers = [
+            layer("application/vnd.oci.image.layer.nydus.blob.v1", &fs::read(dir.join("blob"))?, json!({}))?,
+            layer(TAR, &tar(&dir, "image")?, json!({ "containerd.io/snapshot/nydus-bootstrap": "true" }))?,
+        ];
+        let refusal = start(&node, &author.image("v5", &layers, &json!({}))?, "v5").err();
+        let refusal = format!("{:#}", refusal.context("a container runs without its files")?);
+        ensure!(refusal.contains("RAFS version 5"), "{refusal}");
+
+        let log = log(&node)?;
+        ensure!(log.contains("block device of overlaybd") && log.contains("a layer is encrypted"), "{log}");
+        ensure!(prepares(&node, "MediaType")? >= 2, "they are not counted");
+        Ok(())
+    })
+}

@@ -1,0 +1,34 @@
+//! A short run of `cargo xtask matrix`.
+
+use anyhow::{Result, ensure};
+use d7y_bench::matrix::{ImageFormat, Options, play};
+
+use crate::stage::in_lab;
+
+fn check(formats: &[ImageFormat], reads: &[ImageFormat]) -> Result<()> {
+    in_lab(|lab| {
+        if [lab.places.nerdctl(), lab.places.nydus_image(), lab.places.recent_skopeo()].contains(&None) {
+            d7y_skip::test(
+                "nydus-image, nerdctl, which needs Go, and a recent skopeo, which needs micromamba",
+            );
+            return Ok(());
+        }
+        let options =
+            Options { layers: 6, seed: 1, real: Vec::new(), formats: formats.into(), reads: reads.into() };
+        let findings = play(lab, &options)?;
+        ensure!(findings.faults.is_empty(), "{findings}");
+        Ok(())
+    })
+}
+
+#[test]
+fn formats_that_are_read_whole_show_the_trees_of_their_oracles() -> Result<()> {
+    use ImageFormat::{Erofs, EstargzExternal, Gzip, Tar, Zstd};
+    check(&[Gzip, Zstd, Tar, EstargzExternal, Erofs], &[Gzip])
+}
+
+#[test]
+fn formats_that_are_read_on_demand_show_the_trees_of_their_oracles() -> Result<()> {
+    use ImageFormat::{Chunked, EstargzShared, NydusZstd, Podman};
+    check(&[NydusZstd, EstargzShared, Chunked, Podman], &[])
+}

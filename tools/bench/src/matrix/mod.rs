@@ -1,0 +1,208 @@
+//! `cargo xtask matrix`: every format, with both drivers, against what other programs make of the same images.
+//!
+//! Each format has a lab of its own: layers of several formats have one diff id, and a node that had one would not look at the next.
+
+mod corpus;
+mod formats;
+mod reads;
+
+use std::fmt;
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use clap::builder::PossibleValuesParser;
+
+use crate::demo::step;
+use crate::dice::Dice;
+use crate::rig::client::{Api, Reference, Wanted};
+use crate::rig::cluster::{Cluster, D7yNode, Extra};
+use crate::rig::compare::{self, Tree};
+use crate::rig::convert::Converter;
+use crate::rig::host::Link;
+use crate::rig::image::recipe::real;
+use crate::rig::image::{Image, obtain};
+use crate::rig::lab::Lab;
+use crate::rig::metrics::Samples;
+use crate::rig::node::{Node, Snapshotter};
+use crate::rig::places::Places;
+use crate::table::Table;
+pub use formats::ImageFormat;
+use formats::Oracle;
+
+/// Compare what containers see of each format, with both drivers, with what other programs unpack
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Generated layers
+    #[arg(long, default_value_t = 300)]
+    pub layers: u32,
+    /// Decides what they hold, and what is read
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Images of Debian packages, built once; none if no name follows
+    #[arg(long, num_args = 0.., value_delimiter = ',', default_values = real().map(|recipe| recipe.name),
+        value_parser = PossibleValuesParser::new(real().map(|recipe| recipe.name)))]
+    pub real: Vec<String>,
+    /// Formats whose trees are compared
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = ImageFormat::value_variants().to_vec())]
+    pub formats: Vec<ImageFormat>,
+    /// Those of them that are also read at random while peers die; none if no name follows
+    #[arg(long, value_enum, num_args = 0.., value_delimiter = ',', default_values_t = ImageFormat::value_variants().to_vec())]
+    pub reads: Vec<ImageFormat>,
+}
+
+/// Values of the snapshotter's `driver`.
+const DRIVERS: [&str; 2] = ["erofs", "fuse"];
+
+/// The comparisons that were made, and those that failed.
+#[derive(Default)]
+pub struct Findings {
+    /// Format, driver, oracle; and the paths that were compared.
+    cells: Vec<([String; 3], usize)>,
+    pub faults: Vec<String>,
+}
+
+/// An image, and what umoci makes of it.
+struct Sample {
+    image: Image,
+    unpacked: Tree,
+}
+
+/// # Errors
+/// Something differs, or cannot be made.
+pub fn run(options: &Options) -> Result<()> {
+    let findings = play(&Lab::open(Places::find()?)?, options)?;
+    println!("\n{findings}");
+    ensure!(findings.faults.is_empty(), "{} faults", findings.faults.len());
+    Ok(())
+}
+
+/// Goes through all formats, also after one has failed.
+///
+/// # Errors
+/// The images cannot be made; what goes wrong after that is among the findings.
+pub fn play(lab: &Lab, options: &Options) -> Result<Findings> {
+    let samples = step("images, and umoci's trees of them", || samples(lab, options))?;
+    let mut findings = Findings::default();
+    for &format in &options.formats {
+        let played = step(&format.to_string(), || {
+            let lab = Lab::open(lab.places.clone())?;
+            lab.keep_logs(play_format(&lab, format, &samples, options, &mut findings))
+        });
+        findings.faults.extend(played.err().map(|error| format!("{error:#}")));
+    }
+    Ok(findings)
+}
+
+/// The first is the one for random reads.
+fn samples(lab: &Lab, options: &Options) -> Result<Vec<Sample>> {
+    let mut images = vec![reads::image(lab)?];
+    images.extend(corpus::images(lab, options.layers, Dice::new(options.seed))?);
+    for recipe in real().iter().filter(|recipe| options.real.iter().any(|name| name == recipe.name)) {
+        images.extend(obtain(lab, recipe)?);
+    }
+    images.into_iter().map(|image| Ok(Sample { unpacked: compare::unpacked(lab, &image)?, image })).collect()
+}
+
+fn play_format(
+    lab: &Lab,
+    format: ImageFormat,
+    samples: &[Sample],
+    options: &Options,
+    findings: &mut Findings,
+) -> Result<()> {
+    let (mut cluster, converter) = (Cluster::start(lab, Link(None))?, Converter::start(lab)?);
+    let nodes = DRIVERS.map(|driver| node(lab, &cluster, driver, driver, &[]));
+    let nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
+    let mut converted = Vec::new();
+    for (number, sample) in samples.iter().enumerate() {
+        let plain = cluster.registry.push_as(&sample.image, "plain", &number.to_string())?.parse()?;
+        let image = format.make(lab, &converter, &plain)?;
+        let mut expected = Vec::new();
+        for &oracle in format.oracles() {
+            let tree = match oracle {
+                Oracle::Umoci => sample.unpacked.clone(),
+                Oracle::Containerd => by_containerd(converter.node(), &image)?,
+            };
+            expected.push((oracle, tree));
+        }
+        for (driver, node) in DRIVERS.iter().zip(&nodes) {
+            let held = Api.hold(&node.node, &lazily(&image), &format!("{driver}{number}"))?;
+            let (seen, mut except) = (Tree::scan(&held.rootfs)?, compare::made_by_runtime(&held.rootfs)?);
+            except.extend(format.adds().iter().map(|name| name.as_bytes().to_vec()));
+            for (oracle, tree) in &expected {
+                let cell = [format.to_string(), (*driver).to_owned(), format!("{oracle:?}")];
+                findings.add(cell, &sample.image, &compare::trees(tree, &seen, &except));
+            }
+        }
+        converted.push(image);
+    }
+    nodes.iter().try_for_each(left_nothing_to_containerd)?;
+    format.was_read_as_itself(&cluster.seed)?;
+    if options.reads.contains(&format) {
+        // The seed is to be the only one that has anything.
+        nodes.iter().try_for_each(|node| node.peer.service.daemon.kill().map(drop))?;
+        for driver in DRIVERS {
+            reads::under_faults(lab, &mut cluster, driver, &converted[0], options.seed).context(driver)?;
+            findings.count(
+                [format.to_string(), driver.to_owned(), "random reads".to_owned()],
+                reads::FILES.count as usize,
+            );
+        }
+    }
+    Ok(())
+}
+
+/// A node that fetches only what is read.
+fn node(lab: &Lab, cluster: &Cluster, name: &str, driver: &str, peer: &[&str]) -> Result<D7yNode> {
+    let set = |settings: &[&str]| settings.iter().map(|setting| format!("--set={setting}")).collect();
+    let extra = Extra {
+        peer: set(&[peer, &["fetch.background=false"]].concat()),
+        snapshotter: set(&[&format!("driver={driver}"), "trace.window=0s"]),
+        ..Extra::default()
+    };
+    cluster.node(lab, name, Link(None), &extra)
+}
+
+fn lazily(image: &Reference) -> Wanted {
+    Wanted { reference: image.clone(), snapshotter: Snapshotter::D7y }
+}
+
+fn by_containerd(node: &Node, image: &Reference) -> Result<Tree> {
+    let wanted = Wanted { reference: image.clone(), snapshotter: Snapshotter::Overlayfs };
+    Tree::scan(&Api.hold(node, &wanted, &format!("oracle{}", image.tag))?.rootfs)
+}
+
+fn left_nothing_to_containerd(node: &D7yNode) -> Result<()> {
+    let samples = Samples::of(node.snapshotter.address())?;
+    let [all, lazy] =
+        [&[][..], &[("outcome", "Lazy")]].map(|labels| samples.sum("d7y_snapshotter_prepares_total", labels));
+    ensure!(lazy > 0.0 && lazy == all, "{lazy} of {all} layers were lazy on {}", node.node.host.name);
+    Ok(())
+}
+
+impl Findings {
+    fn add(&mut self, cell: [String; 3], image: &Image, report: &compare::Report) {
+        if !report.is_equal() {
+            self.faults.push(format!("{}, {}: {report}", cell.join(", "), image.layout.display()));
+        }
+        self.count(cell, report.compared);
+    }
+
+    fn count(&mut self, cell: [String; 3], paths: usize) {
+        match self.cells.iter_mut().find(|(known, _)| *known == cell) {
+            Some((_, sum)) => *sum += paths,
+            None => self.cells.push((cell, paths)),
+        }
+    }
+}
+
+impl fmt::Display for Findings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new(&["format", "driver", "oracle", "paths"]);
+        for (cell, paths) in &self.cells {
+            table.row([&cell[..], &[paths.to_string()]].concat());
+        }
+        write!(f, "{table}")?;
+        self.faults.iter().try_for_each(|fault| writeln!(f, "FAILED {fault}"))
+    }
+}

@@ -1,0 +1,76 @@
+//! Random reads by several processes, in each way that the kernel has, on a node whose store cannot keep what they read.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{lazily, node};
+use crate::rig::client::{Api, Reference};
+use crate::rig::cluster::Cluster;
+use crate::rig::command::command;
+use crate::rig::image::{Data, Files, Image};
+use crate::rig::lab::Lab;
+use crate::rig::metrics::Samples;
+use crate::rig::places::make_dir;
+
+/// For each of two faults one file for each reader, which nobody on the node has touched before.
+pub const FILES: Files = Files { count: 2 * READERS, bytes: 600_001, series: 0 };
+/// As many as the script has ways to read.
+const READERS: u32 = 6;
+const SCRIPT: &str = include_str!("reads.py");
+/// A read that hangs ends at its own deadline before that.
+const ENDED: Duration = Duration::from_secs(150);
+
+pub fn image(lab: &Lab) -> Result<Image> {
+    Ok(Data::make(lab, "data", "true", FILES)?.image)
+}
+
+/// While the seed is killed and started again, and while the node's own peer is.
+pub fn under_faults(
+    lab: &Lab,
+    cluster: &mut Cluster,
+    driver: &str,
+    image: &Reference,
+    seed: u64,
+) -> Result<()> {
+    let name = format!("small-{driver}");
+    let mut node = node(lab, cluster, &name, driver, &["store.limit=4MiB"])?;
+    let held = Api.hold(&node.node, &lazily(image), &name)?;
+    let mut rounds = Rounds { lab, name, root: held.rootfs.clone(), seed, done: 0 };
+    rounds.during(|| cluster.seed.service.restart_with(lab, &[])).context("while the seed dies")?;
+    let refused = Samples::of(node.peer.service.address())?.sum("d7y_peer_store_full_total", &[]);
+    ensure!(refused > 0.0, "the store has kept all");
+    rounds.during(|| node.peer.service.restart_with(lab, &[])).context("while the node's peer dies")?;
+    held.end();
+    node.peer.service.daemon.kill().map(drop)
+}
+
+struct Rounds<'a> {
+    lab: &'a Lab,
+    name: String,
+    root: PathBuf,
+    seed: u64,
+    done: u32,
+}
+
+impl Rounds<'_> {
+    /// The readers begin before the fault, and go on until it is over and each has read all of its file.
+    fn during(&mut self, fault: impl FnOnce() -> Result<()>) -> Result<()> {
+        let name = format!("{}-reads{}", self.name, self.done);
+        let local = self.lab.dir().join(&name);
+        make_dir(local.join("data"))?;
+        for number in self.done * READERS..(self.done + 1) * READERS {
+            fs::write(local.join(Files::name(number)), FILES.content(number))?;
+        }
+        self.done += 1;
+        let mut python = command("/usr/bin/python3", ["-c", SCRIPT, &self.seed.to_string()]);
+        let readers = self.lab.start(&name, python.arg(&self.root).arg(&local))?;
+        readers.wait_ready(ENDED, || local.join("begun").exists())?;
+        fault()?;
+        fs::write(local.join("over"), "")?;
+        ensure!(readers.wait(ENDED)?.success(), "{}", readers.log_tail());
+        Ok(())
+    }
+}
