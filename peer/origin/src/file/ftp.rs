@@ -23,11 +23,10 @@ use tokio::net::TcpStream;
 use tower::Service;
 
 use crate::addresses::{self, Connector};
-use crate::config::{OriginConfig, Timeouts};
+use crate::config::OriginConfig;
 use crate::error::{OriginError, TreeFault, Wait};
-use crate::file::tree::{
-    ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version, in_time,
-};
+use crate::file::dialogue::Dialogue;
+use crate::file::tree::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreeRead, expect_version};
 use crate::file::tree_url::{FtpTls, TreeUrl};
 use crate::patience::Patience;
 use crate::tls::Trust;
@@ -49,7 +48,7 @@ pub(super) struct FtpPath {
     login: String,
     connector: Connector,
     ca_file: Option<Box<Path>>,
-    timeouts: Timeouts,
+    idle: Duration,
 }
 
 impl FtpPath {
@@ -68,7 +67,7 @@ impl FtpPath {
         let own = config.registries.iter().find(|entry| entry.host.eq_ignore_ascii_case(url.authority()));
         let ca_file = own.and_then(|entry| entry.ca_file.as_deref()).map(Box::from);
         let login = basic().unwrap_or_else(|| ANONYMOUS.to_owned());
-        Self { url, tls, login, connector, ca_file, timeouts: config.timeouts.clone() }
+        Self { url, tls, login, connector, ca_file, idle: config.timeouts.idle }
     }
 
     fn user_and_password(&self) -> (&str, &str) {
@@ -87,11 +86,11 @@ impl FtpPath {
         Ok(TlsConnector::from(Arc::new(config)).into())
     }
 
-    /// A certificate that is not trusted looks here like a handshake that is cut: either is `of_tls`, which is final until one has worked.
-    async fn connect(&self, of_tls: TreeFault) -> Result<FtpControl, OriginError> {
+    /// A certificate that is not trusted looks here like a handshake that is cut: either is `unclear`.
+    async fn connect(&self, unclear: TreeFault) -> Result<FtpControl, OriginError> {
         let failed = |of: &str, error: FtpError| match error {
             FtpError::SecureError(problem) => {
-                of_tls.at(&self.url, format!("TLS fails: {problem}; {TLS_ADVICE}"))
+                unclear.at(&self.url, format!("TLS fails: {problem}; {TLS_ADVICE}"))
             }
             error => failure(&self.url, of, error),
         };
@@ -134,8 +133,8 @@ impl FtpPath {
         Ok(FtpControl { stream, url: self.url.clone() })
     }
 
-    async fn log_in(&self, of_tls: TreeFault) -> Result<FtpControl, OriginError> {
-        let mut control = self.connect(of_tls).await?;
+    async fn log_in(&self, unclear: TreeFault) -> Result<FtpControl, OriginError> {
+        let mut control = self.connect(unclear).await?;
         let (user, password) = self.user_and_password();
         let code = match control.ask("USER", user.as_bytes()).await?.0 {
             331 => control.ask("PASS", password.as_bytes()).await?.0,
@@ -172,13 +171,23 @@ impl FtpPath {
             ..FileVersion::default()
         })
     }
+}
 
-    async fn look(&self, of_tls: TreeFault) -> Result<FileVersion, OriginError> {
-        self.version_at(&mut self.log_in(of_tls).await?).await
+#[async_trait]
+impl Dialogue for FtpPath {
+    const AT_FIRST: TreeFault = TreeFault::Unusable;
+
+    async fn look(&self, unclear: TreeFault) -> Result<FileVersion, OriginError> {
+        self.version_at(&mut self.log_in(unclear).await?).await
     }
 
-    async fn retrieve(&self, version: &FileVersion, range: Range<u64>) -> Result<FtpRead, OriginError> {
-        let mut control = self.log_in(TreeFault::Passing).await?;
+    async fn retrieve(
+        &self,
+        version: &FileVersion,
+        range: Range<u64>,
+        unclear: TreeFault,
+    ) -> Result<Box<dyn TreeRead>, OriginError> {
+        let mut control = self.log_in(unclear).await?;
         expect_version(&self.url, &self.version_at(&mut control).await?, version)?;
         control.choose_mode().await?;
         let (path, failed) = (text(&self.url, &self.path())?, |error| failure(&self.url, "RETR", error));
@@ -194,11 +203,11 @@ impl FtpPath {
             data => (data, 0),
         };
         let (url, left) = (self.url.clone(), range.end - range.start);
-        Ok(FtpRead { data: data.map_err(failed)?, url, skip, left, idle: self.timeouts.idle })
+        Ok(Box::new(FtpRead { data: data.map_err(failed)?, url, skip, left, idle: self.idle }))
     }
 
-    async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let mut control = self.log_in(TreeFault::Unusable).await?;
+    async fn list(&self, unclear: TreeFault) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        let mut control = self.log_in(unclear).await?;
         if !self.url.names.is_empty() {
             control.demand("CWD", &self.path()).await?;
         }
@@ -219,30 +228,6 @@ impl FtpPath {
             TreeFault::Unusable
                 .at(&self.url, "it is listed neither by MLSD nor as by `ls -l`; name its files with -i")
         })
-    }
-}
-
-#[async_trait]
-impl TreePath for FtpPath {
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Passing)).await
-    }
-
-    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Unusable)).await
-    }
-
-    async fn read(
-        &self,
-        version: &FileVersion,
-        range: Range<u64>,
-        patience: &mut Patience,
-    ) -> Result<Box<dyn TreeRead>, OriginError> {
-        Ok(Box::new(in_time(&self.url, &self.timeouts, patience, self.retrieve(version, range)).await?))
-    }
-
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, self.list()).await
     }
 }
 

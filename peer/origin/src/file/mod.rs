@@ -5,6 +5,7 @@
 //! another one ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
 
 mod client;
+mod dialogue;
 pub(crate) mod disk;
 mod ftp;
 mod sftp;
@@ -35,6 +36,7 @@ use url::Url;
 use crate::addresses::Reach;
 use crate::error::{OriginError, TreeFault};
 use crate::file::client::{FileClient, Part};
+use crate::file::dialogue::timed;
 use crate::file::ftp::FtpPath;
 use crate::file::sftp::SftpPath;
 use crate::file::stream::WebStream;
@@ -318,7 +320,9 @@ impl Origin {
                 self.file_client(&HdfsPath::endpoint(scheme, &url), access)?,
                 url.clone(),
             )),
-            TreeProtocol::Sftp => Box::new(SftpPath::new(url.clone(), &access.headers, timeouts.clone())?),
+            TreeProtocol::Sftp => {
+                timed(SftpPath::new(url.clone(), &access.headers, timeouts.idle)?, &url, timeouts)
+            }
             TreeProtocol::Ftp(tls) => {
                 let proxies = if access.of_stranger {
                     self.guarded_proxies()
@@ -326,7 +330,11 @@ impl Origin {
                     self.fetcher.transport.proxies.clone()
                 };
                 let connector = connector(timeouts, &proxies).tcp;
-                Box::new(FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config))
+                timed(
+                    FtpPath::new(url.clone(), tls, &access.headers, connector, &self.config),
+                    &url,
+                    timeouts,
+                )
             }
         };
         let (retry, no_progress, of_stranger) =

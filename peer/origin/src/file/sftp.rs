@@ -6,6 +6,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,11 +18,9 @@ use russh_sftp::client::error::Error;
 use russh_sftp::protocol::{FileAttributes, FileType, OpenFlags, StatusCode};
 use tokio::net::UnixStream;
 
-use crate::config::Timeouts;
 use crate::error::{OriginError, TreeFault, Wait};
-use crate::file::tree::{
-    ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version, in_time,
-};
+use crate::file::dialogue::Dialogue;
+use crate::file::tree::{ListedKind, MAX_ENTRIES, MAX_LISTING_BYTES, TreeRead, expect_version};
 use crate::file::tree_url::TreeUrl;
 use crate::patience::Patience;
 
@@ -69,22 +68,21 @@ pub(super) struct SftpPath {
     url: TreeUrl,
     path: String,
     socket: SshSocket,
-    timeouts: Timeouts,
+    idle: Duration,
 }
 
 impl SftpPath {
-    pub fn new(url: TreeUrl, headers: &HeaderMap, timeouts: Timeouts) -> Result<Self, OriginError> {
+    pub fn new(url: TreeUrl, headers: &HeaderMap, idle: Duration) -> Result<Self, OriginError> {
         let no_ssh =
             || TreeFault::Denied.at(&url, "it is read by its caller's ssh only; get it by `d7y get URL`");
         let socket = SshSocket::of(headers).ok_or_else(no_ssh)?;
         let path = String::from_utf8([b"/", &url.names.join(&b'/')[..]].concat());
         let path = path.map_err(|_| TreeFault::Absent.at(&url, "names have to be UTF-8"))?;
-        Ok(Self { url, path, socket, timeouts })
+        Ok(Self { url, path, socket, idle })
     }
 
-    /// A login that is refused looks here like a server that is away: either is `fault`. It is final until a login has worked, for servers
-    /// lock out whose logins fail.
-    async fn session(&self, fault: TreeFault) -> Result<RawSftpSession, OriginError> {
+    /// A login that is refused looks here like a server that is away: either is `unclear`.
+    async fn session(&self, unclear: TreeFault) -> Result<RawSftpSession, OriginError> {
         let gone = || {
             TreeFault::Unusable
                 .at(&self.url, "the command whose ssh reads it has ended, or has another network namespace")
@@ -94,7 +92,7 @@ impl SftpPath {
         session.set_timeout(u32::MAX.into());
         let refused =
             "ssh gives no session of SFTP, and has said why; `sftp` has to get there without a question";
-        session.init().await.map_err(|_| fault.at(&self.url, refused))?;
+        session.init().await.map_err(|_| unclear.at(&self.url, refused))?;
         Ok(session)
     }
 
@@ -113,13 +111,23 @@ impl SftpPath {
         let entity_tag = format!("{time}-{}", self.socket.account);
         Ok((handle, FileVersion { entity_tag, bytes, ..FileVersion::default() }))
     }
+}
 
-    async fn look(&self, fault: TreeFault) -> Result<FileVersion, OriginError> {
-        Ok(self.open(&self.session(fault).await?).await?.1)
+#[async_trait]
+impl Dialogue for SftpPath {
+    const AT_FIRST: TreeFault = TreeFault::Denied;
+
+    async fn look(&self, unclear: TreeFault) -> Result<FileVersion, OriginError> {
+        Ok(self.open(&self.session(unclear).await?).await?.1)
     }
 
-    async fn retrieve(&self, version: &FileVersion, range: Range<u64>) -> Result<SftpRead, OriginError> {
-        let session = Arc::new(self.session(TreeFault::Passing).await?);
+    async fn retrieve(
+        &self,
+        version: &FileVersion,
+        range: Range<u64>,
+        unclear: TreeFault,
+    ) -> Result<Box<dyn TreeRead>, OriginError> {
+        let session = Arc::new(self.session(unclear).await?);
         let (handle, found) = self.open(&session).await?;
         expect_version(&self.url, &found, version)?;
         let end = range.end;
@@ -128,11 +136,11 @@ impl SftpPath {
             async move { Ok((session.read(handle, offset, length as u32).await?.data, length)) }
         });
         let parts = parts.buffered(READS_AT_ONCE).boxed();
-        Ok(SftpRead { parts, url: self.url.clone(), timeouts: self.timeouts.clone() })
+        Ok(Box::new(SftpRead { parts, url: self.url.clone(), idle: self.idle }))
     }
 
-    async fn list(&self) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        let (session, refused) = (self.session(TreeFault::Denied).await?, |error| refusal(&self.url, &error));
+    async fn list(&self, unclear: TreeFault) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
+        let (session, refused) = (self.session(unclear).await?, |error| refusal(&self.url, &error));
         let handle = session.opendir(&self.path).await.map_err(refused)?.handle;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while entries.len() <= MAX_ENTRIES && bytes <= MAX_LISTING_BYTES {
@@ -154,41 +162,17 @@ impl SftpPath {
     }
 }
 
-#[async_trait]
-impl TreePath for SftpPath {
-    async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Passing)).await
-    }
-
-    async fn find(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, self.look(TreeFault::Denied)).await
-    }
-
-    async fn read(
-        &self,
-        version: &FileVersion,
-        range: Range<u64>,
-        patience: &mut Patience,
-    ) -> Result<Box<dyn TreeRead>, OriginError> {
-        Ok(Box::new(in_time(&self.url, &self.timeouts, patience, self.retrieve(version, range)).await?))
-    }
-
-    async fn entries(&self, patience: &mut Patience) -> Result<Vec<(Vec<u8>, ListedKind)>, OriginError> {
-        in_time(&self.url, &self.timeouts, patience, self.list()).await
-    }
-}
-
 struct SftpRead {
     /// Each with the length that was asked for.
     parts: BoxStream<'static, Result<(Vec<u8>, u64), Error>>,
     url: TreeUrl,
-    timeouts: Timeouts,
+    idle: Duration,
 }
 
 #[async_trait]
 impl TreeRead for SftpRead {
     async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
-        let part = patience.run(&self.url.server, Wait::Body, self.timeouts.idle, self.parts.next()).await?;
+        let part = patience.run(&self.url.server, Wait::Body, self.idle, self.parts.next()).await?;
         match part.transpose().map_err(|error| refusal(&self.url, &error))? {
             // The parts behind it have been asked for by their own offsets.
             Some((data, length)) if data.len() as u64 != length => {

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d7y_types::FileVersion;
 
-use crate::config::{RetryConfig, Timeouts};
-use crate::error::{OriginError, TreeFault, Wait};
+use crate::config::RetryConfig;
+use crate::error::{OriginError, TreeFault};
 use crate::file::client::rest;
 use crate::file::tree_url::TreeUrl;
 use crate::patience::Patience;
@@ -121,16 +121,6 @@ impl TreeClient {
     fn patience(&self) -> Patience {
         Patience::new(self.retry.clone(), self.no_progress)
     }
-}
-
-/// A login and some commands, within the time for one answer.
-pub(super) async fn in_time<T>(
-    url: &TreeUrl,
-    timeouts: &Timeouts,
-    patience: &mut Patience,
-    dialogue: impl Future<Output = Result<T, OriginError>>,
-) -> Result<T, OriginError> {
-    patience.run(&url.server, Wait::Response, timeouts.response, dialogue).await?
 }
 
 /// The refusal for another peer, which may see other files under the same names, and is not to learn which ones there are here. It reads

@@ -1,16 +1,35 @@
 """pyftpdlib on www, for anybody and for `me`. It prints its port, and writes each command to ftp.log.
 
 With `old` it knows neither MLSD nor EPSV, and names another host for data. With `ftpes` and `ftps` it wants TLS for all. Some names of files make it misbehave.
+The files `cut-control` and `cut-data` have it end the next connection of that kind where TLS is to begin.
 """
 import os
+import socket
 import sys
 
 from pyftpdlib.authorizers import DummyAuthorizer
-from pyftpdlib.handlers import FTPHandler, TLS_FTPHandler
+from pyftpdlib.handlers import FTPHandler, TLS_DTPHandler, TLS_FTPHandler
 from pyftpdlib.servers import FTPServer
 
 
-class Handler(TLS_FTPHandler if sys.argv[1].startswith("ftp") else FTPHandler):
+class Cutting:
+    def secure_connection(self, context):
+        if not os.path.exists(self.sign):
+            return super().secure_connection(context)
+        os.remove(self.sign)
+        self.socket.shutdown(socket.SHUT_WR)
+
+
+class SecureData(Cutting, TLS_DTPHandler):
+    sign = "cut-data"
+
+
+class Secure(Cutting, TLS_FTPHandler):
+    sign = "cut-control"
+    dtp_handler = SecureData
+
+
+class Handler(Secure if sys.argv[1].startswith("ftp") else FTPHandler):
     authorizer = DummyAuthorizer()
     auth_failed_timeout = 0.001
     banner = "A greeting that is so long that it takes more than one line, as those of public servers do."

@@ -59,6 +59,25 @@ async fn tls_is_spoken_either_way_and_only_to_a_server_that_is_trusted() {
     assert_eq!(commands(&site, "USER"), [""; 0]);
 }
 
+/// Until then it may be a certificate that is not trusted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handshake_that_is_cut_is_tried_again_once_one_has_worked() {
+    let site = site().await;
+    let (_server, host) = pyftpdlib(&site, "ftpes").await;
+    let trusted = RegistryConfig { ca_file: Some(site.path("origin.crt")), ..RegistryConfig::new(&host) };
+    let (origin, url) =
+        (origin(|config| config.registries = vec![trusted]), format!("ftpes://{host}/m/large"));
+    std::fs::write(site.path("cut-control"), "").unwrap();
+    assert_fails(find(&origin, &url).await, "TLS fails");
+    let file = find(&origin, &url).await.unwrap();
+    for sign in ["cut-control", "cut-data"].map(|name| site.path(name)) {
+        std::fs::write(&sign, "").unwrap();
+        assert!(
+            read(&origin, &file, &FileAccess::default()).await.unwrap() == content(LARGE) && !sign.exists()
+        );
+    }
+}
+
 /// Each of 99,000 short names would become a URL of 5 KB.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listing_in_a_deep_directory_costs_bounded_memory() {
