@@ -31,6 +31,9 @@ use crate::stats::{Host, Hosts};
 
 /// Load balancers drop idle connections after a minute or more.
 const IDLE_CONNECTION: Duration = Duration::from_secs(50);
+/// Of one read from a socket, and of an answer's head. Each read has a buffer of its own, and from 128 KiB on the allocator maps it
+/// anew: a page fault for each page of each file.
+const READ_BYTES: usize = 120 << 10;
 /// Enough for the layers of the next image to start on warm connections.
 const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 8;
 /// After a 429 that does not say for how long.
@@ -57,6 +60,7 @@ pub(crate) fn connector(timeouts: &Timeouts, proxies: &Arc<Proxies>) -> ProxyCon
 pub(crate) fn pool() -> Builder {
     let mut pool = Client::builder(TokioExecutor::new());
     pool.pool_timer(TokioTimer::new())
+        .http1_max_buf_size(READ_BYTES)
         .pool_idle_timeout(IDLE_CONNECTION)
         .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS_PER_HOST);
     pool
