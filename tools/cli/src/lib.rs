@@ -73,8 +73,8 @@ enum Command {
     Docker(mirror::OfOne),
     /// Check whether this node can start containers through d7y, and say how to mend what it cannot
     Doctor(doctor::Args),
-    /// Get files, models and objects through the swarm
-    Get(Box<get::Args>),
+    #[command(flatten)]
+    Quick(QuickCommand),
     /// Log in to a manager, for preheats; the token is kept in a file that only you can read
     Login(login::Args),
     /// Write a manual page for each command
@@ -109,13 +109,23 @@ enum Command {
     Why(why::Args),
 }
 
+// Those that scripts run for each file. The flags of all others take longer to make than a file that is here takes to get.
+#[derive(Subcommand, Debug)]
+enum QuickCommand {
+    /// Get files, models and objects through the swarm
+    Get(Box<get::Args>),
+}
+
 pub fn main() -> ExitCode {
     let mut words: Vec<_> = std::env::args_os().collect();
     // A link of this name stands in for Dragonfly's command.
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
         words = dfget::words(words.into_iter().skip(1));
     }
-    let matches = command().get_matches_from(words);
+    let is_quick = words.get(1).and_then(|word| word.to_str()).is_some_and(QuickCommand::has_subcommand);
+    let known =
+        if is_quick { QuickCommand::augment_subcommands(clap::Command::new("d7y")) } else { command() };
+    let matches = known.get_matches_from(words);
     let done = match resource::Call::meant(&matches) {
         Some((call, matches)) => call.run(matches),
         None => run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command),
@@ -141,7 +151,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ConfigReference => config_reference::run(),
         Command::Dfdaemon(args) => dfdaemon::run(&args),
         Command::Doctor(args) => doctor::run(&args),
-        Command::Get(args) => get::run(&args),
+        Command::Quick(QuickCommand::Get(args)) => get::run(&args),
         Command::Login(args) => login::run(&args),
         Command::MetricsReference => metrics_reference::run(),
         Command::Mirror(args) => mirror::of_all(args),
