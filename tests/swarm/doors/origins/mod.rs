@@ -6,6 +6,7 @@ mod hdfs;
 mod preheat;
 mod sftp;
 mod stores;
+mod webdav;
 
 use std::time::Duration;
 
