@@ -87,8 +87,8 @@ pub enum TaskEvent {
     RestWanted,
     /// A reader waits for these pieces, none of which is on the disk.
     Read { reader: ReaderId, lane: Lane, pieces: Vec<u32> },
-    /// The same of a reader that will take all pieces behind them in their order. Those are [`Self::Wanted`] in the preheat lane.
-    Download { reader: ReaderId, pieces: Vec<u32> },
+    /// The same of a reader that will take all pieces behind them in their order. Those are [`Self::Wanted`] in the same lane.
+    Download { reader: ReaderId, lane: Lane, pieces: Vec<u32> },
     /// A preheat begins, or an image has the layer in another place: earlier failures are no reason to wait.
     Renewed,
     /// A preheat has waited for all of it since then; said again and again.

@@ -191,7 +191,7 @@ impl Core {
                 self.planner.want_rest(id, now);
             }
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
-            TaskEvent::Download { reader, pieces } => self.download(id, reader, pieces),
+            TaskEvent::Download { reader, lane, pieces } => self.download(id, reader, lane, pieces),
             TaskEvent::Renewed => self.cases.begin_anew(id, now),
             TaskEvent::Awaited(began) => {
                 let since = Since { began, lane: Lane::Preheat }.counts_from(self.tasks[&id].last_piece);

@@ -370,11 +370,9 @@ impl Pieces {
     /// Moves downloads past what is here, and past what would hold them up for good: a reader that waits brings them back.
     pub fn advance_streams(&mut self) {
         let mut streams = std::mem::take(&mut self.streams);
-        streams.advance(|piece| match self.pieces[piece as usize] {
+        streams.advance(|piece, lowest| match self.pieces[piece as usize] {
             PieceState::InFlight => true,
-            PieceState::Wanted(lane) => {
-                lane <= Lane::Preheat && (self.holders.is_empty() || self.is_held(piece))
-            }
+            PieceState::Wanted(lane) => lane <= lowest && (self.holders.is_empty() || self.is_held(piece)),
             _ => false,
         });
         self.streams = streams;
@@ -389,7 +387,7 @@ impl Pieces {
         fits: impl Fn(&Self, u32) -> bool,
     ) -> Option<u32> {
         let bits = self.holders.get(&parent)?;
-        if !self.streams.is_empty() {
+        if self.streams.orders(lane) {
             let is_open = |piece: &u32| bits.get(*piece) && self.waits_in(*piece, lane) && fits(self, *piece);
             return self.streams.windows().find(is_open);
         }

@@ -284,6 +284,8 @@ pub(crate) const GATHERING: Duration = Duration::from_millis(100);
 /// A read of a download that has waited this long, and as long as a slow piece takes, is held up unless other pieces of its task come. If they do, it has
 /// twice the time: on a slow link that several files share a round takes seconds, and demands would only make it longer for all.
 pub(crate) const DOWNLOAD_WAITS: Duration = Duration::from_millis(2250);
+/// A read of a download of low priority lets all others pass for this long. With the wait above it is less than a program's patience.
+pub(crate) const DOWNLOAD_YIELDS: Duration = Duration::from_secs(2);
 /// After a read that was held up the next ones are demands, for this long.
 pub(crate) const DEMANDS_FOR: Duration = Duration::from_secs(5);
 /// When no download has waited for this long, their programs are slow or gone, and the rest comes in any order.

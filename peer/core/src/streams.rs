@@ -6,11 +6,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use d7y_types::Lane;
+
 use crate::policy::{MOST_STREAMS, ROUNDS_BEHIND, STREAM_WINDOW};
 
-/// The rests of the downloads of one task. The first has waited longest for its turn.
+/// The rests of the downloads of one task, each with the lowest lane that it waits for. The first has waited longest for its turn.
 #[derive(Debug, Default)]
-pub(crate) struct Streams(VecDeque<Range<u32>>);
+pub(crate) struct Streams(VecDeque<(Range<u32>, Lane)>);
 
 /// A peer's place among those that share the fetching from seeds. Pieces are dealt to them in rounds: shares by lot would be too uneven
 /// for a window.
@@ -42,39 +44,44 @@ impl Streams {
         self.0.is_empty()
     }
 
+    /// True when the pieces of this lane are fetched within the windows. A download holds up no lane before its own.
+    pub fn orders(&self, lane: Lane) -> bool {
+        self.0.iter().any(|(_, own)| *own <= lane)
+    }
+
     /// Notes the rest of a download: of one that is known, if that is at about the same place.
-    pub fn note(&mut self, rest: Range<u32>) {
-        let is_near = |known: &&mut Range<u32>| {
-            known.end == rest.end && known.start.abs_diff(rest.start) < STREAM_WINDOW
+    pub fn note(&mut self, rest: Range<u32>, lane: Lane) {
+        let is_near = |(known, own): &&mut (Range<u32>, Lane)| {
+            (known.end, *own) == (rest.end, lane) && known.start.abs_diff(rest.start) < STREAM_WINDOW
         };
         match self.0.iter_mut().find(is_near) {
-            Some(known) => known.start = known.start.min(rest.start),
-            None => self.0.push_front(rest),
+            Some((known, _)) => known.start = known.start.min(rest.start),
+            None => self.0.push_front((rest, lane)),
         }
         self.0.truncate(MOST_STREAMS);
     }
 
-    /// Moves each to its first piece that is still to come, and forgets those that have none.
-    pub fn advance(&mut self, is_to_come: impl Fn(u32) -> bool) {
-        self.0.retain_mut(|rest| {
-            rest.start = rest.clone().find(|piece| is_to_come(*piece)).unwrap_or(rest.end);
+    /// Moves each to its first piece that is still to come in its lane, and forgets those that have none.
+    pub fn advance(&mut self, is_to_come: impl Fn(u32, Lane) -> bool) {
+        self.0.retain_mut(|(rest, lane)| {
+            rest.start = rest.clone().find(|piece| is_to_come(*piece, *lane)).unwrap_or(rest.end);
             rest.start < rest.end
         });
     }
 
     /// The pieces that may be asked for now, the most urgent first.
     pub fn windows(&self) -> impl Iterator<Item = u32> {
-        self.0.iter().flat_map(window)
+        self.0.iter().flat_map(|(rest, _)| window(rest))
     }
 
     /// The piece that this seat is to fetch from a seed, of those that are new.
     pub fn dealt(&self, seat: Seat, is_new: impl Fn(u32) -> bool) -> Option<u32> {
-        self.0.iter().find_map(|rest| seat.next(window(rest), &is_new))
+        self.0.iter().find_map(|(rest, _)| seat.next(window(rest), &is_new))
     }
 
     /// A piece was asked for: its download has had its turn.
     pub fn asked(&mut self, piece: u32) {
-        let served = self.0.iter().position(|rest| window(rest).contains(&piece));
+        let served = self.0.iter().position(|(rest, _)| window(rest).contains(&piece));
         let served = served.and_then(|at| self.0.remove(at));
         self.0.extend(served);
     }
@@ -91,10 +98,10 @@ mod tests {
     #[test]
     fn downloads_at_different_places_take_turns() {
         let mut streams = Streams::default();
-        [5000..9000, 0..9000, 3..9000].into_iter().for_each(|rest| streams.note(rest));
+        [5000..9000, 0..9000, 3..9000].into_iter().for_each(|rest| streams.note(rest, Lane::Preheat));
         let mut asked = Vec::new();
         for _ in 0..4 {
-            streams.advance(|piece| !asked.contains(&piece));
+            streams.advance(|piece, _| !asked.contains(&piece));
             let next = streams.windows().next().unwrap();
             streams.asked(next);
             asked.push(next);
@@ -116,9 +123,9 @@ mod tests {
     #[test]
     fn none_is_kept_beyond_its_end_and_no_more_than_some() {
         let mut streams = Streams::default();
-        (1..1000).for_each(|end| streams.note(end - 1..end));
+        (1..1000).for_each(|end| streams.note(end - 1..end, Lane::Preheat));
         assert_eq!(streams.windows().count(), MOST_STREAMS);
-        streams.advance(|_| false);
+        streams.advance(|_, _| false);
         assert!(streams.is_empty());
     }
 }

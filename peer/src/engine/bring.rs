@@ -49,10 +49,11 @@ impl Engine {
         &self,
         layer: &Arc<Layer>,
         part: ByteRange,
+        lane: Lane,
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(part).map_err(unreadable)?;
-        self.bring(layer, chunks, async |wanted| self.fetcher.ensure_next(layer, wanted).await).await
+        self.bring(layer, chunks, async |wanted| self.fetcher.ensure_next(layer, wanted, lane).await).await
     }
 
     /// The chunk table of a layer, which stays in memory for as long as somebody has it. It may have to come from the disk.

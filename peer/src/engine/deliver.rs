@@ -9,7 +9,7 @@ use bytes::Bytes;
 use d7y_origin::{FileAccess, Forwarder};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
 use d7y_peer_core::{Await, Delivery, Stall};
-use d7y_types::{ByteRange, Content, FileRef, TaskId};
+use d7y_types::{ByteRange, Content, FileRef, Priority, TaskId};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt};
 use lru::LruCache;
@@ -69,6 +69,7 @@ impl Deliveries {
         file: FileRef,
         access: FileAccess,
         range: ByteRange,
+        priority: Priority,
     ) -> BoxStream<'static, io::Result<Bytes>> {
         if range.offset == 0 && range.length >= GLANCE_BYTES && Some(range.length) < file.version.bytes {
             self.expect_all(file.task());
@@ -88,6 +89,7 @@ impl Deliveries {
             hash: is_checked.then(|| Context::new(&SHA256)),
             file,
             access,
+            priority,
         };
         match self.unshared(&download.file, range) {
             Some(_) => download.delivery.swarm_failed(),
@@ -130,6 +132,7 @@ struct Download {
     file: FileRef,
     task: TaskId,
     access: FileAccess,
+    priority: Priority,
     delivery: Delivery,
     swarm: BoxStream<'static, Result<Part, OpenFailure>>,
     is_alive: IsAlive,
@@ -249,7 +252,13 @@ impl Download {
     /// From the byte on that the program lacks.
     fn ask_swarm(&mut self) {
         let file = Content::from(self.file.clone());
-        self.swarm = reader::read(self.all.engine.clone(), file, self.access.clone(), self.delivery.rest());
+        self.swarm = reader::read(
+            self.all.engine.clone(),
+            file,
+            self.access.clone(),
+            self.delivery.rest(),
+            self.priority,
+        );
     }
 
     fn ask_origin(&self, rest: ByteRange) -> BoxStream<'static, io::Result<(u64, Bytes)>> {

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 pub use self::context::{Engaged, FetchContext, inventory_state, stock};
 pub use self::handle::{Brought, FetchError, Fetcher, Giver, Job, Uncached, Work, unreadable};
-use self::handle::{Command, Interest, Wanted};
+use self::handle::{Command, Interest, ReadKind, Wanted};
 use self::links::Links;
 use self::spans::Seekable;
 use self::verify::Turns;
@@ -237,9 +237,9 @@ impl FetchLoop {
                 self.recount(layer, background);
             }
             Interest::Recount { background } => self.recount(layer, background),
-            Interest::Complete(missing) => {
+            Interest::Complete(lane, missing) => {
                 self.recount(layer, false);
-                self.tell(task, TaskEvent::Wanted(Lane::Preheat, missing));
+                self.tell(task, TaskEvent::Wanted(lane, missing));
             }
             Interest::Refetch(lost) => {
                 self.tell(task, TaskEvent::Absent(lost.clone()));
@@ -268,7 +268,7 @@ impl FetchLoop {
         if let Err(error) = self.know(layer) {
             return drop(reply.send(Err(error)));
         }
-        let Wanted { mut pieces, lane, caller } = wanted;
+        let Wanted { mut pieces, kind, caller } = wanted;
         pieces.retain(|number| !layer.readable().get(*number));
         if pieces.is_empty() {
             return drop(reply.send(Ok(Brought::default())));
@@ -277,9 +277,9 @@ impl FetchLoop {
         let reader = ReaderId(self.last_reader);
         self.waiters
             .insert(reader, Waiter { brought: Brought::default(), reply, since: clock::now(), caller });
-        let read = match lane {
-            Some(lane) => TaskEvent::Read { reader, lane, pieces },
-            None => TaskEvent::Download { reader, pieces },
+        let read = match kind {
+            ReadKind::Pieces(lane) => TaskEvent::Read { reader, lane, pieces },
+            ReadKind::Download(lane) => TaskEvent::Download { reader, lane, pieces },
         };
         self.tell(layer.digest(), read);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use d7y_types::{FileRef, Mentions, Priority};
+use d7y_types::{FileRef, Lane, Mentions, Priority};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -60,5 +60,14 @@ impl Priorities {
             Priority::Normal => self.of_applications.lock().get(&file.application).copied().unwrap_or(asked),
             Priority::Low | Priority::High => asked,
         }
+    }
+}
+
+/// The lane in which the pieces of a file are asked for.
+pub fn lane(priority: Priority) -> Lane {
+    match priority {
+        Priority::High => Lane::Prefetch,
+        Priority::Normal => Lane::Preheat,
+        Priority::Low => Lane::Background,
     }
 }

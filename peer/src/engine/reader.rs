@@ -12,7 +12,7 @@ use d7y_image::Chunk;
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
 use d7y_store::{Layer, Staging};
-use d7y_types::{ByteRange, Content, FailureCode, Sha256Digest};
+use d7y_types::{ByteRange, Content, FailureCode, Priority, Sha256Digest};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use sha2::{Digest, Sha256};
@@ -23,6 +23,7 @@ use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
 use crate::engine::fetch::{FetchError, Uncached};
 use crate::engine::openings::{Open, Outcome, Progress};
+use crate::engine::priorities::lane;
 
 /// Made readable at once: whole pieces, of whatever length.
 const WINDOW_BYTES: u64 = 1 << 20;
@@ -50,8 +51,9 @@ pub fn read(
     file: Content,
     access: FileAccess,
     range: ByteRange,
+    priority: Priority,
 ) -> BoxStream<'static, Result<Part, OpenFailure>> {
-    let mut reader = Reader::new(engine, file, access, range);
+    let mut reader = Reader { priority, ..Reader::new(engine, file, access, range) };
     reader.is_download = range.length > WINDOW_BYTES && reader.file.bytes() == Some(range.end());
     // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
     let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
@@ -63,11 +65,14 @@ pub fn read(
 
 /// The same of a file that is read without headers, for who waits however long it takes.
 pub fn bytes(engine: Arc<Engine>, file: Content, range: ByteRange) -> BoxStream<'static, io::Result<Bytes>> {
-    let bytes = read(engine, file, FileAccess::default(), range).filter_map(async |part| match part {
-        Ok(Part::Bytes(_, bytes)) => Some(Ok(bytes)),
-        Ok(Part::FarAhead | Part::NoRoom) => None,
-        Err(failure) => Some(Err(io::Error::other(failure.message))),
-    });
+    let bytes =
+        read(engine, file, FileAccess::default(), range, Priority::Normal).filter_map(
+            async |part| match part {
+                Ok(Part::Bytes(_, bytes)) => Some(Ok(bytes)),
+                Ok(Part::FarAhead | Part::NoRoom) => None,
+                Err(failure) => Some(Err(io::Error::other(failure.message))),
+            },
+        );
     bytes.boxed()
 }
 
@@ -142,6 +147,7 @@ struct Reader {
     may_be_far: bool,
     /// It is long and goes on to the file's end, which matters more than its next part.
     is_download: bool,
+    priority: Priority,
     has_room: bool,
     wide: Option<SemaphorePermit<'static>>,
 }
@@ -170,6 +176,7 @@ impl Reader {
             failures: 0,
             may_be_far: true,
             is_download: false,
+            priority: Priority::Normal,
             has_room: true,
             wide: (range.length > WINDOW_BYTES).then(|| WIDE.try_acquire().ok()).flatten(),
         }
@@ -224,7 +231,7 @@ impl Reader {
         let has_rate = || self.engine.rates.of_application(task.digest()).is_some();
         if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES && !has_rate() {
             self.engine.engage(&task).await;
-            self.engine.fetcher.complete(task.clone(), missing).await;
+            self.engine.fetcher.complete_in(lane(self.priority), task.clone(), missing).await;
         }
         self.state = State::Known { task, _table: table };
         Ok(())
@@ -302,7 +309,7 @@ impl Reader {
                 unpaid.drain(..count);
             }
         } else if self.is_download {
-            let brought = self.engine.make_next_readable(task, range).await;
+            let brought = self.engine.make_next_readable(task, range, lane(self.priority)).await;
             return Ok(brought.map_err(unavailable)?.uncached);
         }
         Ok(self.engine.make_readable(task, range, None).await.map_err(unavailable)?.uncached)

@@ -24,6 +24,7 @@ use crate::engine::deliver::{Deliveries, Unshared};
 use crate::engine::entry::Engine;
 use crate::engine::metrics::{ByWay, Way};
 use crate::engine::priorities::SHED;
+use crate::front::prefetch::Prefetches;
 use crate::front::web::{self, Visit, WebAnswer};
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
@@ -61,12 +62,14 @@ pub struct Offer {
     pub headers: HeaderMap,
     /// As the client asks.
     pub priority: Priority,
+    /// The client will ask for the other parts too.
+    pub is_prefetched: bool,
 }
 
 impl Offer {
     /// For a client that can name no priority.
     pub fn new(file: FileRef, access: FileAccess, headers: HeaderMap) -> Self {
-        Self { file, access, headers, priority: Priority::Normal }
+        Self { file, access, headers, priority: Priority::Normal, is_prefetched: false }
     }
 }
 
@@ -74,6 +77,7 @@ pub struct Gateway {
     pub forwarder: Arc<Forwarder>,
     deliveries: Arc<Deliveries>,
     downloads: Arc<Semaphore>,
+    prefetches: Prefetches,
     pub engine: Arc<Engine>,
     /// This process in `Via`, by which a request is known that comes back.
     via: String,
@@ -86,6 +90,7 @@ impl Gateway {
             deliveries: Deliveries::new(engine.clone(), forwarder.clone()),
             forwarder,
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
+            prefetches: Prefetches::default(),
             engine: engine.clone(),
             via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
         }
@@ -94,8 +99,9 @@ impl Gateway {
     /// Answers a GET that has these headers.
     pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<WebAnswer, Bypass> {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
-        let Offer { file, access, mut headers, priority } = offer;
-        if self.engine.sheds(&file, self.engine.priorities.of(&file, priority)) {
+        let Offer { file, access, mut headers, priority, is_prefetched } = offer;
+        let priority = self.engine.priorities.of(&file, priority);
+        if self.engine.sheds(&file, priority) {
             let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, SHED);
             refusal.headers_mut().insert(RETRY_AFTER, SHED_SECONDS.into());
             return Ok(refusal);
@@ -113,9 +119,14 @@ impl Gateway {
             Some(Unshared::TooLarge) => (Way::passed, "fwd=bypass; detail=too-large"),
             Some(Unshared::Glance) => (Way::passed, "fwd=bypass; detail=small-range"),
         };
-        let parts = self.deliveries.begin(file, access, range).inspect(move |_| {
+        let whole =
+            (is_prefetched && !is_here && self.has_room_for(&file)).then(|| (file.clone(), access.clone()));
+        let parts = self.deliveries.begin(file, access, range, priority).inspect(move |_| {
             let _held = &place;
         });
+        if let Some((file, access)) = whole {
+            self.prefetches.begin(&self.engine, file, access, priority);
+        }
         let body = web::begun(parts.boxed()).await.map_err(|_| Bypass("failed"))?;
         Ok(self.ended(head.map(|_| body), way, status))
     }

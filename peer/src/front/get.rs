@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, not_held, of_origin, reason};
-use crate::engine::priorities::SHED;
+use crate::engine::priorities::{SHED, lane};
 use crate::engine::reader::{self, Far, Found};
 use crate::front::tasks;
 
@@ -302,14 +302,6 @@ fn priority(asked: local::Priority) -> Priority {
         local::Priority::High => Priority::High,
         local::Priority::Normal => Priority::Normal,
         local::Priority::Low => Priority::Low,
-    }
-}
-
-fn lane(priority: Priority) -> Lane {
-    match priority {
-        Priority::High => Lane::Prefetch,
-        Priority::Normal => Lane::Preheat,
-        Priority::Low => Lane::Background,
     }
 }
 

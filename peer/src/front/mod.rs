@@ -9,6 +9,7 @@ mod hub;
 pub mod local;
 pub mod mirror;
 pub mod pieces;
+mod prefetch;
 pub mod proxy;
 pub mod s3;
 pub mod status;

@@ -326,6 +326,24 @@ async fn the_end_of_a_huge_file_does_not_wait_for_its_beginning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_small_range_brings_all_of_a_file_only_for_a_client_that_says_so() {
+    let site = Site::start().await;
+    let node = site.peer("node", &[], |_| {}).await;
+    site.serve("glanced.bin", content(17 << 20));
+    let file = site.serve("wanted.bin", content(17 << 20));
+    for args in ["$HTTP/glanced.bin", "-H 'X-Dragonfly-Prefetch: true' $HTTP/wanted.bin"] {
+        assert_eq!(
+            site.curl(&node, &format!("-r 5-104 {args}")).await,
+            "206 d7y; fwd=bypass; detail=small-range"
+        );
+        assert_eq!(site.got(), file[5..105]);
+    }
+    node.wait_for_metric("d7y_peer_received_bytes_total{source=\"origin\"}", (file.len() + 200) as f64).await;
+    site.sh(Some(&node), "curl -fs $HTTP/wanted.bin | cmp - www/wanted.bin").await;
+    assert_eq!([site.sent("glanced.bin").await, site.sent("wanted.bin").await], [100, file.len() + 100]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_without_a_version_is_shared_where_a_rule_says_that_it_never_changes() {
     let site = Site::start().await;
     let rule = ProxyRule { regex: "deb$".into(), immutable: true, ..ProxyRule::default() };

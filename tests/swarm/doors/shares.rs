@@ -192,6 +192,23 @@ async fn a_file_that_is_sent_slowly_holds_up_no_urgent_one_on_its_connection() {
     assert!(second.metric("d7y_peer_received_bytes_total").await < (32 * MIB) as f64);
 }
 
+/// Taking turns, the short one would end long before the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_of_the_proxy_with_a_low_priority_lets_a_longer_download_end_first() {
+    let site = Site::start().await;
+    serve_distinct(&site, ["long.bin".into()], 20 * MIB);
+    site.serve("short.bin", content(7 * MIB).into_iter().rev().collect());
+    let first = site.peer("first", &[], |config| config.rates.upload = ByteSize::mib(6)).await;
+    let second = site.peer("second", &[&first], |_| {}).await;
+    site.sh(None, "for name in long short; do d7y get --peer first.yaml $HTTP/$name.bin -o /dev/null; done")
+        .await;
+    let script = "(curl -fsO $HTTP/long.bin; echo long) & until test -s long.bin; do sleep 0.05; done
+        curl -fsOH 'X-Dragonfly-Priority: 1' $HTTP/short.bin; echo short; wait
+        cmp long.bin www/long.bin; cmp short.bin www/short.bin";
+    assert_eq!(site.sh(Some(&second), script).await, "long\nshort");
+    assert_eq!(site.sent(".bin").await, 27 * MIB);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_application_is_listed_and_one_that_no_limit_knows_is_told_once() {
     let site = Site::start().await;

@@ -15,10 +15,10 @@ use crate::tasks::TaskNumber;
 use crate::turn::Turn;
 
 impl Planner {
-    /// Has the pieces from this one on fetched in their order, as far as they are wanted in the preheat lane.
-    pub fn stream(&mut self, task: TaskId, first: u32) {
+    /// Has the pieces from this one on fetched in their order, as far as they are wanted in this lane or in that of preheats.
+    pub fn stream(&mut self, task: TaskId, first: u32, lane: Lane) {
         if let Some((_, state)) = self.tasks.get_mut(task) {
-            state.streams.note(first..state.len());
+            state.streams.note(first..state.len(), lane.max(Lane::Preheat));
         }
     }
 
@@ -177,9 +177,9 @@ impl Planner {
     /// have it is asked when they would take much longer.
     fn next_of_seed(&mut self, task: TaskNumber, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
         let (_, state) = self.tasks.by_id(task)?;
-        let new = match state.streams.is_empty() {
-            true => new_by_lot(state, seed, lane, self.me, &nodes_with(state, &self.parents)),
-            false => self.new_in_order(task, seed, lane, now),
+        let new = match state.streams.orders(lane) {
+            true => self.new_in_order(task, seed, lane, now),
+            false => new_by_lot(state, seed, lane, self.me, &nodes_with(state, &self.parents)),
         };
         if new.is_some() {
             return new;

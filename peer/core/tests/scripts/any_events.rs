@@ -147,7 +147,7 @@ impl Run {
                 self.waiting.insert(ReaderId(self.readers));
                 let (reader, lane, pieces) = (ReaderId(self.readers), self.one_of(&Lane::ALL), self.pieces());
                 match self.below(4) {
-                    0 => TaskEvent::Download { reader, pieces },
+                    0 => TaskEvent::Download { reader, lane, pieces },
                     _ => TaskEvent::Read { reader, lane, pieces },
                 }
             }

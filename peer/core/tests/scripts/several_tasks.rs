@@ -43,10 +43,14 @@ impl Rig {
 
     /// The same in the preheat lane, with pieces of which one fills a window.
     fn want_large(&mut self, number: u32, ask: Vec<Parent>) -> Vec<Action> {
+        self.want_large_in(Lane::Preheat, number, ask)
+    }
+
+    fn want_large_in(&mut self, lane: Lane, number: u32, ask: Vec<Parent>) -> Vec<Action> {
         let (frame_bytes, present) = (vec![1 << 20; PIECES as usize], Bits::new(PIECES));
         let events = [
             TaskEvent::Stored { frame_bytes, present, layout: Layout::Stream },
-            TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect()),
+            TaskEvent::Wanted(lane, (0..PIECES).collect()),
             TaskEvent::Assigned(Plan { leased: true, ask, ..Plan::default() }),
         ];
         self.feed(events.map(|event| Event::Task(task(number), event)))
@@ -107,8 +111,12 @@ fn arrived(task: TaskId, piece: u32) -> Event {
 }
 
 fn download(number: u32, piece: u32) -> Event {
+    download_in(Lane::Preheat, number, piece)
+}
+
+fn download_in(lane: Lane, number: u32, piece: u32) -> Event {
     let reader = ReaderId((number * PIECES + piece).into());
-    Event::Task(task(number), TaskEvent::Download { reader, pieces: vec![piece] })
+    Event::Task(task(number), TaskEvent::Download { reader, lane, pieces: vec![piece] })
 }
 
 fn dialled(actions: Vec<Action>) -> Vec<(ParentId, Parent)> {
@@ -193,6 +201,37 @@ fn downloads_and_a_preheat_take_turns_at_their_seed() {
     let of =
         |number| Vec::from_iter(asked.iter().filter(|(of, _)| *of == task(number)).map(|(_, piece)| *piece));
     assert_eq!((of(0), of(1).len(), of(2)), (vec![0, 1, 2], 3, vec![0, 1, 2]));
+}
+
+/// A request takes a quarter of a second. Taking turns, each would have half of the first pieces.
+#[test]
+fn a_download_of_low_priority_gets_enough_to_go_on_beside_another_and_the_rest_in_order() {
+    let mut rig = Rig::new();
+    let mut actions = rig.want_large_in(Lane::Background, 0, vec![seed()]);
+    actions.extend(rig.want_large(1, vec![seed()]));
+    rig.connect(actions);
+    let mut events = vec![download_in(Lane::Background, 0, 0), download(1, 0), seed_holds(1), seed_holds(0)];
+    let mut asked = Vec::new();
+    for _ in 0..3 * PIECES {
+        events.push(Event::Stock(vec![(task(0), Stock::default()), (task(1), Stock::default())]));
+        for action in rig.feed(std::mem::take(&mut events)) {
+            let Action::Get(request) = action else { continue };
+            let is_low = request.task == task(0);
+            for piece in request.pieces {
+                events.push(arrived(request.task, piece));
+                events.extend(
+                    (is_low && piece + 1 < PIECES).then(|| download_in(Lane::Background, 0, piece + 1)),
+                );
+                asked.push((is_low, piece));
+            }
+        }
+        rig.now += Duration::from_millis(250);
+    }
+    let low = |asked: &[(bool, u32)]| {
+        Vec::from_iter(asked.iter().filter(|(is_low, _)| *is_low).map(|(_, piece)| *piece))
+    };
+    assert!((1..=4).contains(&low(&asked[..PIECES as usize]).len()), "{asked:?}");
+    assert_eq!(low(&asked), Vec::from_iter(0..PIECES));
 }
 
 #[test]

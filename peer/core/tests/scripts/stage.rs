@@ -179,7 +179,7 @@ impl Stage {
                 self.readers.push(reader);
                 self.tell(match how {
                     "reads" => TaskEvent::Read { reader, lane: Lane::Demand, pieces: vec![piece] },
-                    _ => TaskEvent::Download { reader, pieces: vec![piece] },
+                    _ => TaskEvent::Download { reader, lane: Lane::Preheat, pieces: vec![piece] },
                 });
             }
             ["gives", "up", "reading"] => {

@@ -131,7 +131,7 @@ pub(super) enum Command {
 pub(super) enum Interest {
     Engage { background: bool },
     Recount { background: bool },
-    Complete(Vec<u32>),
+    Complete(Lane, Vec<u32>),
     Refetch(Vec<u32>),
     Another(Lane, Vec<u32>),
     ReadAlone,
@@ -146,9 +146,15 @@ pub(super) enum SpanCommand {
 /// The pieces that a read needs, and the read's name.
 pub(super) struct Wanted {
     pub pieces: Vec<u32>,
-    /// Nothing for a download's, whose lane the core chooses.
-    pub lane: Option<Lane>,
+    pub kind: ReadKind,
     pub caller: Option<Caller>,
+}
+
+pub(super) enum ReadKind {
+    /// These pieces and no others.
+    Pieces(Lane),
+    /// All pieces behind them follow, in their order.
+    Download(Lane),
 }
 
 /// The fate of a frame.
@@ -204,7 +210,12 @@ impl Fetcher {
 
     /// All that is missing of a task, behind everything that somebody waits for.
     pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
-        self.send(Command::Add(layer, Interest::Complete(missing))).await;
+        self.complete_in(Lane::Preheat, layer, missing).await;
+    }
+
+    /// The same in any lane.
+    pub async fn complete_in(&self, lane: Lane, layer: Arc<Layer>, missing: Vec<u32>) {
+        self.send(Command::Add(layer, Interest::Complete(lane, missing))).await;
     }
 
     /// Frames that were here: fetched behind everything else, also where only what can be mounted counts.
@@ -224,7 +235,7 @@ impl Fetcher {
         pieces: Vec<u32>,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, lane: Some(Lane::Demand), caller }).await
+        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces(Lane::Demand), caller }).await
     }
 
     /// The same for a caller that wants all of a task and not one piece before the others.
@@ -234,12 +245,17 @@ impl Fetcher {
         pieces: Vec<u32>,
         lane: Lane,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, lane: Some(lane), caller: None }).await
+        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces(lane), caller: None }).await
     }
 
     /// The same for a caller that will take all pieces behind these, in their order.
-    pub async fn ensure_next(&self, layer: &Arc<Layer>, pieces: Vec<u32>) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, lane: None, caller: None }).await
+    pub async fn ensure_next(
+        &self,
+        layer: &Arc<Layer>,
+        pieces: Vec<u32>,
+        lane: Lane,
+    ) -> Result<Brought, FetchError> {
+        self.want(layer, Wanted { pieces, kind: ReadKind::Download(lane), caller: None }).await
     }
 
     /// Another peer wants pieces of a seekable layer. Dropped when the loop is busy: it says so again.

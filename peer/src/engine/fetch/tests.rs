@@ -48,7 +48,7 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     let (reply, mut answer) = oneshot::channel();
     fetch_loop.apply(Command::Ensure {
         layer: after.clone(),
-        wanted: Wanted { pieces: vec![0], lane: Some(Lane::Demand), caller: None },
+        wanted: Wanted { pieces: vec![0], kind: ReadKind::Pieces(Lane::Demand), caller: None },
         reply,
     });
 

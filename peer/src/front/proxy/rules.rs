@@ -27,6 +27,7 @@ pub struct Shared {
     pub file: FileRef,
     pub is_immutable: bool,
     pub priority: Priority,
+    pub is_prefetched: bool,
 }
 
 pub struct Rules {
@@ -134,13 +135,19 @@ impl Rules {
         // Of Dragonfly's levels 6 is the default, and 0 leaves it to the application.
         let priority =
             if ["1", "2", "3"].contains(&said("priority")) { Priority::Low } else { Priority::Normal };
+        let is_prefetched = said("prefetch").eq_ignore_ascii_case("true");
         let shared = match (rule, said("use-p2p").to_ascii_lowercase().as_str()) {
             _ if method != Method::GET => Err("method"),
             (Some(rule), _) if rule.direct => Err("direct"),
             (_, "false") => Err("direct"),
             (None, wish) if wish != "true" => Err("no-rule"),
             _ if is_odd => Err("odd-url"),
-            _ => Ok(Shared { file, is_immutable: rule.is_some_and(|rule| rule.immutable), priority }),
+            _ => Ok(Shared {
+                file,
+                is_immutable: rule.is_some_and(|rule| rule.immutable),
+                priority,
+                is_prefetched,
+            }),
         };
         (target, shared.map_err(Bypass))
     }

@@ -49,7 +49,7 @@ impl Sharing {
 
     /// The version of a file that answers a GET with these headers.
     pub async fn offer(&self, target: &Target, shared: Shared, asked: &HeaderMap) -> Result<Offer, Bypass> {
-        let Shared { file, is_immutable, priority } = shared;
+        let Shared { file, is_immutable, priority, is_prefetched } = shared;
         is_anybodys(asked)?;
         let has_wishes = asked.contains_key(CACHE_CONTROL) || asked.contains_key(PRAGMA);
         let known = self.heads.lock().get(&key(target)).cloned();
@@ -77,6 +77,7 @@ impl Sharing {
             access: FileAccess::of_stranger(),
             headers,
             priority,
+            is_prefetched,
         })
     }
 

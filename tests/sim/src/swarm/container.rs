@@ -51,7 +51,7 @@ impl Swarm {
         let (reader, pieces) = (ReaderId(piece.into()), vec![piece]);
         let read = match self.settings.reading {
             Reading::Container => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
-            Reading::Download => TaskEvent::Download { reader, pieces },
+            Reading::Download => TaskEvent::Download { reader, lane: Lane::Preheat, pieces },
         };
         self.tell(number, read);
     }
