@@ -11,7 +11,7 @@ use d7y_manager_db::Timestamp;
 use d7y_manager_db::entity::{cluster, member};
 use d7y_proto::observe::observation_client::ObservationClient;
 use d7y_proto::observe::{
-    Census, Holder, InspectRequest, LocateRequest, Peer, Report, SurveyRequest, Traffic,
+    Census, Holder, InspectRequest, LocateRequest, Peer, Report, SurveyRequest, Traffic, Vitals,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -63,6 +63,7 @@ pub(crate) enum PeerOrder {
     Store,
     Download,
     Upload,
+    ColdStart,
     Waiting,
 }
 
@@ -85,6 +86,8 @@ pub(crate) struct Sum {
     store_bytes: u64,
     traffic: Traffic,
     per_second: Traffic,
+    /// The numbers of cold starts by their time, since each node's snapshotter started.
+    cold_starts: [u64; Vitals::COLD_START_CLASSES],
 }
 
 /// Unix milliseconds; bytes a second from origins, from seeds, from nodes.
@@ -238,6 +241,9 @@ impl PeerOrder {
             (Self::Health, _) => problems_of(peer).len() as u64 * 2 + u64::from(peer.is_seed),
             (Self::Store, Some(vitals)) => vitals.store_bytes,
             (Self::Waiting, Some(vitals)) => vitals.waiting_reads,
+            (Self::ColdStart, Some(vitals)) => {
+                vitals.cold_starts.iter().rposition(|count| *count > 0).map_or(0, |class| class as u64 + 1)
+            }
             (Self::Download, _) => origin_bytes.saturating_add(seed_bytes).saturating_add(node_bytes),
             (Self::Upload, _) => uploaded_bytes,
         }
@@ -318,6 +324,9 @@ impl Sum {
         let Some(vitals) = &peer.vitals else { return };
 
         self.store_bytes = self.store_bytes.saturating_add(vitals.store_bytes);
+        for (sum, count) in self.cold_starts.iter_mut().zip(&vitals.cold_starts) {
+            *sum = sum.saturating_add(*count);
+        }
     }
 }
 
@@ -350,7 +359,6 @@ pub(crate) fn problems_of(peer: &Peer) -> Vec<Problem> {
 #[cfg(test)]
 mod tests {
     use d7y_manager_db::Kind;
-    use d7y_proto::observe::Vitals;
 
     use super::*;
 

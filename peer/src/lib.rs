@@ -24,6 +24,7 @@ mod start;
 #[cfg(test)]
 mod testing;
 
+pub use cluster::report::doctor_file;
 pub use config::{Config, FileTrust, PrivateContent, ProxyRule, Role};
 pub use daemon::DAEMON;
 pub use engine::metrics::described as described_metrics;

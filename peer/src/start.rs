@@ -140,7 +140,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
 
     supervise(&tasks, "fetch loop", fetch_loop);
-    let orders = control.begin(&tasks, Observed { engine: engine.clone(), health: health.clone() });
+    let orders = control.begin(&tasks, Observed::new(&config, &engine, &health));
     let preheater = Arc::new(Preheater::new(config.role, &engine));
     supervise(&tasks, "preheater", preheater.run(orders));
     supervise(&tasks, "inventory", engine.clone().keep_inventory());

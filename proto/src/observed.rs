@@ -1,8 +1,10 @@
 //! Limits and arithmetic of `protos/observe.proto`.
 
+use std::time::Duration;
+
 use prost::Message;
 
-use crate::observe::{LocateRequest, Report, Traffic};
+use crate::observe::{LocateRequest, Report, Traffic, Vitals};
 
 impl LocateRequest {
     /// More layers than containerd stacks.
@@ -27,6 +29,17 @@ impl Report {
         Self::decode(encoded)
             .ok()
             .filter(|report| report.tasks.iter().all(|task| task.strip.len() <= Self::STRETCHES as usize))
+    }
+}
+
+impl Vitals {
+    /// The longest time of each class of `cold_starts` but the last, which has none.
+    pub const COLD_START_BOUNDS_MS: [u64; 9] = [100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000];
+    pub const COLD_START_CLASSES: usize = Self::COLD_START_BOUNDS_MS.len() + 1;
+
+    /// The place in `cold_starts` of one that took so long.
+    pub fn cold_start_class(took: Duration) -> usize {
+        Self::COLD_START_BOUNDS_MS.partition_point(|bound| Duration::from_millis(*bound) < took)
     }
 }
 

@@ -11,6 +11,7 @@ mod access;
 mod announce;
 pub mod blobs;
 mod claims;
+mod cold_starts;
 pub mod config;
 mod daemon;
 mod denied;

@@ -116,6 +116,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         "starts",
         why::offer(peer.clone(), Arc::clone(&snapshotter.starts), Arc::clone(&layers)),
     );
+    supervise(&tasks, "cold starts", crate::cold_starts::tell(peer.clone(), Arc::clone(&snapshotter.starts)));
     supervise(&tasks, "peer watch", watch_peer(peer.clone(), config.peer.socket));
     supervise(&tasks, "peer link", follow_peer(peer, Arc::clone(&session), layers));
     watch_session(&tasks, session);

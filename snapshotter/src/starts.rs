@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_proto::local::Source;
+use d7y_proto::observe::Vitals;
 use d7y_types::{ByteRange, RequestId, Sha256Digest};
 use parking_lot::Mutex;
 
@@ -34,7 +35,12 @@ pub struct Starts {
     starts: Mutex<VecDeque<Start>>,
     /// Starts that may still be within their window.
     open: AtomicUsize,
+    /// The cold starts that are remembered no more. Taken after `starts`.
+    earlier: Mutex<ColdCounts>,
 }
+
+/// The numbers of cold starts by their time, as `Vitals` has them.
+pub type ColdCounts = [u64; Vitals::COLD_START_CLASSES];
 
 /// The Prepares of an image's layers, until containerd had them all.
 #[derive(Debug, Clone)]
@@ -43,6 +49,8 @@ pub struct Pull {
     pub reference: String,
     pub began: Instant,
     pub steps: Vec<Step>,
+    /// Its time, until a container has started from it.
+    unspent: Option<Duration>,
 }
 
 /// The start of one container.
@@ -57,6 +65,8 @@ pub struct Start {
     pub began: Instant,
     pub steps: Vec<Step>,
     pub reads: Reads,
+    /// The time of the pull, for a cold start: the first one that was mounted after it. Set when the start is noted.
+    pub pulled_in: Option<Duration>,
 }
 
 #[derive(Debug, Clone)]
@@ -147,14 +157,21 @@ impl Starts {
             images.pop_front();
         }
         let (reference, began) = (reference.to_owned(), step.began);
-        images.push_back(Pull { manifest, reference, began, steps: vec![step] });
+        images.push_back(Pull { manifest, reference, began, unspent: Some(step.took), steps: vec![step] });
     }
 
     /// Notes a container that starts.
-    pub fn starting(&self, start: Start) {
+    pub fn starting(&self, mut start: Start) {
+        if !start.steps.iter().any(|step| matches!(step.what, What::Failed(_))) {
+            let mut images = self.images.lock();
+            let pull = images.iter_mut().find(|pull| pull.manifest == start.manifest);
+            start.pulled_in = pull.and_then(|pull| pull.unspent.take());
+        }
         let mut starts = self.starts.lock();
-        if starts.len() == MAX_STARTS {
-            starts.pop_front();
+        if starts.len() == MAX_STARTS
+            && let Some(oldest) = starts.pop_front()
+        {
+            oldest.count_in(&mut self.earlier.lock());
         }
         starts.push_back(start);
         self.open.store(starts.len(), Ordering::Release);
@@ -189,6 +206,29 @@ impl Starts {
         };
         starts.into_iter().rev().map(with_pull).collect()
     }
+
+    /// All cold starts so far. One whose reads still wait may move to a later class.
+    pub fn cold(&self) -> ColdCounts {
+        let starts = self.starts.lock();
+        let mut counts = *self.earlier.lock();
+        starts.iter().for_each(|start| start.count_in(&mut counts));
+        counts
+    }
+}
+
+impl Start {
+    /// With the time of pull, mount and reads that waited; without that between them, which is the runtime's and the application's.
+    fn count_in(&self, counts: &mut ColdCounts) {
+        let Some(pulled_in) = self.pulled_in else { return };
+        let mounted_in = self.steps.iter().map(|step| step.end_since(self.began)).max().unwrap_or_default();
+        counts[Vitals::cold_start_class(pulled_in + mounted_in + self.reads.waited)] += 1;
+    }
+}
+
+impl Step {
+    fn end_since(&self, zero: Instant) -> Duration {
+        (self.began + self.took).saturating_duration_since(zero)
+    }
 }
 
 impl Pull {
@@ -197,6 +237,7 @@ impl Pull {
         let same =
             |known: &Step| known.layer == step.layer && discriminant(&known.what) == discriminant(&step.what);
         if !self.steps.iter().any(same) {
+            self.unspent = self.unspent.map(|took| took.max(step.end_since(self.began)));
             self.steps.push(step);
         }
     }
@@ -241,6 +282,7 @@ mod tests {
             began,
             steps: Vec::new(),
             reads: Reads::default(),
+            pulled_in: None,
         }
     }
 
@@ -282,6 +324,21 @@ mod tests {
         starts.starting(start(long_ago, LAYER));
         starts.waited(&wait(5));
         assert_eq!(starts.all()[0].0.reads.missed, 0);
+    }
+
+    #[test]
+    fn a_cold_start_is_the_first_after_a_pull_and_stays_counted() {
+        let (starts, began) = (Starts::default(), Instant::now());
+        let step = |what, ms| Step { what, layer: None, began, took: Duration::from_millis(ms) };
+        starts.pulling(Sha256Digest([9; 32]), "app", step(What::Resolve, 10));
+        starts.pulling(Sha256Digest([9; 32]), "app", step(What::Index, 200));
+        starts.starting(Start { steps: vec![step(What::Failed(String::new()), 1)], ..start(began, LAYER) });
+        assert_eq!(starts.cold(), ColdCounts::default());
+        starts.starting(Start { steps: vec![step(What::Index, 200)], ..start(began, LAYER) });
+        assert_eq!(starts.cold(), [0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
+        starts.waited(&wait(200));
+        (0..2 * MAX_STARTS).for_each(|_| starts.starting(start(began, LAYER)));
+        assert_eq!(starts.cold(), [0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     }
 
     #[test]

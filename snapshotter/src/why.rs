@@ -114,7 +114,17 @@ impl Snapshotter {
         let (container, reads) = (name.to_owned(), Reads::default());
         let at = SystemTime::now() - took;
         self.write_start(name, &top.reference, began, mounting);
-        self.starts.starting(Start { container, reference, manifest, layers, at, began, steps, reads });
+        self.starts.starting(Start {
+            container,
+            reference,
+            manifest,
+            layers,
+            at,
+            began,
+            steps,
+            reads,
+            pulled_in: None,
+        });
     }
 
     /// A trace of its own: what the mount of a container's layers waited for.

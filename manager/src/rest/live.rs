@@ -7,7 +7,7 @@ use axum::{Extension, Json};
 use d7y_manager_db::ANY_JOB;
 use d7y_manager_db::entity::member;
 use d7y_origin::image::{ImageName, Platform};
-use d7y_proto::observe::{Holder, LocateRequest, Peer, Task};
+use d7y_proto::observe::{Holder, LocateRequest, Peer, Task, Vitals};
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::future::join_all;
 use http::{StatusCode, Uri};
@@ -22,6 +22,7 @@ use super::error::ApiError;
 use super::pace::Cost;
 use super::pages::{Page, PageQuery};
 use super::reach::Reach;
+use super::tenure::{HolderReports, PeerTenure};
 use crate::manager::App;
 use crate::preheat::{Keyring, Reader};
 use crate::survey::{self, Cluster, PeerOrder, PeerPlace, Problem, Sample, Sum, Trouble, problems_of};
@@ -37,6 +38,8 @@ pub(super) struct Overview {
     /// The manager's own, such as with its database.
     problems: Vec<Problem>,
     clusters: Vec<LiveCluster>,
+    /// The longest time of each class of `cold_starts` but the last, which has none.
+    cold_start_bounds_ms: &'static [u64],
 }
 
 /// A cluster at the last survey.
@@ -86,6 +89,9 @@ pub(super) struct Inspected {
     /// Its last starts of containers, as `d7y why -o json` prints them; null when no snapshotter answers.
     #[schemars(with = "Value")]
     starts: Option<Box<RawValue>>,
+    /// The time (`at`) of the last `d7y doctor` on its host, and its `checks` of kernel, containerd, disks and registries; null when none has run.
+    #[schemars(with = "Value")]
+    doctor: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -117,6 +123,8 @@ pub(super) struct LiveHolders {
     copies: Vec<u64>,
     /// Schedulers that could not be asked, with the reason.
     silent: Vec<String>,
+    /// Of the five holders with the least room, the nearest to eviction first.
+    tenures: Vec<PeerTenure>,
 }
 
 #[derive(Clone, Serialize, JsonSchema)]
@@ -190,7 +198,12 @@ impl Overview {
         let clusters = clusters.collect();
         let problem =
             read.err().map(|detail| Problem { kind: Trouble::UnhealthyManager, peer: None, detail });
-        Self { version: env!("CARGO_PKG_VERSION"), problems: problem.into_iter().collect(), clusters }
+        Self {
+            version: env!("CARGO_PKG_VERSION"),
+            problems: problem.into_iter().collect(),
+            clusters,
+            cold_start_bounds_ms: &Vitals::COLD_START_BOUNDS_MS,
+        }
     }
 }
 
@@ -256,6 +269,7 @@ pub(super) async fn peer(
         tasks: report.tasks,
         task_count: report.task_count,
         starts: RawValue::from_string(report.starts).ok(),
+        doctor: RawValue::from_string(report.doctor).ok(),
     }))
 }
 
@@ -319,7 +333,16 @@ pub(super) async fn holders(
         }
     }
     let whole = all.iter().filter(|row| row.holder.complete.len() == tasks.len()).count();
-    Ok(Json(LiveHolders { holders: page.of(&all).to_vec(), count: all.len(), whole, copies, silent }))
+    let reports = HolderReports::of_the_fullest(&app, all.iter().map(LiveHolder::key).collect()).await;
+    let tenures = reports.tenures(&located.tasks.split(',').map(str::to_owned).collect());
+    Ok(Json(LiveHolders {
+        holders: page.of(&all).to_vec(),
+        count: all.len(),
+        whole,
+        copies,
+        silent,
+        tenures,
+    }))
 }
 
 impl LivePeer {

@@ -39,6 +39,7 @@ mod serve;
 mod sessions;
 mod single_sign_on;
 mod support;
+mod tenure;
 mod throttle;
 mod tokens;
 mod users;

@@ -18,6 +18,7 @@ use super::error::ApiError;
 use super::job_view;
 use super::pace::Cost;
 use super::pages::{Page, PageQuery, time};
+use super::tenure::{HolderReports, PeerTenure};
 use crate::manager::App;
 use crate::preheat::{PreheatArgs, Terms};
 
@@ -57,6 +58,10 @@ pub(super) struct Preheated {
     holders: Vec<String>,
     /// One sentence, when a scheduler could not be asked: there may be more.
     silent: Option<String>,
+    /// The nearest to eviction first. Of all holders that a page names the five with the least room are asked.
+    tenures: Vec<PeerTenure>,
+    #[serde(skip)]
+    tasks: HashSet<String>,
 }
 
 /// The last job of a name in a cluster.
@@ -88,7 +93,17 @@ pub(super) async fn list(
     }
     let schedulers = app.alive(Kind::Scheduler).await?;
     let rows = join_all(page.of(&all).iter().map(|brought| held(&app, brought, &schedulers))).await;
-    Ok(page.answer(&uri, &rows.into_iter().collect::<Result<Vec<_>, _>>()?, all.len() as u64))
+    let mut rows = rows.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut holders = Vec::new();
+    for (row, brought) in rows.iter().zip(page.of(&all)) {
+        holders.extend(row.holders.iter().map(|name| (brought.cluster.id, name.as_str())));
+    }
+    let reports = HolderReports::of_the_fullest(&app, holders).await;
+    for (row, brought) in rows.iter_mut().zip(page.of(&all)) {
+        row.tenures = reports.tenures(&row.tasks);
+        row.tenures.retain(|tenure| tenure.cluster_id == brought.cluster.id);
+    }
+    Ok(page.answer(&uri, &rows, all.len() as u64))
 }
 
 fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &str) -> Vec<Brought<'a>> {
@@ -111,10 +126,8 @@ fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &s
 
 async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) -> Result<Preheated, ApiError> {
     let Brought { job, args, cluster } = brought;
-    let mut tasks: Vec<_> =
-        app.db.layers(job.id).await?.iter().map(|layer| job_view::task_of(layer).0.to_vec()).collect();
-    tasks.sort_unstable();
-    tasks.dedup();
+    let ids: HashSet<_> = app.db.layers(job.id).await?.iter().map(job_view::task_of).collect();
+    let tasks: Vec<_> = ids.iter().map(|id| id.0.to_vec()).collect();
     let schedulers: Vec<_> = schedulers.iter().filter(|row| row.cluster_id == cluster.id).collect();
     let mut silent = schedulers.is_empty().then(|| "the cluster has no scheduler".to_owned());
     // Sets: a peer that has just moved is with two schedulers.
@@ -146,5 +159,7 @@ async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) ->
         partial: complete.len() - whole.len(),
         holders: whole.iter().take(MAX_NAMES).map(|(name, _)| (*name).clone()).collect(),
         silent,
+        tenures: Vec::new(),
+        tasks: ids.iter().map(ToString::to_string).collect(),
     })
 }

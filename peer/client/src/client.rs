@@ -245,6 +245,11 @@ impl LocalClient {
         self.done(request::Kind::SetImageLayers(local::SetImageLayers { digests }), deadline).await
     }
 
+    /// Tells the numbers of cold starts: `SetColdStarts` in `local.proto`.
+    pub async fn set_cold_starts(&self, counts: Vec<u64>, deadline: Duration) -> Result<(), ClientError> {
+        self.done(request::Kind::SetColdStarts(local::SetColdStarts { counts }), deadline).await
+    }
+
     /// The blob of a layer as its origin has it, unverified, through a stream socket. A failure in the middle ends the stream.
     pub async fn read_blob(&self, layer: &LayerRef, deadline: Duration) -> Result<UnixStream, ClientError> {
         let kind = request::Kind::ReadBlob(local::ReadBlob { layer: Some(layer_to_wire(layer)) });

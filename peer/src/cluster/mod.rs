@@ -1,7 +1,7 @@
 //! The control plane: the session with the scheduler, and what the manager says.
 
 pub mod control;
-mod report;
+pub mod report;
 mod session;
 
 pub use report::Observed;

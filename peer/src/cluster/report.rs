@@ -1,25 +1,39 @@
 //! This peer's report for the manager's console.
 
-use std::cmp::Reverse;
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use d7y_chassis::metrics::Health;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
-use d7y_store::Layer;
+use d7y_store::{Layer, Tenure};
 
+use crate::config::Config;
 use crate::daemon::DAEMON;
 use crate::engine::entry::Engine;
 use crate::engine::metrics::{BySource, Source};
 
 const MAX_NAME_CHARS: usize = 256;
+const MAX_DOCTOR_BYTES: u64 = 64 << 10;
 
 #[derive(Clone)]
 pub struct Observed {
     pub engine: Arc<Engine>,
-    pub health: Health,
+    health: Health,
+    doctor_file: PathBuf,
+}
+
+/// The file in which `d7y doctor` leaves its lines for the console.
+pub fn doctor_file(config: &Config) -> PathBuf {
+    config.store.directory.join("doctor.json")
 }
 
 impl Observed {
+    pub fn new(config: &Config, engine: &Arc<Engine>, health: &Health) -> Self {
+        Self { engine: engine.clone(), health: health.clone(), doctor_file: doctor_file(config) }
+    }
+
     /// Never waits for the store: a heartbeat carries them.
     pub fn vitals(&self) -> Vitals {
         let metrics = &self.engine.metrics;
@@ -39,6 +53,7 @@ impl Observed {
             unhealthy: self.health.check().err().unwrap_or_default(),
             untrusted_seed: doubted.map(|(_, address)| address).unwrap_or_default(),
             damaged_chunks: metrics.damaged_chunks.get(),
+            cold_starts: self.engine.cluster.starts.cold(),
         }
     }
 
@@ -61,13 +76,16 @@ impl Observed {
     }
 
     fn of_store(&self) -> Report {
-        let mut all = self.engine.store.layers();
-        all.sort_by_cached_key(|task| Reverse((task.last_use(), task.digest())));
-        let tasks = all.iter().take(Report::MAX_TASKS).map(|task| self.task(task)).collect();
-        Report { tasks, task_count: all.len() as u64, ..Report::default() }
+        let all = self.engine.store.outlook();
+        let tasks =
+            all.iter().take(Report::MAX_TASKS).map(|(task, tenure)| self.task(task, *tenure)).collect();
+        let doctor = File::open(&self.doctor_file)
+            .and_then(|file| std::io::read_to_string(file.take(MAX_DOCTOR_BYTES)))
+            .unwrap_or_default();
+        Report { tasks, task_count: all.len() as u64, doctor, ..Report::default() }
     }
 
-    fn task(&self, task: &Layer) -> Task {
+    fn task(&self, task: &Layer, tenure: Tenure) -> Task {
         let content = task.reference();
         let name = match content.is_verbatim() {
             false => format!("{}/{}", content.host(), content.repository()),
@@ -80,6 +98,12 @@ impl Observed {
         };
         let present = std::cmp::max_by_key(task.readable(), task.shareable(), |bits| bits.count());
         let received = self.engine.metrics.tally.of(task.digest());
+        let (kept, room_bytes) = match tenure {
+            Tenure::Mounted => ("mounted", None),
+            Tenure::Pinned => ("pinned", None),
+            Tenure::Image => ("image", None),
+            Tenure::Cached { room_bytes } => ("cached", Some(room_bytes)),
+        };
         Task {
             id: task.digest().to_string(),
             is_layer: !content.is_verbatim(),
@@ -94,6 +118,9 @@ impl Observed {
                 node_bytes: of.node_bytes,
                 uploaded_bytes: 0,
             }),
+            kept: kept.to_owned(),
+            idle_seconds: task.summary().idle.unwrap_or_default().as_secs(),
+            room_bytes,
         }
     }
 }

@@ -79,6 +79,10 @@ impl Handler for LocalService {
                     _ => Answer::failure(Reason::Invalid, "OfferStarts came without a socket"),
                 }
             }
+            Some(request::Kind::SetColdStarts(cold)) => {
+                self.engine.cluster.starts.set_cold(&cold.counts);
+                done()
+            }
             Some(request::Kind::ListTasks(list)) => tasks::list(&self.engine, list.from).await,
             Some(request::Kind::ChangeTask(change)) => tasks::change(&self.engine, change).await,
             Some(request::Kind::ImportFile(import)) => tasks::import(&self.engine, import, descriptor).await,

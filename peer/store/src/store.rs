@@ -409,6 +409,7 @@ impl Store {
 mod commit;
 mod evict;
 mod images;
+pub(crate) mod outlook;
 mod quotas;
 pub(crate) mod scratch;
 pub(crate) mod small;

@@ -124,6 +124,21 @@ async fn peers_are_sorted_once_for_each_survey() {
 }
 
 #[tokio::test]
+async fn cold_starts_are_summed_and_lead_to_the_slowest_node() {
+    let api = Api::new().await;
+    let root = api.token(1, &[]).await;
+    let node = |name: &str, cold_starts: &[u64]| Peer {
+        name: name.into(),
+        vitals: Some(Vitals { cold_starts: cold_starts.to_vec(), ..Vitals::default() }),
+        ..Peer::default()
+    };
+    api.survey(vec![(1, vec![node("a", &[]), node("b", &[7, 0, 0]), node("c", &[1, 0, 2])])]).await;
+    let overview = api.get("/api/v1/live/overview", &root).await;
+    assert_eq!(overview["clusters"][0]["nodes"]["cold_starts"], json!([8, 0, 2, 0, 0, 0, 0, 0, 0, 0]));
+    assert_eq!(names(&api.get("/api/v1/live/peers?sort=cold_start", &root).await), ["c", "b", "a"]);
+}
+
+#[tokio::test]
 async fn the_overview_says_that_the_database_is_ill_and_does_without_it() {
     let api = Api::new().await;
     api.survey(vec![(1, vec![peer("a", 0, "")])]).await;

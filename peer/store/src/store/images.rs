@@ -41,6 +41,12 @@ impl Store {
         (all.unwrap_or(0) / 100 * CROWDED_PERCENT).max(RESERVE_BYTES)
     }
 
+    /// The bytes of the cache that go at once when that floor is reached.
+    pub(super) fn sweep_bytes(&self) -> u64 {
+        let all = file_system_bytes(&self.options.directory).filter(|_| self.images.are_spared());
+        all.unwrap_or(0) / 100 * (ROOMY_PERCENT - CROWDED_PERCENT)
+    }
+
     /// Gives the kubelet back what it cannot remove itself.
     pub(super) fn leave_room_for_pods(&self) {
         if !self.images.are_spared() {

@@ -2,7 +2,7 @@
 //! cannot.
 //!
 //! The daemons' own configuration files say what to look at. Nothing is compared by version where it can be tried, and
-//! everything that is tried is removed again.
+//! everything that is tried is removed again. Only its lines about the host stay, for the console.
 
 mod check;
 mod cluster;
@@ -12,6 +12,7 @@ mod kernel;
 mod machine;
 mod manager;
 mod network;
+mod note;
 mod registries;
 pub mod settings;
 mod storage;
@@ -112,6 +113,9 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
         checks.extend(network::check(&settings, &identity).await);
     }
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);
+    if let Err(error) = note::leave(&d7y_peer::doctor_file(&settings.peer), &checks, machine.now()) {
+        eprintln!("d7y: the console will not show these lines: {error}");
+    }
     checks
 }
 

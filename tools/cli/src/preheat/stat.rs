@@ -1,25 +1,29 @@
 //! `d7y preheat stat`: what was preheated, and who holds it now.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use serde_json::Value;
 
 use crate::manager::Api;
 use crate::output::Form;
-use crate::status::table::Table;
+use crate::status::table::{Table, amount};
 
 /// As many as the manager gives at once.
 const ROWS: usize = 50;
 /// Holders that a row names.
 const NAMED: usize = 3;
 const UNTIL: &str = "Nothing ends at a time: a peer keeps it until it needs the room (store.limit; what was used longest ago goes \
-                     first), and a node drops an image's layers when that image is removed there.";
+                     first), and a node drops an image's layers when that image is removed there. UNTIL is of the holder that \
+                     is nearest to that, among the fullest.";
 
 pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
     let answer = api.get(&format!("/api/v1/preheated?per_page={ROWS}&image={image}")).await?;
     let rows = answer.as_array().map_or(&[][..], Vec::as_slice);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let mut table = Table::new(["IMAGE", "PLATFORM", "CLUSTER", "JOB", "PREHEATED", "WHOLE", "PART", "ON"]);
+    let mut table =
+        Table::new(["IMAGE", "PLATFORM", "CLUSTER", "JOB", "PREHEATED", "WHOLE", "PART", "ON", "UNTIL"]);
     for row in rows {
         let holders = row["holders"].as_array().into_iter().flatten();
         let mut on: Vec<_> = holders.take(NAMED).map(text).collect();
@@ -30,7 +34,7 @@ pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
         if let Some(why) = row["silent"].as_str() {
             eprintln!("d7y: {url} may be on more peers of {cluster}: {why}");
         }
-        table.row([url, platform, cluster, job, at, whole, part, on.join(",")]);
+        table.row([url, platform, cluster, job, at, whole, part, on.join(","), until(&row["tenures"][0])]);
     }
     if rows.len() == ROWS {
         eprintln!("d7y: these are the newest {ROWS}; name an image for others");
@@ -38,5 +42,21 @@ pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     match rows.is_empty() {
         true => form.print(&answer, "No job that is still kept has preheated this.\n"),
         false => form.print(&answer, &format!("{}\n{UNTIL}\n", table.text())),
+    }
+}
+
+fn until(tenure: &Value) -> String {
+    let Some(peer) = tenure["peer"].as_str() else { return "not known".to_owned() };
+    let idle = Duration::from_secs(tenure["idle_seconds"].as_u64().unwrap_or_default());
+    match (tenure["kept"].as_str(), tenure["room_bytes"].as_u64()) {
+        (_, Some(room)) => {
+            format!(
+                "{peer} has taken {} more (unused for {})",
+                amount(room),
+                humantime::format_duration(idle)
+            )
+        }
+        (Some("image"), _) => format!("the image is removed from {peer}"),
+        (kept, _) => format!("it is {} on {peer} no more", kept.unwrap_or_default()),
     }
 }
