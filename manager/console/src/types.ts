@@ -1,7 +1,7 @@
 // The manager's answers, as far as the console reads them: docs/manager.md.
 
 export type Traffic = { origin_bytes: number; seed_bytes: number; node_bytes: number; uploaded_bytes: number };
-export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic };
+export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic; cold_starts: number[] };
 export type Sample = [unixMs: number, origin: number, seed: number, node: number];
 export type Trouble =
   | "unhealthy_manager"
@@ -22,7 +22,7 @@ export type LiveCluster = {
   problems: Problem[];
   problem_count: number;
 };
-export type Overview = { version: string; problems: Problem[]; clusters: LiveCluster[] };
+export type Overview = { version: string; problems: Problem[]; clusters: LiveCluster[]; cold_start_bounds_ms: number[] };
 export type Daemons = "peer_cluster_config" | "scheduler_cluster_config";
 export type Cluster = {
   name: string;
@@ -66,9 +66,11 @@ export type Peer = {
     unhealthy: string;
     untrusted_seed: string;
     damaged_chunks: number;
+    cold_starts: number[];
   } | null;
 };
-export type Task = {
+export type Tenure = { kept: string; idle_seconds: number; room_bytes: number | null };
+export type Task = Tenure & {
   id: string;
   is_layer: boolean;
   name: string;
@@ -84,7 +86,9 @@ export type Inspected = Peer & {
   tasks: Task[];
   task_count: number;
   starts: Start[] | null;
+  doctor: { at: string; checks: Finding[] } | null;
 };
+export type Finding = { name: string; state: "ok" | "warning" | "failed"; detail: string; mend?: string };
 export type Span = { atMs: number; tookMs: number };
 export type Start = {
   container: string;
@@ -110,6 +114,7 @@ export type Holders = {
   whole: number;
   copies: number[];
   silent: string[];
+  tenures: (Tenure & { cluster_id: number; peer: string })[];
 };
 export type Placement = {
   scheduler_cluster_id: number;

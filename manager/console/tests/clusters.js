@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 
 /** As somebody else, of whom the page knows nothing. */
-const elsewhere = (page, method, path, body) =>
+export const elsewhere = (page, method, path, body) =>
   page.evaluate(
     async ([method, path, body]) => {
       const { csrf_token } = JSON.parse(localStorage.getItem("d7y.session"));

@@ -6,6 +6,7 @@ import { readFileSync } from "node:fs";
 import { AxeBuilder } from "@axe-core/playwright";
 import { chromium } from "playwright-core";
 import { keepClusters, keepHosts, listen, seeAnIllDatabase } from "./clusters.js";
+import { pageThroughAThousandRows } from "./tables.js";
 
 const [executablePath, baseURL, image] = process.argv.slice(2);
 const { D7Y_PASSWORD, D7Y_SCREENSHOTS } = process.env;
@@ -94,14 +95,20 @@ async function signInByADeepLink() {
 }
 
 async function seeWhyAStartWasSlow() {
+  await follow("node-1");
+  await see("Not examined yet, which is no fault", role("region", "Its host"));
+  await page.goBack();
   await follow("node-2");
   await see(/\d+ reads waited.*; 0 failed/);
   await see(/^\/\S+ ((node|seed) · [\d.]+:\d+|origin)/);
   await see(/MB since its start/);
   await see("Good", row("Snapshotter"));
+  for (const check of ["kernel.erofs", "containerd.running", /^registry/]) await see("Good", row(check));
+  await see("In use: it stays", role("region", "Layers and files"));
   await visit("peer");
   await role("region", "Layers and files").getByRole("link").first().click();
   await see("node-1", role("region", "Who has it"));
+  await see("In use: it stays", role("region", "Until when"));
   await visit("task");
 }
 
@@ -122,6 +129,8 @@ async function preheat() {
   await visit("preheat");
   await follow("Who has it now");
   await see("all of it: 3,");
+  await row(/node-1.* ago[\d.]+ [kMGT]?B more has come/).waitFor();
+  await visit("preheated");
   await follow("Preheats");
   await see("Done", row(image));
   await visit("preheats");
@@ -157,7 +166,11 @@ async function retryAndSchedule() {
 async function configure() {
   await follow("Overview");
   await see(/^[\d.]+ MB to nodes for [\d.]+ MB/, role("group", "Registry traffic saved"));
+  await see(/^2 in all; median [≤>] \d/, role("region", "Cold starts"));
   await visit("overview");
+  await follow("The slowest nodes");
+  await see(/^[≤>] \d/, page.locator("tbody tr").first());
+  await page.goBack();
   await follow("default");
   const set = async (value) => {
     await page.getByLabel("rates.upload").fill(value);
@@ -284,6 +297,7 @@ try {
   await lookInChineseInTheDarkOnAPhone();
   await follow("Overview");
   await outliveFaults();
+  await pageThroughAThousandRows({ page, role, see, follow, press, judge });
   await beAGuest(password);
 } catch (error) {
   faults.push(error.stack, `${page.url()} shows:\n${await page.locator("body").innerText()}`);

@@ -9,6 +9,7 @@ use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::command::run;
 use d7y_bench::rig::host::Link;
 
+use super::doctor::Found;
 use crate::images::Data;
 use crate::stage::{UNLIMITED, in_lab, node, push, start};
 
@@ -31,6 +32,7 @@ fn a_browser_walks_every_page() -> Result<()> {
             node(&cluster, lab, "node-2", &["fetch.background=false"], &[])?,
         ];
         let _containers = [start(&nodes[0], &started, "web")?, start(&nodes[1], &started, "web-2")?];
+        Found::by(lab, &cluster, &nodes[1])?;
         let manager = cluster.manager.as_mut().context("no manager")?;
         // Chromium drops its requests whenever an address comes or goes: as those of other labs do, and one of IPv6 a moment after the link.
         let desk = lab.host("desk", Link(None))?;

@@ -354,7 +354,9 @@ impl<'a> Stage<'a> {
         }
         let manager = self.manager()?;
         println!("\nThe console: https://{}, user root, password {}", manager.rest(), manager.password());
-        println!("  Overview: what the registry was spared, and who gave whom.");
+        println!(
+            "  Overview: what the registry was spared, who gave whom, and how long the cold starts took."
+        );
         println!("  Peers, then a node: each start as a waterfall, with the reads that waited.");
         println!("  Preheats, New preheat: an estimate, then the progress by node and layer.");
         Ok(())

@@ -27,7 +27,7 @@ cargo xtask COMMAND
       --seed-rate MBIT       the seed peer's link, default 1000
       --image REF            a local OCI layout DIR:TAG, or a reference that skopeo can read
       --client nerdctl|api   what drives containerd, default nerdctl where it could be built
-      --keep                 leave everything running until Ctrl-C
+      --keep                 leave everything running until Ctrl-C, and print the console's address
       --models               instead, two nodes load a model from `d7y mount`
   test [OPTIONS]             every check and test, and where the time went
       --unprivileged         without those that need root

@@ -7,6 +7,7 @@ import { t } from "../i18n";
 import { roleOf } from "./peers";
 import { type Fields, Form } from "../parts/forms";
 import { Loaded, Note, Page, Rows, Section, ToPeer } from "../parts/layout";
+import { TENURE } from "../parts/tenure";
 import { Strip } from "../parts/traffic";
 import type { Holders, Image, Layer } from "../types";
 
@@ -70,7 +71,7 @@ function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
   const live = usePaged<Holders>("live/holders", { tasks: tasks.join() });
   return (
     <Loaded of={live}>
-      {({ holders, count, whole, copies, silent }) => (
+      {({ holders, count, whole, copies, silent, tenures }) => (
         <>
           {silent.map((why) => (
             <Alert key={why} color="red">
@@ -109,12 +110,21 @@ function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
                 ],
               ]}
             />
-            <Note>
-              {t(
-                "Until when is not known: nothing expires. When a cache needs room, what was used longest ago and is not mounted goes first.",
-              )}
-            </Note>
           </Section>
+          {count > 0 && (
+            <Section title={t("Until when")} aside={<Note>{t("on the five holders with the least room")}</Note>}>
+              <Rows
+                rows={tenures}
+                empty={t("Unknown")}
+                columns={[[t("Name"), (row) => <ToPeer cluster={row.cluster_id} name={row.peer} />], ...TENURE]}
+              />
+              <Note>
+                {t(
+                  "Nothing expires by time. When a cache needs room, what was used longest ago goes first; each use moves it to the back.",
+                )}
+              </Note>
+            </Section>
+          )}
         </>
       )}
     </Loaded>

@@ -2,9 +2,11 @@ import { Alert, Group, NativeSelect } from "@mantine/core";
 import { query, useLive, useOverview, usePaged, useParam } from "../api";
 import { bytes, date, percent, rate, short } from "../format";
 import { t } from "../i18n";
-import { Checks } from "../parts/checks";
+import { Checks, Doctor } from "../parts/checks";
+import { SlowestStart } from "../parts/cold-starts";
 import { Dot, Figures, Loaded, Note, Page, Rows, Search, Section, To, ToPeer, useCut } from "../parts/layout";
 import { Health, Problems } from "../parts/problems";
+import { TENURE } from "../parts/tenure";
 import { Legend, Shares, Strip, received } from "../parts/traffic";
 import { Waterfall } from "../parts/waterfall";
 import type { Inspected, Peer, Start, Task } from "../types";
@@ -27,6 +29,7 @@ export function PeersPage() {
     download: t("Receiving now"),
     upload: t("Sending now"),
     waiting: t("Waiting reads"),
+    cold_start: t("Slowest start"),
   };
   return (
     <Page title={t("Peers")} about={t("Nodes and seeds that are connected to a scheduler.")} actions={<Legend />}>
@@ -78,6 +81,7 @@ export function PeersPage() {
                 [t("Receiving now"), (row) => row.vitals?.version && rate(received(row.per_second))],
                 [t("Sending now"), (row) => row.vitals?.version && rate(row.per_second.uploaded_bytes)],
                 [t("Waiting reads"), (row) => row.vitals?.waiting_reads],
+                [t("Slowest start"), (row) => <SlowestStart counts={row.vitals?.cold_starts} />],
                 [t("From"), (row) => <Shares traffic={row.vitals?.traffic} />],
               ]}
             />
@@ -140,6 +144,7 @@ export function PeerPage() {
               </>
             )}
             <Checks peer={{ vitals, problems, ...peer }} />
+            {!peer.silent && <Doctor said={peer.doctor} />}
           </>
         )}
       </Loaded>
@@ -186,6 +191,7 @@ function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
           ],
           [t("Present"), (row) => percent(row.pieces_present, row.pieces)],
           [t("From"), (row) => <Shares traffic={row.traffic} />],
+          ...TENURE,
         ]}
       />
     </Section>

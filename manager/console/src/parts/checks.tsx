@@ -1,8 +1,9 @@
+import { Code } from "@mantine/core";
 import { useOverview } from "../api";
-import { bytes } from "../format";
+import { bytes, date } from "../format";
 import { t } from "../i18n";
-import { Dot, Note, Rows, Section } from "./layout";
-import type { Inspected } from "../types";
+import { Dot, Note, Rows, Section, type Tone } from "./layout";
+import type { Finding, Inspected } from "../types";
 
 /** Its name, whether it is as it should be (undefined: not known), and what was found. */
 type Check = [name: string, isGood: boolean | undefined, found: string];
@@ -37,7 +38,7 @@ export function Checks({ peer }: { peer: Inspected }) {
   if (!peer.is_seed)
     checks.push([t("Snapshotter"), peer.starts ? true : undefined, peer.starts ? t("connected, and answers") : ""]);
   return (
-    <Section title={t("Checks")} aside={<Note>{t("Kernel, containerd and registries: d7y doctor on its host.")}</Note>}>
+    <Section title={t("Checks")}>
       <Rows
         rows={checks}
         columns={[
@@ -47,6 +48,53 @@ export function Checks({ peer }: { peer: Inspected }) {
         ]}
       />
     </Section>
+  );
+}
+
+const STATES: Record<Finding["state"], [Tone, string]> = {
+  ok: ["node", t("Good")],
+  warning: ["origin", t("Look at it")],
+  failed: ["failed", t("Failed")],
+};
+
+/** The lines that the last `d7y doctor` has left on its host. */
+export function Doctor({ said }: { said: Inspected["doctor"] }) {
+  return (
+    <Section title={t("Its host")}>
+      {said ? (
+        <Findings {...said} />
+      ) : (
+        <Note>
+          {t(
+            "Not examined yet, which is no fault. A peer sees neither kernel nor containerd, least of all from a pod: sudo d7y doctor on its host leaves its lines here.",
+          )}
+        </Note>
+      )}
+    </Section>
+  );
+}
+
+function Findings({ at, checks }: { at: string; checks: Finding[] }) {
+  return (
+    <>
+      <Note>{t("As d7y doctor found it on {0}. Run it there again for news.", date(at))}</Note>
+      <Rows
+        rows={checks}
+        columns={[
+          [t("Name"), (row) => row.name],
+          [t("State"), ({ state }) => <Dot tone={STATES[state][0]}>{STATES[state][1]}</Dot>],
+          [
+            t("Found"),
+            (row) => (
+              <div className="wrap">
+                <div>{row.detail}</div>
+                {row.mend && <Code>{row.mend}</Code>}
+              </div>
+            ),
+          ],
+        ]}
+      />
+    </>
   );
 }
 

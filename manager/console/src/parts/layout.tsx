@@ -143,7 +143,7 @@ export function ToPeer({ cluster, name }: { cluster: number; name: string }) {
 
 type Column<T> = [heading: string, cell: (row: T, place: number) => ReactNode];
 
-/** With `total`, `rows` are one page of so many. */
+/** With `total`, `rows` are one page of so many, whose number stands in the address. No more than a page is ever drawn. */
 export function Rows<T extends object>({
   rows,
   columns,
@@ -155,7 +155,12 @@ export function Rows<T extends object>({
   total?: number;
   empty?: string;
 }) {
-  const [page, [, setPage]] = [usePage(), useParam("page")];
+  const [inAddress, [, setInAddress], [own, setOwn]] = [usePage(), useParam("page"), useState(1)];
+  const count = total ?? rows.length;
+  const pages = Math.ceil(count / PER_PAGE);
+  const [page, setPage] =
+    total === undefined ? [Math.min(own, pages), setOwn] : [inAddress, (page: number) => setInAddress(String(page))];
+  const skipped = total === undefined ? (page - 1) * PER_PAGE : 0;
   return (
     <>
       {rows.length === 0 ? (
@@ -173,10 +178,10 @@ export function Rows<T extends object>({
               </Table.Tr>
             </Table.Thead>
             <Table.Tbody>
-              {rows.map((row, place) => (
+              {rows.slice(skipped, skipped + PER_PAGE).map((row, place) => (
                 <Table.Tr key={"id" in row ? String(row.id) : place}>
                   {columns.map(([heading, cell]) => (
-                    <Table.Td key={heading}>{cell(row, place)}</Table.Td>
+                    <Table.Td key={heading}>{cell(row, skipped + place)}</Table.Td>
                   ))}
                 </Table.Tr>
               ))}
@@ -184,16 +189,10 @@ export function Rows<T extends object>({
           </Table>
         </div>
       )}
-      {total !== undefined && (total > PER_PAGE || page > 1) && (
+      {(pages > 1 || page > 1) && (
         <Group justify="space-between">
-          <Note>{t("{0} in all", total)}</Note>
-          <Pagination
-            size="sm"
-            withControls={false}
-            value={page}
-            total={Math.ceil(total / PER_PAGE)}
-            onChange={(page) => setPage(String(page))}
-          />
+          <Note>{t("{0} in all", count)}</Note>
+          <Pagination size="sm" withControls={false} value={page} total={pages} onChange={setPage} />
         </Group>
       )}
     </>

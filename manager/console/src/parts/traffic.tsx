@@ -4,6 +4,7 @@ import { useState } from "react";
 import { query, useLive } from "../api";
 import { bytes, clock, percent, rate, sum } from "../format";
 import { t } from "../i18n";
+import { ColdStarts } from "./cold-starts";
 import { Dot, Figures, Loaded, Section } from "./layout";
 import type { LiveCluster, Sample, Traffic } from "../types";
 
@@ -93,6 +94,7 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
           </Section>
         </Grid.Col>
       </Grid>
+      <ColdStarts clusters={clusters} only={only} />
     </>
   );
 }
