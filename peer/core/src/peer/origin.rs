@@ -184,6 +184,7 @@ impl Core {
         if answer != Consent::Silent {
             self.audit(id, peer);
         }
+        let answer = if self.is_asked_in_vain(id, peer) { Consent::Silent } else { answer };
         let Some(Run { stage: Stage::Asking { peers, silent, .. }, others, .. }) = self.runs.get_mut(&id)
         else {
             return;
@@ -382,6 +383,13 @@ impl Core {
     fn end_run(&mut self, id: TaskId, end: Result<End, OpenFailure>) {
         self.runs.remove(&id);
         self.cases.end(id, end, self.now);
+    }
+
+    /// True when a reader waits for a piece that is not taken from this peer any more, whatever it mends.
+    fn is_asked_in_vain(&self, id: TaskId, peer: &Parent) -> bool {
+        let Some(link) = self.link_to(peer) else { return false };
+        let mut unheld = self.readers.pieces(id).filter(|piece| self.planner.is_unheld(id, *piece));
+        unheld.any(|piece| self.planner.is_disbelieved(id, piece, link))
     }
 
     /// The first piece that readers wait for and nobody holds, here or at peers that have asked.

@@ -128,13 +128,16 @@ impl Core {
 
     /// Pieces are with no parent, and this one is alive. Not for one that has broken a promise: its map would make that promise again.
     pub(super) fn audit(&mut self, id: TaskId, parent: &Parent) {
-        let link = self.connected.iter().find(|(_, known)| *known == parent).map(|(link, _)| *link);
-        let (Some(link), Some(task)) = (link, self.tasks.get_mut(&id)) else { return };
+        let (Some(link), Some(task)) = (self.link_to(parent), self.tasks.get_mut(&id)) else { return };
         let is_doubtful = !parent.seed && self.directory.is_held_by_somebody(id);
         if is_doubtful && task.bound.contains(&link) && !self.planner.has_broken_promise(id, link) {
             task.audits.entry(link).or_default().asked_at.get_or_insert(self.now);
             self.actions.push(Action::Rebind(link, id));
         }
+    }
+
+    pub(super) fn link_to(&self, parent: &Parent) -> Option<ParentId> {
+        self.connected.iter().find(|(_, known)| *known == parent).map(|(link, _)| *link)
     }
 
     pub(super) fn kept_its_word(&mut self, link: ParentId) {

@@ -86,3 +86,19 @@ fn a_node_with_one_rotten_piece_is_not_asked_for_its_map() {
         "{READS_ALL}\n0 ms node-1 rots at 3\nby 2000 ms asks node-1 to read\nuntil 9000 ms never asks node-1 for its map"
     ));
 }
+
+/// It said each time that it sees to it, and the reader waited for 48 s.
+#[test]
+fn the_only_holder_is_not_waited_for_once_it_is_believed_no_more() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 rots at 3
+        0 ms me has the table
+        0 ms me reads 3
+        by 1300 ms asks seed-0 to read 3
+        1500 ms seed-0 has 3 to 4
+        until 1600 ms never reads the origin
+        by 5000 ms reads the origin",
+    );
+}
