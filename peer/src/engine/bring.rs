@@ -66,13 +66,13 @@ impl Engine {
         read.map_err(|_| FetchError::Stopping)?.map_err(unreadable)
     }
 
-    /// The same for all of a task, none of it before the rest, and no faster than its limit says.
+    /// The same for all of a task, none of it before the rest, and no faster than its limit says. Ends when the store refuses a piece.
     pub async fn make_whole(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
         let (all, chunks) = (0..layer.chunk_count(), self.wake(layer).await?);
         let fetch = async |mut wanted: Vec<u32>| {
             let (task, mut brought) = (layer.digest(), Brought::default());
             wanted.sort_unstable();
-            while !wanted.is_empty() {
+            while !wanted.is_empty() && brought.uncached.is_empty() {
                 let count = self.rates.pay_ahead(task, &wanted, &chunks).await;
                 let now = wanted.drain(..count).collect();
                 brought.uncached.extend(self.fetcher.ensure_all(layer, now, lane).await?.uncached);

@@ -54,6 +54,7 @@ struct Entry {
 }
 
 struct Waiter {
+    kind: ReadKind,
     brought: Brought,
     reply: oneshot::Sender<Result<Brought, FetchError>>,
     since: Moment,
@@ -276,9 +277,10 @@ impl FetchLoop {
         self.last_reader += 1;
         let reader = ReaderId(self.last_reader);
         self.waiters
-            .insert(reader, Waiter { brought: Brought::default(), reply, since: clock::now(), caller });
+            .insert(reader, Waiter { kind, brought: Brought::default(), reply, since: clock::now(), caller });
         let read = match kind {
-            ReadKind::Pieces(lane) => TaskEvent::Read { reader, lane, pieces },
+            ReadKind::Pieces => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
+            ReadKind::Stored(lane) => TaskEvent::Read { reader, lane, pieces },
             ReadKind::Download(lane) => TaskEvent::Download { reader, lane, pieces },
         };
         self.tell(layer.digest(), read);

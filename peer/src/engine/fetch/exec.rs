@@ -111,7 +111,7 @@ impl FetchLoop {
         client.bind_with(pack, self.entries.get(&pack.layer).map(|entry| AccessKey(entry.layer.table_key())))
     }
 
-    fn release(&mut self, reader: ReaderId) {
+    pub(super) fn release(&mut self, reader: ReaderId) {
         let Some(waiter) = self.waiters.remove(&reader) else { return };
         self.context.metrics.waited(clock::now().since(waiter.since).as_secs_f64());
         let _ = waiter.reply.send(Ok(waiter.brought));

@@ -150,9 +150,12 @@ pub(super) struct Wanted {
     pub caller: Option<Caller>,
 }
 
+#[derive(Clone, Copy)]
 pub(super) enum ReadKind {
-    /// These pieces and no others.
-    Pieces(Lane),
+    /// These pieces and no others, before all else.
+    Pieces,
+    /// These pieces, on the disk: the first that it refuses ends the wait, for all of them may not fit into memory.
+    Stored(Lane),
     /// All pieces behind them follow, in their order.
     Download(Lane),
 }
@@ -235,17 +238,17 @@ impl Fetcher {
         pieces: Vec<u32>,
         caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces(Lane::Demand), caller }).await
+        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces, caller }).await
     }
 
-    /// The same for a caller that wants all of a task and not one piece before the others.
+    /// The same for a caller that wants all of a task and not one piece before the others. Ends with the first piece that is uncached.
     pub async fn ensure_all(
         &self,
         layer: &Arc<Layer>,
         pieces: Vec<u32>,
         lane: Lane,
     ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces(lane), caller: None }).await
+        self.want(layer, Wanted { pieces, kind: ReadKind::Stored(lane), caller: None }).await
     }
 
     /// The same for a caller that will take all pieces behind these, in their order.

@@ -8,7 +8,7 @@ use d7y_store::Layer;
 use d7y_transfer::{Client, Event as Said};
 use d7y_types::PackId;
 
-use super::handle::{Command, Giver, Settled};
+use super::handle::{Command, Giver, ReadKind, Settled};
 use super::{Entry, FetchLoop, verify};
 use crate::engine::metrics::Source;
 
@@ -54,6 +54,7 @@ impl FetchLoop {
             Arrival::Uncached => drop(self.context.metrics.store_full.inc()),
             Arrival::Rejected => {}
         }
+        let mut refused = Vec::new();
         for reader in self.core.readers_of(layer.digest(), piece) {
             let Some(waiter) = self.waiters.get_mut(reader) else { continue };
             waiter.brought.uncached.extend(uncached.clone().map(|data| (piece, data)));
@@ -61,8 +62,15 @@ impl FetchLoop {
                 None => Some(Giver::Origin),
                 Some(link) => self.links.get(link).map(|link| Giver::Peer(link.parent.clone())),
             };
+            if uncached.is_some() && matches!(waiter.kind, ReadKind::Stored(_)) {
+                refused.push(*reader);
+            }
         }
         self.tell(layer.digest(), TaskEvent::Arrived { piece, from, arrival });
+        if !refused.is_empty() {
+            refused.iter().for_each(|reader| self.release(*reader));
+            self.feed(Event::Left(refused));
+        }
     }
 
     fn entry_of(&self, pack: PackId) -> Option<&Entry> {

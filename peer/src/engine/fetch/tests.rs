@@ -48,7 +48,7 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     let (reply, mut answer) = oneshot::channel();
     fetch_loop.apply(Command::Ensure {
         layer: after.clone(),
-        wanted: Wanted { pieces: vec![0], kind: ReadKind::Pieces(Lane::Demand), caller: None },
+        wanted: Wanted { pieces: vec![0], kind: ReadKind::Pieces, caller: None },
         reply,
     });
 
@@ -65,6 +65,24 @@ fn what_settles_in_an_evicted_layer_is_not_in_the_one_opened_since() {
     fetch_loop.apply(settled(&after));
     assert!(fetch_loop.core.is_present(digest, 0));
     assert_eq!(answer.try_recv().unwrap().unwrap().uncached.len(), 0);
+}
+
+/// It was given each piece that the store refused, and so held all of a file in memory.
+#[test]
+fn who_wants_a_task_on_the_disk_is_answered_when_the_disk_refuses() {
+    let store = TestStore::new();
+    let (mut fetch_loop, layer) = (fetch_loop(&store), store.commit(1));
+    let mut answers = [ReadKind::Stored(Lane::Preheat), ReadKind::Pieces].map(|kind| {
+        let ((reply, answer), pieces) = (oneshot::channel(), vec![0, 1]);
+        let wanted = Wanted { pieces, kind, caller: None };
+        fetch_loop.apply(Command::Ensure { layer: layer.clone(), wanted, reply });
+        answer
+    });
+    let outcome = Settled::Uncached("data".into());
+    fetch_loop.apply(Command::Settled { from: None, layer: layer.clone(), number: 0, outcome });
+    assert_eq!(answers[0].try_recv().unwrap().unwrap().uncached.len(), 1);
+    assert!(answers[1].try_recv().is_err(), "a container takes its bytes from memory");
+    assert_eq!(fetch_loop.core.readers_of(layer.digest(), 1).len(), 1);
 }
 
 /// For up to two seconds after a layer had become whole nobody was asked for what its disk lost.
