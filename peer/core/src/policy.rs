@@ -19,7 +19,12 @@ impl Policy {
         self.patience / 2
     }
 
-    /// The same where a scheduler says who reads, and that is somebody else: it needs the time to notice a holder that hangs.
+    /// A read of a download of low priority lets all others pass for this long, by default 2 s: its program is not to take the swarm for dead.
+    pub fn download_yields(self) -> Duration {
+        self.patience_of_programs() * 2 / 5
+    }
+
+    /// The same wait for the swarm where a scheduler says who reads, and that is somebody else: it needs the time to notice a holder that hangs.
     pub fn patience_with_a_lease(self) -> Duration {
         self.patience * 4
     }
@@ -284,8 +289,6 @@ pub(crate) const GATHERING: Duration = Duration::from_millis(100);
 /// A read of a download that has waited this long, and as long as a slow piece takes, is held up unless other pieces of its task come. If they do, it has
 /// twice the time: on a slow link that several files share a round takes seconds, and demands would only make it longer for all.
 pub(crate) const DOWNLOAD_WAITS: Duration = Duration::from_millis(2250);
-/// A read of a download of low priority lets all others pass for this long. With the wait above it is less than a program's patience.
-pub(crate) const DOWNLOAD_YIELDS: Duration = Duration::from_secs(2);
 /// After a read that was held up the next ones are demands, for this long.
 pub(crate) const DEMANDS_FOR: Duration = Duration::from_secs(5);
 /// When no download has waited for this long, their programs are slow or gone, and the rest comes in any order.

@@ -71,3 +71,8 @@ pub fn lane(priority: Priority) -> Lane {
         Priority::Low => Lane::Background,
     }
 }
+
+/// The same for pieces that stay wanted when their client has gone: they hold up no container's read-ahead.
+pub fn unattended_lane(priority: Priority) -> Lane {
+    lane(priority).max(Lane::Preheat)
+}

@@ -23,7 +23,7 @@ use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
 use crate::engine::fetch::{FetchError, Uncached};
 use crate::engine::openings::{Open, Outcome, Progress};
-use crate::engine::priorities::lane;
+use crate::engine::priorities::{lane, unattended_lane};
 
 /// Made readable at once: whole pieces, of whatever length.
 const WINDOW_BYTES: u64 = 1 << 20;
@@ -231,7 +231,7 @@ impl Reader {
         let has_rate = || self.engine.rates.of_application(task.digest()).is_some();
         if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES && !has_rate() {
             self.engine.engage(&task).await;
-            self.engine.fetcher.complete_in(lane(self.priority), task.clone(), missing).await;
+            self.engine.fetcher.complete_in(unattended_lane(self.priority), task.clone(), missing).await;
         }
         self.state = State::Known { task, _table: table };
         Ok(())

@@ -10,7 +10,7 @@ use d7y_types::{Content, FileRef, Priority, TaskId};
 use parking_lot::Mutex;
 
 use crate::engine::entry::Engine;
-use crate::engine::priorities::lane;
+use crate::engine::priorities::unattended_lane;
 
 /// Of more files only what is asked for comes.
 const MAX_PREFETCHES: usize = 256;
@@ -30,7 +30,7 @@ impl Prefetches {
         let (begun, own, stopping) = (self.0.clone(), engine.clone(), engine.tasks.shutdown().stopping());
         let whole = async move {
             let opened = own.open_file(&Content::File(file), access).await.ok()?.ready().await.ok()?;
-            own.make_whole(&opened, lane(priority)).await.ok()
+            own.make_whole(&opened, unattended_lane(priority)).await.ok()
         };
         engine.tasks.spawn("the prefetch of a file", OnEnd::Expected, async move {
             if stopping.run_until_cancelled(whole).await.flatten().is_none() {

@@ -7,7 +7,7 @@ use d7y_types::{Lane, Moment, TaskId};
 
 use super::{Core, Task};
 use crate::action::Action;
-use crate::policy::{DEMANDS_FOR, DOWNLOAD_YIELDS, STREAM_LASTS};
+use crate::policy::{DEMANDS_FOR, STREAM_LASTS};
 use crate::readers::{ReaderId, Since};
 
 /// Of one task.
@@ -54,7 +54,7 @@ impl Core {
             }
             let waited = now.since(*began);
             if *lane == Lane::Background {
-                if waited >= DOWNLOAD_YIELDS {
+                if waited >= self.policy.download_yields() {
                     (*lane, *began) = (Lane::Preheat, now);
                     self.planner.want(id, pieces.iter().copied(), *lane, now);
                 }
