@@ -86,6 +86,10 @@ impl Proxy {
             refusal.headers_mut().insert(RETRY_AFTER, 1.into());
             return Some(refusal);
         }
+        self.blocked(target)
+    }
+
+    fn blocked(&self, target: &Target) -> Option<WebAnswer> {
         let is_blocked = self.gateway.engine.blocklist.has(&target.url);
         is_blocked.then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
     }
@@ -93,6 +97,10 @@ impl Proxy {
     async fn request(&self, mut request: Request<Incoming>, asked: &Target, visit: &Visit) -> WebAnswer {
         let method = request.method().clone();
         let (target, shared) = self.rules.apply(&method, asked, request.headers_mut());
+        // A rule may have led it elsewhere.
+        if let Some(refusal) = self.blocked(&target) {
+            return refusal;
+        }
         if !method.is_safe() {
             self.sharing.forget(&target);
         }

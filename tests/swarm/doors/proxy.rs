@@ -223,7 +223,7 @@ async fn login_blocklist_and_rules_hold_and_no_secret_goes_where_it_was_not_mean
     let site = Site::start().await;
     let set = |config: &mut Config| {
         config.proxy.login = Secret::new("me:s3cret");
-        config.proxy.block = vec![r"\.exe$".into(), "^https://localhost".into()];
+        config.proxy.block = vec![r"\.exe$".into(), "^https://localhost".into(), "^https://.*/moved$".into()];
         let redirect = site.https.to_string();
         config.proxy.rules = vec![ProxyRule {
             regex: "//old.example/".into(),
@@ -240,6 +240,7 @@ async fn login_blocklist_and_rules_hold_and_no_secret_goes_where_it_was_not_mean
         ("$HTTPS/echo", "407 000"),
         ("-U me:s3cret $HTTP/a.ex%65", "000 403"),
         (&blocked, "403 000"),
+        ("-U me:s3cret http://old.example/moved", "000 403"),
         ("-U me:s3cret --proxy-anyauth -k $HTTPS/echo", "200 200"),
         ("-U me:s3cret -u a:b -b c=d -H 'X-Dragonfly-Tag: e' http://old.example/echo", "000 200"),
     ] {
