@@ -53,7 +53,8 @@ struct RootFs {
 impl Document {
     pub fn parse(blob: &[u8]) -> Self {
         if let Ok(manifest) = serde_json::from_slice::<ImageManifest>(blob) {
-            let (layers, config) = (manifest.layers().len(), manifest.config().digest().to_string().parse());
+            let layers = manifest.layers().iter().filter(|blob| is_layer(blob.media_type().as_ref())).count();
+            let config = manifest.config().digest().to_string().parse();
             if let (true, Ok(config)) = (layers > MAX_LAYERS, config) {
                 return Self::TooManyLayers { config, layers };
             }

@@ -34,6 +34,9 @@ pub struct EstargzLayer {
     pub tar_bytes: u64,
 }
 
+/// Of all paths together, which the table holds: through a symbolic link a tar can spell long ones in a few bytes.
+const MAX_PATH_BYTES: usize = 128 << 20;
+
 /// Writes the blob of a layer. The table and landmark of one that was eStargz before are replaced.
 pub fn write_estargz(
     tree: &Tree,
@@ -46,6 +49,11 @@ pub fn write_estargz(
     landmark["digest"] = landmark["chunkDigest"].clone();
     blob.list(landmark);
     let (mut open, mut first_names) = (vec![(Vec::new(), NodeId::ROOT)], HashMap::<_, Vec<u8>>::new());
+    let mut left = MAX_PATH_BYTES;
+    let mut spend = |path: &[u8]| {
+        left = left.checked_sub(path.len()).ok_or_else(|| unfit(path, "its layer has over 128 MiB of paths"))?;
+        Ok::<_, ConvertError>(())
+    };
     while let Some((path, id)) = open.pop() {
         let node = tree.node(id);
         let Some(children) = tree.children(id) else {
@@ -60,10 +68,13 @@ pub fn write_estargz(
         let hidden = children.iter().filter(|(_, id)| tree.node(**id).is_whiteout());
         let whiteouts = hidden.map(|(name, _)| [WHITEOUT_PREFIX, name].concat());
         for name in node.is_opaque().then(|| OPAQUE_NAME.into()).into_iter().chain(whiteouts) {
-            blob.file(&[&*prefix, &name].concat(), &regular(0), None, device)?;
+            let path = [&*prefix, &name].concat();
+            spend(&path)?;
+            blob.file(&path, &regular(0), None, device)?;
         }
         for (name, id) in children.iter().rev().filter(|(_, id)| !tree.node(**id).is_whiteout()) {
             let path = [&prefix[..], name].concat();
+            spend(&path)?;
             if name.starts_with(WHITEOUT_PREFIX) {
                 return Err(unfit(&path, "in a tar that name is a whiteout"));
             }
