@@ -26,6 +26,8 @@ const COME_BACK: Duration = Duration::from_secs(10);
 pub(crate) struct Hub {
     state: Mutex<State>,
     started: Instant,
+    /// The last time at which all peers had to come anew.
+    gathering_since: Mutex<Instant>,
     settle: Duration,
     /// Changes with every start of the process.
     incarnation: String,
@@ -79,7 +81,8 @@ impl Hub {
             of_seeds,
         };
         let incarnation = format!("{:016x}", rand::random::<u64>());
-        Self { state: Mutex::new(state), started: Instant::now(), settle, incarnation, metrics }
+        let started = Instant::now();
+        Self { state: Mutex::new(state), started, gathering_since: Mutex::new(started), settle, incarnation, metrics }
     }
 
     /// Announces a peer; an older session of the same peer ends. Another process under the same id is refused while
@@ -308,8 +311,13 @@ impl Hub {
             .push(Outgoing::Holders(Arc::new(wire::TaskHolders { settling: self.is_settling(), ..holders })));
     }
 
+    /// Chooses nobody for a preheat until all have had their time to come back.
+    pub fn gather_anew(&self) {
+        *self.gathering_since.lock() = Instant::now();
+    }
+
     fn is_settling(&self) -> bool {
-        self.started.elapsed() < self.settle.max((self.settle * 3).min(COME_BACK))
+        self.gathering_since.lock().elapsed() < self.settle.max((self.settle * 3).min(COME_BACK))
     }
 
     fn carry_out(&self, state: &mut State, event: Event) {

@@ -83,6 +83,9 @@ impl Sessions {
     /// Takes over the keys that can change while the scheduler runs.
     pub fn set(&self, config: &Config) {
         self.hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
+        if config.schedule && !*self.schedules.borrow() {
+            self.hub.gather_anew();
+        }
         self.schedules.send_replace(config.schedule);
     }
 
