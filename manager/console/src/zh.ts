@@ -159,6 +159,7 @@ export const zh = {
   "In use: it stays": "使用中，不会清除",
   "Pinned: it stays": "已固定，不会清除",
   "Its image is removed": "其镜像被删除",
+  "It may go now": "随时可能被清除",
   "{0} more has come": "再写入 {0}",
   "Last use": "最近使用",
   "Cluster {0}": "集群 {0}",

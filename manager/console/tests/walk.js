@@ -129,7 +129,7 @@ async function preheat() {
   await visit("preheat");
   await follow("Who has it now");
   await see("all of it: 3,");
-  await row(/node-1.* ago[\d.]+ [kMGT]?B more has come/).waitFor();
+  await row(/node-1.* ago([\d.]+ [kMGT]?B more has come|It may go now)/).waitFor();
   await visit("preheated");
   await follow("Preheats");
   await see("Done", row(image));

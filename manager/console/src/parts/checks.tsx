@@ -74,12 +74,18 @@ export function Doctor({ said }: { said: Inspected["doctor"] }) {
   );
 }
 
+/** The lines are the peer's word, and may be of another version's doctor. */
+const isFinding = (row?: Finding) =>
+  [row?.name, row?.detail, row?.mend ?? ""].every((text) => typeof text === "string") &&
+  Object.keys(STATES).includes(`${row?.state}`);
+
 function Findings({ at, checks }: { at: string; checks: Finding[] }) {
+  if (typeof at !== "string" || Number.isNaN(Date.parse(at)) || !Array.isArray(checks)) return <Note>{t("Unknown")}</Note>;
   return (
     <>
       <Note>{t("As d7y doctor found it on {0}. Run it there again for news.", date(at))}</Note>
       <Rows
-        rows={checks}
+        rows={checks.filter(isFinding)}
         columns={[
           [t("Name"), (row) => row.name],
           [t("State"), ({ state }) => <Dot tone={STATES[state][0]}>{STATES[state][1]}</Dot>],

@@ -43,8 +43,9 @@ pub async fn check(settings: &Settings, more: &[String], now: SystemTime) -> Vec
     };
     let configured = config.origin.registries.iter().map(|registry| &registry.host);
     let (mut asked, mut checks, began) = (Vec::new(), Vec::new(), Instant::now());
-    // People paste URLs.
-    let bare = |host: &String| {
+    // People paste URLs. What is said of one is shown in the console, so its login is left out.
+    let bare = |url: &String| {
+        let host = url.rsplit('@').next().unwrap_or_default();
         host.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/').to_owned()
     };
     for host in &configured.chain(more).map(bare).collect::<BTreeSet<_>>() {

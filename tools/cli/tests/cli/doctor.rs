@@ -140,6 +140,13 @@ fn a_registry_is_asked_through_the_proxy_that_the_environment_names() {
     }
 }
 
+#[test]
+fn a_login_that_is_pasted_with_a_registry_is_in_no_line() {
+    let url = "https://me:hunter2@127.0.0.1:1/";
+    let said = d7y_with(&[], ["doctor", "--peer", "/no/such", "--containerd", "/no/such", "--registry", url]).stdout;
+    assert!(said.contains("127.0.0.1:1") && !said.contains("hunter2"), "{said}");
+}
+
 /// The proxy is set for who asks the doctor, and not for the peer.
 #[test]
 fn a_registry_is_asked_as_the_running_peer_would_ask() {
