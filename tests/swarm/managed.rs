@@ -539,17 +539,3 @@ async fn a_job_is_placed_over_all_schedulers_of_the_cluster() {
     let ended = site.wait_for_job(job).await;
     assert_eq!((ended["state"].as_str(), on(&ended)), (Some("SUCCESS"), 2), "{ended}");
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_came_before_the_scheduler_hears_of_it_soon() {
-    let directory = tempfile::tempdir().unwrap();
-    let seldom = |config: &mut d7y_manager::Config| config.discovery.refresh = HumanDuration::from_secs(600);
-    let manager = manager_with(directory.path().to_owned(), any(), any(), seldom).await;
-    let address = at(manager.addresses[1]);
-    let managed = move |config: &mut Config| (config.standalone, config.manager) = (false, address);
-    let cluster = Cluster::new();
-    let peer = cluster.start_with("early", &[], managed).await;
-    wait_for_metric_at(manager.addresses[2], "d7y_manager_discoveries_total", 1.0).await;
-    let _scheduler = scheduler(manager.addresses[1], any()).await;
-    peer.wait_for_scheduler().await;
-}

@@ -3,7 +3,7 @@
 //! Each door asks by itself, since each speaks to the origin before it opens a task, and some open none. The snapshotter's does not:
 //! containerd would pull the image itself, and containers that run would lose their layers.
 
-use d7y_types::{Content, FailureCode, FileRef, OpenFailure};
+use d7y_types::{Content, FailureCode, OpenFailure};
 use parking_lot::RwLock;
 use percent_encoding::percent_decode_str;
 use regex::RegexSet;
@@ -34,17 +34,11 @@ impl Blocklist {
 
     /// Refuses what is listed, with a code after which nobody asks again or reads the origin himself.
     pub fn admit(&self, content: &Content) -> Result<(), OpenFailure> {
-        match content {
-            Content::Layer(layer) => refusal_if(self.has_repository(&layer.registry, &layer.repository)),
-            Content::File(file) => self.admit_file(file),
-        }
-    }
-
-    pub fn admit_file(&self, file: &FileRef) -> Result<(), OpenFailure> {
-        refusal_if(match file.blob() {
-            Some(blob) => self.has_repository(&blob.registry, &blob.repository),
-            None => file.has_origin() && self.has_text(&file.url),
-        })
+        let is_listed = match content.url().filter(|_| !content.is_blob()) {
+            Some(url) => content.has_origin() && self.has_text(url),
+            None => self.has_repository(content.host(), content.repository()),
+        };
+        if is_listed { Err(OpenFailure::new(FailureCode::NotFound, BLOCKED)) } else { Ok(()) }
     }
 
     /// No origin is asked for what is no URL. Without patterns nothing is parsed.
@@ -52,10 +46,6 @@ impl Blocklist {
         let is_empty = self.0.read().is_empty();
         !is_empty && Url::parse(&url.to_string()).is_ok_and(|url| self.has(&url))
     }
-}
-
-fn refusal_if(is_listed: bool) -> Result<(), OpenFailure> {
-    if is_listed { Err(OpenFailure::new(FailureCode::NotFound, BLOCKED)) } else { Ok(()) }
 }
 
 /// A URL as patterns see it: without login and query, and without what spells the same URL in another way.

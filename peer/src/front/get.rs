@@ -251,7 +251,7 @@ pub(super) async fn resolve(
     let is_known = wanted.file.as_ref().is_some_and(|file| file.version.is_some());
     let mut file =
         file_from_wire(wanted.file.unwrap_or_default()).map_err(|error| invalid(error.to_string()))?;
-    engine.blocklist.admit_file(&file)?;
+    engine.blocklist.admit(&Content::File(file.clone()))?;
     if !file.has_origin() {
         return Ok((file, FileAccess::default(), false));
     }

@@ -17,3 +17,17 @@ async fn a_running_node_moves_to_the_cluster_whose_scopes_fit_it_and_a_seed_stay
     site.wait(&of(2), only("node")).await;
     site.wait(&of(1), only("seed")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_came_before_the_scheduler_hears_of_it_soon() {
+    let directory = tempfile::tempdir().unwrap();
+    let seldom = |config: &mut d7y_manager::Config| config.discovery.refresh = HumanDuration::from_secs(600);
+    let manager = manager_with(directory.path().to_owned(), any(), any(), seldom).await;
+    let address = at(manager.addresses[1]);
+    let managed = move |config: &mut Config| (config.standalone, config.manager) = (false, address);
+    let cluster = Cluster::new();
+    let peer = cluster.start_with("early", &[], managed).await;
+    wait_for_metric_at(manager.addresses[2], "d7y_manager_discoveries_total", 1.0).await;
+    let _scheduler = scheduler(manager.addresses[1], any()).await;
+    peer.wait_for_scheduler().await;
+}
