@@ -82,7 +82,14 @@ impl Hub {
         };
         let incarnation = format!("{:016x}", rand::random::<u64>());
         let started = Instant::now();
-        Self { state: Mutex::new(state), started, gathering_since: Mutex::new(started), settle, incarnation, metrics }
+        Self {
+            state: Mutex::new(state),
+            started,
+            gathering_since: Mutex::new(started),
+            settle,
+            incarnation,
+            metrics,
+        }
     }
 
     /// Announces a peer; an older session of the same peer ends. Another process under the same id is refused while

@@ -350,7 +350,7 @@ pub fn act(plan: &Plan, seeds: Vec<Parent>, role: Role, reason: Reason) -> Act {
         }
         (_, Reason::Asked) if role == Role::Seed || !plan.leased => Act::Fill,
         // It may be this peer alone that does not reach them: the scheduler believes two.
-        (Lease::Nobody, Reason::Early | Reason::Turn) if plan.leased => {
+        (Lease::Nobody, Reason::Early | Reason::Turn | Reason::Readers) if plan.leased => {
             holders(plan).map_or(Act::Wait, Act::ReadIfSilent)
         }
         _ if plan.leased => Act::Wait,

@@ -326,7 +326,13 @@ fn who_reads_again() {
         (
             "somebody has it all, as the scheduler knows",
             Plan { ask: vec![node.clone(), seeds[0].clone()], ..leased(Lease::Nobody) },
-            [Act::Wait, Act::ReadIfSilent(holders()), Act::ReadIfSilent(holders()), Act::Wait, Act::Read],
+            [
+                Act::Wait,
+                Act::ReadIfSilent(holders()),
+                Act::ReadIfSilent(holders()),
+                Act::ReadIfSilent(holders()),
+                Act::Read,
+            ],
         ),
         (
             "no scheduler",

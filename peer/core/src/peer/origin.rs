@@ -385,9 +385,14 @@ impl Core {
         self.cases.end(id, end, self.now);
     }
 
-    /// True when a reader waits for a piece that is not taken from this peer any more, whatever it mends.
+    /// True when a reader waits for a piece that is not taken from this peer any more, whatever it mends; or has waited for all of the patience
+    /// behind one that has failed it and still says that it has all: that one has found nothing to mend.
     fn is_asked_in_vain(&self, id: TaskId, peer: &Parent) -> bool {
         let Some(link) = self.link_to(peer) else { return false };
+        let has_waited = self.runs.get(&id).is_some_and(|run| run.reason == Reason::Readers);
+        if has_waited && self.directory.is_held_by_somebody(id) && self.planner.has_broken_promise(id, link) {
+            return true;
+        }
         let mut unheld = self.readers.pieces(id).filter(|piece| self.planner.is_unheld(id, *piece));
         unheld.any(|piece| self.planner.is_disbelieved(id, piece, link))
     }

@@ -102,3 +102,18 @@ fn the_only_holder_is_not_waited_for_once_it_is_believed_no_more() {
         by 5000 ms reads the origin",
     );
 }
+
+/// It had looked a moment before, or the fault was not on its disk. After ten seconds it was not even asked again.
+#[test]
+fn the_only_holder_is_not_waited_for_when_it_finds_nothing_to_mend() {
+    play(
+        "node
+        0 ms scheduler names seed-0
+        0 ms seed-0 rots at 3
+        0 ms me has the table
+        0 ms me reads 3
+        until 9900 ms never reads the origin
+        by 10500 ms complains of seed-0
+        by 12000 ms reads the origin",
+    );
+}

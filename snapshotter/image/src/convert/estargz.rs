@@ -51,7 +51,8 @@ pub fn write_estargz(
     let (mut open, mut first_names) = (vec![(Vec::new(), NodeId::ROOT)], HashMap::<_, Vec<u8>>::new());
     let mut left = MAX_PATH_BYTES;
     let mut spend = |path: &[u8]| {
-        left = left.checked_sub(path.len()).ok_or_else(|| unfit(path, "its layer has over 128 MiB of paths"))?;
+        left =
+            left.checked_sub(path.len()).ok_or_else(|| unfit(path, "its layer has over 128 MiB of paths"))?;
         Ok::<_, ConvertError>(())
     };
     while let Some((path, id)) = open.pop() {

@@ -12,12 +12,11 @@ use crate::rig::cluster::Cluster;
 use crate::rig::command::command;
 use crate::rig::image::{Data, Files, Image};
 use crate::rig::lab::Lab;
-use crate::rig::lie::Lie;
 use crate::rig::metrics::Samples;
 use crate::rig::places::make_dir;
 
-/// For each of three faults one file for each reader, which nobody on the node has touched before.
-pub const FILES: Files = Files { count: 3 * READERS, bytes: 600_001, series: 0 };
+/// For each of two faults one file for each reader, which nobody on the node has touched before.
+pub const FILES: Files = Files { count: 2 * READERS, bytes: 600_001, series: 0 };
 /// As many as the script has ways to read.
 const READERS: u32 = 6;
 const SCRIPT: &str = include_str!("reads.py");
@@ -28,7 +27,7 @@ pub fn image(lab: &Lab) -> Result<Image> {
     Ok(Data::make(lab, "data", "true", FILES)?.image)
 }
 
-/// While the seed is killed and started again, while the node's own peer is, and while the seed sends wrong bytes.
+/// While the seed is killed and started again, and while the node's own peer is.
 pub fn under_faults(
     lab: &Lab,
     cluster: &mut Cluster,
@@ -44,9 +43,6 @@ pub fn under_faults(
     let refused = Samples::of(node.peer.service.address())?.sum("d7y_peer_store_full_total", &[]);
     ensure!(refused > 0.0, "the store has kept all");
     rounds.during(|| node.peer.service.restart_with(lab, &[])).context("while the node's peer dies")?;
-    let lie = Lie::begin(cluster.seed.store())?;
-    rounds.during(|| Ok(())).context("while the seed lies")?;
-    lie.end()?;
     held.end();
     node.peer.service.daemon.kill().map(drop)
 }

@@ -143,7 +143,8 @@ fn a_registry_is_asked_through_the_proxy_that_the_environment_names() {
 #[test]
 fn a_login_that_is_pasted_with_a_registry_is_in_no_line() {
     let url = "https://me:hunter2@127.0.0.1:1/";
-    let said = d7y_with(&[], ["doctor", "--peer", "/no/such", "--containerd", "/no/such", "--registry", url]).stdout;
+    let said =
+        d7y_with(&[], ["doctor", "--peer", "/no/such", "--containerd", "/no/such", "--registry", url]).stdout;
     assert!(said.contains("127.0.0.1:1") && !said.contains("hunter2"), "{said}");
 }
 
