@@ -18,7 +18,12 @@ async fn get_and_mirror_refuse_what_is_listed_and_give_the_rest() {
     let [bad, _] = ["bad", "good"].map(|name| {
         site.serve(name, name.into());
         let blob = registry.add_blob(name, name);
-        registry.add_image(name, "1", std::slice::from_ref(&blob));
+        let file = serde_json::json!({
+            "mediaType": "text/plain", "digest": blob.digest.to_string(), "size": blob.size,
+            "annotations": { "org.opencontainers.image.title": "file" },
+        });
+        let artifact = serde_json::json!({ "schemaVersion": 2, "config": file, "layers": [file] });
+        registry.add_manifest(name, "1", artifact.to_string());
         blob
     });
     let set = |config: &mut d7y_peer::Config| {
@@ -33,6 +38,7 @@ async fn get_and_mirror_refuse_what_is_listed_and_give_the_rest() {
         (format!("{get} $HTTP/good"), "given"),
         (format!("{get} $HTTP/bad"), "blocked"),
         (format!("{get} $HTTP/b%61d?x"), "blocked"),
+        (format!("{get} -r oci://{host}/good:1"), "given"),
         (format!("{get} -r oci://{host}/bad:1"), "blocked"),
         (format!("{mirror}/good/manifests/1"), "given"),
         (format!("{mirror}/bad/manifests/1"), "blocked"),
