@@ -79,7 +79,10 @@ impl At {
             (false, _) => Ok(Api::with_token(&manager, said)),
             (true, Some(kept)) => Ok(Api::with_token(&manager, &kept)),
             (true, None) => {
-                bail!("a personal access token is needed: d7y login {manager}, or --token-file, or {TOKEN}")
+                let message = format!(
+                    "a personal access token is needed: d7y login {manager}, or --token-file, or {TOKEN}"
+                );
+                Err(Refused { status: 401, message }.into())
             }
         }
     }

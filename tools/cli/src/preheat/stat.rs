@@ -51,7 +51,7 @@ fn until(tenure: &Value) -> String {
     match (tenure["kept"].as_str(), tenure["room_bytes"].as_u64()) {
         (_, Some(room)) => {
             format!(
-                "{peer} has taken {} more (unused for {})",
+                "{peer} has used up its {} of room (unused for {})",
                 amount(room),
                 humantime::format_duration(idle)
             )

@@ -103,14 +103,14 @@ impl Call {
     pub fn run(self, matches: &ArgMatches) -> Result<ExitCode> {
         let Common { output, at } = Common::from_arg_matches(matches)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let error = match runtime.block_on(self.ask(&at.api()?, matches)) {
+        let error = match at.api().and_then(|api| runtime.block_on(self.ask(&api, matches))) {
             Ok(answer) => return show::print(&answer, output, &self.columns()),
             Err(error) => error,
         };
         let (code, hint) = match error.downcast_ref().map(|Refused { status, .. }| *status) {
             Some(404) => (4, ""),
             Some(401 | 403) => {
-                (5, ". `d7y login --scope all --expires never` makes a token for all that you may do")
+                (5, ". `d7y login --scope all --expires never` makes a token for all that your role may do")
             }
             Some(409 | 412) => (6, ""),
             _ => return Err(error),

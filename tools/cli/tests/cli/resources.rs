@@ -88,6 +88,8 @@ async fn secrets_come_from_files_and_a_narrow_token_is_told_of_a_wider_one() {
     assert_eq!(shell.json("registry-credential ls")[0]["registry"], "a.example");
     let ended = shell.run("user ls");
     assert!(ended.code == Some(5) && ended.stderr.contains("--scope all"), "{ended:?}");
+    let ended = shell.run(&format!("user ls --token-file {}", shell.file("")));
+    assert!(ended.code == Some(5) && ended.stderr.contains("token is needed"), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

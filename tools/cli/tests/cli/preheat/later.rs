@@ -45,7 +45,7 @@ async fn named_and_counted_peers_get_an_image_and_stat_says_who_has_it() {
     site.until(&["stat"], |rows| rows[0]["holders"] == json!(["node-other"]) && rows[1]["whole"] == 2).await;
     assert_eq!(site.json(&["stat", &counted]).await.as_array().unwrap().len(), 1);
     site.until(&["stat", &named], |rows| rows[0]["tenures"][0]["kept"] == "cached").await;
-    site.check(&["stat", &named], 0, &["node-other has taken", "until it needs the room"]).await;
+    site.check(&["stat", &named], 0, &["node-other has used up its", "until it needs the room"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
