@@ -70,6 +70,17 @@ impl Format {
         Ok((format.unwrap_or_default(), compression))
     }
 
+    /// A manifest may list other blobs among its layers. They have no diff id: containerd downloads them, and tells no snapshotter.
+    pub fn is_layer(media_type: &str) -> bool {
+        [
+            "application/vnd.oci.image.layer.",
+            "application/vnd.docker.image.rootfs.",
+            "application/vnd.erofs.layer.",
+        ]
+        .iter()
+        .any(|family| media_type.starts_with(family))
+    }
+
     /// The format of a layer of so many bytes, once the annotations of its image's manifest are looked at too.
     pub fn in_image<'a>(
         self,

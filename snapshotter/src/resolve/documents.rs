@@ -53,7 +53,8 @@ struct RootFs {
 impl Document {
     pub fn parse(blob: &[u8]) -> Self {
         if let Ok(manifest) = serde_json::from_slice::<ImageManifest>(blob) {
-            let layers = manifest.layers().iter().filter(|blob| is_layer(blob.media_type().as_ref())).count();
+            let layers =
+                manifest.layers().iter().filter(|blob| Format::is_layer(blob.media_type().as_ref())).count();
             let config = manifest.config().digest().to_string().parse();
             if let (true, Ok(config)) = (layers > MAX_LAYERS, config) {
                 return Self::TooManyLayers { config, layers };
@@ -78,7 +79,7 @@ pub(super) fn diff_ids(blob: &[u8]) -> Option<Vec<Sha256Digest>> {
 impl Manifest {
     /// None when a digest is no SHA-256.
     fn of(manifest: ImageManifest) -> Option<Self> {
-        let layers = manifest.layers().iter().filter(|blob| is_layer(blob.media_type().as_ref()));
+        let layers = manifest.layers().iter().filter(|blob| Format::is_layer(blob.media_type().as_ref()));
         let digest = |descriptor: &Descriptor| descriptor.digest().to_string().parse().ok();
         let layer = |descriptor: &Descriptor| {
             let annotation = |name: &str| descriptor.annotations().as_ref()?.get(name);
@@ -92,17 +93,6 @@ impl Manifest {
         let layers = layers.map(layer).collect::<Option<Vec<_>>>()?;
         Some(Self { config: digest(manifest.config())?, layers })
     }
-}
-
-/// A manifest may list other blobs among its layers. They have no diff id: containerd downloads them, and tells no snapshotter.
-fn is_layer(media_type: &str) -> bool {
-    [
-        "application/vnd.oci.image.layer.",
-        "application/vnd.docker.image.rootfs.",
-        "application/vnd.erofs.layer.",
-    ]
-    .iter()
-    .any(|family| media_type.starts_with(family))
 }
 
 /// What holds of every blob that is understood.

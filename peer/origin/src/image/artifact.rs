@@ -53,6 +53,7 @@ impl Origin {
         Ok(Image {
             manifest,
             layers: files.filter(|file| file.size > 0).collect(),
+            other_blobs: 0,
             annotations: HashMap::new(),
         })
     }

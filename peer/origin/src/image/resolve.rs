@@ -31,6 +31,8 @@ pub struct Image {
     pub manifest: Sha256Digest,
     /// Bottom layer first; without those below a Nydus bootstrap, which stands for them.
     pub layers: Vec<LayerRef>,
+    /// Blobs that the manifest lists among the layers, and that are none.
+    pub other_blobs: usize,
     /// Of the manifest.
     pub annotations: HashMap<String, String>,
 }
@@ -59,12 +61,18 @@ impl Origin {
     /// A refusal by the registry, or a fault of the image.
     pub async fn image(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
-        let (digest, Manifest { config, layers, annotations }, config_text) =
+        let (digest, Manifest { config, mut layers, annotations }, config_text) =
             self.find(name, platform).await?;
         let diff_ids = documents::diff_ids(&match config_text {
             Some(text) => text,
             None => self.config(name, &config).await?,
         });
+        let listed = layers.len();
+        // Without a single layer it is an artifact.
+        if layers.iter().any(|blob| Format::is_layer(&blob.media_type)) {
+            layers.retain(|blob| Format::is_layer(&blob.media_type));
+        }
+        let other_blobs = listed - layers.len();
         let diff_ids = diff_ids.filter(|ids| ids.len() == layers.len()).ok_or_else(|| malformed("config"))?;
         let layers = layers.into_iter().zip(diff_ids).map(|(layer, diff_id)| {
             let found = Format::of(&layer.media_type, |name| layer.annotations.as_ref()?.get(name));
@@ -74,7 +82,7 @@ impl Origin {
         });
         let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
-        Ok(Image { manifest: digest, layers, annotations })
+        Ok(Image { manifest: digest, layers, other_blobs, annotations })
     }
 
     /// The config of an image that was found under this name, whatever the name means by now.

@@ -45,6 +45,34 @@ async fn an_index_leads_to_the_layers_of_one_platform() {
     assert!(sentence.ends_with("has no manifest for linux/arm64; it has linux/amd64"), "{sentence}");
 }
 
+#[tokio::test]
+async fn blobs_that_are_no_layers_are_passed_over_as_by_containerd() {
+    let registry = FakeRegistry::start().await;
+    let layers = layers(&registry);
+    let descriptor = |media_type: &str, blob: &LayerRef| {
+        format!(r#"{{"mediaType":"{media_type}","digest":"{}","size":{}}}"#, blob.digest, blob.size)
+    };
+    let tar = descriptor("application/vnd.oci.image.layer.v1.tar+gzip", &layers[0]);
+    let other = descriptor("application/vnd.in-toto+json", &layers[1]);
+    let diff_id = format!(r#""{}""#, layers[0].diff_id);
+    for (blobs, diff_ids, expected) in [
+        (format!("{other},{tar},{other}"), &*diff_id, Some((layers[..1].to_vec(), 2))),
+        (format!("{other},{tar}"), "", None),
+        (other.clone(), "", None),
+    ] {
+        let config = format!(r#"{{"rootfs":{{"type":"layers","diff_ids":[{diff_ids}]}}}}"#);
+        let config =
+            descriptor("application/vnd.oci.image.config.v1+json", &registry.add_blob("team/app", config));
+        registry.add_manifest(
+            "team/app",
+            "1",
+            format!(r#"{{"schemaVersion":2,"config":{config},"layers":[{blobs}]}}"#),
+        );
+        let image = origin().image(&name(&registry, "team/app:1"), &Platform::own()).await;
+        assert_eq!(image.ok().map(|image| (image.layers, image.other_blobs)), expected, "{blobs}");
+    }
+}
+
 fn index(entries: &[(Sha256Digest, Option<&str>)]) -> String {
     let entries = entries.iter().map(|(digest, architecture)| {
         let platform = architecture

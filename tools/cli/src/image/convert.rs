@@ -45,6 +45,10 @@ pub fn convert(
         image.layers.iter().all(|layer| layer.format.unpacks() || layer.format == Format::Erofs),
         "{source} has layers that are neither tar nor EROFS; convert the image that it was made of"
     );
+    ensure!(
+        image.other_blobs == 0,
+        "{source} lists blobs that are no layers, and the new image would lack them; convert one without"
+    );
     let mut config: Value = serde_json::from_slice(&runtime.block_on(origin.config_of(source, image))?)?;
     let (mut converter, mut new) = (
         LayerConverter::new(format),
