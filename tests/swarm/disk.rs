@@ -151,6 +151,8 @@ async fn a_nodes_own_disk_is_not_held_against_its_parent() {
         let small = |config: &mut Config| {
             config.store.limit = ByteSize::mib(if refused.is_some() { 100 } else { 1 });
             config.fetch.origin_fallback_after = HumanDuration::from_secs(2);
+            // So that it is sent pieces ahead of the index.
+            config.fetch.background = true;
         };
         let node = join_with(&cluster, scheduler.address, "node", small).await;
         if let Some(directory) = refused.map(|name| node.store.join(name)) {

@@ -1,11 +1,15 @@
 //! Two layers that have chunks in common: version 2 of an application.
 
+use d7y_identity::{Component, Identity};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
+use d7y_transfer::{Open, OpenStream, Opened};
 use d7y_types::LayerRef;
 
+use crate::SOON;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer};
+use crate::rig::{Cluster, Peer, in_cluster};
+use crate::scheduled::any;
 
 const RECEIVED: &str = "d7y_peer_received_chunks_total";
 const REUSED: &str = "d7y_peer_reused_bytes_total";
@@ -69,7 +73,7 @@ async fn the_rest_of_a_layer_is_taken_from_another_before_it_is_read() {
     let (seed, Versions { first, second }) = Versions::in_seed(&cluster, &registry).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
     node.assert_reads(&first.0, &first.1).await;
-    node.client.open_layer(&second.0, crate::SOON).await.unwrap();
+    node.client.open_layer(&second.0, SOON).await.unwrap();
     node.wait_for_metric(REUSED, 30.0 * 30_000.0).await;
     assert_received(&node, 50.0).await;
     node.assert_reads(&second.0, &second.1).await;
@@ -89,4 +93,70 @@ async fn a_damaged_chunk_is_fetched_rather_than_taken() {
     node.assert_reads(&second.0, &second.1).await;
     assert_received(&node, 40.0 + 10.0 + 1.0).await;
     node.wait_for_metric("d7y_peer_damaged_chunks_total", 1.0).await;
+}
+
+/// As in a rollout: the node is the first to ask, and the seed has no index yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_comes_ahead_of_the_index_to_a_node_that_may_have_it_or_has_not_asked() {
+    let registry = FakeRegistry::start().await;
+    let cluster = Cluster::new();
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    let (node, lazy) =
+        (cluster.start("node", Role::Node, &[&seed]).await, cluster.start_lazy("lazy", &[&seed]).await);
+    let first = TestLayer::numbered(0..40, 50_000);
+    node.assert_reads(&first.push(&registry), &first).await;
+    assert_received(&node, 40.0).await;
+
+    let second = TestLayer::numbered((100..110).chain(0..30), 50_000);
+    let reference = second.push(&registry);
+    registry.then([Turn::Drip(100_000)]);
+    let opened =
+        tokio::join!(node.client.open_layer(&reference, SOON), lazy.client.open_layer(&reference, SOON));
+    opened.0.and(opened.1).unwrap();
+    node.assert_reads(&reference, &second).await;
+    assert_received(&node, 50.0).await;
+    assert_eq!(lazy.metric("d7y_peer_received_bytes_total").await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_layer_of_the_same_image_does_not_keep_a_node_from_following() {
+    let registry = FakeRegistry::start().await;
+    let cluster = Cluster::new();
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let small = TestLayer::numbered([200], 50_000);
+    node.assert_reads(&small.push(&registry), &small).await;
+    let large = TestLayer::numbered(0..80, 50_000).push(&registry);
+    registry.then([Turn::Stall(large.size as usize * 3 / 4)]);
+    registry.always(Turn::StallHead);
+    tokio::select! {
+        opened = node.client.open_layer(&large, SOON) => panic!("{opened:?}"),
+        () = node.wait_for_metric(RECEIVED, 10.0) => {}
+    }
+}
+
+/// Who hears only that a parent is at work leaves it in the end, and the read of a large layer takes longer than that.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_takes_no_pieces_passes_on_that_its_parent_gets_some() {
+    let registry = FakeRegistry::start().await;
+    let cluster = Cluster::new();
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    let lazy = cluster.start_lazy("lazy", &[&seed]).await;
+    let reference = TestLayer::numbered(0..400, 50_000).push(&registry);
+    registry.then([Turn::Drip(30_000)]);
+    let listens = async {
+        while seed.running_tasks("serve an opening") == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        let asker = Identity::open(&in_cluster(), "behind", &[Component::Peer], any().ip()).unwrap();
+        let open = Open::new(&reference);
+        let mut stream = OpenStream::connect(lazy.running.transfer, &asker, &open, SOON).await.unwrap();
+        for _ in 0..3 {
+            while !matches!(stream.next(SOON).await.unwrap(), Opened::Supplied) {}
+        }
+    };
+    tokio::select! {
+        opened = lazy.client.open_layer(&reference, SOON) => panic!("{opened:?}"),
+        () = listens => {}
+    }
 }

@@ -8,7 +8,7 @@ use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, join_all, select, select_all};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -188,23 +188,25 @@ async fn a_node_that_has_a_rotten_frame_makes_it_anew_or_says_that_it_cannot() {
 /// Each was sent all of it, and the registry's bytes had no room on the seed's link: eight nodes took eight times as long.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_still_being_read_is_sent_to_one_node() {
+    const CHUNKS: &str = "d7y_peer_received_chunks_total";
     let registry = FakeRegistry::start().await;
     let layer = TestLayer::random(60, 50_000);
     let reference = layer.push(&registry);
-    registry.then([Turn::Drip(100_000)]);
+    registry.then([Turn::Drip(50_000)]);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
     let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let mut nodes = Vec::new();
     for name in ["one", "two", "three", "four"] {
-        nodes.push(join(&cluster, scheduler.address, name, Role::Node).await);
+        nodes.push(join_with(&cluster, scheduler.address, name, |it| it.fetch.background = true).await);
     }
-    for opened in join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON))).await {
-        opened.unwrap();
-    }
-    let mut ahead = 0;
-    for node in &nodes {
-        ahead += usize::from(node.metric("d7y_peer_received_bytes_total").await > 0.0);
-    }
+    let counted = async {
+        select_all(nodes.iter().map(|node| Box::pin(node.wait_for_metric(CHUNKS, 10.0)))).await;
+        let received = join_all(nodes.iter().map(|node| node.metric(CHUNKS))).await;
+        received.into_iter().filter(|chunks| *chunks > 0.0).count()
+    };
+    let opened = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
+    let (ahead, ()) =
+        tokio::join!(counted, async { opened.await.into_iter().for_each(|it| drop(it.unwrap())) });
     assert_eq!(ahead, 1, "before the index");
     for node in &nodes {
         node.assert_reads(&reference, &layer).await;
@@ -268,22 +270,23 @@ async fn nodes_that_do_not_trust_each_other_read_the_origin_once_each_and_withou
 #[tokio::test(flavor = "multi_thread")]
 async fn when_the_seed_dies_after_long_work_one_node_takes_over_and_the_others_follow() {
     let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(100, 50_000);
+    let layer = TestLayer::random(300, 50_000);
     let reference = layer.push(&registry);
-    registry.then([Turn::Stall(2_000_000)]);
+    registry.then([Turn::Drip(50_000)]);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let patience = Duration::from_secs(1);
     let trusting = |config: &mut Config| {
         config.index_trust.signing_key = Secret::new(SEED_KEY);
         config.fetch.origin_fallback_after = patience.into();
+        config.fetch.background = true;
     };
     let one = join_with(&cluster, scheduler.address, "one", trusting).await;
     let two = join_with(&cluster, scheduler.address, "two", trusting).await;
     let (reading, read) = (std::time::Instant::now(), "d7y_peer_received_bytes_total{source=\"seed\"}");
     let crash = async {
-        one.wait_for_metric(read, 1.0).await;
-        two.wait_for_metric(read, 1.0).await;
+        // Only one of them is sent pieces ahead of the index.
+        tokio::select! { () = one.wait_for_metric(read, 1.0) => {}, () = two.wait_for_metric(read, 1.0) => {} }
         // Long after the patience of a node that gets nothing would be over, with a scheduler too.
         tokio::time::sleep_until((reading + patience * 5).into()).await;
         seed.crash().await;

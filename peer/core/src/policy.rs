@@ -146,6 +146,12 @@ pub fn most_staged_bytes(blob_bytes: u64) -> u64 {
     blob_bytes.saturating_add(1 << 20).saturating_mul(32)
 }
 
+/// True when the blobs of its repository that a node knows are long enough to hold half of a new layer. The node then waits for the index, which
+/// says what it lacks, and takes nothing ahead of it. Small layers of the same image, which come first, do not keep it from that.
+pub fn may_have_most(blob_bytes: u64, known: impl Iterator<Item = u64>) -> bool {
+    known.fold(0, u64::saturating_add) > blob_bytes / 2
+}
+
 /// Refusals after which whoever reads the origin is believed: one alone may come from a peer that is being restarted.
 pub(crate) const REFUSALS: u32 = 2;
 /// The time that a layer has to show its own progress before other layers of its repository speak for it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
-use d7y_peer_core::policy::{LONGEST_CHAIN, SILENT_READER};
+use d7y_peer_core::policy::{self, LONGEST_CHAIN, SILENT_READER};
 use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
 use d7y_transfer::{AccessKey, ClientError, Grant, Open, OpenStream, Opened};
@@ -113,7 +113,10 @@ impl Upstream {
             false => None,
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
-        let open = Open { from, grant, relay: self.relay(content), ..Open::new(content) };
+        let relay = self.relay(content);
+        // What has come of a file is of use before the rest.
+        let index_only = relay.is_none() && !content.is_verbatim();
+        let open = Open { from, grant, relay, index_only, ..Open::new(content) };
         let connected =
             OpenStream::connect_with(&*parent.address, &self.identity, &open, key, CONNECT_TIMEOUT).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
@@ -169,14 +172,18 @@ impl Upstream {
     }
 
     /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked: it is rate-limited,
-    /// fetches only what is read, or has most of them from another version of the image.
+    /// fetches only what is read, or may have most of them from another version of the image.
     fn relay(&self, content: &Content) -> Option<String> {
         let is_of_image = |known: &Content| {
             !known.is_verbatim()
                 && (known.host(), known.repository()) == (content.host(), content.repository())
         };
-        let wants_all = content.is_verbatim()
-            || (self.background && !self.store.layers().iter().any(|known| is_of_image(known.reference())));
+        let may_have_most = || {
+            let layers = self.store.layers();
+            let of_image = layers.iter().map(|known| known.reference()).filter(|known| is_of_image(known));
+            policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
+        };
+        let wants_all = content.is_verbatim() || (self.background && !may_have_most());
         let takes_all = wants_all && self.rates.portion(content.task()).is_none();
         takes_all.then(|| self.seeds.own_address().to_owned())
     }
@@ -214,10 +221,13 @@ impl Upstream {
                         self.tell(*task, Headway::Sign(sign)).await;
                     }
                 }
-                said @ (Opened::Working | Opened::Supplied) => {
-                    let sign = if matches!(said, Opened::Supplied) { Sign::Supplied } else { Sign::Working };
-                    self.tell(*task, Headway::Sign(sign)).await;
+                Opened::Working => {
+                    self.tell(*task, Headway::Sign(Sign::Working)).await;
                     reporter.working();
+                }
+                Opened::Supplied => {
+                    self.tell(*task, Headway::Sign(Sign::Supplied)).await;
+                    reporter.parent_supplied();
                 }
                 Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
                     return Err(gives_up("too many peers wait for each other one behind the other").into());
@@ -330,7 +340,7 @@ impl Upstream {
 
     /// Has a seed open a task, of which it then fetches all by itself. False where it does not.
     pub async fn have_opened(&self, seed: &str, content: &Content) -> bool {
-        let open = Open::new(content);
+        let open = Open { index_only: true, ..Open::new(content) };
         let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, CONNECT_TIMEOUT).await else {
             return false;
         };

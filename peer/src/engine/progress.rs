@@ -30,6 +30,8 @@ pub struct Progress {
     /// Grows whenever whoever reads the origin shows that it is at work, through whatever peers in between. A peer
     /// adds nothing of its own to what it only waits for: peers that waited for each other would wait for ever.
     pub signs: u64,
+    /// Those of them that said that pieces have come to a parent, which has sent none here.
+    pub supplies: u64,
     /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
@@ -85,6 +87,11 @@ impl Drop for Taken {
 }
 
 impl Progress {
+    /// Grows with the pieces that come here, or to a parent.
+    pub fn headway(&self) -> u64 {
+        u64::from(self.staged_chunks) + self.supplies
+    }
+
     /// True when this peer itself is reading the layer from its origin.
     pub fn reads_origin(&self) -> bool {
         self.staging.is_some() && self.chain.is_empty()

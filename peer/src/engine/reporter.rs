@@ -48,7 +48,7 @@ impl Reporter {
 
     /// Shows what another opening shows until that has ended. Nothing of its own: who only waits is no sign of life.
     pub async fn follow(&self, mut other: watch::Receiver<Progress>) {
-        let mut signs = 0;
+        let (mut signs, mut headway) = (0, 0);
         loop {
             let now = other.borrow_and_update().clone();
             if now.outcome.is_some() {
@@ -58,7 +58,10 @@ impl Reporter {
             if now.supplied {
                 self.supplied();
             }
-            if std::mem::replace(&mut signs, now.signs) != now.signs {
+            let is_alive = std::mem::replace(&mut signs, now.signs) != now.signs;
+            if std::mem::replace(&mut headway, now.headway()) < now.headway() {
+                self.parent_supplied();
+            } else if is_alive {
                 self.working();
             }
             if other.changed().await.is_err() {
@@ -118,6 +121,14 @@ impl Reporter {
 
     pub fn working(&self) {
         self.progress.send_modify(|progress| progress.signs += 1);
+    }
+
+    /// A sign of life which says that pieces have come to the parent.
+    pub fn parent_supplied(&self) {
+        self.progress.send_modify(|progress| {
+            progress.supplies += 1;
+            progress.signs += 1;
+        });
     }
 
     /// Says of whom the layer is received from now on, and of whom that peer receives it.

@@ -212,12 +212,12 @@ struct Follower<'a> {
     ahead: Option<Taken>,
     /// The address at which it passes them on, if it does.
     relay: Option<String>,
-    /// It was told who gives them to it.
-    is_told: bool,
+    /// It wants no chunks from here, or was told who gives them to it.
+    is_provided: bool,
     /// Signs of life that it has seen.
     signs: u64,
-    /// Staged chunks that it knows of.
-    known: u32,
+    /// The [`Progress::headway`] that it knows of.
+    known: u64,
     /// True when it knows that bytes come from the origin.
     supplied: bool,
     /// The peers that this one follows, as it was told.
@@ -236,7 +236,7 @@ impl<'a> Follower<'a> {
             staging: None,
             ahead: None,
             relay: open.relay.clone(),
-            is_told: false,
+            is_provided: open.index_only,
             signs: 0,
             known: 0,
             supplied: false,
@@ -319,18 +319,15 @@ impl<'a> Follower<'a> {
             self.sealed = pieces;
             return Some(Opening::Seal { pieces, seal });
         }
-        let staging = now.staging.as_ref().filter(|_| self.sent < now.staged_chunks)?;
+        let staging = now.staging.as_ref().filter(|_| self.sent < now.staged_chunks && !self.is_provided)?;
         // What has come of a file is of use before the rest.
         if !staging.reference().is_verbatim() && self.ahead.is_none() {
             let bytes = staging.reference().bytes().unwrap_or_default();
-            if self.is_told {
-                return None;
-            }
             let place = if self.relay.is_some() { &now.head } else { &now.ahead };
             self.ahead = place.take();
             let before = self.relay.as_ref().and_then(|asker| now.relay.lock().of_layer(asker, bytes));
             if self.ahead.is_none() {
-                self.is_told = before.is_some();
+                self.is_provided = before.is_some();
                 return before.map(|relay| Opening::PiecesAt(relay.to_string()));
             }
         }
@@ -346,9 +343,9 @@ impl<'a> Follower<'a> {
     /// False when the asker is gone.
     async fn show_signs(&mut self, now: &Progress) -> bool {
         let seen = std::mem::replace(&mut self.signs, now.signs);
-        let known = std::mem::replace(&mut self.known, now.staged_chunks);
+        let known = std::mem::replace(&mut self.known, now.headway());
         // Who gets no chunks hears that some have come: a peer may be at work for hours, and get nowhere.
-        let sign = if known < now.staged_chunks { Opening::Supplied } else { Opening::Working };
+        let sign = if known < now.headway() { Opening::Supplied } else { Opening::Working };
         seen == now.signs || self.send.send(sign).await.is_ok()
     }
 }

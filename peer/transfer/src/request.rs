@@ -18,6 +18,8 @@ pub struct Open {
     pub grant: Option<Grant>,
     /// The `host:port` at which the asker passes on what it is sent.
     pub relay: Option<String>,
+    /// The asker is to be sent no pieces ahead of the index.
+    pub index_only: bool,
     /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
     pub ticket: Option<Ticket>,
 }
@@ -59,6 +61,8 @@ struct Asked<C> {
     grant: Option<Grant>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     relay: Option<String>,
+    #[serde(default, rename = "indexOnly", skip_serializing_if = "std::ops::Not::not")]
+    index_only: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ticket: Option<Ticket>,
 }
@@ -72,6 +76,7 @@ impl Open {
             from: 0,
             grant: None,
             relay: None,
+            index_only: false,
             ticket: None,
         }
     }
@@ -88,7 +93,8 @@ impl Open {
 
     pub(crate) fn encode(&self) -> Bytes {
         let (grant, relay) = (self.grant.clone(), self.relay.clone());
-        let asked = Asked { content: &self.content, grant, relay, ticket: self.ticket };
+        let asked =
+            Asked { content: &self.content, grant, relay, index_only: self.index_only, ticket: self.ticket };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
         frame(Header::new(Kind::Open, self.from, self.purpose as u32, payload.len()), &payload)
     }
@@ -111,11 +117,19 @@ impl Request {
         match header.kind {
             Kind::Open => {
                 let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay, ticket } =
+                let Asked { content, grant, relay, index_only, ticket } =
                     asked.map_err(|_| WireError::Protocol("no reference to any content"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose = purpose.ok_or(WireError::Protocol("unknown purpose of an open"))?;
-                Ok(Self::Open(Box::new(Open { content, purpose, from: stream, grant, relay, ticket })))
+                Ok(Self::Open(Box::new(Open {
+                    content,
+                    purpose,
+                    from: stream,
+                    grant,
+                    relay,
+                    index_only,
+                    ticket,
+                })))
             }
             Kind::Bind => {
                 let (layer, table, ticket) = match payload.as_chunks::<32>() {
