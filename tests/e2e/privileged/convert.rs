@@ -1,23 +1,20 @@
 //! Nydus and eStargz images that d7y writes, as those formats' own readers, umoci and d7y read them.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use d7y_bench::rig::client::Reference;
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare::{self, Tree};
 use d7y_bench::rig::image::{Content, Image, assemble};
 use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::leftovers::mounts_below;
+use d7y_bench::rig::nydusd;
 use d7y_bench::rig::places::make_dir;
-use serde_json::{Value, json};
 
 use super::formats::{d7y_image, lazily};
 use crate::images::{STAY, everything, portable};
-use crate::stage::{SOON, UNLIMITED, in_lab, node, push, start};
+use crate::stage::{UNLIMITED, in_lab, node, push, start};
 use crate::tar::Tar;
 
 /// The new image has the format's name for its repository.
@@ -44,64 +41,35 @@ fn download(image: &Reference, place: &str) -> Result<()> {
     run(copy.args([&format!("docker://{image}"), place]))
 }
 
-/// As nydus-snapshotter gets it: the last layer, unpacked.
-fn bootstrap(dir: &Path, image: &Reference) -> Result<PathBuf> {
-    download(image, &format!("dir:{}", dir.display()))?;
-    let manifest: Value = serde_json::from_slice(&fs::read(dir.join("manifest.json"))?)?;
-    let last = manifest["layers"].as_array().and_then(|layers| layers.last()?["digest"].as_str());
-    let last = last.context("no layers")?.trim_start_matches("sha256:");
-    run(command("tar", ["--extract", "--file", last]).current_dir(dir))?;
-    Ok(dir.join("image/image.boot"))
-}
-
-/// nydusd reads from the registry, and verifies each chunk.
-fn nydusd_shows(lab: &Lab, nydusd: &Path, image: &Reference, expected: &Tree) -> Result<()> {
-    let name = format!("nydusd-{}", image.tag);
-    let dir = lab.dir().join(&name);
-    let (root, config) = (dir.join("root"), dir.join("config.json"));
-    let bootstrap = bootstrap(&dir, image)?;
-    run(command(nydusd.with_file_name("nydus-image"), ["check", "--bootstrap"]).arg(&bootstrap))?;
-    let backend =
-        json!({ "scheme": "http", "host": image.registry, "repo": image.repository, "timeout": 60 });
-    let settings = json!({
-        "version": 2,
-        "backend": { "type": "registry", "registry": backend },
-        "cache": { "type": "filecache", "validate": true, "filecache": { "work_dir": dir.join("cache") } },
-        "rafs": { "mode": "direct", "enable_xattr": true },
-    });
-    fs::write(&config, settings.to_string())?;
-    make_dir(&root)?;
-    let mut mount = command(nydusd, ["--rlimit-nofile", "0", "--config"]);
-    mount.arg(config).arg("--bootstrap").arg(bootstrap).arg("--mountpoint").arg(&root);
-    lab.start(&name, &mut mount)?.wait_ready(SOON, || !mounts_below(&dir).is_empty())?;
-    let report = compare::trees(expected, &Tree::scan(&root)?, &BTreeSet::new());
+fn nydusd_shows(lab: &Lab, image: &Reference, expected: &Tree) -> Result<()> {
+    let report = compare::trees(expected, &nydusd::tree(lab, image)?, &BTreeSet::new());
     ensure!(report.is_equal(), "nydusd: {report}");
     Ok(())
 }
 
-fn with_nydusd(test: impl FnOnce(&Lab, &Cluster, &Path) -> Result<()>) -> Result<()> {
-    in_lab(|lab| match lab.places.nydusd() {
-        Some(nydusd) => test(lab, &Cluster::start(lab, UNLIMITED)?, &nydusd),
-        None => {
+fn with_nydusd(test: impl FnOnce(&Lab, &Cluster) -> Result<()>) -> Result<()> {
+    in_lab(|lab| {
+        if lab.places.nydusd().is_none() {
             d7y_skip::test("nydusd");
-            Ok(())
+            return Ok(());
         }
+        test(lab, &Cluster::start(lab, UNLIMITED)?)
     })
 }
 
 #[test]
 fn nydusd_and_d7y_show_the_tree_of_the_tars() -> Result<()> {
-    with_nydusd(|lab, cluster, nydusd| {
+    with_nydusd(|lab, cluster| {
         let image = everything(lab, "all")?;
         let (expected, new) = (compare::unpacked(lab, &image)?, converted(lab, cluster, &image, "nydus")?);
-        nydusd_shows(lab, nydusd, &new, &expected)?;
+        nydusd_shows(lab, &new, &expected)?;
         d7y_reads_on_demand(lab, cluster, &new, &expected)
     })
 }
 
 #[test]
 fn nydusd_reads_an_image_without_blobs_and_a_directory_that_would_fill_its_block() -> Result<()> {
-    with_nydusd(|lab, cluster, nydusd| {
+    with_nydusd(|lab, cluster| {
         let (tree, mut tar) = (lab.dir().join("full"), Tar::default());
         // 27 bytes for the dots, and 12 beside each name: 4,096. The block of the second stands behind that of the first.
         for dir in ["a", "b"] {
@@ -111,12 +79,7 @@ fn nydusd_reads_an_image_without_blobs_and_a_directory_that_would_fill_its_block
             }
         }
         let image = assemble(lab, "full", &STAY, &[Content::Tree(&tree), Content::Tar(&tar.end())])?;
-        nydusd_shows(
-            lab,
-            nydusd,
-            &converted(lab, cluster, &image, "nydus")?,
-            &compare::unpacked(lab, &image)?,
-        )
+        nydusd_shows(lab, &converted(lab, cluster, &image, "nydus")?, &compare::unpacked(lab, &image)?)
     })
 }
 

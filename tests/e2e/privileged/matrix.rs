@@ -7,10 +7,8 @@ use crate::stage::in_lab;
 
 fn check(formats: &[ImageFormat], reads: &[ImageFormat]) -> Result<()> {
     in_lab(|lab| {
-        if [lab.places.nerdctl(), lab.places.nydus_image(), lab.places.recent_skopeo()].contains(&None) {
-            d7y_skip::test(
-                "nydus-image, nerdctl, which needs Go, and a recent skopeo, which needs micromamba",
-            );
+        if [lab.places.nerdctl(), lab.places.nydusd(), lab.places.recent_skopeo()].contains(&None) {
+            d7y_skip::test("Nydus, nerdctl, which needs Go, and a recent skopeo, which needs micromamba");
             return Ok(());
         }
         let options =
@@ -29,6 +27,6 @@ fn formats_that_are_read_whole_show_the_trees_of_their_oracles() -> Result<()> {
 
 #[test]
 fn formats_that_are_read_on_demand_show_the_trees_of_their_oracles() -> Result<()> {
-    use ImageFormat::{Chunked, EstargzShared, NydusZstd, Podman};
-    check(&[NydusZstd, EstargzShared, Chunked, Podman], &[])
+    use ImageFormat::{Chunked, EstargzShared, NydusZstd, Podman, Published};
+    check(&[NydusZstd, EstargzShared, Chunked, Podman, Published], &[])
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cold_start, doors, files, flood, idle, manager, miss, models, pull, sick, spread, warm, warm_start,
+    cold_start, doors, files, flood, idle, image, manager, miss, models, pull, sick, spread, warm, warm_start,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo, matrix};
@@ -20,6 +20,7 @@ enum Command {
     Files(files::Options),
     Flood(flood::Options),
     Idle(idle::Options),
+    Image(image::Options),
     Manager(manager::Options),
     Matrix(matrix::Options),
     Miss(miss::Options),
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
         Command::Files(options) => files::run(&options),
         Command::Flood(options) => flood::run(&options),
         Command::Idle(options) => idle::run(&options),
+        Command::Image(options) => image::run(&options),
         Command::Manager(options) => manager::run(&options),
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),

@@ -52,6 +52,9 @@ pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
         packages::ensure(&["curl", "python3-venv"])?;
         python()?;
     }
+    if args.first().is_some_and(|bench| bench == "image") && !wants_help {
+        packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?;
+    }
     if args.first().is_some_and(|bench| bench == "manager") && !wants_help {
         databases();
     }

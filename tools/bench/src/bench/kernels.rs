@@ -72,7 +72,7 @@ impl Kernel {
     pub fn rate(self, root: &Path, files: &Files) -> Result<f64> {
         match self {
             Self::Sequential => repeated(|| Ok(read_files(root, &files.large)? as f64 / 1e6)),
-            Self::Random => random(root, &files.large),
+            Self::Random => random(root, files, Reads { bytes: PAGE, seed: 0 }),
             Self::Mapped => mapped(root, files),
             Self::SmallFiles => repeated(|| {
                 read_files(root, &files.small)?;
@@ -92,6 +92,10 @@ pub struct Files {
 }
 
 impl Files {
+    pub fn large(&self) -> &[PathBuf] {
+        &self.large
+    }
+
     /// # Errors
     /// A directory cannot be listed.
     pub fn list(root: &Path) -> Result<Self> {
@@ -152,16 +156,29 @@ fn read_files(root: &Path, files: &[PathBuf]) -> Result<u64> {
     Ok(bytes)
 }
 
-fn random(root: &Path, files: &[PathBuf]) -> Result<f64> {
+/// The reads of one reader.
+#[derive(Clone, Copy, Debug)]
+pub struct Reads {
+    /// Of each, at most 1 MiB; they begin at its multiples.
+    pub bytes: u64,
+    /// Decides where.
+    pub seed: u64,
+}
+
+/// Thousands of reads per second at random places of the large files.
+///
+/// # Errors
+/// Something cannot be read.
+pub fn random(root: &Path, files: &Files, Reads { bytes, seed }: Reads) -> Result<f64> {
     let open = |path: &PathBuf| {
         let file = File::open(root.join(path))?;
-        let pages = file.metadata()?.len() / PAGE;
-        Ok((file, pages))
+        let places = file.metadata()?.len() / bytes;
+        Ok((file, places))
     };
-    let files = files.iter().map(open).collect::<Result<Vec<_>>>()?;
-    let mut buffer = [0; PAGE as usize];
+    let files = files.large.iter().map(open).collect::<Result<Vec<_>>>()?;
+    let mut buffer = vec![0; bytes as usize];
     // The same places in every round and on every file system.
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut state = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(2 * seed + 1);
     let mut next = move |limit: u64| {
         state ^= state << 13;
         state ^= state >> 7;
@@ -170,8 +187,8 @@ fn random(root: &Path, files: &[PathBuf]) -> Result<f64> {
     };
     repeated(|| {
         for _ in 0..BATCH {
-            let (file, pages) = &files[usize::try_from(next(files.len() as u64))?];
-            file.read_exact_at(&mut buffer, next(*pages) * PAGE)?;
+            let (file, places) = &files[usize::try_from(next(files.len() as u64))?];
+            file.read_exact_at(&mut buffer, next(*places) * bytes)?;
         }
         Ok(f64::from(BATCH) / 1e3)
     })

@@ -5,6 +5,7 @@ pub mod doors;
 pub mod files;
 pub mod flood;
 pub mod idle;
+pub mod image;
 mod kernels;
 pub mod manager;
 pub mod miss;

@@ -19,11 +19,13 @@ use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::compare::{self, Tree};
 use crate::rig::convert::Converter;
 use crate::rig::host::Link;
-use crate::rig::image::recipe::real;
-use crate::rig::image::{Image, obtain};
+use crate::rig::image::recipe::REAL;
+use crate::rig::image::{Image, obtain_tagged};
 use crate::rig::lab::Lab;
+use crate::rig::lie::Lie;
 use crate::rig::metrics::Samples;
 use crate::rig::node::{Node, Snapshotter};
+use crate::rig::nydusd;
 use crate::rig::places::Places;
 use crate::table::Table;
 pub use formats::ImageFormat;
@@ -39,8 +41,8 @@ pub struct Options {
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Images of Debian packages, built once; none if no name follows
-    #[arg(long, num_args = 0.., value_delimiter = ',', default_values = real().map(|recipe| recipe.name),
-        value_parser = PossibleValuesParser::new(real().map(|recipe| recipe.name)))]
+    #[arg(long, num_args = 0.., value_delimiter = ',', default_values = REAL.tags(),
+        value_parser = PossibleValuesParser::new(REAL.tags()))]
     pub real: Vec<String>,
     /// Formats whose trees are compared
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ImageFormat::value_variants().to_vec())]
@@ -58,6 +60,8 @@ const DRIVERS: [&str; 2] = ["erofs", "fuse"];
 pub struct Findings {
     /// Format, driver, oracle; and the paths that were compared.
     cells: Vec<([String; 3], usize)>,
+    /// Images of which the format's own reader shows paths that umoci did not before their conversion; it alone judges them.
+    changed_by_converter: u32,
     pub faults: Vec<String>,
 }
 
@@ -97,9 +101,7 @@ pub fn play(lab: &Lab, options: &Options) -> Result<Findings> {
 fn samples(lab: &Lab, options: &Options) -> Result<Vec<Sample>> {
     let mut images = vec![reads::image(lab)?];
     images.extend(corpus::images(lab, options.layers, Dice::new(options.seed))?);
-    for recipe in real().iter().filter(|recipe| options.real.iter().any(|name| name == recipe.name)) {
-        images.extend(obtain(lab, recipe)?);
-    }
+    images.extend(obtain_tagged(lab, &REAL, &options.real)?);
     images.into_iter().map(|image| Ok(Sample { unpacked: compare::unpacked(lab, &image)?, image })).collect()
 }
 
@@ -111,6 +113,10 @@ fn play_format(
     findings: &mut Findings,
 ) -> Result<()> {
     let (mut cluster, converter) = (Cluster::start(lab, Link(None))?, Converter::start(lab)?);
+    if format == ImageFormat::Published {
+        let trust = format!("--set=indexTrust.publishedAt=[{}]", cluster.registry.name());
+        cluster.seed.service.restart_with(lab, &[trust])?;
+    }
     let nodes = DRIVERS.map(|driver| node(lab, &cluster, driver, driver, &[]));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
     let mut converted = Vec::new();
@@ -122,8 +128,16 @@ fn play_format(
             let tree = match oracle {
                 Oracle::Umoci => sample.unpacked.clone(),
                 Oracle::Containerd => by_containerd(converter.node(), &image)?,
+                Oracle::Nydusd => nydusd::tree(lab, &image)?,
             };
             expected.push((oracle, tree));
+        }
+        if let [(_, before), (_, after)] = &expected[..]
+            && format.may_be_unfaithful()
+            && keeps_more(before, after)
+        {
+            findings.changed_by_converter += 1;
+            expected.remove(0);
         }
         for (driver, node) in DRIVERS.iter().zip(&nodes) {
             let held = Api.hold(&node.node, &lazily(&image), &format!("{driver}{number}"))?;
@@ -139,8 +153,9 @@ fn play_format(
     nodes.iter().try_for_each(left_nothing_to_containerd)?;
     format.was_read_as_itself(&cluster.seed)?;
     if options.reads.contains(&format) {
-        // The seed is to be the only one that has anything.
-        nodes.iter().try_for_each(|node| node.peer.service.daemon.kill().map(drop))?;
+        // The seed is to be the only one that has the right bytes.
+        nodes[1].peer.service.daemon.kill()?;
+        let lie = Lie::begin(nodes[0].peer.store())?;
         for driver in DRIVERS {
             reads::under_faults(lab, &mut cluster, driver, &converted[0], options.seed).context(driver)?;
             findings.count(
@@ -148,8 +163,15 @@ fn play_format(
                 reads::FILES.count as usize,
             );
         }
+        lie.end()?;
     }
     Ok(())
+}
+
+/// True when a tree has all paths of another, and more.
+fn keeps_more(before: &Tree, after: &Tree) -> bool {
+    before.entries.len() < after.entries.len()
+        && before.entries.keys().all(|path| after.entries.contains_key(path))
 }
 
 /// A node that fetches only what is read.
@@ -203,6 +225,13 @@ impl fmt::Display for Findings {
             table.row([&cell[..], &[paths.to_string()]].concat());
         }
         write!(f, "{table}")?;
+        if self.changed_by_converter > 0 {
+            let images = self.changed_by_converter;
+            writeln!(
+                f,
+                "nydus-image has changed {images} images, as nydusd shows: umoci does not judge them"
+            )?;
+        }
         self.faults.iter().try_for_each(|fault| writeln!(f, "FAILED {fault}"))
     }
 }

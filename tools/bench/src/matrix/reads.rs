@@ -15,8 +15,8 @@ use crate::rig::lab::Lab;
 use crate::rig::metrics::Samples;
 use crate::rig::places::make_dir;
 
-/// For each of two faults one file for each reader, which nobody on the node has touched before.
-pub const FILES: Files = Files { count: 2 * READERS, bytes: 600_001, series: 0 };
+/// For each of three faults one file for each reader, which nobody on the node has touched before.
+pub const FILES: Files = Files { count: 3 * READERS, bytes: 600_001, series: 0 };
 /// As many as the script has ways to read.
 const READERS: u32 = 6;
 const SCRIPT: &str = include_str!("reads.py");
@@ -27,7 +27,8 @@ pub fn image(lab: &Lab) -> Result<Image> {
     Ok(Data::make(lab, "data", "true", FILES)?.image)
 }
 
-/// While the seed is killed and started again, and while the node's own peer is.
+/// Another node is to offer wrong bytes all the time: while nobody else is there, while the seed is killed and started again, and while the
+/// node's own peer is.
 pub fn under_faults(
     lab: &Lab,
     cluster: &mut Cluster,
@@ -39,9 +40,18 @@ pub fn under_faults(
     let mut node = node(lab, cluster, &name, driver, &["store.limit=4MiB"])?;
     let held = Api.hold(&node.node, &lazily(image), &name)?;
     let mut rounds = Rounds { lab, name, root: held.rootfs.clone(), seed, done: 0 };
+    let address = node.peer.service.address();
+    let counted = |name| Samples::of(address).map_or(0.0, |samples| samples.sum(name, &[]));
+    cluster.seed.service.daemon.kill()?;
+    let seed_returns = || {
+        let lied_to =
+            node.peer.service.daemon.wait_ready(ENDED, || counted("d7y_peer_rejected_chunks_total") > 0.0);
+        lied_to.context("no wrong byte has come")?;
+        cluster.seed.service.restart(lab)
+    };
+    rounds.during(seed_returns).context("while only a liar is there")?;
     rounds.during(|| cluster.seed.service.restart_with(lab, &[])).context("while the seed dies")?;
-    let refused = Samples::of(node.peer.service.address())?.sum("d7y_peer_store_full_total", &[]);
-    ensure!(refused > 0.0, "the store has kept all");
+    ensure!(counted("d7y_peer_store_full_total") > 0.0, "the store has kept all");
     rounds.during(|| node.peer.service.restart_with(lab, &[])).context("while the node's peer dies")?;
     held.end();
     node.peer.service.daemon.kill().map(drop)

@@ -33,6 +33,13 @@ pub struct Extra {
     pub containerd: Containerd,
 }
 
+impl Extra {
+    /// For a node that fetches only what is read.
+    pub fn on_demand() -> Self {
+        Self { peer: vec!["--set=fetch.background=false".into()], ..Self::default() }
+    }
+}
+
 /// What all nodes share.
 pub struct Cluster {
     pub registry: Registry,

@@ -78,6 +78,15 @@ pub struct Asked {
     pub headers: http::HeaderMap,
 }
 
+impl Asked {
+    /// The bytes that it asks for, where it names one range by its beginning (RFC 9110, section 14.1.2).
+    pub fn range(&self) -> Option<std::ops::RangeInclusive<u64>> {
+        let range = self.headers.get(http::header::RANGE)?.to_str().ok()?;
+        let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
+        Some(first.parse().ok()?..=last.parse().unwrap_or(u64::MAX))
+    }
+}
+
 /// How a request is answered.
 #[derive(Clone, Debug)]
 pub enum Answer {

@@ -26,6 +26,7 @@ pub mod lie;
 pub mod manager;
 pub mod metrics;
 pub mod node;
+pub mod nydusd;
 pub mod places;
 pub mod registry;
 pub mod service;

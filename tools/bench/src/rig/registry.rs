@@ -60,6 +60,11 @@ impl Registry {
         Ok(Self { counter, daemon, machine, host, port, behind, config })
     }
 
+    /// The `host:port` of docker-registry itself, past the counter.
+    pub fn uncounted(&self) -> String {
+        self.behind.to_string()
+    }
+
     /// Starts docker-registry again, with all that it stored, after it has ended. The counter stays: while nothing is
     /// behind it, it answers with 502, and bodies that were under way break off.
     ///

@@ -75,12 +75,15 @@ impl Scratch {
         for packages in version.packages {
             trees.push(self.packages(packages, &trees)?);
         }
-        trees.push(self.over(version.tag, &trees, |root| app::install(root, recipe, version))?);
+        trees.push(
+            self.over(&format!("app-{}", version.tag), &trees, |root| app::install(root, recipe, version))?,
+        );
         Ok(trees.split_off(shared.len()))
     }
 
     fn packages(&self, packages: &Packages, lowers: &[PathBuf]) -> Result<PathBuf> {
-        let install = || self.over(packages.names[0], lowers, |root| self.install(packages, root));
+        let install =
+            || self.over(&packages.names[0].replace('/', "-"), lowers, |root| self.install(packages, root));
         timed(&packages.names.join(" "), install)
     }
 

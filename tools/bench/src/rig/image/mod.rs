@@ -39,12 +39,17 @@ impl Image {
         self.layers.iter().map(|(_, size)| size).sum()
     }
 
+    /// The file of a blob, by its `sha256:...`.
+    pub fn blob(&self, digest: &str) -> PathBuf {
+        self.layout.join("blobs").join(digest.replace(':', "/"))
+    }
+
     /// `sha256:...` of each layer's tar, the lowest first.
     ///
     /// # Errors
     /// The layout's JSON is not what the image specification says.
     pub fn diff_ids(&self) -> Result<Vec<String>> {
-        let blob = |digest: &str| json(&self.layout.join("blobs").join(digest.replace(':', "/")));
+        let blob = |digest: &str| json(&self.blob(digest));
         let config = blob(blob(&self.digest)?["config"]["digest"].as_str().context("no config")?)?;
         serde_json::from_value(config["rootfs"]["diff_ids"].clone()).context("a config without diff ids")
     }
@@ -98,6 +103,17 @@ pub fn obtain(lab: &Lab, recipe: &Recipe) -> Result<Vec<Image>> {
         build::build(lab, recipe, &layout)?;
     }
     recipe.versions.iter().map(|version| Image::open(&layout, version.tag)).collect()
+}
+
+/// The versions with these tags; nothing is built for none.
+///
+/// # Errors
+/// As [`obtain`].
+pub fn obtain_tagged(lab: &Lab, recipe: &Recipe, tags: &[String]) -> Result<Vec<Image>> {
+    if !recipe.tags().iter().any(|known| tags.iter().any(|tag| tag == known)) {
+        return Ok(Vec::new());
+    }
+    Ok(obtain(lab, recipe)?.into_iter().filter(|image| tags.contains(&image.tag)).collect())
 }
 
 fn with_transport(reference: &str) -> String {

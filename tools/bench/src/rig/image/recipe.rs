@@ -95,23 +95,76 @@ pub const LEARN: Recipe = Recipe {
     corners: Corners::Absent,
 };
 
-/// Eight images as people run them, for looking at: their command does nothing.
-pub fn real() -> [Recipe; 8] {
-    const NONE: Packages = Packages { names: &[], stand_ins: &[] };
-    let all: [(_, &'static [Packages]); 8] = [
-        ("python", &[PYTHON]),
-        ("node", &[Packages { names: &["nodejs"], ..NONE }]),
-        ("nginx", &[Packages { names: &["nginx"], ..NONE }]),
-        ("redis", &[Packages { names: &["redis-server"], ..NONE }]),
-        ("java", &[Packages { names: &["default-jre-headless"], ..NONE }]),
-        ("postgres", &[Packages { names: &["postgresql"], ..NONE }]),
-        ("gcc", &[Packages { names: &["gcc", "libc6-dev"], ..NONE }]),
-        ("sklearn", LEARN.packages),
-    ];
-    all.map(|(name, packages)| Recipe { name, packages, command: &["true"], ..LEARN })
+/// Eight images as people run them, with one base. `/app/start` ends when the application has done its first work.
+pub const REAL: Recipe = Recipe {
+    name: "real",
+    packages: &[],
+    files: &[],
+    command: &["sh", "-c", "sh /app/start >&2 && echo ready && exec sleep 3600"],
+    versions: &[
+        Version { tag: "python", packages: &[PYTHON], files: &[(START, "python3 -c 'print(1)'")] },
+        Version {
+            tag: "node",
+            packages: &[only(&["nodejs"])],
+            files: &[(START, "node -e 'console.log(1)'")],
+        },
+        Version {
+            tag: "nginx",
+            packages: &[only(&["nginx"])],
+            files: &[(START, "mkdir /var/log/nginx && nginx")],
+        },
+        Version { tag: "redis", packages: &[only(&["redis-server"])], files: &[(START, REDIS)] },
+        Version {
+            tag: "java",
+            packages: &[only(&["default-jre-headless"])],
+            files: &[(START, "java -version")],
+        },
+        Version { tag: "postgres", packages: &[only(&["postgresql"])], files: &[(START, POSTGRES)] },
+        Version {
+            tag: "gcc",
+            packages: &[only(&["gcc", "libc6-dev"])],
+            files: &[
+                (START, "gcc /app/hello.c -o /tmp/hello && /tmp/hello"),
+                ("app/hello.c", "#include <stdio.h>\nint main(void) { return puts(\"1\") < 0; }\n"),
+            ],
+        },
+        Version {
+            tag: "sklearn",
+            packages: &[Packages {
+                names: &["python3-flask", "python3-pandas", "python3-sklearn", "libopenblas0-pthread"],
+                stand_ins: &["python3-pythran"],
+            }],
+            files: &[(START, "python3 -c 'import flask, pandas, sklearn.linear_model'")],
+        },
+    ],
+    ..LEARN
+};
+
+/// Three of those before their security updates, as far as the last point release has not taken them in.
+pub const OUTDATED: Recipe = Recipe {
+    name: "outdated",
+    versions: &[
+        Version { tag: "python", packages: &[only(&["python3.11/bookworm", "python3"])], ..V1 },
+        Version { tag: "node", packages: &[only(&["nodejs/bookworm"])], ..V1 },
+        Version { tag: "postgres", packages: &[only(&["postgresql-15/bookworm", "postgresql"])], ..V1 },
+    ],
+    ..REAL
+};
+
+const START: &str = "app/start";
+const REDIS: &str = "redis-server --daemonize yes && until redis-cli ping; do :; done";
+const POSTGRES: &str = "cd /tmp && PATH=/usr/lib/postgresql/15/bin:$PATH setpriv --reuid postgres --regid postgres --clear-groups \
+    sh -c 'initdb --no-sync db && echo select 1 | postgres --single -D db postgres'";
+
+const fn only(names: &'static [&'static str]) -> Packages {
+    Packages { names, stand_ins: &[] }
 }
 
 impl Recipe {
+    pub fn tags(&self) -> Vec<&'static str> {
+        self.versions.iter().map(|version| version.tag).collect()
+    }
+
     /// Names what building it gives: equal keys, equal images (of the packages of that day).
     pub fn key(&self) -> String {
         let digest = Sha256::digest(format!("{FORMAT} {self:?}"));
