@@ -127,6 +127,29 @@ fn every_compression_gives_the_same_index() {
     }
 }
 
+/// Peers that read a layer each by themselves trade its frames only if these are the same. Where a new zstd changes these digests, so it
+/// does those of the packs in a cluster that is being upgraded: say so in the release's notes.
+#[test]
+fn a_layer_gives_the_same_index_and_pack_on_every_machine() {
+    let words =
+        |bytes| Vec::from_iter(noise(bytes).into_iter().map(|byte| b"layer \n0"[usize::from(byte % 8)]));
+    let files = [
+        ("large", words(5 << 20)),
+        ("noise", noise(200 * KIB)),
+        ("small", words(900)),
+        ("zeros", vec![0; 99 * KIB]),
+    ];
+    let built = build(&tar(&files.map(|(name, data)| Item::file(name, data)))).unwrap();
+    let digests = [built.index.encode().unwrap(), built.store.pack].map(|bytes| sha256(&bytes).to_string());
+    assert_eq!(
+        digests,
+        [
+            "sha256:f4392f6683167225c29ae929dc46acd5b320b1caec4661e7e76bcf7b92c769c2",
+            "sha256:bd96a388cc132100b67708e54ca8d16d0b406a138b47cadff1b600af952a8b50"
+        ]
+    );
+}
+
 /// containerd and docker look at the first bytes; the digests prove the content.
 #[test]
 fn the_first_bytes_say_how_a_layer_is_compressed() {
