@@ -36,7 +36,10 @@ pub use index::{
 };
 pub use layer::LayerError;
 pub use samples::Samples;
-pub use seekable::{ReadRange, index_of_rafs, index_of_toc, index_of_ztoc, read_index};
+pub use seekable::{
+    ReadRange, TOC_ELSEWHERE, describe_layer, index_of_rafs, index_of_toc, index_of_ztoc, read_index,
+    wrap_bootstrap,
+};
 pub use spans::Spans;
 pub use tar::{
     Entry, EntryKind, Extent, MAX_EXTENSION_BYTES, MAX_PATH_BYTES, MAX_SPARSE_EXTENTS, TarError, TarReader,

@@ -1,7 +1,9 @@
 //! Nydus, eStargz, zstd:chunked and native EROFS images, as their own tools make them.
 
 use std::fs;
+use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Api, Client, Nerdctl, Reference, Wanted};
@@ -75,6 +77,7 @@ fn each_format_shows_the_tree_of_umoci_with_both_drivers() -> Result<()> {
             );
             let checked = d7y_image(lab, "check", &wanted.reference)?.output()?;
             ensure!(checked.status.success(), "{checked:?}");
+            is_known_without_its_manifest(lab, &wanted.reference).context(name)?;
         }
         for node in [&erofs, &fuse] {
             let of_seed = node.peer.received()?;
@@ -82,6 +85,22 @@ fn each_format_shows_the_tree_of_umoci_with_both_drivers() -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// The last layer, as a file.
+fn is_known_without_its_manifest(lab: &Lab, image: &Reference) -> Result<()> {
+    let last = |inspect: &mut Command| {
+        let shown: Value = serde_json::from_str(&output(inspect.args(["--output", "json"]))?)?;
+        let layer = shown["layers"].as_array().and_then(|layers| layers.last()).context("no layers")?;
+        anyhow::Ok(["digest", "diffId", "format", "chunks"].map(|key| layer[key].clone()))
+    };
+    let (expected, file) = (last(&mut d7y_image(lab, "inspect", image)?)?, lab.dir().join("layer"));
+    let digest = expected[0].as_str().context("no digest")?;
+    let url = format!("http://{}/v2/{}/blobs/{digest}", image.registry, image.repository);
+    run(command("curl", ["-fsS", &url, "-o"]).arg(&file))?;
+    let found = last(command(lab.places.daemon("d7y")?, ["image", "inspect"]).arg(file))?;
+    ensure!(found == expected, "{found:?}, not {expected:?}");
+    Ok(())
 }
 
 #[test]
@@ -95,6 +114,9 @@ fn a_table_of_contents_that_has_lost_a_name_is_not_used() -> Result<()> {
         let wanted =
             lazily(converter.convert(&push(&cluster, &image)?.reference, "estargz", FORMATS[1].1)?);
         ensure!(start(&node(&cluster, lab, "node", &[], &[])?, &wanted, "latin")?.1 == "right");
+        let checked = d7y_image(lab, "check", &wanted.reference)?.output()?;
+        let says_so = String::from_utf8_lossy(&checked.stdout).contains("cannot compare that with its table");
+        ensure!(says_so && !checked.status.success(), "{checked:?}");
         ensure!(
             metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "without_toc")])?
                 == 1
@@ -301,18 +323,21 @@ fn a_published_index_makes_the_first_start_of_a_plain_image_lazy() -> Result<()>
         ensure!(index(&wanted, "index.key")?.contains("pushed"));
         ensure!(!index(&wanted, "index.key")?.contains("pushed"));
         run(&mut d7y_image(lab, "check", &wanted.reference)?)?;
-        let settings =
-            [&format!("indexTrust.publishedAt=[{}]", cluster.registry.name()), "fetch.background=false"];
-        cluster.seed.service.restart_with(lab, &options(&settings))?;
-        let (node, before) =
-            (node(&cluster, lab, "node", &settings[1..], &[])?, cluster.registry.counter.total());
+        let published = format!("indexTrust.publishedAt=[{}]", cluster.registry.name());
+        cluster.seed.service.restart_with(lab, &options(&[&published]))?;
+        let node = node(&cluster, lab, "node", &["fetch.background=false"], &[])?;
+        // A seed fetches all in the background, as far as it gets: never file 11. Packs are pushed in parts of 16 MiB.
+        cluster.registry.counter.set_rule(Some(Arc::new(|asked| match asked.range() {
+            Some(range) if range.contains(&(23 << 19)) => Answer::Late(Duration::MAX),
+            _ => Answer::Pass,
+        })));
         let (started, _) = start(&node, &wanted, "first")?;
         let is_right = |number| {
             anyhow::Ok(fs::read(started.rootfs.join(Files::name(number)))? == data.files().content(number))
         };
         ensure!(is_right(33)?);
-        let sent = cluster.registry.counter.total().since(&before).body_bytes;
-        ensure!(sent < data.image.blob_bytes() / 3, "{sent} bytes");
+        let received = node.peer.received()?.total();
+        ensure!(received < data.image.blob_bytes() / 3, "{received} bytes");
         start(&node, &of_stranger, "stranger")?;
         ensure!(
             metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "published")])? == 2
@@ -325,7 +350,7 @@ fn a_published_index_makes_the_first_start_of_a_plain_image_lazy() -> Result<()>
             }
             _ => Answer::Pass,
         })));
-        ensure!(is_right(3)?);
+        ensure!(is_right(11)?);
         Ok(())
     })
 }

@@ -139,6 +139,22 @@ pub fn erofs(data: &[u8]) {
         .for_each(assert_opens);
 }
 
+pub fn layer_file_seeds() -> Seeds {
+    // RFC 8878: a frame that is 512 zeros, and one to skip, with a footer of zstd:chunked that names the first.
+    let zeros = [0x28, 0xb5, 0x2f, 0xfd, 0, 0, 0x03, 0x10, 0, 0];
+    let footer = [0, zeros.len() as u64, 512, 1].map(u64::to_le_bytes).concat();
+    let chunked = [&zeros[..], &[0x50, 0x2a, 0x4d, 0x18, 40, 0, 0, 0], &footer, b"GnUlInUx"].concat();
+    vec![EROFS.into(), BOOTSTRAP.into(), chunked]
+}
+
+pub fn layer_file(data: &[u8]) {
+    let wrapped = d7y_image::wrap_bootstrap(data).expect("memory can be read");
+    let blob = wrapped.as_deref().unwrap_or(data);
+    if let Ok(layer) = d7y_image::describe_layer(std::io::Cursor::new(blob), &options()) {
+        assert_eq!((layer.digest, layer.size), (sha256(blob), blob.len() as u64));
+    }
+}
+
 pub fn recipe_seeds() -> Seeds {
     let index = of_rafs(BLOB, BOOTSTRAP).expect("a test has read it");
     (0..index.chunks.len() as u32).filter_map(|chunk| index.spans.frame(chunk, 0, BLOB)).collect()

@@ -35,6 +35,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "ztoc", seeds: foreign::ztoc_seeds, run: foreign::ztoc },
     Target { name: "toc", seeds: foreign::toc_seeds, run: foreign::toc },
     Target { name: "erofs", seeds: foreign::erofs_seeds, run: foreign::erofs },
+    Target { name: "layer-file", seeds: foreign::layer_file_seeds, run: foreign::layer_file },
     Target { name: "recipe", seeds: foreign::recipe_seeds, run: foreign::recipe },
     Target { name: "transfer", seeds: seeds::transfer, run: transfer },
     Target { name: "local", seeds: seeds::local, run: local },

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 28] = [
+const TARGETS: [&str; 29] = [
     "tar",
     "bootstrap",
     "index",
@@ -19,6 +19,7 @@ const TARGETS: [&str; 28] = [
     "ztoc",
     "toc",
     "erofs",
+    "layer-file",
     "recipe",
     "transfer",
     "local",

@@ -99,3 +99,9 @@ fn crc32c(seed: u32, data: &[u8]) -> u32 {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82F6_3B78 & (crc & 1).wrapping_neg()))
     })
 }
+
+/// The `feature_compat` of an image that begins so; nothing where that is no EROFS.
+pub(crate) fn compatible_features(head: &[u8]) -> Option<u32> {
+    let fields = crate::fields::Fields::within(head, SUPER_OFFSET as u64, SUPER_BYTES as u64)?;
+    (fields.u32(0) == MAGIC).then(|| fields.u32(8))
+}

@@ -10,6 +10,8 @@ mod erofs;
 pub(crate) mod gzip;
 mod source;
 
+pub(crate) use source::compression_of;
+
 use std::io::{BufReader, Read};
 
 use d7y_types::{LayerRef, Sha256Digest};

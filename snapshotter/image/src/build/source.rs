@@ -162,7 +162,7 @@ impl<R: Read> Decoder<Peeked<R>> {
 }
 
 /// From the magic numbers of RFC 1952 (2.3.1, with the only method there is) and RFC 8878 (3.1.1, 3.1.2).
-fn compression_of(first: &[u8]) -> Compression {
+pub(crate) fn compression_of(first: &[u8]) -> Compression {
     match first {
         [0x1f, 0x8b, 8, ..] => Compression::Gzip,
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Compression::Zstd,

@@ -67,7 +67,7 @@ fn padding(bytes: u64) -> &'static [u8] {
 }
 
 /// Writes the last file of a tar, and its end.
-fn write_last_file(tar: &mut impl Write, name: &str, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write_last_file(tar: &mut impl Write, name: &str, content: &[u8]) -> io::Result<()> {
     let bytes = content.len() as u64;
     let header = file_header(Header::new_ustar(), EntryType::Regular, name, bytes);
     [&header[..], content, padding(bytes), &END_OF_TAR].into_iter().try_for_each(|part| tar.write_all(part))

@@ -3,6 +3,7 @@
 //!
 //! Each gives a tree, and for each file the slices that it is made of. `layout` puts them on the device and cuts it into chunks.
 
+mod describe;
 mod flatbuffer;
 mod layout;
 mod listed;
@@ -16,12 +17,13 @@ use d7y_types::{Format, LayerRef};
 
 use crate::build::{BuildError, BuildOptions};
 use crate::index::LayerIndex;
+pub use describe::{describe_layer, wrap_bootstrap};
 pub use layout::ReadRange;
 pub(crate) use rafs::RAFS_BOOTSTRAP;
 pub use rafs::index_of_rafs;
 pub(crate) use rafs_blob::{BLOB_BYTES, CHUNK_INFO_BYTES, HEADER_BYTES, HEADER_MAGIC};
-pub use toc::index_of_toc;
 pub(crate) use toc::{LANDMARK, NO_LANDMARK, TOC_NAME};
+pub use toc::{TOC_ELSEWHERE, index_of_toc};
 pub use ztoc::index_of_ztoc;
 
 /// Reads the metadata of a layer whose format [`is_seekable`](Format::is_seekable), and checks it against the digests in `spec`.

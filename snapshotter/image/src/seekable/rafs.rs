@@ -19,7 +19,7 @@ use crate::tar::FoundFile;
 use crate::tree::{NodeId, OPAQUE_XATTR, Tree};
 
 pub(crate) const RAFS_BOOTSTRAP: &str = "image/image.boot";
-const V5_MAGIC: &[u8] = b"SFAR";
+pub(super) const V5_MAGIC: &[u8] = b"SFAR";
 const TARFS: u64 = 0x200;
 const MAX_CHUNK_BYTES: u32 = 16 << 20;
 

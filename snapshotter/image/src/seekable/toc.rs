@@ -6,7 +6,7 @@ use std::fmt;
 use std::io::Read;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use d7y_types::{ByteRange, Format, LayerRef, Sha256Digest, Span};
+use d7y_types::{ByteRange, Compression, Format, LayerRef, Sha256Digest, Span};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -14,6 +14,7 @@ use super::layout::{File, Layout, MAX_METADATA_BYTES, ReadRange, TOO_LARGE, most
 use super::listed::{Kind, Listed};
 use crate::build::gzip::Gzip;
 use crate::build::{BuildError, BuildOptions, Limits, assemble};
+use crate::fields::Fields;
 use crate::index::LayerIndex;
 use crate::layer::LayerBuilder;
 use crate::recipe::{Algorithm, Coding, Member, Slice};
@@ -21,11 +22,15 @@ use crate::tar::{Entry, TarReader};
 
 /// An empty gzip member whose extra field has the table's offset.
 const FOOTER_BYTES: u64 = 51;
+/// Length and last bytes of the footers of zstd:chunked, which begin with the table's offset and length: Podman's, and stargz-snapshotter's.
+const CHUNKED_FOOTERS: [(u64, &[u8]); 2] = [(64, b"GNUlInUx"), (40, b"GnUlInUx")];
 pub(crate) const TOC_NAME: &str = "stargz.index.json";
 /// What stands before it is to be prefetched.
 pub(crate) const LANDMARK: &str = ".prefetch.landmark";
 pub(crate) const NO_LANDMARK: &str = ".no.prefetch.landmark";
 
+/// The reason that is given for an eStargz layer with an external table.
+pub const TOC_ELSEWHERE: &str = "its footer names no table of contents within the blob";
 pub(super) const MALFORMED: BuildError = BuildError::Metadata("its table of contents is malformed");
 
 /// Of one file.
@@ -73,18 +78,7 @@ pub(super) fn read(spec: &LayerRef, read: ReadRange<'_>) -> Result<Vec<u8>, Buil
     };
     match spec.format {
         Format::Estargz { toc } => {
-            let end = spec.size.checked_sub(FOOTER_BYTES).ok_or(MALFORMED)?;
-            let footer = read_metadata(read, spec.digest, ByteRange::new(end, FOOTER_BYTES))?;
-            let offset = offset_in(&footer).filter(|offset| *offset < end);
-            let offset = offset
-                .ok_or(BuildError::Metadata("its footer names no table of contents within the blob"))?;
-            let stored = read_metadata(read, spec.digest, ByteRange::new(offset, end - offset))?;
-            let mut tar = TarReader::new(Gzip::new(&*stored, u64::MAX).take(MAX_METADATA_BYTES));
-            let (_, json) = tar
-                .find_file(|name| name == TOC_NAME.as_bytes(), MAX_METADATA_BYTES)
-                .ok()
-                .flatten()
-                .ok_or(MALFORMED)?;
+            let json = of_estargz(spec, read)?;
             check(&json, toc).map(|()| json)
         }
         Format::ZstdChunked { toc, offset, length } if offset.saturating_add(length) <= spec.size => {
@@ -96,6 +90,37 @@ pub(super) fn read(spec: &LayerRef, read: ReadRange<'_>) -> Result<Vec<u8>, Buil
         }
         _ => Err(BuildError::Metadata("its manifest names no table of contents within the blob")),
     }
+}
+
+fn of_estargz(spec: &LayerRef, read: ReadRange<'_>) -> Result<Vec<u8>, BuildError> {
+    let end = spec.size.checked_sub(FOOTER_BYTES).ok_or(MALFORMED)?;
+    let footer = read_metadata(read, spec.digest, ByteRange::new(end, FOOTER_BYTES))?;
+    let offset = offset_in(&footer).filter(|offset| *offset < end);
+    let offset = offset.ok_or(BuildError::Metadata(TOC_ELSEWHERE))?;
+    let stored = read_metadata(read, spec.digest, ByteRange::new(offset, end - offset))?;
+    let mut tar = TarReader::new(Gzip::new(&*stored, u64::MAX).take(MAX_METADATA_BYTES));
+    let (_, json) = tar
+        .find_file(|name| name == TOC_NAME.as_bytes(), MAX_METADATA_BYTES)
+        .ok()
+        .flatten()
+        .ok_or(MALFORMED)?;
+    Ok(json)
+}
+
+/// The format of a blob whose footer leads to a table, with the digest that this one has.
+pub(super) fn by_footer(spec: &LayerRef, read: ReadRange<'_>) -> Option<Format> {
+    let digest = |bytes: Vec<u8>| Sha256Digest(Algorithm::Sha256.digest(&bytes));
+    if spec.compression != Compression::Zstd {
+        return Some(Format::Estargz { toc: digest(of_estargz(spec, read).ok()?) });
+    }
+    let (offset, length) = CHUNKED_FOOTERS.iter().find_map(|&(bytes, magic)| {
+        let footer = read(spec.digest, ByteRange::new(spec.size.checked_sub(bytes)?, bytes)).ok()?;
+        let fields = Fields::within(&footer, 0, bytes).filter(|_| footer.ends_with(magic))?;
+        Some((fields.u64(0), fields.u64(8)))
+    })?;
+    offset.checked_add(length).filter(|end| *end <= spec.size)?;
+    let toc = digest(read_metadata(read, spec.digest, ByteRange::new(offset, length)).ok()?);
+    Some(Format::ZstdChunked { toc, offset, length })
 }
 
 fn offset_in(footer: &[u8]) -> Option<u64> {

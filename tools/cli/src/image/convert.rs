@@ -12,6 +12,7 @@ use d7y_types::{Format, LayerRef, Sha256Digest};
 use serde_json::{Value, json};
 
 use super::registry::Registry;
+use super::source::Source;
 use crate::status::table::{amount, short};
 
 const TAR_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";

@@ -5,11 +5,14 @@ use std::fmt;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use d7y_image::{LayerIndex, Node, NodeId, NodeKind, layer_tree};
 
 /// In the tar of an eStargz layer, and not among its files.
 const BOOKKEEPING: [&str; 3] = ["/stargz.index.json", "/.prefetch.landmark", "/.no.prefetch.landmark"];
+
+/// A few KB of a tar can imply directories whose paths take gigabytes.
+const MAX_PATHS_BYTES: usize = 128 << 20;
 
 /// For each path what stands before and behind it. Without times: a table of contents rounds them.
 pub struct Listing(BTreeMap<String, (String, String)>);
@@ -19,10 +22,18 @@ impl Listing {
     pub fn of(index: &LayerIndex, device: Option<&File>) -> Result<Self> {
         device.map(|device| device.set_len(index.device_bytes())).transpose()?;
         let (tree, mut lines, mut first_names) = (layer_tree(index)?, BTreeMap::new(), HashMap::new());
-        let mut open = vec![(String::new(), NodeId::ROOT)];
+        let (mut open, mut bytes) = (vec![(String::new(), NodeId::ROOT)], 0);
         while let Some((path, id)) = open.pop() {
             let children = tree.children(id).into_iter().flatten().rev();
-            open.extend(children.map(|(name, child)| (format!("{path}/{}", name.escape_ascii()), *child)));
+            for (name, child) in children {
+                let below = format!("{path}/{}", name.escape_ascii());
+                bytes += below.len();
+                ensure!(
+                    bytes <= MAX_PATHS_BYTES,
+                    "its paths take more than {MAX_PATHS_BYTES} bytes, too many to list"
+                );
+                open.push((below, *child));
+            }
             let first = first_names.entry(id).or_insert_with(|| path.clone());
             let (before, behind) = describe(tree.node(id), device.filter(|_| *first == path))?;
             let behind = if *first == path { behind } else { format!(" link to {first}") };

@@ -8,6 +8,7 @@ use d7y_origin::image::Pushed;
 use d7y_types::{ByteRange, LayerRef, Span};
 
 use super::registry::Registry;
+use super::source::Source;
 use crate::status::table::amount;
 
 /// Of one blob of the pack. It is held in memory, and sent again whole after a failure.

@@ -5,6 +5,7 @@ mod cluster;
 mod containerd;
 mod doctor;
 mod get;
+mod image;
 mod installed;
 mod mirror;
 mod preheat;

@@ -1,0 +1,108 @@
+//! Layers from wherever they lie, for the blocking parsers that the peer has too.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+
+use anyhow::{Context, Result};
+use d7y_image::{
+    BuildError, BuildOptions, Chunk, ChunkSink, Codec, Fault, LayerIndex, build_erofs_layer, build_layer,
+    index_of_ztoc, read_index,
+};
+use d7y_types::{ByteRange, Format, LayerRef, Sha256Digest, Span};
+
+/// Spans that begin within one such step of a blob are asked for at once.
+const REQUEST_BYTES: u64 = 8 << 20;
+
+/// A place that has layers.
+pub trait Source {
+    /// The verdict on a layer that was read to its end.
+    const READ_WHOLE: &str;
+
+    /// A part of the layer's blob, or of one that its metadata names.
+    fn range(&self, layer: &LayerRef, blob: Sha256Digest, range: ByteRange) -> io::Result<Vec<u8>>;
+
+    fn whole(&self, layer: &LayerRef) -> Result<Box<dyn Read + '_>>;
+
+    /// The layer's table in a SOCI index, or the reason why there is none.
+    fn ztoc(&self, _: &LayerRef, _index: Sha256Digest) -> Result<Result<Vec<u8>, &'static str>> {
+        Ok(Err("only registries have SOCI's indexes"))
+    }
+
+    /// The index that `d7y image index` has pushed, and the public key that has signed it.
+    fn published(&self, _: &LayerRef) -> Option<(LayerIndex, String)> {
+        None
+    }
+
+    /// The index from the layer's own metadata, or the reason why the layer is read whole.
+    fn metadata(&self, layer: &LayerRef) -> Result<Result<LayerIndex, String>> {
+        if !layer.format.is_seekable() {
+            return Ok(Err("its parts have no digests".into()));
+        }
+        let options = BuildOptions::default();
+        let index = match layer.format {
+            Format::Soci { index } => {
+                let ztoc = self.ztoc(layer, index)?;
+                ztoc.map_err(BuildError::Metadata).and_then(|ztoc| index_of_ztoc(layer, &ztoc, &options))
+            }
+            _ => read_index(layer, &mut |blob, range| self.range(layer, blob, range), &options),
+        };
+        match index {
+            Err(error) if layer.format.has_toc() && error.fault() != Fault::Builder => {
+                Ok(Err(error.clause()))
+            }
+            index => Ok(Ok(index.with_context(|| format!("layer {}", layer.digest))?)),
+        }
+    }
+
+    fn read_whole(&self, layer: &LayerRef, device: Option<&File>) -> Result<LayerIndex> {
+        // Nobody keeps the frames.
+        self.build(layer, &mut Device(device), &BuildOptions { zstd_level: -50, ..BuildOptions::default() })
+    }
+
+    fn build(
+        &self,
+        layer: &LayerRef,
+        sink: &mut impl ChunkSink,
+        options: &BuildOptions,
+    ) -> Result<LayerIndex> {
+        let blob = self.whole(layer)?;
+        Ok(match layer.format {
+            Format::Erofs => build_erofs_layer(layer, blob, &tempfile::tempfile()?, sink, options)?,
+            _ => build_layer(layer, blob, sink, options)?,
+        })
+    }
+
+    /// Verifies every chunk.
+    fn read_spans(&self, layer: &LayerRef, index: &LayerIndex, device: Option<&File>) -> Result<()> {
+        let all = (0..).zip(&index.chunks).zip(index.spans.places.iter().copied());
+        let mut all: Vec<_> = all.filter(|((_, chunk), _)| chunk.codec != Codec::Zero).collect();
+        let step = |span: &Span| (span.blob, span.range.offset / REQUEST_BYTES);
+        all.sort_by_key(|(_, span)| step(span));
+        for run in all.chunk_by(|(_, one), (_, next)| step(one) == step(next)) {
+            let Span { blob, range } =
+                run.iter().fold(run[0].1, |all, (_, span)| all.join(*span).unwrap_or(all));
+            let blob = index.spans.blobs[usize::from(blob)];
+            let bytes = self.range(layer, blob, range).with_context(|| format!("blob {blob}"))?;
+            for ((number, chunk), span) in run {
+                let data = index
+                    .spans
+                    .frame(*number, range.offset, &bytes)
+                    .and_then(|frame| d7y_store::decode_chunk(chunk, &frame).ok());
+                let data = data.with_context(|| {
+                    format!("the chunk at byte {} of blob {blob} fails its digest", span.range.offset)
+                })?;
+                Device(device).chunk(*number, chunk, &[], &data)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Device<'a>(Option<&'a File>);
+
+impl ChunkSink for Device<'_> {
+    fn chunk(&mut self, _: u32, chunk: &Chunk, _: &[u8], data: &[u8]) -> io::Result<()> {
+        self.0.map_or(Ok(()), |file| file.write_all_at(data, chunk.device_range().offset))
+    }
+}

@@ -1,0 +1,213 @@
+//! `d7y image inspect`, `tree` and `check`: of an image in its registry, or of one layer in a file.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail, ensure};
+use d7y_image::{LayerIndex, TOC_ELSEWHERE, layer_tree};
+use d7y_origin::image::{ImageName, Platform};
+use d7y_types::{Format, LayerRef, Sha256Digest};
+use serde_json::json;
+
+use super::file::LayerFile;
+use super::listing::Listing;
+use super::registry::Registry;
+use super::source::Source;
+use crate::node_peer::NodePeer;
+use crate::output::Output;
+use crate::status::table::{Table, amount, short};
+
+#[derive(clap::Args, Debug)]
+pub struct Viewed {
+    /// REGISTRY/REPOSITORY:TAG, or with @DIGEST; or a layer or Nydus bootstrap as ./FILE or /FILE
+    #[arg(value_name = "IMAGE|FILE", value_parser = subject)]
+    subject: Subject,
+    /// Of an image for several
+    #[arg(long, default_value_t = Platform::own())]
+    platform: Platform,
+    #[command(flatten)]
+    peer: NodePeer,
+    /// Read a SOCI image by its index, as a snapshotter with `sociIndexes: read` does
+    #[arg(long)]
+    soci: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Subject {
+    text: String,
+    /// Else it is a path.
+    image: Option<ImageName>,
+}
+
+fn subject(text: &str) -> Result<Subject> {
+    Ok(Subject {
+        text: text.into(),
+        image: (!text.starts_with(['/', '.'])).then(|| text.parse()).transpose()?,
+    })
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum View {
+    Formats(Output),
+    Files,
+    Verdicts,
+}
+
+struct Shown {
+    name: String,
+    /// A file has none.
+    manifest: Option<Sha256Digest>,
+    layers: Vec<LayerRef>,
+}
+
+impl Viewed {
+    pub fn show(&self, view: View) -> Result<ExitCode> {
+        let Subject { text, image } = &self.subject;
+        let Some(name) = image else {
+            let (file, layer) = LayerFile::open(Path::new(text))?;
+            return view.of(&file, &Shown { name: text.clone(), manifest: None, layers: vec![layer] });
+        };
+        let (registry, shown) = self.in_registry(name).map_err(|error| match Path::new(text).is_file() {
+            true => error.context(format!("it was taken for an image; the file is ./{text}")),
+            false => error,
+        })?;
+        view.of(&registry, &shown)
+    }
+
+    fn in_registry(&self, name: &ImageName) -> Result<(Registry, Shown)> {
+        let registry = Registry::new(self.peer.config()?.origins())?;
+        let image = registry.image(name, &self.platform)?;
+        let image = if self.soci { image.with_soci() } else { image };
+        Ok((registry, Shown { name: name.to_string(), manifest: Some(image.manifest), layers: image.layers }))
+    }
+}
+
+impl View {
+    fn of(self, source: &impl Source, shown: &Shown) -> Result<ExitCode> {
+        match self {
+            Self::Formats(output) => inspect(source, shown, output),
+            Self::Files => tree(source, shown),
+            Self::Verdicts => Ok(each_layer(&shown.layers, |layer| check_layer(source, layer))),
+        }
+    }
+}
+
+fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCode> {
+    let (mut table, mut layers) =
+        (Table::new(["LAYER", "TASK", "FORMAT", "SIZE", "CHUNKS", "PREFETCH", "READ"]), Vec::new());
+    for layer in &shown.layers {
+        let (index, read) = match source.metadata(layer)? {
+            Ok(index) => (Some(index), "on demand".to_owned()),
+            Err(why) => match source.published(layer) {
+                Some((index, key)) => (Some(index), format!("on demand, published by {}", short(&key))),
+                None => (None, format!("whole, once per cluster: {why}")),
+            },
+        };
+        let stored =
+            |chunk: &u32| index.as_ref().map_or(0, |index| index.spans.places[*chunk as usize].range.length);
+        let chunks = index.as_ref().map(|index| index.chunks.len() as u32);
+        let prefetch: u64 = index.iter().flat_map(|index| &index.spans.prefetch).map(stored).sum();
+        let elsewhere = chunks.filter(|_| layer.format == Format::NydusBootstrap).unwrap_or(0);
+        let size = layer.size + (0..elsewhere).map(|chunk| stored(&chunk)).sum::<u64>();
+        let (digest, format) = (layer.digest.to_string(), layer.format.to_string());
+        // A task has its registry's name in it.
+        let task = shown.manifest.map(|_| layer.task().to_string());
+        layers.push(json!({
+            "digest": digest, "diffId": layer.diff_id, "task": task, "format": format, "bytes": size,
+            "onDemand": index.is_some(), "chunks": chunks, "prefetchBytes": prefetch, "read": read,
+        }));
+        let chunks = chunks.map_or("-".into(), |chunks| chunks.to_string());
+        table.row([
+            short(&digest),
+            task.as_deref().map_or("-".into(), short),
+            format,
+            amount(size),
+            chunks,
+            amount(prefetch),
+            read,
+        ]);
+    }
+    match output {
+        Output::Json => {
+            writeln!(io::stdout(), "{:#}", json!({ "manifest": shown.manifest, "layers": layers }))?
+        }
+        Output::Text => {
+            let manifest = shown.manifest.map(|digest| format!("{digest}\n")).unwrap_or_default();
+            write!(io::stdout(), "{}\n{manifest}\n{}", shown.name, table.text())?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn tree(source: &impl Source, shown: &Shown) -> Result<ExitCode> {
+    let mut out = io::BufWriter::new(io::stdout());
+    for layer in &shown.layers {
+        let index = source.metadata(layer)?.or_else(|_| source.read_whole(layer, None))?;
+        write!(out, "# {} ({})\n{}", layer.digest, layer.format, Listing::of(&index, None)?)?;
+    }
+    Ok(out.flush().map(|()| ExitCode::SUCCESS)?)
+}
+
+/// Says what became of each, and goes on after one that fails.
+pub fn each_layer(layers: &[LayerRef], work: impl Fn(&LayerRef) -> Result<String>) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    for layer in layers {
+        let verdict = work(layer).unwrap_or_else(|error| {
+            code = ExitCode::FAILURE;
+            format!("FAILED: {error:#}")
+        });
+        // The exit code is the answer, whoever reads this.
+        let _ = writeln!(io::stdout(), "{} {}: {verdict}", short(&layer.digest.to_string()), layer.format);
+    }
+    code
+}
+
+fn check_layer(source: &impl Source, layer: &LayerRef) -> Result<String> {
+    let index = match source.metadata(layer)? {
+        Ok(index) => index,
+        Err(why) => return check_whole(source, layer, &why),
+    };
+    let chunks = format!("{} chunks have their digests", index.chunks.len());
+    if !layer.format.has_toc() {
+        return source.read_spans(layer, &index, None).map(|()| chunks);
+    }
+    let compare = |by_toc: &Listing, by_tar: &Listing| match by_toc.first_difference(by_tar) {
+        Some(path) => bail!(
+            "its table of contents and its tar differ in {path}: a scanner sees other files than a container"
+        ),
+        None => Ok(()),
+    };
+    let device = tempfile::tempfile().context("cannot make a file in $TMPDIR")?;
+    let of_tar = source.read_whole(layer, Some(&device))?;
+    // Sizes first: a table may claim terabytes of zeros.
+    compare(&Listing::of(&index, None)?, &Listing::of(&of_tar, None)?)?;
+    let by_tar = Listing::of(&of_tar, Some(&device))?;
+    device.set_len(0)?;
+    source.read_spans(layer, &index, Some(&device))?;
+    compare(&Listing::of(&index, Some(&device))?, &by_tar)?;
+    Ok(format!("{chunks}, and the tar has the same files"))
+}
+
+/// Of a layer that is not read by metadata of its own, for this reason.
+fn check_whole<S: Source>(source: &S, layer: &LayerRef, why: &str) -> Result<String> {
+    let (read, verdict) = (source.read_whole(layer, None)?, S::READ_WHOLE);
+    if layer.format.has_toc() {
+        // Another runtime may believe a table that d7y passes over. SOCI leaves layers out.
+        let has_none = why == TOC_ELSEWHERE || matches!(layer.format, Format::Soci { .. });
+        ensure!(has_none, "d7y runs it as a tar, and cannot compare that with its table: {why}");
+        return Ok(format!("{verdict}; no table was compared with the tar: {why}"));
+    }
+    let Some((index, _)) = source.published(layer) else { return Ok(verdict.into()) };
+    let content =
+        |index: &LayerIndex| index.chunks.iter().map(|chunk| (chunk.blocks, chunk.hash)).collect::<Vec<_>>();
+    let is_same = content(&index) == content(&read) && layer_tree(&index)? == layer_tree(&read)?;
+    ensure!(
+        is_same,
+        "its published index has other files than the layer; `d7y image index --force` replaces it"
+    );
+    source
+        .read_spans(layer, &index, None)
+        .context("its published pack is faulty, and `d7y image index --force` pushes it again")?;
+    Ok(format!("{verdict}, and so are its published index and pack"))
+}

@@ -1,0 +1,80 @@
+//! `d7y image` on files that other tools made.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use sha2::{Digest, Sha256};
+
+use crate::program::{Ended, d7y};
+
+fn kept(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../snapshotter/image/tests/foreign").join(name)
+}
+
+fn image(verb: &str, file: &Path) -> Ended {
+    d7y(["image", verb, file.to_str().unwrap()])
+}
+
+#[test]
+fn the_format_of_a_file_is_told_by_its_bytes() {
+    for (name, format) in [("files.tar", "tar"), ("files.erofs", "erofs"), ("v3.tar.gz", "nydus")] {
+        let ended = d7y(["image", "inspect", "-o", "json", kept(name).to_str().unwrap()]);
+        let shown: serde_json::Value = serde_json::from_str(&ended.stdout).expect(&ended.stderr);
+        assert!(shown["layers"][0]["format"].as_str().unwrap().contains(format), "{name}: {shown}");
+    }
+    let paths = |name| {
+        let listed = image("tree", &kept(name)).stdout;
+        Vec::from_iter(listed.lines().skip(1).map(|line| line.split_whitespace().nth(4).unwrap().to_owned()))
+    };
+    assert!(paths("files.tar").len() > 3);
+    assert_eq!(paths("files.tar"), paths("files.erofs"));
+}
+
+#[test]
+fn the_blobs_of_a_bootstrap_lie_beside_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bootstrap, mut blob) = (dir.path().join("image.boot"), fs::read(kept("batch.blob")).unwrap());
+    let beside = dir
+        .path()
+        .join(d7y_types::Sha256Digest(Sha256::digest(&blob).into()).to_string().replace("sha256:", ""));
+    fs::copy(kept("batch.boot"), &bootstrap).unwrap();
+    let is_refused_for = |why: &str| {
+        let ended = image("check", &bootstrap);
+        assert!(ended.code == Some(1) && ended.stdout.contains(why), "{ended:?}");
+    };
+    is_refused_for(beside.to_str().unwrap());
+    assert!(Command::new("mkfifo").arg(&beside).status().unwrap().success());
+    is_refused_for("no regular file");
+    fs::remove_file(&beside).unwrap();
+    fs::write(&beside, &blob).unwrap();
+    let ended = image("check", &bootstrap);
+    assert!(ended.code == Some(0) && ended.stdout.contains("chunks have their digests"), "{ended:?}");
+    blob[20] ^= 1;
+    fs::write(&beside, &blob).unwrap();
+    is_refused_for("fails its digest");
+}
+
+#[test]
+fn what_is_no_layer_is_refused_with_a_sentence() {
+    let dir = tempfile::tempdir().unwrap();
+    let (misnamed, deep) = (dir.path().join("a".repeat(64)), dir.path().join("deep"));
+    fs::copy(kept("files.tar"), &misnamed).unwrap();
+    let mut tar = tar::Builder::new(fs::File::create(&deep).unwrap());
+    for number in 0..40 {
+        let path = format!("{number}/{}f", "d/".repeat(2000));
+        tar.append_file(path, &mut fs::File::open(kept("README.md")).unwrap()).unwrap();
+    }
+    tar.finish().unwrap();
+    for (file, why) in [
+        (misnamed, "not that of its name"),
+        (deep, "too many to list"),
+        (kept("none"), "No such file"),
+        (kept(""), "no regular file"),
+        (kept("README.md"), "it is no tar and no EROFS"),
+        (kept("encrypted.boot"), "encrypted"),
+    ] {
+        let ended = image("tree", &file);
+        assert!(ended.code == Some(1) && ended.stderr.contains(why), "{ended:?}");
+    }
+}
