@@ -12,3 +12,9 @@ fi
 # The suite runs on Python 2 only.
 [ -e autobahn/bin/pip ] || micromamba create --quiet --yes --channel conda-forge --prefix "$PWD/autobahn" python=2.7 pip
 [ -e autobahn/bin/wstest ] || autobahn/bin/pip install --quiet autobahntestsuite==25.10.1
+# Its package would start a service.
+[ -e vsftpd ] || { apt-get download -qq vsftpd && dpkg -x vsftpd_*.deb vsftpd && rm vsftpd_*.deb; }
+if [ ! -e bin/buildkitd ]; then
+    go mod download github.com/moby/buildkit@v0.26.0
+    go build -C "$(go env GOMODCACHE)/github.com/moby/buildkit@v0.26.0" -mod=readonly -ldflags '-s -w' -o "$GOBIN/" ./cmd/buildctl ./cmd/buildkitd
+fi

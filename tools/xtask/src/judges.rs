@@ -8,18 +8,30 @@ use crate::{packages, run, setup, test};
 
 const OF_DOORS: &str = "tests/doors/judges";
 /// Each is a script of its name in a directory, and has one there that installs what it runs.
-const JUDGES: [(&str, &str, &str); 8] = [
+const JUDGES: [(&str, &str, &str); 11] = [
     ("conformance", OF_DOORS, "install"),
     ("redbot", OF_DOORS, "install"),
     ("autobahn", OF_DOORS, "install"),
     ("tls", OF_DOORS, "install"),
     ("h2load", OF_DOORS, "install"),
     ("java", OF_DOORS, "install"),
+    ("buildkit", OF_DOORS, "install"),
+    ("vsftpd", OF_DOORS, "install"),
     ("modelpack", "tests/models/judges", "install-modelpack"),
+    ("stargz", "tests/formats/judges", "install-stargz"),
     ("kubernetes", "tests/manager/judges", "install-kubernetes"),
 ];
-const PACKAGES: &[&str] =
-    &["apache2-utils", "default-jdk-headless", "iproute2", "jq", "nghttp2-client", "socat", "testssl.sh"];
+const PACKAGES: &[&str] = &[
+    "apache2-utils",
+    "default-jdk-headless",
+    "iproute2",
+    "jq",
+    "libwrap0",
+    "nghttp2-client",
+    "runc",
+    "socat",
+    "testssl.sh",
+];
 
 /// Runs those that are named, or all, also after one has failed.
 ///
