@@ -138,6 +138,8 @@ impl Preheater {
         jobs.insert(order.job, job.clone());
         drop(jobs);
         tracing::info!(job = &*job.name, layers = layers.len(), "preheating");
+        // Who waits for an index alone has nothing new to tell until then.
+        job.tell_again(&self.engine);
         let (this, stopping) = (self.clone(), self.tasks.shutdown().stopping());
         self.tasks.spawn("preheat", OnEnd::Expected, async move {
             let all = this.fetch_all(&job, layers);
