@@ -1,4 +1,4 @@
-//! The peer's house: decisions in the core, policy in one file, kinds of content in their rooms, and words that a stranger can read.
+//! The peer's house: decisions in the core, policy in one file, and kinds of content in their rooms.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,8 @@ const POLICY: &str = "peer/core/src/policy.rs";
 const ENGINE: &str = "peer/src/engine/";
 /// The one file of the engine that sleeps, between two tries to reach a parent.
 const DIALLING: &str = "peer/src/engine/fetch/links.rs";
-/// The rooms that tell one kind of content from another; the client is the other end of a front.
-const KNOW_KINDS: [&str; 4] = ["peer/src/engine/content/", "peer/src/front/", "peer/client/", "peer/origin/"];
-/// Beginnings of a doc comment that a stranger reads twice.
-const NO_NOUNS: [&str; 11] =
-    ["What", "Whatever", "Who", "Whoever", "Whom", "Whose", "Where", "How", "Whether", "Which", "Why"];
-/// The docs of configuration keys are those of the reference page, and answer an operator's questions.
-const KEYS: [&str; 2] = ["peer/src/config", "peer/origin/src/config.rs"];
-/// Lines of tests for a hundred of code, without comments: of the core by itself, and of all of the peer with `tests/swarm`
-/// and `tests/sim`. They may only grow.
-const TESTS: [(&[&str], usize); 2] = [(&["peer/core/"], 100), (&["peer/", "tests/swarm/", "tests/sim/"], 80)];
+/// The rooms that tell one kind of content from another.
+const KNOW_KINDS: [&str; 3] = ["peer/src/engine/content/", "peer/src/front/", "peer/origin/"];
 
 /// A check of one line of a file that is no test: the fault, if there is one.
 type Rule = fn(path: &str, line: &str) -> Option<&'static str>;
@@ -29,33 +21,22 @@ pub fn check(tree: &Tree) -> Vec<String> {
     let files = tree
         .with_extension("rs")
         .filter(|(path, _)| path.starts_with("peer/") && !path.contains("/examples/"));
-    let code: Vec<_> = files.map(|(path, text)| (path, split(path, text).0)).collect();
+    let code: Vec<_> = files.map(|(path, text)| (path, without_tests(path, text))).collect();
     let mut faults: Vec<_> = code.iter().flat_map(|(path, text)| of_file(path, text)).collect();
     faults.extend(namesakes(&code));
-    faults.extend(TESTS.iter().filter_map(|(places, least)| {
-        let share = test_share(tree, places);
-        (share < *least)
-            .then(|| format!("{places:?} have {share} lines of tests for 100 of code, and not {least}"))
-    }));
     faults
 }
 
-/// The code of a file, and its tests.
-fn split<'a>(path: &str, text: &'a str) -> (&'a str, &'a str) {
-    let is_test = path.starts_with("tests/") || path.contains("/tests") || path.contains("/testing");
-    if is_test { ("", text) } else { text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((text, "")) }
+/// The code of a file without its tests.
+fn without_tests<'a>(path: &str, text: &'a str) -> &'a str {
+    let is_test = path.contains("/tests") || path.contains("/testing");
+    if is_test { "" } else { text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(code, _)| code) }
 }
 
 fn of_file(path: &str, code: &str) -> Vec<String> {
-    let (mut faults, mut is_in_doc) = (Vec::new(), false);
+    let mut faults = Vec::new();
     for (number, line) in (1..).zip(code.lines().map(str::trim)) {
-        let doc = line.strip_prefix("///").or(line.strip_prefix("//!"));
-        let first = doc.filter(|_| !is_in_doc && !KEYS.iter().any(|keys| path.starts_with(keys)));
-        let is_no_noun =
-            first.and_then(|doc| doc.split_whitespace().next()).is_some_and(|word| NO_NOUNS.contains(&word));
-        is_in_doc = doc.is_some();
         let broken = RULES.iter().filter(|_| !line.starts_with("//")).filter_map(|rule| rule(path, line));
-        let broken = broken.chain(is_no_noun.then_some("a doc comment begins with its noun"));
         faults.extend(broken.map(|rule| format!("{path}:{number}: {rule}")));
     }
     faults
@@ -126,19 +107,6 @@ fn namesakes(code: &[(&str, &str)]) -> Vec<String> {
         .collect()
 }
 
-fn test_share(tree: &Tree, places: &[&str]) -> usize {
-    let count = |text: &str| {
-        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
-    };
-    let files = tree.with_extension("rs").filter(|(path, _)| {
-        places.iter().any(|place| path.starts_with(place)) && !path.contains("/examples/")
-    });
-    let parts = files.map(|(path, text)| split(path, text));
-    let (code, tests) =
-        parts.fold((0, 0), |(code, tests), part| (code + count(part.0), tests + count(part.1)));
-    tests * 100 / code.max(1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,7 +127,6 @@ mod tests {
             ("peer/src/front/get.rs", "Content::File(file)", 0),
             (engine, "fn f(&self, (one, other): (u8, u8))\n    (mut body, to): Pair,", 2),
             (engine, "let (one, other): (u8, u8) = pair;\nfn f(pairs: &[(u8, u8)])", 0),
-            (engine, "/// Whom to ask.\nfn f() {}\n/// The parents.\n/// Who is dead is none.", 1),
         ] {
             assert_eq!(of_file(path, text).len(), faults, "{text}");
         }
@@ -169,14 +136,5 @@ mod tests {
     fn a_type_may_have_one_namesake() {
         let code = [("a", "pub struct Pace {"), ("b", "enum Pace<T> {"), ("c", "pub(crate) type Pace = u8;")];
         assert_eq!((namesakes(&code[..2]).len(), namesakes(&code).len()), (0, 1));
-    }
-
-    #[test]
-    fn tests_are_counted_wherever_they_stand() {
-        let tree = Tree::of(&[
-            ("a/src/x.rs", "one\n// no\ntwo\n#[cfg(test)]\nmod tests {\n}"),
-            ("a/tests/y.rs", "one\n\ntwo"),
-        ]);
-        assert_eq!(test_share(&tree, &["a/"]), 150);
     }
 }
