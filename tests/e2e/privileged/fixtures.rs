@@ -1,4 +1,4 @@
-//! SOCI and Nydus v3, whose tools the tests cannot install: images around what those made (`snapshotter/image/tests/foreign`).
+//! SOCI and Nydus v3, whose tools the tests cannot install: images around what those made (`proto/image/tests/foreign`).
 
 use std::fs;
 use std::io::Read;
@@ -28,10 +28,7 @@ fn gunzipped(gzip: &[u8]) -> Result<Vec<u8>> {
 }
 
 fn fixture(name: &str) -> Result<Vec<u8>> {
-    gunzipped(&fs::read(format!(
-        "{}/../snapshotter/image/tests/foreign/{name}.gz",
-        env!("CARGO_MANIFEST_DIR")
-    ))?)
+    gunzipped(&fs::read(format!("{}/../proto/image/tests/foreign/{name}.gz", env!("CARGO_MANIFEST_DIR")))?)
 }
 
 pub fn digest(bytes: &[u8]) -> String {

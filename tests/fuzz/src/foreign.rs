@@ -13,11 +13,11 @@ use d7y_types::{ByteRange, ChunkHash, Compression, Format, LayerRef};
 use crate::fixture::{layer_ref, sha256};
 use crate::seeds::Seeds;
 
-const BOOTSTRAP: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/batch.boot");
-const BLOB: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/batch.blob");
-const EROFS: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/files.erofs");
-const NYDUS_V3: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/v3.tar.gz");
-const ZTOC: &[u8] = include_bytes!("../../../snapshotter/image/tests/foreign/files.ztoc.gz");
+const BOOTSTRAP: &[u8] = include_bytes!("../../../proto/image/tests/foreign/batch.boot");
+const BLOB: &[u8] = include_bytes!("../../../proto/image/tests/foreign/batch.blob");
+const EROFS: &[u8] = include_bytes!("../../../proto/image/tests/foreign/files.erofs");
+const NYDUS_V3: &[u8] = include_bytes!("../../../proto/image/tests/foreign/v3.tar.gz");
+const ZTOC: &[u8] = include_bytes!("../../../proto/image/tests/foreign/files.ztoc.gz");
 const ZTOC_BLOB_BYTES: u64 = 684;
 
 /// In an input the first stands for the second: blocks and windows are mostly zeros, and longer than the fuzzer's inputs.

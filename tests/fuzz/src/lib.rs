@@ -1,6 +1,6 @@
 //! What is fuzzed, what must hold, and what the fuzzer starts from.
 
-#[path = "../../../snapshotter/image/tests/fixture/mod.rs"]
+#[path = "../../../proto/image/tests/fixture/mod.rs"]
 mod fixture;
 
 mod foreign;

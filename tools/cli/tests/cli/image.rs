@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use crate::program::{Ended, d7y};
 
 fn kept(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../snapshotter/image/tests/foreign").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto/image/tests/foreign").join(name)
 }
 
 fn image(verb: &str, file: &Path) -> Ended {

@@ -13,7 +13,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("proto/chassis", 6),
     ("snapshotter", 2),
     ("snapshotter/fuse", 5),
-    ("snapshotter/image", 2),
+    ("proto/image", 2),
     ("tools/bench", 7),
     ("tools/cli", 2),
 ];
