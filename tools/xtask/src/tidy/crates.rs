@@ -66,6 +66,7 @@ const USES: &[(&str, &[&str])] = &[
     ),
     ("tools/xtask", &["skip"]),
     ("tests", &["bench"]),
+    ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin"]),
     ("tests/sim", &["peer-core", "scheduler-core", "types"]),
     (
         "tests/fuzz",
