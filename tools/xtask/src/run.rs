@@ -25,9 +25,18 @@ pub fn target_dir() -> PathBuf {
     }
 }
 
-/// Tools that Debian does not have, built once per checkout.
+/// Tools that Debian does not have. `cache::link_tools` makes this a link into the cache directory.
 pub fn tools_dir() -> PathBuf {
     target_dir().join("tools")
+}
+
+/// The directory outside the checkout that keeps tools and compiled dependencies: `D7Y_CACHE_DIR`, or `d7y` in the
+/// user's cache directory. It can be deleted at any time between runs.
+pub fn cache_dir() -> PathBuf {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let of_user = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let chosen = variable("D7Y_CACHE_DIR").or_else(|| Some(of_user?.join("d7y")));
+    chosen.map_or_else(|| target_dir().join("cache"), |directory| workspace().join(directory))
 }
 
 /// Without what cargo told this process of its own package: ring is built anew whenever that changes.
