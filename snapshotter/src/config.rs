@@ -55,7 +55,7 @@ pub enum DriverChoice {
     Fuse,
 }
 
-/// The use of the index that a SOCI image names (`docs/formats/soci.md`).
+/// The use of the index that a SOCI image names (`docs/reference/formats/soci.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SociIndexes {

@@ -1,4 +1,4 @@
-//! "Limits" of docs/security.md. The hostile client is 127.0.0.1, the honest one 127.0.0.2.
+//! "Limits" of docs/explanation/security.md. The hostile client is 127.0.0.1, the honest one 127.0.0.2.
 
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};

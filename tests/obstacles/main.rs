@@ -2,7 +2,7 @@
 //! What may be in a daemon's way at its start and its end: every daemon as it was built, every obstacle in its table.
 //!
 //! What is said here: each obstacle is one line of the log that names the key and the remedy, and an exit code that
-//! docs/operations.md explains; what need not stop a daemon does not.
+//! docs/reference/errors.md explains; what need not stop a daemon does not.
 
 mod advisories;
 mod clock;
@@ -93,7 +93,7 @@ mod privileged {
 /// The page has every code that a daemon ends with, and no other.
 #[test]
 fn the_exit_codes_are_documented() {
-    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+    let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/errors.md");
     let page = std::fs::read_to_string(page).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with("Exit codes of the daemons\n"));
     let rows = section.unwrap().lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());

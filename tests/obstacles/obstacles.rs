@@ -17,7 +17,7 @@ use crate::daemon::Daemon;
 use crate::running::{self, Running, check_refusal};
 use crate::{signals, unreachable};
 
-/// sysexits.h, as docs/operations.md explains them.
+/// sysexits.h, as docs/reference/errors.md explains them.
 pub const CODES: [i32; 5] = [NEWER, UNAVAILABLE, DIRECTORY, TWICE, CONFIGURATION];
 const NEWER: i32 = 65;
 const UNAVAILABLE: i32 = 69;

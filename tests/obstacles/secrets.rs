@@ -1,4 +1,4 @@
-//! "Secret, where it is" of docs/security.md: and nowhere else.
+//! "Where secrets are stored" of docs/explanation/security.md: and nowhere else.
 
 use std::fs;
 use std::io::{Read, Write};

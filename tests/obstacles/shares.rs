@@ -1,4 +1,4 @@
-//! "Limits" of docs/security.md: a host that has joined has one share, from however many addresses it comes.
+//! "Limits" of docs/explanation/security.md: a host that has joined has one share, from however many addresses it comes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! A liar with a session of its own, among real nodes (`docs/security.md`).
+//! A liar with a session of its own, among real nodes (`docs/explanation/security.md`).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering;

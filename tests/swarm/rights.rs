@@ -1,4 +1,4 @@
-//! The table of docs/security.md, cell by cell.
+//! The table of docs/explanation/security.md, cell by cell.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::joined::{to, token_for, until};
 use crate::managed::Site;
 use crate::rig::in_cluster;
 
-const DOCUMENT: &str = include_str!("../../docs/security.md");
+const DOCUMENT: &str = include_str!("../../docs/explanation/security.md");
 
 struct Ports {
     peer: SocketAddr,
@@ -39,7 +39,7 @@ fn who(column: &str, directory: &Path) -> Identity {
             let config = ClusterConfig { secret_file: directory.join(column), ..ClusterConfig::default() };
             return Identity::open(&config, column, &[], std::net::Ipv4Addr::LOCALHOST.into()).unwrap();
         }
-        "nobody" => return Identity::unencrypted("nobody"),
+        "no certificate" => return Identity::unencrypted("nobody"),
         "peer" | "other cluster" => &[Component::Peer],
         "seed" => &[Component::Peer, Component::Seed],
         "scheduler" => &[Component::Scheduler],

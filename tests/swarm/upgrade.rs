@@ -1,4 +1,4 @@
-//! "A cluster that has no secret yet" of docs/operations.md, host by host while nodes read.
+//! "Move a plaintext cluster to TLS" of docs/how-to/certificates.md, host by host while nodes read.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-// The manager's answers, as far as the console reads them: docs/manager.md.
+// The manager's answers, as far as the console reads them: docs/reference/api.md.
 
 export type Traffic = { origin_bytes: number; seed_bytes: number; node_bytes: number; uploaded_bytes: number };
 export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic; cold_starts: number[] };

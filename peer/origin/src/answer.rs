@@ -1,4 +1,4 @@
-//! The verdict on each answer of a registry. [`TABLE`] states it, once for all requests; docs/registries.md shows it.
+//! The verdict on each answer of a registry. [`TABLE`] states it, once for all requests; docs/reference/registry-responses.md shows it.
 //!
 //! A mirror is left at its first failure, whatever that was: the verdicts are those on the last host that can be asked. Should that one not
 //! be reached, [`Route`](crate::route::Route) comes back to the mirrors.
@@ -90,38 +90,53 @@ const fn row(speakers: &'static [Speaker], answer: Answer, verdict: Verdict, why
 }
 
 pub const TABLE: &[Row] = &[
-    row(REGISTRY, Answer::KeptRefused, Verdict::Renew, "it has expired; the file may hold a newer one"),
-    row(REGISTRY, Answer::TokenRefused, Verdict::Renew, "replicas learn of keys late, and clocks differ"),
-    row(SERVICES, Answer::LoginRefused, Verdict::NextHost, "a wrong password sent twice locks an account"),
-    row(SERVICES, Answer::Forbidden, Verdict::NextHost, "these credentials may not; another host's may"),
-    row(SERVICES, Answer::NotFound, Verdict::NextHost, "it is not there"),
+    row(
+        REGISTRY,
+        Answer::KeptRefused,
+        Verdict::Renew,
+        "the cached token has expired; the credentials file may have changed",
+    ),
+    row(
+        REGISTRY,
+        Answer::TokenRefused,
+        Verdict::Renew,
+        "registry replicas receive new keys late, and clocks differ",
+    ),
+    row(SERVICES, Answer::LoginRefused, Verdict::NextHost, "repeating a wrong password can lock the account"),
+    row(SERVICES, Answer::Forbidden, Verdict::NextHost, "the credentials for another host may have access"),
+    row(SERVICES, Answer::NotFound, Verdict::NextHost, "this host does not have the content"),
     row(
         ALL,
         Answer::RateLimited,
         Verdict::Again,
-        "after Retry-After, which holds for all requests to the host",
+        "waits for Retry-After, which applies to all requests to the host",
     ),
-    row(ALL, Answer::RequestTimeout, Verdict::Again, "the other side is busy"),
-    row(ALL, Answer::ServerError, Verdict::Again, "the other side is restarted or busy"),
+    row(ALL, Answer::RequestTimeout, Verdict::Again, "the server is busy"),
+    row(ALL, Answer::ServerError, Verdict::Again, "the server is restarting or busy"),
     row(STORAGE, Answer::LoginRefused, Verdict::Resolve, "the signed URL has expired"),
     row(STORAGE, Answer::Forbidden, Verdict::Resolve, "the signed URL has expired"),
-    row(STORAGE, Answer::NotFound, Verdict::Resolve, "a replica or a cache that lags behind"),
+    row(STORAGE, Answer::NotFound, Verdict::Resolve, "a replica or cache may be out of date"),
     row(STORAGE, Answer::ClientError, Verdict::Resolve, "S3 answers an expired URL with 400"),
     row(SERVICES, Answer::ClientError, Verdict::NextHost, "the same request gets the same answer"),
-    row(ALL, Answer::OddStatus, Verdict::Resolve, "a proxy on the way; another connection may pass by it"),
-    row(ALL, Answer::WrongRange, Verdict::Resolve, "a cache on the way has mixed up its pieces"),
-    row(ALL, Answer::Encoded, Verdict::Resolve, "gzip is undone; of other encodings none was accepted"),
-    row(ALL, Answer::TooLong, Verdict::Resolve, "a bad reply, or a manifest that lies: the third tells"),
-    row(ALL, Answer::Short, Verdict::Again, "the connection broke; it goes on where it stood"),
-    row(ALL, Answer::IgnoresRange, Verdict::NextHost, "the blob would be read over and over"),
-    row(ALL, Answer::RedirectLoop, Verdict::Resolve, "a registry that is being moved"),
-    row(ALL, Answer::RedirectNowhere, Verdict::NextHost, "no URL that may be followed"),
-    row(ALL, Answer::RedirectDowngrade, Verdict::NextHost, "from https to http bytes would be open to all"),
-    row(ALL, Answer::UnsafeRealm, Verdict::NextHost, "the password is shown to nobody but over https"),
-    row(TOKEN, Answer::NoToken, Verdict::Resolve, "a cut or damaged answer"),
-    row(ALL, Answer::Unreachable, Verdict::Again, "the other side is restarted, or the network is"),
-    row(ALL, Answer::Silent, Verdict::Again, "another connection often is faster"),
-    row(ALL, Answer::Tls, Verdict::NextHost, "certificates do not mend themselves"),
+    row(ALL, Answer::OddStatus, Verdict::Resolve, "a proxy may have sent it; a new connection may avoid it"),
+    row(ALL, Answer::WrongRange, Verdict::Resolve, "an intermediate cache returned the wrong range"),
+    row(ALL, Answer::Encoded, Verdict::Resolve, "gzip is decoded; no other encoding was requested"),
+    row(ALL, Answer::TooLong, Verdict::Resolve, "a bad response or a wrong manifest; three attempts decide"),
+    row(ALL, Answer::Short, Verdict::Again, "the connection broke; the read resumes at its offset"),
+    row(ALL, Answer::IgnoresRange, Verdict::NextHost, "every read would download the blob again"),
+    row(ALL, Answer::RedirectLoop, Verdict::Resolve, "the registry may be moving"),
+    row(ALL, Answer::RedirectNowhere, Verdict::NextHost, "the redirect has no usable URL"),
+    row(
+        ALL,
+        Answer::RedirectDowngrade,
+        Verdict::NextHost,
+        "a redirect from https to http would expose the data",
+    ),
+    row(ALL, Answer::UnsafeRealm, Verdict::NextHost, "passwords are sent only over https"),
+    row(TOKEN, Answer::NoToken, Verdict::Resolve, "the response was truncated or damaged"),
+    row(ALL, Answer::Unreachable, Verdict::Again, "the server or the network may recover"),
+    row(ALL, Answer::Silent, Verdict::Again, "a new connection is often faster"),
+    row(ALL, Answer::Tls, Verdict::NextHost, "a retry does not fix a certificate error"),
 ];
 
 /// The verdict that [`TABLE`] gives; [`Verdict::NextHost`] when no row matches.
@@ -206,10 +221,10 @@ impl ProtocolFault {
 mod tests {
     use super::*;
 
-    /// docs/registries.md has a line for each row, and no other.
+    /// docs/reference/registry-responses.md has a line for each row, and no other.
     #[test]
     fn the_table_stands_in_the_documentation() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/registries.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/registry-responses.md");
         let page = std::fs::read_to_string(page).unwrap();
         let shown = page.lines().filter(|line| line.starts_with("| ") && line.contains(" `"));
         let rows = TABLE.iter().map(|Row { speakers, answer, verdict, why }| {

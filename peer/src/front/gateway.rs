@@ -43,7 +43,7 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     UPGRADE,
 ];
 
-/// The reason why a request is passed on, as docs/files.md lists them.
+/// The reason why a request is passed on, as docs/how-to/proxy.md lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bypass(pub &'static str);
 

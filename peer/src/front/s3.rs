@@ -1,4 +1,4 @@
-//! An S3 endpoint in front of object stores (`docs/models.md`, `docs/adr/0017`).
+//! An S3 endpoint in front of object stores (`docs/how-to/s3-gateway.md`, `docs/adr/0017`).
 //!
 //! A call is decoded (`call`), its signature checked (`authentication`), and its key's `rights`. GetObject is answered from the swarm, in
 //! the version that the store has named. Every other call is signed anew and sent to the `store`, whose answer the client gets: nothing

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Compression, Format, LayerRef, Sha256Digest};
 
 /// The name of a task, in stores, in the swarm and at the scheduler: the sha256 of a layer's blob, and that of a description for
-/// what is no layer (docs/protocol/tasks.md).
+/// what is no layer (docs/reference/tasks.md).
 pub type TaskId = Sha256Digest;
 
 /// How the origin of a task is asked, and what the answer has to be. Never its identity: a task may have several.
@@ -404,10 +404,10 @@ mod tests {
         FileRef::new(url.into(), FileVersion { entity_tag: "\"1\"".into(), ..FileVersion::default() })
     }
 
-    /// docs/protocol/tasks.md: the JSON of a content, and its task.
+    /// docs/reference/tasks.md: the JSON of a content, and its task.
     #[test]
     fn the_published_vectors_hold() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/protocol/tasks.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/tasks.md");
         let page = std::fs::read_to_string(page).unwrap();
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `{"));
         let mut seen = 0;

@@ -15,7 +15,7 @@ const SOCI_INDEX: &str = "com.amazon.soci.index-digest";
 const SOCI_FROM_BYTES: u64 = 10 << 20;
 const OVERLAYBD: &str = "containerd.io/snapshot/overlaybd/blob-digest";
 
-/// The format of a layer's blob, by its descriptor in the manifest (`docs/formats`).
+/// The format of a layer's blob, by its descriptor in the manifest (`docs/reference/formats`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Format {

@@ -21,7 +21,7 @@ pub struct LayerRef {
 }
 
 impl LayerRef {
-    /// The name of its task (docs/protocol/tasks.md): of a tar its digest. Of other layers all that their index is made of counts, so
+    /// The name of its task (docs/reference/tasks.md): of a tar its digest. Of other layers all that their index is made of counts, so
     /// that no manifest and no registry can say something else under the same name.
     pub fn task(&self) -> Sha256Digest {
         let toc = match self.format {
@@ -76,7 +76,7 @@ mod tests {
                 compression,
                 format,
             };
-            assert!(include_str!("../../../docs/protocol/tasks.md").contains(&layer.task().to_hex()));
+            assert!(include_str!("../../../docs/reference/tasks.md").contains(&layer.task().to_hex()));
             assert_eq!(layer.without_toc().task(), digest);
         }
     }

@@ -1,7 +1,7 @@
 //! Rendezvous hashing: every party that knows the same members picks the same owner of a task, and a member that comes or
 //! goes moves only the tasks that it wins or had won. Scheduler, peers and manager have no other way to choose by hash.
 //!
-//! The function is published with its vectors (`docs/protocol/rendezvous.md`) and never changes: members of different versions
+//! The function is published with its vectors (`docs/reference/rendezvous.md`) and never changes: members of different versions
 //! have to agree.
 
 use std::cmp::Reverse;
@@ -57,7 +57,7 @@ pub fn mix(value: u64) -> u64 {
 mod tests {
     use super::*;
 
-    const VECTORS: &str = include_str!("../../../docs/protocol/rendezvous.md");
+    const VECTORS: &str = include_str!("../../../docs/reference/rendezvous.md");
 
     fn task(number: u64) -> Sha256Digest {
         let mut raw = [0; 32];

@@ -1,4 +1,4 @@
-//! Peers that two hosts have caught lying, remembered across tasks and sessions (`docs/security.md`).
+//! Peers that two hosts have caught lying, remembered across tasks and sessions (`docs/explanation/security.md`).
 //!
 //! Pieces are not signed by who sends them, so a report is a word and no more. A peer does not choose the host that its session
 //! comes from, nor a name that its certificate has. Reporters are told apart by both; a certified peer answers for what was done under

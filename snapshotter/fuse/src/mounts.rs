@@ -191,7 +191,7 @@ impl Stacked {
 
 /// Fails every request of a FUSE mount, waiting and to come, for good: what stands on it has to be started anew. The last
 /// resort of whoever takes a node down, and of tests; no daemon does it by itself, because a reader that waits goes on as
-/// soon as there is a server again, and one that was failed does not (docs/operations.md).
+/// soon as there is a server again, and one that was failed does not (docs/how-to/maintain.md).
 ///
 /// Through fusectl where that is mounted, else by a forced unmount, which aborts first and may leave the mount in
 /// place when it is in use.

@@ -1,10 +1,10 @@
-# A buildkitd of its own on each node, with the buildkitd.toml of docs/operations.md.
+# A buildkitd of its own on each node, with the buildkitd.toml of docs/how-to/mirror.md.
 . "$(dirname "$0")/../lab.sh"
 hub; swarm "$MIRRORING"
 for name in library/base library/late team/private; do image $name; done
 
 for node in one two; do
-    sed -n "/^\[registry.\"docker.io\"\]/,/^http = /{s/:4001/:${PORT[$node]}01/;p}" "$HERE/../../docs/operations.md" >$node.toml
+    sed -n "/^\[registry.\"docker.io\"\]/,/^http = /{s/:4001/:${PORT[$node]}01/;p}" "$HERE/../../docs/how-to/mirror.md" >$node.toml
     buildkitd --config $node.toml --root ~/$node.buildkit --addr "unix://$HOME/$node.buildkit.sock" --otel-socket-path ~/$node.otel \
         --containerd-worker=false --oci-worker-snapshotter native --oci-worker-net host 2>$node.buildkit.log &
     await buildctl --addr "unix://$HOME/$node.buildkit.sock" debug workers

@@ -18,8 +18,8 @@ use super::secrets::{BASIC, closed_without};
 use crate::images::{Data, Files, everything, portable};
 use crate::stage::{SOON, UNLIMITED, options, push, wait_complete, wait_until};
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
-const SECTION: &str = "containerd's own erofs snapshotter\n";
+const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
+const SECTION: &str = "Use containerd's erofs snapshotter\n";
 
 fn shows(node: &Node, snapshotter: &str, image: &str, expected: &Tree) -> Result<()> {
     run(&mut node.ctr(&["run", "--detach", "--null-io", "--snapshotter", snapshotter, image, "app"]))?;
@@ -66,7 +66,7 @@ fn entries(node: &D7yNode, image: &Image) -> Result<Vec<PathBuf>> {
     Ok(image.diff_ids()?.into_iter().map(entry).filter(|entry| entry.exists()).collect())
 }
 
-/// A node as docs/operations.md sets it up. The snapshotter of d7y is there only to have the peer fetch layers.
+/// A node as docs/how-to/containerd.md sets it up. The snapshotter of d7y is there only to have the peer fetch layers.
 fn with_cache(lab: &Lab, mut node: D7yNode) -> Result<D7yNode> {
     let section = PAGE.split("\n## ").find_map(|section| section.strip_prefix(SECTION));
     let lines = section.context("no such section")?.lines().filter_map(|line| line.strip_prefix("    "));

@@ -1,4 +1,4 @@
-//! Images that are to leave the node: what docs/operations.md says about them is what is done here.
+//! Images that are to leave the node: what docs/how-to/containerd.md says about them is what is done here.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -26,8 +26,8 @@ use crate::stage::{
     SOON, UNLIMITED, in_lab, layer_bytes, node, options, push, start, start_with, wait_until,
 };
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
-const SECTION: &str = "Take an image elsewhere\n";
+const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
+const SECTION: &str = "Export an image\n";
 
 /// The words of the section's command that begins so, for this image and this file.
 fn documented<'a>(beginning: &str, image: &'a str, file: &'a Path) -> Result<Vec<&'a str>> {

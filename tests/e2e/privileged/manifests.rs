@@ -27,7 +27,7 @@ fn log(node: &D7yNode) -> Result<String> {
     Ok(fs::read_to_string(node.snapshotter.daemon.log())?)
 }
 
-/// The table of docs/models.md.
+/// The table of docs/how-to/models.md.
 #[test]
 fn a_volume_has_the_tars_of_an_artifact_and_containerd_offers_no_other_blob() -> Result<()> {
     on_containerd_2(|lab, containerd| {

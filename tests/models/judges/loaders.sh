@@ -16,7 +16,7 @@ once() {
     is "$(sent "$1")" -le $((bytes + ${2:-16}))
     echo "$loader: origin $(jq -n "$(sent "$1") / $bytes" | xargs printf %.2f)x"
 }
-# What the first mount may read from the origin itself, of parts that the seed is still far from (docs/models.md).
+# What the first mount may read from the origin itself, of parts that the seed is still far from (docs/how-to/models.md).
 AHEAD=$((17 << 20))
 mounts() { for node in one two; do at $node mount "$1" "$loader-$node"; done; }
 # embed MODEL...: each gives the local model's very numbers.

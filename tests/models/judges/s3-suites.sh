@@ -56,7 +56,7 @@ s3s() {
         | "\(if .ignored then "skip" elif .passed then "pass" else "fail" end) \(.name) \(.run.result)"' s3s.json
 }
 
-# What docs/models.md says is not there: POST forms, and signatures of version 2 in headers.
+# What docs/how-to/s3-gateway.md says is not there: POST forms, and signatures of version 2 in headers.
 ABSENT='^fail (test_post_object_|\w+V2 .*Signature Version 4)'
 
 count() { grep -c "^$1 " "$2" || :; }

@@ -1,4 +1,4 @@
-//! "When a member is sick" of docs/SPECIFICATION.md, with every peer and scheduler a process. Each test is named after its row, and
+//! "Fault scenarios" of docs/explanation/guarantees.md, with every peer and scheduler a process. Each test is named after its row, and
 //! holds both the bytes that are read and what they cost the registry.
 //!
 //! Peers are so patient that none helps itself within a test, unless the test says otherwise: a busy machine adds no request.

@@ -1,4 +1,4 @@
-//! The tenants' table of `docs/security.md`: alice's nodes have a login, and bob's has none.
+//! The tenants' table of `docs/explanation/security.md`: alice's nodes have a login, and bob's has none.
 
 mod bob;
 mod cache;

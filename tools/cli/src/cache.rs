@@ -1,4 +1,4 @@
-//! `d7y cache push|pull`: directories that one node makes and all want, such as compiled kernels (`docs/formats/cache.md`).
+//! `d7y cache push|pull`: directories that one node makes and all want, such as compiled kernels (`docs/reference/formats/cache.md`).
 //!
 //! A directory is an artifact in a registry, which says who may write and read it; its layers come through the swarm.
 

@@ -1,4 +1,4 @@
-//! `d7y config-reference`: docs/configuration.md, made from the daemons' own types.
+//! `d7y config-reference`: docs/reference/configuration.md, made from the daemons' own types.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use d7y_chassis::config::reference;
 const INTRODUCTION: &str = "\
 # Configuration
 
-Made by `cargo run -p d7y-cli -- config-reference > docs/configuration.md`; a test compares.
+Made by `cargo run -p d7y-cli -- config-reference > docs/reference/configuration.md`; a test compares.
 
 Every daemon reads one YAML file (`--config PATH`). Over the file goes the environment, over that the command line:
 `store.limit` of `d7y-peer` is also `D7Y_PEER__STORE__LIMIT=200GiB` and `--set store.limit=200GiB`. `--check-config` names

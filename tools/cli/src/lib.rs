@@ -47,7 +47,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Print docs/openapi.json, the manager's REST API
+    /// Print docs/reference/openapi.json, the manager's REST API
     #[command(hide = true)]
     ApiReference,
     Cluster(cluster::Args),
@@ -60,10 +60,10 @@ enum Command {
     /// Have CRI-O pull through this node's peer
     #[command(subcommand)]
     Crio(mirror::OfOne),
-    /// Print docs/configuration.md, all keys of all daemons
+    /// Print docs/reference/configuration.md, all keys of all daemons
     #[command(hide = true)]
     ConfigReference,
-    /// Print docs/metrics.md, all metrics of all daemons
+    /// Print docs/reference/metrics.md, all metrics of all daemons
     #[command(hide = true)]
     MetricsReference,
     /// Answer on the socket of Dragonfly's daemon, for modctl and model-csi-driver

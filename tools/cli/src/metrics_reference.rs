@@ -1,4 +1,4 @@
-//! `d7y metrics-reference`: docs/metrics.md, made from what the daemons register.
+//! `d7y metrics-reference`: docs/reference/metrics.md, made from what the daemons register.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use d7y_chassis::metrics::{Described, DescribedLabel};
 const INTRODUCTION: &str = "\
 # Metrics
 
-Made by `cargo run -p d7y-cli -- metrics-reference > docs/metrics.md`; a test compares.
+Made by `cargo run -p d7y-cli -- metrics-reference > docs/reference/metrics.md`; a test compares.
 
 Every daemon serves OpenMetrics text at `/metrics`. Of a histogram there are `_bucket`, `_sum` and `_count`. A metric with
 labels appears once it has a value. Of a label all values are named, or, when nobody knows them beforehand, such as there may

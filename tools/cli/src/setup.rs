@@ -78,7 +78,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     ensure!(rustix::process::geteuid().is_root(), "only root can set up a host: sudo");
     ensure!(
         Path::new("/run/systemd/system").exists(),
-        "this host does not run systemd; docs/operations.md says what it would start"
+        "this host does not run systemd; docs/how-to/install.md says what it would start"
     );
     for step in &steps {
         eprintln!("+ {step}");

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::run;
 
-/// Commands of this program, as docs/testing.md has them.
+/// Commands of this program, as docs/development.md has them.
 const STEPS: [&str; 8] = [
     "audit",
     "demo",

@@ -1,4 +1,4 @@
-//! The index and the pack of a layer as an artifact in the layer's repository (`docs/formats/published.md`).
+//! The index and the pack of a layer as an artifact in the layer's repository (`docs/reference/formats/published.md`).
 
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};

@@ -1,4 +1,4 @@
-//! From the SOCI index that an image names to the table of one of its layers (`docs/formats/soci.md`).
+//! From the SOCI index that an image names to the table of one of its layers (`docs/reference/formats/soci.md`).
 
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 

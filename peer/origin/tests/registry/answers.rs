@@ -8,7 +8,7 @@ use crate::{config, content, kind, read};
 
 const SIZE: usize = 100_000;
 const ATTEMPTS: u32 = 5;
-/// See `docs/registries.md`.
+/// See `docs/reference/registry-responses.md`.
 const FEW: usize = 3;
 
 /// How a fake gives an answer; none for those that have tests of their own, named here.

@@ -1,4 +1,4 @@
-//! Indexes that are pushed beside their layer (`docs/formats/published.md`; distribution specification, "Push").
+//! Indexes that are pushed beside their layer (`docs/reference/formats/published.md`; distribution specification, "Push").
 
 use std::collections::HashMap;
 

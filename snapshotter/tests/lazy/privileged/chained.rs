@@ -213,7 +213,7 @@ async fn the_root_is_what_containerds_unpacker_makes_of_it() {
     }
 }
 
-/// As docs/edges.md says.
+/// As docs/reference/limitations.md says.
 #[tokio::test(flavor = "multi_thread")]
 async fn unbuffered_reads_are_as_the_known_edges_say() {
     use std::os::unix::fs::OpenOptionsExt;

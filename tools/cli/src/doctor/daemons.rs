@@ -56,7 +56,9 @@ async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
         Ok(answer) => Check::failed(
             name,
             answer.body.trim().replace('\n', "; "),
-            Mend::run(format!("journalctl -u {unit} -n 50  # docs/operations.md says what each alarm means")),
+            Mend::run(format!(
+                "journalctl -u {unit} -n 50  # docs/how-to/troubleshoot.md says what each alarm means"
+            )),
         ),
         Err(error) => Check::failed(name, format!("http://{address}/healthy: {error:#}"), start(unit)),
     }

@@ -416,7 +416,7 @@ const DAEMONS: &[Row] = &[
         bad: &[(
             "peer.health",
             Failed,
-            "journalctl -u d7y-peer -n 50  # docs/operations.md says what each alarm means",
+            "journalctl -u d7y-peer -n 50  # docs/how-to/troubleshoot.md says what each alarm means",
         )],
     },
     Row {

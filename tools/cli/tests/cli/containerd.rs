@@ -300,7 +300,7 @@ fn a_link_to_the_file_stays_a_link() {
 
 #[test]
 fn the_operations_page_shows_what_is_printed() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/how-to/containerd.md");
     let page = fs::read_to_string(page).unwrap();
     for version in ["1.7", "2.2"] {
         let stanza =

@@ -11,9 +11,9 @@ fn kept(path: &str) -> String {
 #[test]
 fn the_references_are_up_to_date() {
     for (path, command) in [
-        ("docs/configuration.md", "config-reference"),
-        ("docs/metrics.md", "metrics-reference"),
-        ("docs/openapi.json", "api-reference"),
+        ("docs/reference/configuration.md", "config-reference"),
+        ("docs/reference/metrics.md", "metrics-reference"),
+        ("docs/reference/openapi.json", "api-reference"),
     ] {
         let (kept, made) = (kept(path), d7y([command]).stdout);
         let differs = made.lines().zip(kept.lines()).find(|(made, kept)| made != kept);

@@ -1,11 +1,11 @@
-//! Documents: links lead somewhere, files and keys that are named exist, and every reason code has an entry in docs/errors.md.
+//! Documents: links lead somewhere, files and keys that are named exist, and every reason code has an entry in docs/reference/errors.md.
 
 use std::path::{Component, Path, PathBuf};
 
 use super::sources::{Tree, backticked};
 
-const CONFIGURATION: &str = "docs/configuration.md";
-const ERRORS: &str = "docs/errors.md";
+const CONFIGURATION: &str = "docs/reference/configuration.md";
+const ERRORS: &str = "docs/reference/errors.md";
 /// Where reason codes are made: the file, and the enum of which each value is one.
 const REASONS: &[(&str, &str)] = &[
     ("proto/protos/local.proto", "enum Reason {"),

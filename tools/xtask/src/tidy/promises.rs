@@ -1,12 +1,13 @@
-//! Promises and figures in docs/SPECIFICATION.md, and the pages on security: the tests, files and commands that they name are there.
+//! The pages on guarantees, security and performance: the tests, files and commands that they name are there.
 
 use std::collections::BTreeSet;
 
 use super::sources::{Tree, backticked};
 
-const SPECIFICATION: &str = "docs/SPECIFICATION.md";
+const SPECIFICATION: &str = "docs/explanation/guarantees.md";
 /// Further pages whose tests are there.
-const PAGES: [&str; 2] = ["docs/advisories.md", "docs/security.md"];
+const PAGES: [&str; 3] =
+    ["docs/reference/advisories.md", "docs/explanation/security.md", "docs/explanation/performance.md"];
 /// Commands of xtask and of the bench, as their usage names them.
 const USAGE: &str = "tools/xtask/src/main.rs";
 
@@ -59,7 +60,9 @@ fn kind(name: &str) -> Kind<'_> {
 /// The rows of the promises' table, below its head.
 fn promises(specification: &str) -> impl Iterator<Item = &str> {
     let sections = specification.split("\n## ");
-    let table = sections.filter_map(|section| section.strip_prefix("Promises\n")).flat_map(str::lines);
+    let table = sections
+        .filter_map(|section| section.strip_prefix("Guarantees and their tests\n"))
+        .flat_map(str::lines);
     table.skip_while(|line| !line.starts_with("|---")).skip(1)
 }
 
@@ -118,8 +121,9 @@ mod tests {
             ("`cargo xtask dance`", 1),
         ];
         for (promise, faults) in table {
-            let specification =
-                format!("# All\n\n## Promises\n\n| | Promise | Held by |\n|---|---|---|\n{promise}");
+            let specification = format!(
+                "# All\n\n## Guarantees and their tests\n\n| | Promise | Held by |\n|---|---|---|\n{promise}"
+            );
             assert_eq!(checked(&specification).len(), faults, "{promise}");
         }
     }
