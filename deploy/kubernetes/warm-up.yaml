@@ -1,4 +1,4 @@
-# Takes the taint d7y.io/cold off each node once its peer has the cluster's images: docs/how-to/preheat.md.
+# Takes the taint d7y.io/cold off each node once its peer has the cluster's images: docs/how-to/kubernetes.md.
 # The peer runs on the host, and so does `d7y`, with the host's peer.yaml and secret.
 apiVersion: v1
 kind: ServiceAccount
