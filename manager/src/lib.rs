@@ -40,6 +40,7 @@ use d7y_chassis::config::ConfigError;
 use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
+use d7y_chassis::tasks::Starting;
 use d7y_chassis::{Action, Daemon, DaemonName, Health, OnEnd, Secret, Tasks};
 use d7y_identity::{Component, Identity};
 pub use d7y_manager_db::Timestamp;
@@ -112,12 +113,16 @@ pub struct Running {
 }
 
 /// Opens the database, binds all sockets and starts to serve; [`Tasks::finish`] waits for the end.
-pub async fn start(config: Config, tasks: &Tasks) -> anyhow::Result<Running> {
-    start_by(Clock::system(), config, tasks).await
+pub fn start(config: Config, tasks: &Tasks) -> Starting<'_, Running> {
+    start_by(Clock::system(), config, tasks)
 }
 
 /// [`start`] by another clock.
-pub async fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Result<Running> {
+pub fn start_by(clock: Clock, config: Config, tasks: &Tasks) -> Starting<'_, Running> {
+    Box::pin(open_and_serve(clock, config, tasks))
+}
+
+async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::Result<Running> {
     d7y_chassis::raise_descriptor_limit();
     obstacle::writable_directory(&config.directory, DIRECTORY)?;
     // First of all, as its ports are this manager's too: "runs already" says more than "port taken".

@@ -9,7 +9,7 @@ use d7y_chassis::listen;
 use d7y_chassis::metrics::{self, Health};
 use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
-use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_chassis::tasks::{OnEnd, Starting, Tasks};
 use d7y_fuse::inherited;
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
@@ -90,7 +90,11 @@ impl Running {
 }
 
 /// Binds every socket, then spawns the peer's tasks.
-pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
+pub fn start(config: Config, tasks: Tasks) -> Starting<'static, Running> {
+    Box::pin(bind_and_spawn(config, tasks))
+}
+
+async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     d7y_chassis::raise_descriptor_limit();
     let Sockets { transfer, local, observability, doors } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;

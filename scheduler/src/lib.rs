@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::spans::{SpanCounts, Spans};
+use d7y_chassis::tasks::Starting;
 use d7y_chassis::{Daemon, DaemonName, Health, OnEnd, Reloads, Tasks};
 use d7y_identity::Component;
 use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
@@ -79,8 +80,8 @@ pub struct Addresses {
 }
 
 /// Binds all sockets and starts to serve; [`Tasks::finish`] waits for the end.
-pub async fn run(config: Config, tasks: &Tasks) -> anyhow::Result<Addresses> {
-    run_with(config, tasks, None).await
+pub fn run(config: Config, tasks: &Tasks) -> Starting<'_, Addresses> {
+    Box::pin(run_with(config, tasks, None))
 }
 
 /// The same; with `reloads` it takes over what can be set while it runs.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,7 +21,13 @@ use crate::shutdown::Shutdown;
 const ABORT_GRACE: Duration = Duration::from_secs(1);
 
 type Name = Cow<'static, str>;
-type Flush = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
+type Work = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
+
+/// The future that starts a daemon.
+///
+/// It is boxed because rustc compiles an `async fn`, and everything that it awaits or spawns, in the crate that awaits
+/// it. Without the box, each test crate that starts a daemon would compile the whole daemon again.
+pub type Starting<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send + 'a>>;
 
 /// What the end of a task means before the shutdown has begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +60,7 @@ struct State {
     next_id: AtomicU64,
     running: Mutex<BTreeMap<u64, Name>>,
     failure: Mutex<Option<TaskFailure>>,
-    flushes: Mutex<Vec<(Name, Flush)>>,
+    flushes: Mutex<Vec<(Name, Work)>>,
 }
 
 enum End {
@@ -91,10 +97,15 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error>,
     {
-        let (name, state) = (name.into(), self.0.clone());
+        self.spawn_boxed(name.into(), on_end, Box::pin(future.err_into()));
+    }
+
+    /// Not generic, so that tokio's task machinery is compiled once instead of once per call of [`Tasks::spawn`].
+    fn spawn_boxed(&self, name: Name, on_end: OnEnd, work: Work) {
+        let state = self.0.clone();
         let id = state.next_id.fetch_add(1, Ordering::Relaxed);
         state.running.lock().insert(id, name.clone());
-        let work = NAME.scope(name.clone(), async move { future.await.map_err(Into::into) });
+        let work = NAME.scope(name.clone(), work);
         self.0.tracker.spawn(async move {
             let end = tokio::select! {
                 result = AssertUnwindSafe(work).catch_unwind() => match result {

@@ -71,8 +71,7 @@ impl<T: Serialize> Loaded<T> {
 /// # Errors
 /// Its first fault, in one sentence.
 pub fn check_value<T: DeserializeOwned + Validate>(text: &str) -> Result<(), String> {
-    let read = serde_saphyr::from_str_with_options(text, yaml_options());
-    let value = read.map_err(|_| "is no YAML; write a list as [{key: value, key: value}]".to_owned())?;
+    let value = parse_value(text).ok_or("is no YAML; write a list as [{key: value, key: value}]")?;
     let value: T = serde_json::from_value(value).map_err(|error| error.to_string())?;
     value.validate().first().map_or(Ok(()), |fault| Err(fault.to_string()))
 }
@@ -153,13 +152,8 @@ where
     T: Serialize + DeserializeOwned + Default + Validate,
 {
     let path = args.config.clone().unwrap_or_default();
-    let tree = match file.filter(|text| !is_blank(text)) {
-        Some(text) => Some(
-            serde_saphyr::from_str_with_options::<Tree>(&text, yaml_options())
-                .map_err(|error| ConfigError::Syntax { path: path.clone(), problem: error.to_string() })?,
-        ),
-        None => None,
-    };
+    let tree = file.filter(|text| !is_blank(text)).map(|text| parse_tree(&text)).transpose();
+    let tree = tree.map_err(|problem| ConfigError::Syntax { path: path.clone(), problem })?;
     if tree.as_ref().is_some_and(|tree| !matches!(tree, Tree::Map(_))) {
         let problem = "line 1, column 1: a configuration is keys and values".to_owned();
         return Err(ConfigError::Syntax { path, problem });
@@ -176,6 +170,15 @@ where
         .map_err(|error| ConfigError::Faults(vec![Fault::new("configuration", error.to_string())]))?;
     faults.extend(config.validate().into_iter().map(|fault| origins.locate(fault)));
     if faults.is_empty() { Ok(Loaded { config, origins }) } else { Err(ConfigError::Faults(faults)) }
+}
+
+// These two are not generic, so that the YAML parser is compiled here and not again in every daemon.
+fn parse_tree(text: &str) -> Result<Tree, String> {
+    serde_saphyr::from_str_with_options(text, yaml_options()).map_err(|error| error.to_string())
+}
+
+fn parse_value(text: &str) -> Option<serde_json::Value> {
+    serde_saphyr::from_str_with_options(text, yaml_options()).ok()
 }
 
 fn read_file(args: &DaemonArgs) -> Result<Option<String>, ConfigError> {
