@@ -142,6 +142,8 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     // Before anything is counted towards the limit: what images have is not.
     let images = Images::of(&engine);
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
+    // After the last step that can refuse the start, and before the first task that stores anything.
+    store.raise_format().map_err(store_obstacle)?;
 
     supervise(&tasks, "fetch loop", fetch_loop);
     let orders = control.begin(&tasks, Observed::new(&config, &engine, &health));

@@ -135,7 +135,7 @@ fn every_obstacle_has_a_sentence_and_a_code() {
     check_refusal(place.peer(&[&below_a_file]), 73, &["no directory"]);
 
     fs::write(place.path("store/format"), "77\n").unwrap();
-    check_refusal(place.peer(&[]), 65, &["\"77\"", "version 1", "move it away"]);
+    check_refusal(place.peer(&[]), 65, &["\"77\"", "version 2", "move it away"]);
     check_refusal(place.peer(&["store.limit=7"]), 78, &["store.limit", "1MiB"]);
     check_refusal(place.peer(&["store.scrub.interval=0s"]), 78, &["store.scrub.interval", "1s"]);
     check_refusal(

@@ -18,6 +18,7 @@ mod denied;
 mod differ;
 mod error;
 #[cfg(feature = "fuzzing")]
+mod format;
 pub mod fuzzing;
 mod id_maps;
 mod image_service;

@@ -29,6 +29,7 @@ use crate::blobs::Blobs;
 use crate::config::Config;
 use crate::daemon::DAEMON;
 use crate::differ::Differ;
+use crate::format::RootFormat;
 use crate::image_service::ImageService;
 use crate::images;
 use crate::layers::{
@@ -47,8 +48,6 @@ use crate::strangers;
 use crate::trace::Recorder;
 use crate::why;
 
-/// Of everything in rootDirectory.
-const FORMAT_VERSION: u32 = 1;
 /// Requests of one connection at once: containerd sends all of a node's over one.
 const MAX_CONCURRENT_REQUESTS: u32 = 1024;
 /// How long handing a descriptor to the peer may take before it is tried again.
@@ -85,12 +84,14 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     obstacle::writable_directory(&config.run_directory, "runDirectory")?;
     // Before anything below it is touched: the FUSE mount there is one snapshotter's.
     let lock = obstacle::lock(&config.run_directory, "runDirectory")?;
-    obstacle::same_format(&config.root_directory, "rootDirectory", FORMAT_VERSION)?;
+    let format = RootFormat::check(&config.root_directory)?;
     let watched = Watched { metrics: own_metrics, spans, lock };
     let place = Place::create(&config.root_directory, &config.run_directory)
         .context("cannot make rootDirectory or runDirectory")?;
     let peer = LocalClient::new(&config.peer.socket);
     let (snapshotter, session) = take_over(&config, &tasks, place, &peer, watched).await?;
+    // After the last step that can refuse the start, and before the first request that mounts a layer.
+    format.raise()?;
 
     fetch_layers(&config, &tasks, &peer);
     let image_peer = peer.clone();

@@ -1,16 +1,13 @@
-//! The store's directory: who has it, in which format it is, what its file system can.
+//! The store's directory: who has it, and what its file system can.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use d7y_chassis::durable::{self, Readers};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::error::StoreError;
-
-const FORMAT_VERSION: u32 = 1;
 
 /// Remains of it go at the next start.
 pub(crate) fn delete(path: &Path) {
@@ -73,27 +70,6 @@ impl Drop for Lock {
             tracing::warn!(%error, "cannot unlock the store");
         }
     }
-}
-
-pub(crate) fn check_format(directory: &Path) -> Result<(), StoreError> {
-    if !stored_format(directory)? {
-        let path = directory.join("format");
-        let version = format!("{FORMAT_VERSION}\n");
-        durable::replace(&path, version.as_bytes(), Readers::All).map_err(StoreError::io(path))?;
-    }
-    Ok(())
-}
-
-/// True when the directory holds a store, without opening it; one of another version is an error.
-pub fn stored_format(directory: &Path) -> Result<bool, StoreError> {
-    let path = directory.join("format");
-    let Some(found) = durable::read(&path).map_err(StoreError::io(&path))? else { return Ok(false) };
-    let found = String::from_utf8_lossy(&found);
-    if found.trim() == FORMAT_VERSION.to_string() {
-        return Ok(true);
-    }
-    let found = found.trim().chars().take(64).collect();
-    Err(StoreError::Version { path: directory.to_owned(), found, expected: FORMAT_VERSION })
 }
 
 /// Tried with two small files: what a file system can also depends on how it was made.

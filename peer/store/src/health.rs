@@ -10,6 +10,7 @@ use rustix::io::Errno;
 
 use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
+use crate::format;
 use crate::store::Store;
 
 impl Store {
@@ -83,7 +84,7 @@ impl Store {
         let mut lock = self.lock.lock();
         if !lock.is_of(directory) {
             let again = Lock::take(directory)?;
-            disk::check_format(directory)?;
+            format::raise(directory)?;
             *lock = again;
         }
         Ok(())

@@ -41,6 +41,7 @@ mod disk;
 mod error;
 mod files;
 mod form;
+mod format;
 mod health;
 mod layer;
 mod reference;
@@ -58,8 +59,8 @@ mod verify;
 mod written;
 
 pub use bitmap::Bitmap;
-pub use disk::stored_format;
 pub use error::StoreError;
+pub use format::stored_format;
 pub use layer::{Layer, LayerPaths};
 pub use reference::FrameLocation;
 pub use room::{RESERVE_BYTES, Shortage, file_system_bytes, free_bytes};

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::files::Unfinished;
+use crate::format;
 use crate::layer::Layer;
 use crate::room::{FreeSpace, OfImages, Short};
 use crate::segments::Segments;
@@ -105,7 +106,7 @@ impl Store {
         let directory = &options.directory;
         fs::create_dir_all(directory).map_err(StoreError::io(directory))?;
         let lock = Lock::take(directory)?;
-        disk::check_format(directory)?;
+        format::check(directory)?;
         let staging = directory.join("staging");
         let staged_bytes = Arc::default();
         let unfinished = Unfinished::open(&staging, &staged_bytes).map_err(StoreError::io(&staging))?;
@@ -143,6 +144,12 @@ impl Store {
         };
         store.open_layers()?;
         Ok(store)
+    }
+
+    /// Marks a store of an earlier release with the current version, so that earlier releases refuse it from now on. Call it before
+    /// anything is stored. [`Self::open`] does not, because the peer's start can still fail after it.
+    pub fn raise_format(&self) -> Result<(), StoreError> {
+        format::raise(self.directory())
     }
 
     /// Waits for no disk, and so finds no small file that is at rest: [`Self::load`] does.

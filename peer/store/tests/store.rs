@@ -438,7 +438,7 @@ fn a_store_that_was_deleted_is_still_one_peers_own() {
     assert!(!place.exists(), "nothing is put in the way of who deletes");
     let staging = first.stage(&fixture.reference).unwrap();
     assert!(matches!(Store::open(options.clone()), Err(StoreError::Locked(_))));
-    assert_eq!(fs::read_to_string(place.join("format")).unwrap(), "1\n");
+    assert_eq!(fs::read_to_string(place.join("format")).unwrap(), "2\n");
 
     drop(staging);
     fs::remove_dir_all(&place).unwrap();

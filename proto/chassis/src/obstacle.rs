@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FlockOperation, StatxFlags, flock, statx};
 
-use crate::durable::{self, Readers};
-
 /// Each has an exit code of its own; the message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
@@ -102,22 +100,6 @@ impl Drop for DirectoryLock {
             tracing::warn!(%error, "cannot unlock the directory");
         }
     }
-}
-
-/// Compares the version of what a directory holds, kept in its file `format`, with what this program writes. An empty
-/// directory is marked with it, and so is one whose mark a power cut has emptied: no version leaves such a mark by itself.
-pub fn same_format(directory: &Path, key: &'static str, expected: u32) -> Result<(), Obstacle> {
-    let path = directory.join("format");
-    let failed = |source| Obstacle::Directory { path: directory.to_owned(), key, source };
-    let Some(found) = durable::read(&path).map_err(failed)? else {
-        return durable::replace(&path, format!("{expected}\n").as_bytes(), Readers::All).map_err(failed);
-    };
-    let found = String::from_utf8_lossy(&found);
-    if found.trim() == expected.to_string() {
-        return Ok(());
-    }
-    let found = found.trim().chars().take(64).collect();
-    Err(Obstacle::Version { path: directory.to_owned(), found, expected })
 }
 
 fn advice(error: &io::Error) -> &'static str {
