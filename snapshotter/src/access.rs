@@ -25,10 +25,12 @@ impl Snapshotter {
             return Ok(());
         };
         let layers: Vec<_> = remotes.iter().map(|remote| remote.layer.clone()).collect();
+        let unchecked = remotes.iter().filter(|remote| remote.unchecked);
+        let unchecked: Vec<_> = unchecked.map(|remote| remote.layer.clone()).collect();
         let mut repositories = vec![repository(&top.layer)];
         // At first without time to ask a registry: silence then is that of the peer.
         let Err(ClientError::Refused { reason: Reason::Deadline, .. }) =
-            self.peer.check_access(&layers, &repositories, Duration::ZERO).await
+            self.peer.check_access(&layers, &repositories, &unchecked, Duration::ZERO).await
         else {
             return Ok(());
         };
@@ -43,7 +45,7 @@ impl Snapshotter {
             }
         }
         let left = deadline.saturating_duration_since(Instant::now());
-        match self.peer.check_access(&layers, &repositories, left).await {
+        match self.peer.check_access(&layers, &repositories, &unchecked, left).await {
             Err(ClientError::Refused { reason: Reason::Unauthorized, message }) => {
                 self.metrics.denied_starts.inc();
                 repositories.iter().for_each(|repository| self.denied.add(repository));

@@ -138,6 +138,7 @@ fn in_doubt(own: &RemoteLayer, claimants: Claimants, needs_proof: bool) -> Vec<R
             manifest: image.manifest,
             reference: image.reference,
             proven: false,
+            unchecked: false,
         })
     };
     let claims: Vec<_> = images.into_iter().map(claim).collect();

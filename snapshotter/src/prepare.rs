@@ -151,6 +151,7 @@ impl Snapshotter {
             manifest: image.manifest,
             reference: image.reference,
             proven,
+            unchecked: false,
         };
         let name = remote_name(hints.chain_id, parents.first().map(|row| &**row));
         let row = NewSnapshot { name, parent: new.parent.clone(), labels: new.labels.clone() };

@@ -29,7 +29,7 @@ impl Origin {
     /// nobody up: limits for strangers are not those of a login.
     ///
     /// # Errors
-    /// Only those that may pass.
+    /// Only those that may pass, and a failed TLS handshake, which says nothing about the blob either.
     pub async fn is_public(&self, blob: &LayerRef) -> Result<bool, OriginError> {
         let endpoints = self.registries.endpoints(&blob.registry).unwrap_or_default();
         if endpoints.iter().any(|endpoint| endpoint.has_identity) {
@@ -40,6 +40,7 @@ impl Origin {
         match (Self { retry, ..self.for_visitor(&blob.registry, None) }).gives_first_byte(blob).await {
             // Also a token that is refused: so registries answer a stranger.
             Err(OriginError::Unauthorized { .. }) => Ok(false),
+            Err(error @ OriginError::Tls { .. }) => Err(error),
             Err(error) if !error.is_transient() => Ok(false),
             known => known,
         }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_origin::Origin;
-use d7y_store::{Layer, Store};
+use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
-use d7y_types::{Content, Moment, PackId};
+use d7y_types::{Content, Moment, PackId, TaskId};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -32,21 +32,23 @@ pub struct Access {
     /// By name, and never by task: anybody can name a task at a registry of his own.
     probed: Answers<AccessKey>,
     /// Or the time at which the registry gave none.
-    public: Answers<Result<bool, Moment>>,
+    public: Answers<Result<Visibility, Moment>>,
     /// By table.
     indexed: Answers<Option<AccessKey>>,
     /// The probes for proofs of access that are under way.
     pub(super) probing: Answers<Result<(), OpenFailure>>,
+    /// By repository: the last request without a login for a layer that had just arrived, with its time and its answer.
+    pub(super) repositories: Answers<(Moment, TaskId, Option<Visibility>)>,
     /// Small blobs, which lose their mark whenever they are at rest.
     small_public: Mutex<LruCache<PackId, ()>>,
 }
 
 impl Access {
     pub fn new(origin: Arc<Origin>, store: Arc<Store>, private_content: PrivateContent) -> Self {
-        let (probed, public, indexed, probing) = Default::default();
+        let (probed, public, indexed, probing, repositories) = Default::default();
         let (asks_for_tickets, small_public) =
             (private_content == PrivateContent::Proven, LruCache::new(MAX_REMEMBERED).into());
-        Self { origin, store, asks_for_tickets, probed, public, indexed, probing, small_public }
+        Self { origin, store, asks_for_tickets, probed, public, indexed, probing, repositories, small_public }
     }
 
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.
@@ -112,19 +114,21 @@ impl Access {
     }
 
     async fn is_given_to_anybody(&self, name: &Content) -> bool {
-        let Some(blob) = blob_of(name) else { return true };
         let id = id_of(name);
         if let Some(Err(asked)) = self.public.cell(id).get()
             && clock::now().since(*asked) >= ASK_AGAIN_EVERY
         {
             self.public.forget(id);
         }
-        let ask = || async {
-            let answer =
-                tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
-            answer.ok().and_then(Result::ok).ok_or_else(clock::now)
-        };
-        *self.public.cell(id).get_or_init(ask).await == Ok(true)
+        let ask = || async { self.ask_anonymously(name).await.ok_or_else(clock::now) };
+        *self.public.cell(id).get_or_init(ask).await == Ok(Visibility::Public)
+    }
+
+    /// Requests one byte without a login. `None` when the registry is unreachable, fails or is too slow.
+    pub(super) async fn ask_anonymously(&self, name: &Content) -> Option<Visibility> {
+        let Some(blob) = blob_of(name) else { return Some(Visibility::Public) };
+        let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
+        Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })
     }
 
     pub async fn mark_public(&self, layer: &Arc<Layer>) {

@@ -280,6 +280,7 @@ impl Engine {
                 self.cluster.announce(task, inventory_state(&ready));
                 self.haves.announce_all(&ready);
                 self.engage(&ready).await;
+                self.classify_new(&ready, &content);
                 Outcome::Ready(ready)
             }
             Err(failure) => {

@@ -47,5 +47,6 @@ pub mod starts;
 pub mod tally;
 pub mod traces;
 pub mod trust;
+mod visibility;
 
 pub use content::is_named_by_diff_id;

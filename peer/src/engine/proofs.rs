@@ -2,13 +2,15 @@
 //! not too long ago (`docs/adr/0024`).
 //!
 //! A proof is of one layer and one repository, and lies in the layer's directory. To have come by the layer under a name is the first.
+//! A proof never lapses where its repository serves the layer without a login; the module `visibility` finds that out.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use d7y_chassis::HumanDuration;
 use d7y_chassis::tasks::OnEnd;
-use d7y_store::Layer;
+use d7y_store::{Layer, Visibility};
 use d7y_types::{Content, FailureCode, registry_host};
 use futures_util::future::{join_all, try_join_all};
 
@@ -46,12 +48,41 @@ impl Standing {
 pub struct Private {
     layer: Arc<Layer>,
     /// Not empty; the best first.
-    names: Vec<(Standing, Content)>,
+    names: Vec<Candidate>,
+}
+
+/// A name by which a layer is wanted, and what the store records about its repository.
+struct Candidate {
+    name: Content,
+    standing: Standing,
+    visibility: Option<Visibility>,
+    /// The node has had the layer under this name, no proof stands, and the repository is not known to be private.
+    may_be_public: bool,
+}
+
+impl Candidate {
+    /// Blocks on the disk. `is_unchecked`: containerd pulled the layer under this name before pulls needed a proof.
+    fn read(layer: &Layer, name: Content, is_unchecked: bool, lifetime: Duration) -> Self {
+        let visibility = layer.visibility(&place(&name));
+        let standing = match Standing::of(proven_at(layer, &name), SystemTime::now(), lifetime) {
+            // Any registry can answer a request for one byte, so its answer does not replace the first proof.
+            Standing::Unproven => Standing::Unproven,
+            _ if visibility == Some(Visibility::Public) => Standing::Fresh,
+            standing => standing,
+        };
+        let was_given = standing == Standing::Lapsed || (standing == Standing::Unproven && is_unchecked);
+        Self {
+            name,
+            standing,
+            visibility,
+            may_be_public: was_given && visibility != Some(Visibility::Private),
+        }
+    }
 }
 
 impl Private {
     fn standing(&self) -> Standing {
-        self.names[0].0
+        self.names[0].standing
     }
 
     /// True when the registry need not be waited for.
@@ -61,10 +92,11 @@ impl Private {
 }
 
 impl Engine {
-    /// Those of some layers that are here and private. Each comes with one name or more, the likeliest first.
-    pub async fn private_of(&self, layers: Vec<Vec<Content>>) -> Vec<Private> {
+    /// Those of some layers that are here and private. Each comes with one name or more, the likeliest first. `unchecked` lists
+    /// the names under which containerd pulled layers before pulls needed a proof.
+    pub async fn private_of(&self, layers: Vec<Vec<Content>>, unchecked: Vec<Content>) -> Vec<Private> {
         let here = |names: Vec<Content>| Some((self.store.layer(names.first()?.task())?, names));
-        self.private(layers.into_iter().filter_map(here)).await
+        self.private(layers.into_iter().filter_map(here), unchecked).await
     }
 
     /// Ok when a layer that is here may be given to an image of this name.
@@ -74,7 +106,7 @@ impl Engine {
         name: &Content,
     ) -> Result<(), OpenFailure> {
         let wanted = (!name.is_verbatim()).then(|| (layer.clone(), vec![name.clone()]));
-        self.admit(self.private(wanted).await).await
+        self.admit(self.private(wanted, Vec::new()).await).await
     }
 
     /// Ok when a proof of each stands, or is had now.
@@ -88,7 +120,28 @@ impl Engine {
                 Ok::<_, std::convert::Infallible>(())
             });
         }
-        try_join_all(doubted.iter().map(|private| self.prove(private))).await.map(drop)
+        try_join_all(doubted.iter().map(|private| self.admit_without_proof(private))).await.map(drop)
+    }
+
+    /// Asks the registry for a proof. If it is unreachable, a layer that the node has had under this name is admitted, unless its
+    /// repository is known to be private: nothing else tells a public image from a private one in a store of an earlier release.
+    async fn admit_without_proof(self: &Arc<Self>, private: &Private) -> Result<(), OpenFailure> {
+        let layer = &private.layer;
+        for Candidate { name, standing, .. } in private.names.iter().filter(|it| it.may_be_public) {
+            match self.classify(layer, name).await {
+                Some(Visibility::Public) if *standing == Standing::Lapsed => return Ok(()),
+                None if !self.refuses_login(layer, name).await => {
+                    tracing::warn!(
+                        layer = %layer.digest(),
+                        repository = place(name),
+                        "cannot check access because the registry is unreachable; using the cached layer, which is not known to be private"
+                    );
+                    return Ok(());
+                }
+                _ => {}
+            }
+        }
+        self.prove(private).await
     }
 
     /// Renews the proofs of mounted layers, so that their containers can be started again when the registry is away. Never ends.
@@ -102,24 +155,50 @@ impl Engine {
                 let names = self.names.of(layer.reference()).into_iter().filter(|name| !name.is_hearsay);
                 mounted.extend(names.map(|name| (layer.clone(), vec![name.content])));
             }
-            let mut layers = self.private(mounted).await;
+            let mut layers = self.private(mounted, Vec::new()).await;
             layers.retain(|private| matches!(private.standing(), Standing::Due | Standing::Lapsed));
             self.renew(layers).await;
+            if !self.config.seed {
+                self.classify_ageing().await;
+            }
+        }
+    }
+
+    /// Classifies the layers whose first proof is about to lapse, mounted or not. One request at a time: after an upgrade that can be
+    /// every layer of the store.
+    async fn classify_ageing(&self) {
+        let layers = self.store.layers().into_iter().filter(|layer| !layer.reference().is_verbatim());
+        let named = layers.map(|layer| (layer.clone(), vec![layer.reference().clone()]));
+        let mut unreachable = HashSet::new();
+        for Private { layer, names } in self.private(named.collect::<Vec<_>>(), Vec::new()).await {
+            let Candidate { name, standing, visibility, .. } = &names[0];
+            let is_wanted = visibility.is_none() && *standing != Standing::Fresh;
+            if is_wanted && !unreachable.contains(name.host()) && self.classify(&layer, name).await.is_none()
+            {
+                unreachable.insert(name.host().to_owned());
+            }
         }
     }
 
     /// Looks at the disk, unless there is nothing to look for.
-    async fn private(&self, wanted: impl IntoIterator<Item = (Arc<Layer>, Vec<Content>)>) -> Vec<Private> {
+    async fn private(
+        &self,
+        wanted: impl IntoIterator<Item = (Arc<Layer>, Vec<Content>)>,
+        unchecked: Vec<Content>,
+    ) -> Vec<Private> {
         let needs_proof = |layer: &Layer| self.access.asks_for_tickets && !self.access.is_known_public(layer);
         let wanted: Vec<_> = wanted.into_iter().filter(|(layer, _)| needs_proof(layer)).collect();
         if wanted.is_empty() {
             return Vec::new();
         }
-        let (now, lifetime) = (SystemTime::now(), self.config.proof_lifetime);
+        let lifetime = self.config.proof_lifetime;
         let judge = move |(layer, names): (Arc<Layer>, Vec<Content>)| {
-            let judged = |name: Content| (Standing::of(proven_at(&layer, &name), now, lifetime), name);
+            let judged = |name: Content| {
+                let is_unchecked = unchecked.contains(&name);
+                Candidate::read(&layer, name, is_unchecked, lifetime)
+            };
             let mut names: Vec<_> = names.into_iter().map(judged).collect();
-            names.sort_by_key(|(standing, _)| *standing);
+            names.sort_by_key(|candidate| candidate.standing);
             Private { layer, names }
         };
         // It fails only when this peer stops.
@@ -131,8 +210,8 @@ impl Engine {
 
     /// Nobody waits for this, so it is the time to find out what is public.
     async fn renew(self: &Arc<Self>, layers: Vec<Private>) {
-        let are_public = join_all(layers.iter().map(|private| self.access.is_public(&private.layer))).await;
-        let private = layers.iter().zip(are_public).filter(|(_, is_public)| !is_public);
+        let answers = join_all(layers.iter().map(|it| self.classify(&it.layer, &it.names[0].name))).await;
+        let private = layers.iter().zip(answers).filter(|(_, answer)| *answer != Some(Visibility::Public));
         let renewed = join_all(private.map(|(private, _)| self.prove(private))).await;
         let mut failures: Vec<_> = renewed.into_iter().filter_map(Result::err).map(|it| it.message).collect();
         failures.sort();
@@ -145,12 +224,15 @@ impl Engine {
     /// By the first name that its registry confirms. The failure is that of the best name.
     async fn prove(self: &Arc<Self>, private: &Private) -> Result<(), OpenFailure> {
         let (mut refusal, deadline) = (None, tokio::time::Instant::now() + PROBE_TIMEOUT);
-        for (standing, name) in &private.names {
+        for Candidate { name, standing, may_be_public, .. } in &private.names {
             let probed = tokio::time::timeout_at(deadline, self.probe(&private.layer, name, *standing)).await;
             let silent = |_| OpenFailure::new(FailureCode::Unavailable, "the registry does not answer");
             match probed.map_err(silent).flatten() {
                 Ok(()) => {
                     self.note_proof(&private.layer, name).await;
+                    if *standing == Standing::Unproven && !may_be_public {
+                        self.classify_in_background(&private.layer, name);
+                    }
                     return Ok(());
                 }
                 Err(failure) => drop(refusal.get_or_insert_with(|| self.refusal(name, *standing, &failure))),
@@ -213,7 +295,7 @@ impl Engine {
 }
 
 /// A repository with its registry.
-fn place(name: &Content) -> String {
+pub(super) fn place(name: &Content) -> String {
     format!("{}/{}", registry_host(name.host()), name.repository())
 }
 

@@ -160,12 +160,14 @@ impl LocalService {
     }
 
     async fn check_access(&self, check: CheckAccess) -> Answer {
-        let layers = check.layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire);
-        let Ok(layers) = layers.collect::<Result<Vec<_>, _>>() else {
+        let [Ok(layers), Ok(unchecked)] = [check.layers, check.unchecked].map(|layers| {
+            layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire).collect::<Result<Vec<_>, _>>()
+        }) else {
             return Answer::failure(Reason::Invalid, "a layer reference is malformed");
         };
         let names = layers.iter().map(|layer| names_of(layer, &check.repositories));
-        let private = self.engine.private_of(names.collect()).await;
+        let unchecked = unchecked.into_iter().map(Content::Layer).collect();
+        let private = self.engine.private_of(names.collect(), unchecked).await;
         let unanswered = || Answer::failure(Reason::Deadline, "the registry has not answered yet");
         if check.deadline_ms == 0 && !private.iter().all(Private::stands) {
             return unanswered();

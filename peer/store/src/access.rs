@@ -11,6 +11,13 @@ use crate::layer::{Layer, PUBLIC};
 use crate::staging::REFERENCE;
 use crate::store::Store;
 
+/// Whether a repository serves a layer to a client without a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Visibility {
+    Public,
+    Private,
+}
+
 impl Store {
     /// Not synced, and of a small file in memory only: a mark that is lost costs one request.
     pub fn mark_public(&self, layer: &Arc<Layer>) -> Result<(), StoreError> {
@@ -23,6 +30,16 @@ impl Store {
     /// Notes that a repository has let this node read a layer just now. Not synced either.
     pub fn mark_proven(&self, layer: &Arc<Layer>, repository: &str) -> Result<(), StoreError> {
         self.mark(layer, &proof_of(repository))
+    }
+
+    /// Records a repository's answer to a request without a login. Not synced: the peer asks again for a mark that is lost.
+    pub fn mark_visibility(
+        &self,
+        layer: &Arc<Layer>,
+        repository: &str,
+        visibility: Visibility,
+    ) -> Result<(), StoreError> {
+        self.mark(layer, &visibility_mark(repository, visibility))
     }
 
     fn mark(&self, layer: &Arc<Layer>, name: &str) -> Result<(), StoreError> {
@@ -58,9 +75,24 @@ impl Layer {
         self.modified(REFERENCE)
     }
 
+    /// The answer that [`Store::mark_visibility`] recorded. A layer that was public once stays public. Blocks on the disk.
+    pub fn visibility(&self, repository: &str) -> Option<Visibility> {
+        let is_marked =
+            |visibility: &Visibility| self.file(&visibility_mark(repository, *visibility)).exists();
+        [Visibility::Public, Visibility::Private].into_iter().find(is_marked)
+    }
+
     fn modified(&self, name: &str) -> Option<SystemTime> {
         self.file(name).metadata().and_then(|file| file.modified()).ok()
     }
+}
+
+fn visibility_mark(repository: &str, visibility: Visibility) -> String {
+    let kind = match visibility {
+        Visibility::Public => "public",
+        Visibility::Private => "private",
+    };
+    format!("{kind}.{}", blake3::hash(repository.as_bytes()))
 }
 
 fn proof_of(repository: &str) -> String {

@@ -58,6 +58,7 @@ mod uncached;
 mod verify;
 mod written;
 
+pub use access::Visibility;
 pub use bitmap::Bitmap;
 pub use error::StoreError;
 pub use format::stored_format;

@@ -160,14 +160,17 @@ impl LocalClient {
     }
 
     /// Ok when a new container may have these layers, by their own repositories or by those of its image (`registry/repository`).
+    /// `unchecked` lists the layers that were pulled before pulls needed a proof of access.
     pub async fn check_access(
         &self,
         layers: &[LayerRef],
         repositories: &[String],
+        unchecked: &[LayerRef],
         deadline: Duration,
     ) -> Result<(), ClientError> {
         let (layers, repositories) = (layers.iter().map(layer_to_wire).collect(), repositories.to_vec());
-        let check = local::CheckAccess { layers, repositories, deadline_ms: millis(deadline) };
+        let unchecked = unchecked.iter().map(layer_to_wire).collect();
+        let check = local::CheckAccess { layers, repositories, unchecked, deadline_ms: millis(deadline) };
         let kind = request::Kind::CheckAccess(check);
         self.done(kind, deadline + ANSWER_GRACE).await
     }

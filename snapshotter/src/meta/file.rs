@@ -6,6 +6,7 @@ use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableError};
+use serde::Deserialize;
 
 use crate::meta::MetaError;
 use crate::meta::snapshot::Snapshot;
@@ -45,7 +46,7 @@ fn read(path: &Path) -> Result<Opened, MetaError> {
         }
         let (mut rows, reading) = (Vec::new(), database.begin_read()?);
         for row in reading.open_table(SNAPSHOTS)?.iter()? {
-            rows.push(serde_json::from_slice(row?.1.value())?);
+            rows.push(parse_row(row?.1.value())?);
         }
         let next_id = reading.open_table(COUNTERS)?.get(NEXT_ID)?.map_or(1, |next| next.value());
         drop(reading);
@@ -53,6 +54,19 @@ fn read(path: &Path) -> Result<Opened, MetaError> {
     };
     // It panics over some damages.
     catch_unwind(reading).unwrap_or(Err(MetaError::Damaged))
+}
+
+/// A row without a revision was last written by release 75fd835, which pulled layers without a proof of access.
+fn parse_row(bytes: &[u8]) -> Result<Snapshot, serde_json::Error> {
+    #[derive(Deserialize)]
+    struct Revised {
+        revision: Option<u32>,
+    }
+    let mut row: Snapshot = serde_json::from_slice(bytes)?;
+    if let Some(remote) = &mut row.remote {
+        remote.unchecked |= serde_json::from_slice::<Revised>(bytes)?.revision.is_none();
+    }
+    Ok(row)
 }
 
 impl MetaError {

@@ -71,6 +71,9 @@ pub struct RemoteLayer {
     /// is only a claim to its chain id, and yields to whoever proves his.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proven: bool,
+    /// The layer was pulled by a release that asked for no proof of access, so the peer may have none for its repository.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchecked: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

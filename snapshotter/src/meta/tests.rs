@@ -157,7 +157,14 @@ fn claim(layer: u8) -> RemoteLayer {
         format: d7y_types::Format::Tar,
     };
     let reference = "r.example/a:1".into();
-    RemoteLayer { layer, chain_id: digest(9), manifest: digest(8), reference, proven: false }
+    RemoteLayer {
+        layer,
+        chain_id: digest(9),
+        manifest: digest(8),
+        reference,
+        proven: false,
+        unchecked: false,
+    }
 }
 
 #[test]

@@ -13,27 +13,44 @@ use crate::layer::TestLayer;
 use crate::rig::Peer;
 use crate::{SOON, blob_requests, refused};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A node with alice's login that has read an image of two layers.
-async fn with_image(tenants: &Tenants) -> (Peer, [LayerRef; 2], TestLayer) {
+pub(super) async fn with_image(tenants: &Tenants) -> (Peer, [LayerRef; 2], TestLayer) {
     let (lower, upper) = (TestLayer::random(9, 50_000), TestLayer::random(10, 50_000));
     let image = [lower.push(&tenants.registry), upper.push(&tenants.registry)];
     let node = tenants.node("one", &[]).await;
     node.assert_reads(&image[0], &lower).await;
     node.assert_reads(&image[1], &upper).await;
+    for layer in &image {
+        wait_for_marks(&node, layer, "private.", 1).await;
+    }
     (node, image, lower)
+}
+
+/// The files in a layer's directory whose names begin with `prefix`.
+pub(super) fn marks(node: &Peer, layer: &LayerRef, prefix: &str) -> Vec<std::path::PathBuf> {
+    let entries = std::fs::read_dir(node.file_of(layer, "")).unwrap().map(Result::unwrap);
+    let marks = entries.filter(|entry| entry.file_name().to_str().unwrap().starts_with(prefix));
+    marks.map(|entry| entry.path()).collect()
+}
+
+pub(super) async fn wait_for_marks(node: &Peer, layer: &LayerRef, prefix: &str, count: usize) {
+    let marked = async {
+        while marks(node, layer, prefix).len() < count {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(SOON, marked).await.expect(prefix);
 }
 
 /// The files of a layer that say when it was proven.
 fn proofs(node: &Peer, layer: &LayerRef) -> Vec<std::fs::File> {
-    let entries = std::fs::read_dir(node.file_of(layer, "")).unwrap().map(Result::unwrap);
-    let is_proof = |name: &str| name == "reference.json" || name.starts_with("proof.");
-    let proofs = entries.filter(|entry| is_proof(entry.file_name().to_str().unwrap()));
-    proofs.map(|entry| std::fs::File::open(entry.path()).unwrap()).collect()
+    let proofs = [marks(node, layer, "reference.json"), marks(node, layer, "proof.")].concat();
+    proofs.iter().map(|path| std::fs::File::open(path).unwrap()).collect()
 }
 
-fn age(node: &Peer, image: &[LayerRef], by: Duration) {
+pub(super) fn age(node: &Peer, image: &[LayerRef], by: Duration) {
     for proof in image.iter().flat_map(|layer| proofs(node, layer)) {
         proof.set_modified(SystemTime::now() - by).unwrap();
     }
@@ -50,11 +67,11 @@ async fn wait_until_renewed(node: &Peer, image: &[LayerRef]) {
     tokio::time::timeout(SOON, renewed).await.expect("the proofs are renewed");
 }
 
-async fn start(node: &Peer, image: &[LayerRef], deadline: Duration) -> Result<(), ClientError> {
-    node.client.check_access(image, &[], deadline).await
+pub(super) async fn start(node: &Peer, image: &[LayerRef], deadline: Duration) -> Result<(), ClientError> {
+    node.client.check_access(image, &[], &[], deadline).await
 }
 
-async fn pull(node: &Peer, layer: &LayerRef) -> Result<(), ClientError> {
+pub(super) async fn pull(node: &Peer, layer: &LayerRef) -> Result<(), ClientError> {
     node.client.open_if_supplied(layer, SOON, SOON).await.map(drop)
 }
 
@@ -140,7 +157,7 @@ async fn a_base_layer_is_proven_by_the_repository_of_the_image_that_starts() {
     let (its, base) =
         ([format!("{}/app", lower.registry)], [LayerRef { repository: "gone".into(), ..lower }]);
     assert_eq!(refused(start(&node, &base, SOON).await).0, Reason::Unauthorized);
-    node.client.check_access(&base, &its, Duration::ZERO).await.unwrap();
+    node.client.check_access(&base, &its, &[], Duration::ZERO).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,7 @@
 
 mod bob;
 mod cache;
+mod outage;
 
 use std::path::PathBuf;
 
