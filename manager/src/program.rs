@@ -4,18 +4,18 @@ use std::process::ExitCode;
 
 use crate::{Config, DAEMON, RESET_ROOT_PASSWORD, reset_root_password, start};
 
-pub fn main() -> ExitCode {
+pub fn main(version: &'static str) -> ExitCode {
     DAEMON
         .act(RESET_ROOT_PASSWORD, |config: Config| async move {
             let password = reset_root_password(&config).await?;
             println!("The password of root is now {}. It is shown only this once.", password.expose());
             Ok(())
         })
-        .unwrap_or_else(run)
+        .unwrap_or_else(|| run(version))
 }
 
-fn run() -> ExitCode {
-    DAEMON.main(|config, tasks| async move {
+fn run(version: &'static str) -> ExitCode {
+    DAEMON.with_version(version).main(|config, tasks| async move {
         let running = start(config, &tasks).await?;
         if let Some(password) = running.first_password {
             println!(

@@ -1,5 +1,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    d7y_peer::main()
+    d7y_peer::main(d7y_chassis::version!())
 }

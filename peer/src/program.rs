@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use crate::daemon::DAEMON;
 use crate::start::start;
 
-pub fn main() -> ExitCode {
-    DAEMON.main_with_reloads(|config, tasks, reloads| async move {
+pub fn main(version: &'static str) -> ExitCode {
+    DAEMON.with_version(version).main_with_reloads(|config, tasks, reloads| async move {
         start(config, tasks.clone()).await?.follow(&tasks, reloads);
         Ok(())
     })

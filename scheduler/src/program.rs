@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use crate::{Config, DAEMON, run_with};
 
-pub fn main() -> ExitCode {
-    DAEMON.main_with_reloads(|config, tasks, reloads| async move {
+pub fn main(version: &'static str) -> ExitCode {
+    DAEMON.with_version(version).main_with_reloads(|config, tasks, reloads| async move {
         run_with(Config::clone(&config), &tasks, Some(reloads)).await.map(drop)
     })
 }

@@ -7,9 +7,9 @@ use d7y_fuse::process::{Protection, ReclaimProtection, protect_from_reclaim};
 use crate::daemon::DAEMON;
 use crate::start::start;
 
-pub fn main() -> ExitCode {
+pub fn main(version: &'static str) -> ExitCode {
     let protection = protect_from_reclaim();
-    DAEMON.main(|config, tasks| {
+    DAEMON.with_version(version).main(|config, tasks| {
         report(&protection);
         start(config, tasks)
     })

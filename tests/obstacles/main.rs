@@ -17,6 +17,7 @@ mod shares;
 mod sick;
 mod signals;
 mod unreachable;
+mod version;
 
 use daemon::{Daemon, MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
 use obstacles::OBSTACLES;

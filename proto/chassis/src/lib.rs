@@ -23,6 +23,7 @@ pub mod tasks;
 pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
+pub mod version;
 
 pub use backoff::Backoff;
 pub use config::{ByteSize, ConfigError, Fault, HumanDuration, Secret, Validate};

@@ -116,7 +116,7 @@ enum QuickCommand {
     Get(Box<get::Args>),
 }
 
-pub fn main() -> ExitCode {
+pub fn main(version: &'static str) -> ExitCode {
     let mut words: Vec<_> = std::env::args_os().collect();
     // A link of this name stands in for Dragonfly's command.
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
@@ -125,6 +125,7 @@ pub fn main() -> ExitCode {
     let is_quick = words.get(1).and_then(|word| word.to_str()).is_some_and(QuickCommand::has_subcommand);
     let known =
         if is_quick { QuickCommand::augment_subcommands(clap::Command::new("d7y")) } else { command() };
+    let known = known.version(version).mut_subcommand("get", |get| get.version(version));
     let matches = known.get_matches_from(words);
     let done = match resource::Call::meant(&matches) {
         Some((call, matches)) => call.run(matches),
