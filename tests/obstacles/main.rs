@@ -9,6 +9,7 @@ mod clock;
 mod daemon;
 mod floods;
 mod frozen;
+mod interface;
 mod names;
 mod obstacles;
 mod running;
