@@ -13,3 +13,4 @@ pub mod own_disk;
 pub mod progress;
 pub mod rig;
 pub mod table;
+pub mod upgrade;

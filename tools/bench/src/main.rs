@@ -8,7 +8,7 @@ use d7y_bench::bench::{
     cold_start, doors, files, flood, idle, image, manager, miss, models, pull, sick, spread, warm, warm_start,
 };
 use d7y_bench::rig::interrupt;
-use d7y_bench::{chaos, demo, matrix};
+use d7y_bench::{chaos, demo, matrix, upgrade};
 
 #[derive(Parser, Debug)]
 #[command(about = "Starts d7y clusters on this machine and measures them")]
@@ -28,6 +28,7 @@ enum Command {
     Pull(pull::Options),
     Sick(sick::Options),
     Spread(spread::Options),
+    UpgradeTest(upgrade::Options),
     Warm(warm::Options),
     WarmStart(warm_start::Options),
 }
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         Command::Pull(options) => pull::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Spread(options) => spread::run(&options),
+        Command::UpgradeTest(options) => upgrade::run(&options),
         Command::Warm(options) => warm::run(&options),
         Command::WarmStart(options) => warm_start::run(&options),
     };

@@ -14,6 +14,7 @@ mod sbom;
 mod setup;
 mod test;
 mod tidy;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -44,8 +45,12 @@ cargo xtask COMMAND
       --layers N             generated ones, default 300
       --real [NAME,...]      images of Debian packages, default all eight
       --formats F,...        these alone; --help names them
+  upgrade-test [OPTIONS]     upgrade a live cluster from the last release, daemon by daemon, under running containers (root, git)
+      --seed S               repeat the order of an earlier run
+      --order DAEMON,...     upgrade these first: manager, scheduler, seed, node1-peer, node1-snapshotter, node2-peer, node2-snapshotter
+      --old-programs DIR     use the programs in DIR instead of building the last release
   judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
-  nightly                    what is too long for test: audit, demo, judges, matrix, chaos and fuzzing (root)
+  nightly                    what is too long for test: audit, demo, judges, matrix, upgrade-test, chaos and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
@@ -73,6 +78,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(test::Plan::parse(rest)?),
         "judges" => judges::run(rest),
+        "upgrade-test" => upgrade::run(rest),
         "nightly" => nightly::run(),
         "audit" => deny::audit().map(|()| ExitCode::SUCCESS),
         "console" => console::build().map(|()| ExitCode::SUCCESS),

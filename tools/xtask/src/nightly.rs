@@ -7,11 +7,12 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/development.md has them.
-const STEPS: [&str; 8] = [
+const STEPS: [&str; 9] = [
     "audit",
     "demo",
     "judges",
     "matrix",
+    "upgrade-test",
     "chaos --times 20",
     "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
     "chaos --times 3 --fault clock",
