@@ -28,6 +28,14 @@ random www/small 9000000
 at one mount $HTTP/small small --digest "sha256:$(sha256 www/small)"
 cmp small/small www/small
 
+# The seed reads neither a file that needs a header nor one that its origin marks as private.
+random www/login/a 300000; random www/private/a 300000; random www/open 300000
+before=$(received seed origin)
+at one mount $HTTP/login/a login -H 'Authorization: a'; cmp login/a www/login/a
+at one mount $HTTP/private/a private; cmp private/a www/private/a
+at one mount $HTTP/open open -H 'Authorization: a'; cmp open/open www/open
+is "$(received seed origin)" = $((before + 300000))
+
 refused "neither ETag" at one mount $HTTP/bare/ bare
 wrong=sha256:$(sha256 www/large)
 at one mount $HTTP/m/a first --digest "$wrong" --verify-first

@@ -30,6 +30,8 @@ mount /dev/mapper/d7y-cut disk
 head -c 3000000 /dev/urandom > origin/one
 head -c 9000000 /dev/urandom > origin/two
 head -c 70000 /dev/urandom > origin/three
+# This server sends no ETag, and the date of a file that was just written identifies no version.
+touch -d yesterday origin/*
 python3 -u -m http.server 0 --bind 127.0.0.1 --directory origin > http.log 2>&1 &
 server=$!
 until port=$(grep -oE 'port [0-9]+' http.log | grep -oE '[0-9]+'); do sleep 0.1; done

@@ -183,7 +183,9 @@ impl OriginError {
                 return None;
             }
             Self::Tree { fault: TreeFault::Passing, .. } => (Speaker::Storage, Answer::ServerError),
-            Self::Changed { .. } | Self::Url(_) | Self::Tree { .. } => return None,
+            Self::Changed { .. } | Self::NotResumable { .. } | Self::Url(_) | Self::Tree { .. } => {
+                return None;
+            }
         };
         Some(verdict(speaker, answer))
     }

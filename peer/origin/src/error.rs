@@ -111,6 +111,10 @@ pub enum OriginError {
     NoAccess { host: String, status: StatusCode },
     #[error("the file on {host} is another one by now; ask for it again")]
     Changed { host: String },
+    #[error(
+        "the download from {host} broke off after {received} bytes, and cannot be resumed without a strong ETag or a digest; try again"
+    )]
+    NotResumable { host: String, received: u64 },
     #[error("{place}: {problem}")]
     Tree { place: String, fault: TreeFault, problem: String },
     #[error("{0:?} is no URL of a file; write http://host/path or https://host/path")]
@@ -131,7 +135,7 @@ impl OriginError {
             Self::NoImage { .. } => "origin-no-image",
             Self::RateLimited { .. } => "origin-rate-limited",
             Self::Refused { .. } => "origin-refused",
-            Self::Truncated { .. } => "origin-truncated",
+            Self::Truncated { .. } | Self::NotResumable { .. } => "origin-truncated",
             Self::TooLong { .. } => "origin-too-long",
             Self::Timeout { .. } => "origin-timeout",
             Self::Connect { .. } => "origin-connect",

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use d7y_types::{ByteRange, Expense, FileRef};
@@ -25,7 +25,7 @@ use crate::addresses::{Reach, refused};
 use crate::budget::{BudgetTurn, BudgetTurns};
 use crate::config::{ConfigError, ConfigFault, Timeouts};
 use crate::error::{OriginError, Wait};
-use crate::file::{FileAccess, is_of_version, marks_of, start_of};
+use crate::file::{FileAccess, FileHead};
 use crate::origin::Origin;
 use crate::proxy::{Proxies, ProxyConnector};
 use crate::tls::Trust;
@@ -201,10 +201,10 @@ impl Forwarder {
         if !status.is_success() {
             return Err(io::Error::other(format!("the origin answers {status}")));
         }
-        match start_of(status, headers) {
-            Some(start)
-                if start <= range.offset && is_of_version(&marks_of(status, headers), &file.version) =>
-            {
+        let head = FileHead::new(status, headers.clone(), SystemTime::now());
+        match head.start() {
+            // Not by the digest: a client that asks for a range cannot check it.
+            Some(start) if start <= range.offset && head.confirms(&file.version, None) => {
                 let end = file.version.bytes.filter(|_| start < range.offset).unwrap_or(range.end());
                 Ok(placed(answer.into_body(), start..end, self.timeouts.idle, turn))
             }

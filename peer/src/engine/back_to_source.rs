@@ -9,6 +9,7 @@ use d7y_peer_core::{Consent, Errand, Parent, TaskEvent};
 use d7y_store::{Layer, Scrub, StoreError};
 
 use crate::engine::bring::Lost;
+use crate::engine::content::is_local;
 use crate::engine::entry::Engine;
 use crate::engine::failure::{OpenFailure, chain};
 use crate::engine::fetch::{Job, Work, stock};
@@ -59,6 +60,9 @@ impl Engine {
 
     async fn ask_to_read(&self, peer: &Parent, layer: &Layer, first: Option<u32>) -> Consent {
         let (task, content, address) = (layer.digest(), layer.reference(), &*peer.address);
+        if is_local(content) {
+            return Consent::Refuses;
+        }
         // The token that it was lent for the layer's metadata may have ended since.
         let grant = if layer.has_spans() { self.grant_for(peer, content).await } else { None };
         let Err(error) = self.upstream.ask_to_read(address, content, first, grant).await else {

@@ -49,4 +49,4 @@ pub mod traces;
 pub mod trust;
 mod visibility;
 
-pub use content::is_named_by_diff_id;
+pub use content::{is_local, is_named_by_diff_id};

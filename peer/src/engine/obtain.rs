@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_chassis::tasks::OnEnd;
-use d7y_peer_core::policy::{INTAKE_EVERY, ROOM_LOOK_BYTES};
+use d7y_peer_core::policy::{INTAKE_EVERY, REPLIES, ROOM_LOOK_BYTES};
 use d7y_peer_core::{Headway, Order, Parent, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
@@ -11,6 +11,7 @@ use d7y_types::{Content, FailureCode};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
+use crate::engine::content::is_local;
 use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
 use crate::engine::follow::{NotReceived, Rights, gives_up};
@@ -25,6 +26,10 @@ impl Engine {
         content: &Content,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
+        if is_local(content) {
+            // Boxed, so that this future does not hold a second one of that size.
+            return Box::pin(self.read_origin(content, reporter, REPLIES, false)).await;
+        }
         let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
         loop {

@@ -3,26 +3,29 @@
 //! Each question finds out with the caller's own headers which version the origin has, unless it names one, and joins the work
 //! on that. The caller asks again until the file is whole; killed meanwhile, it finds what has come when it asks the next time.
 
-use std::cmp::Reverse;
+mod resolve;
+
+pub(super) use resolve::resolve;
+
 use std::fs::File;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use d7y_image::Chunk;
-use d7y_origin::{FileAccess, OriginError, TreeProtocol, origin_url};
+use d7y_origin::FileAccess;
 use d7y_peer_client::Answer;
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
-use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_store::Layer;
-use d7y_types::{ByteRange, Content, FailureCode, FileRef, FileVersion, Lane, PackId, Priority, TaskId};
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, Lane, PackId, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use lru::LruCache;
 use parking_lot::Mutex;
 
+use self::resolve::Resolved;
 use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, not_held, of_origin, reason};
+use crate::engine::failure::{OpenFailure, not_held, reason};
 use crate::engine::priorities::{SHED, lane};
 use crate::engine::reader::{self, Far, Found};
 use crate::front::tasks;
@@ -75,10 +78,12 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
     let (rate, asked) = (NonZeroU64::new(wanted.rate), priority(wanted.priority()));
     let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
-    let (file, access, stale) = match resolve(engine, wanted).await {
+    let resolved = match resolve(engine, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
+    let (next_request, is_one_off) = (Some(resolved.next_request()), resolved.is_one_off());
+    let Resolved { file, access, is_stale: stale, notice, .. } = resolved;
     if is_too_large(engine, &file) {
         return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
@@ -91,7 +96,7 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
     if !file.has_origin() && !is_here && engine.is_held_by_nobody(file.task()).await {
         return refuse(&not_held());
     }
-    let notices = notices(engine, &file, priority);
+    let mut notices = notices(engine, &file, priority);
     let content = Content::File(file);
     engine.rates.set(content.task(), rate);
     let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, priority)).await {
@@ -99,10 +104,12 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
         Ok(Err(failure)) => return refuse(&failure),
         Err(_) => None,
     };
+    // Of an empty file there is nothing to share.
+    notices.extend(notice.filter(|_| !is_here && task.as_ref().is_none_or(|task| task.content_bytes() > 0)));
     let engine = engine.clone();
     // It opens a file, and may read an index.
     let answer = move || {
-        let mut progress = FileProgress { notices, ..progress(&engine, &content, stale) };
+        let mut progress = FileProgress { file: next_request, notices, stale, ..progress(&engine, &content) };
         let Some(task) = task else {
             let device = is_ahead.then(|| so_far(&engine, content.task(), &mut progress)).flatten();
             return Ok(answer_with(progress, device));
@@ -111,7 +118,13 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
             (progress.origin_bytes, progress.seed_bytes, progress.node_bytes) = (0, 0, 0);
         }
         let chunks = task.held_chunks().filter(|_| is_ahead).unwrap_or_default();
-        give(&task, done(&task, &chunks, progress), send_from)
+        let answer = give(&task, done(&task, &chunks, progress), send_from)?;
+        // The client's descriptor stays valid. A copy that cannot be removed now is evicted like any other.
+        if is_one_off && send_from.is_none_or(|from| from.saturating_add(SENT_BYTES) >= task.content_bytes())
+        {
+            let _ = engine.store.drop_damaged(&task);
+        }
+        Ok(answer)
     };
     blocking(answer).await
 }
@@ -195,7 +208,7 @@ pub async fn read(
 ) -> Answer {
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
-    let (file, access, _) = match resolve(engine, wanted).await {
+    let Resolved { file, access, .. } = match resolve(engine, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
@@ -242,98 +255,12 @@ fn is_too_large(engine: &Engine, file: &FileRef) -> bool {
         && engine.store.layer(file.task()).is_none()
 }
 
-/// The file with its version, and whether that is what the origin had when it could be reached last.
-pub(super) async fn resolve(
-    engine: &Engine,
-    wanted: GetFile,
-) -> Result<(FileRef, FileAccess, bool), OpenFailure> {
-    let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
-    let is_known = wanted.file.as_ref().is_some_and(|file| file.version.is_some());
-    let mut file =
-        file_from_wire(wanted.file.unwrap_or_default()).map_err(|error| invalid(error.to_string()))?;
-    engine.blocklist.admit(&Content::File(file.clone()))?;
-    if !file.has_origin() {
-        return Ok((file, FileAccess::default(), false));
-    }
-    if let Some(blob) = file.blob() {
-        if let Some(login) =
-            wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
-        {
-            engine.origin_reads.origin.lend(&blob.registry, &blob.repository, &login.value);
-        }
-        return Ok((file, FileAccess::default(), false));
-    }
-    let (url, login) = origin_url(&file.url).map_err(|error| of_origin(&error))?;
-    file.ignored_parameters = FileRef::ignorable(&url, &file.ignored_parameters);
-    file.url = url;
-    let login = login.as_deref().map(|login| ("Authorization", login));
-    let headers = wanted.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
-    let access = FileAccess::with_headers(login.into_iter().chain(headers));
-    let access = access.map_err(|error| invalid(error.to_string()))?;
-    file.is_private = access.has_headers();
-    if is_known {
-        return Ok((file, access, false));
-    }
-    let fresh = wanted.fresh;
-    match engine.origin_reads.origin.find_file(&file.url, &access).await {
-        Ok(version) => {
-            file.version = with_step(version, fresh);
-            Ok((file, access, false))
-        }
-        Err(error) => {
-            let failure = of_origin(&error);
-            // Somebody else may be answering for it.
-            let is_away =
-                failure.code == FailureCode::Unavailable && !matches!(error, OriginError::Tls { .. });
-            // The others have no status that tells a refusal from being away.
-            let is_http = TreeProtocol::of(&file.url).is_none();
-            if !is_away || !is_http || access.has_headers() || fresh {
-                return Err(failure);
-            }
-            let version = last_version(engine, &file).await.ok_or_else(|| failure.clone())?;
-            tracing::warn!(url = file.without_query(), error = failure.message, "the last version is given");
-            Ok((FileRef { version, ..file }, access, true))
-        }
-    }
-}
-
 fn priority(asked: local::Priority) -> Priority {
     match asked {
         local::Priority::High => Priority::High,
         local::Priority::Normal => Priority::Normal,
         local::Priority::Low => Priority::Low,
     }
-}
-
-/// An origin that names no versions is asked again after a while, and for a fresh copy at once.
-fn with_step(version: FileVersion, fresh: bool) -> FileVersion {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let step = match (fresh, version.is_named()) {
-        (true, _) => Some(now.as_micros() as u64),
-        (false, true) => None,
-        (false, false) => Some(now.as_secs() / FileVersion::STEP_SECONDS),
-    };
-    FileVersion { step, ..version }
-}
-
-/// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
-async fn last_version(engine: &Engine, wanted: &FileRef) -> Option<FileVersion> {
-    let (store, wanted) = (engine.store.clone(), wanted.clone());
-    let find = move || {
-        let mut tasks = store.layers();
-        tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
-        let content = Content::File(wanted.clone());
-        let known = tasks.iter().map(|task| task.reference().clone()).chain(store.small_versions(&content));
-        let mut files = known.filter_map(|known| match known {
-            Content::File(file) => Some(file),
-            Content::Layer(_) => None,
-        });
-        let is_same = |file: &FileRef| {
-            FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == wanted
-        };
-        files.find(is_same).map(|file| file.version)
-    };
-    tokio::task::spawn_blocking(find).await.ok()?
 }
 
 async fn whole(
@@ -348,6 +275,13 @@ async fn whole(
         let _ = engine.priorities.least.subscribe().wait_for(|least| priority >= *least).await;
     }
     let task = engine.open_file(file, access).await?.ready().await?;
+    if !file.claims_digest() && file.bytes().is_some_and(|bytes| bytes != task.content_bytes()) {
+        // An older peer may have stored another response under this version.
+        let store = engine.store.clone();
+        let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&task)).await;
+        let problem = "the cluster's copy of the file has another length than its origin says";
+        return Err(OpenFailure::new(FailureCode::Changed, problem));
+    }
     let brought = engine.make_whole(&task, lane(priority)).await;
     let brought = brought.map_err(|error| OpenFailure::new(FailureCode::Unavailable, error.to_string()))?;
     if !brought.uncached.is_empty() {
@@ -385,7 +319,7 @@ fn so_far(engine: &Engine, task: TaskId, progress: &mut FileProgress) -> Option<
     File::open(staging.device_path()).ok()
 }
 
-fn progress(engine: &Engine, content: &Content, stale: bool) -> FileProgress {
+fn progress(engine: &Engine, content: &Content) -> FileProgress {
     let Content::File(file) = content else { return FileProgress::default() };
     let task = content.task();
     let received = engine.metrics.tally.of(task);
@@ -404,13 +338,11 @@ fn progress(engine: &Engine, content: &Content, stale: bool) -> FileProgress {
     };
     let bytes_total = file.version.bytes.unwrap_or_default();
     FileProgress {
-        file: Some(file_to_wire(file)),
         bytes_done: if bytes_total > 0 { bytes_done.min(bytes_total) } else { bytes_done },
         bytes_total,
         origin_bytes: received.map_or(0, |received| received.origin_bytes),
         seed_bytes: received.map_or(0, |received| received.seed_bytes),
         node_bytes: received.map_or(0, |received| received.node_bytes),
-        stale,
         ..FileProgress::default()
     }
 }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{Hub, HubFile, OriginError, Resolved};
+use d7y_origin::{FileAccess, Hub, HubFile, OriginError, Resolved, is_same_for_both};
+use d7y_types::FileRef;
 use http::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, LINK, LOCATION,
 };
@@ -141,7 +142,19 @@ impl HubEndpoint {
             headers.extend(by_xet);
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
+        let (file, access) = self.if_public(url, &file).await.unwrap_or((file, access));
         self.gateway.give(request.headers(), Offer::new(file, access, headers)).await
+    }
+
+    /// The shared form of a file that was found with a token, if the hub shows the same version without one.
+    async fn if_public(&self, url: &Url, private: &FileRef) -> Option<(FileRef, FileAccess)> {
+        if !private.is_private || self.gateway.engine.store.has_whole(private.task()) {
+            return None;
+        }
+        let Ok(Resolved::File(public)) = self.resolve(&Method::GET, url, None).await else { return None };
+        let HubFile { file, access, .. } = *public;
+        (file.url == private.url && is_same_for_both(&file.version, &private.version))
+            .then_some((file, access))
     }
 
     async fn resolve(
@@ -157,7 +170,12 @@ impl HubEndpoint {
         {
             return Ok(Resolved::File(file.clone()));
         }
-        let resolved = self.hub.resolve(url.clone(), token).await?;
+        let mut resolved = self.hub.resolve(url.clone(), token).await?;
+        if let Resolved::File(found) = &mut resolved
+            && found.file.is_private
+        {
+            self.gateway.engine.origin_reads.keep_private(&mut found.file, &found.access);
+        }
         match &resolved {
             Resolved::File(file) => drop(self.resolved.lock().put(question, (Instant::now(), file.clone()))),
             Resolved::Other(_) => drop(self.resolved.lock().pop(&question)),

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use self::pass::Pass;
 use crate::engine::entry::Engine;
 use crate::engine::failure::OpenFailure;
+use crate::engine::is_local;
 use crate::engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
 use d7y_types::FailureCode;
 
@@ -41,7 +42,10 @@ pub type Promised = Arc<Mutex<HashSet<Sha256Digest>>>;
 impl Uploads {
     /// The layer, when its chunks here are those that the other side means.
     fn known(&self, pack: PackId) -> Option<Arc<Layer>> {
-        self.engine.store.layer(pack.layer).filter(|layer| layer.pack() == pack)
+        self.engine
+            .store
+            .layer(pack.layer)
+            .filter(|layer| layer.pack() == pack && !is_local(layer.reference()))
     }
 }
 
@@ -173,6 +177,10 @@ async fn open_within_share(
     // It would need no ticket, and count as the place of the blob that it resembles.
     if !content.is_blob() && !content.repository().is_empty() {
         return Err(OpenFailure::new(FailureCode::NotFound, "it is not the name of a blob"));
+    }
+    // On this code the asker reads the origin itself.
+    if is_local(content) {
+        return Err(OpenFailure::new(FailureCode::Unauthorized, "this file is not shared between peers"));
     }
     let task = content.task();
     let share = engine.openings.share_of(party);

@@ -64,7 +64,7 @@ pub async fn locate(engine: &Engine, wanted: LocateTask) -> Answer {
         Some(Name::Url(url)) => {
             let wanted = GetFile { file: Some(File { url, ..File::default() }), ..GetFile::default() };
             match resolve(engine, wanted).await {
-                Ok((file, ..)) => Some(file.task()),
+                Ok(resolved) => Some(resolved.file.task()),
                 Err(failure) => return refuse(&failure),
             }
         }

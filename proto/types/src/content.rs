@@ -51,13 +51,12 @@ pub struct FileRef {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileVersion {
-    /// As in the ETag header; a weak one counts as none.
+    /// As in the ETag header, without `W/`; after a redirect, followed by a hash of the final path.
     pub entity_tag: String,
     /// As in the Last-Modified header.
     pub modified: String,
     pub bytes: Option<u64>,
-    /// Of a file without the two: the time that it was asked for, in steps of [`FileVersion::STEP_SECONDS`] since 1970. Who asks at
-    /// about the same time shares one copy, and who asks later gets a new one.
+    /// A number that sets one download apart from all others. Without a digest, such a file is not shared between peers.
     pub step: Option<u64>,
 }
 
@@ -209,9 +208,6 @@ impl From<&Content> for Content {
 }
 
 impl FileVersion {
-    /// Long enough for the nodes of a rollout, short enough that nobody is given yesterday's file.
-    pub const STEP_SECONDS: u64 = 600;
-
     /// True when the origin tells its versions apart.
     pub fn is_named(&self) -> bool {
         !self.entity_tag.is_empty() || !self.modified.is_empty()

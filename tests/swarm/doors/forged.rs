@@ -60,3 +60,17 @@ async fn the_hashes_of_a_private_files_pieces_do_not_get_a_member_its_bytes() {
         assert_eq!(has_secret, is_taken, "{name}");
     }
 }
+
+/// A 7c55f28 seed may have stored a sign-in page under the version of a file.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_another_length_than_its_version_is_not_used() {
+    let site = Site::start().await;
+    site.serve("a", content(4 * PIECE_BYTES as usize));
+    let url = format!("http://{}/a", site.http);
+    let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &FileAccess::default()).await;
+    let page = index(&FileRef::new(url, version.unwrap()), &vec![1; PIECE_BYTES as usize], SEED_KEY);
+    let (address, _seed) = liar(Lie::Denied(page)).await;
+    let _node = site.peer("node", &[], |config| config.seeds = vec![address.to_string()]).await;
+    let said = site.sh(None, "d7y get --peer node.yaml $HTTP/a 2>&1; cmp a www/a").await;
+    assert!(said.contains("another length"), "{said}");
+}

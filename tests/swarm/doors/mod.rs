@@ -8,6 +8,7 @@ mod forged;
 mod get;
 mod hostile;
 mod hub;
+mod identity;
 mod lies;
 mod local;
 mod offline;

@@ -174,14 +174,31 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
         ("changed", "203 status"),
         ("long", "200 status"),
     ] {
+        let answer = door.ask(&format!("GET http://{}/{name}.bin", origin.address)).await;
+        assert_eq!([answer.outcome(), answer.text()], [expected, "file"], "{name}");
+    }
+}
+
+/// The origin sends no `Vary`, as many do that take a key in a header of their own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_same_etag() {
+    let origin = Scripted::start(|request| match (request.path(), request.header("x-api-key")) {
+        ("/keyed.bin", None) => request.file("ETag: \"page\"", b"page"),
+        ("/dated.bin", None) => request.file(MODIFIED, b"page"),
+        ("/dated.bin", Some(_)) => request.file(MODIFIED, b"file"),
+        _ => request.file("ETag: \"1\"", b"file"),
+    });
+    let (origin, door) = (origin.await, proxy().await);
+    for (name, expected, with_key) in [
+        ("open", "200 stored", "HEAD"),
+        ("keyed", "200 varies", "HEAD GET"),
+        ("dated", "200 varies", "HEAD GET"),
+    ] {
         let answer = door.ask(&format!("GET http://{}/{name}.bin\nX-Api-Key: mine", origin.address)).await;
         assert_eq!([answer.outcome(), answer.text()], [expected, "file"], "{name}");
-        let with_key = origin.asked().iter().filter(|asked| asked.header("x-api-key").is_some()).count();
-        assert_eq!(
-            with_key,
-            usize::from(expected != "200 stored"),
-            "only the client's own request has its headers"
-        );
+        let asked = origin.asked();
+        let keyed = asked.iter().filter(|asked| asked.header("x-api-key").is_some());
+        assert_eq!(keyed.map(Message::method).collect::<Vec<_>>().join(" "), with_key, "{name}");
     }
 }
 

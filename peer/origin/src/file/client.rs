@@ -1,17 +1,19 @@
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use d7y_types::FileVersion;
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, LAST_MODIFIED, RANGE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use d7y_types::Sha256Digest;
+use http::header::{CONTENT_RANGE, RANGE};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 use url::Url;
 
 use crate::answer::Speaker;
-use crate::blob::{content_range, digits};
+use crate::blob::digits;
 use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault};
 use crate::fetch::{is_redirect, location};
+use crate::file::identity::{FileHead, meant};
 use crate::patience::Patience;
 use crate::payload::Payload;
 use crate::refusal::retry_after;
@@ -41,12 +43,15 @@ pub(super) struct FileClient {
     pub retry: RetryConfig,
     /// As `FileRef::is_proxied`.
     pub is_proxied: bool,
+    /// The digest that the reader checks the whole file against.
+    pub digest: Option<Sha256Digest>,
 }
 
 /// An answer whose redirects have been followed.
 pub(super) struct FileReply {
     pub host: String,
     pub status: StatusCode,
+    pub head: FileHead,
     headers: HeaderMap,
     speaker: Speaker,
     pub body: Body,
@@ -72,6 +77,32 @@ impl FileClient {
         }
     }
 
+    /// One attempt to learn the current version; asks for none of the file's bytes, or for one.
+    pub async fn head(&self, patience: &mut Patience) -> Result<FileHead, OriginError> {
+        let reply = self.ask(Part::Head, patience).await?;
+        if reply.status.is_success() {
+            return Ok(reply.head);
+        }
+        // A signed URL is valid for one method, and some servers do not implement HEAD.
+        if ![400, 403, 405, 501].contains(&reply.status.as_u16()) {
+            return Err(reply.refusal());
+        }
+        // It holds one of the few slots that the next request needs.
+        drop(reply);
+        self.first_byte(patience).await
+    }
+
+    /// The head of a GET of one byte.
+    pub async fn first_byte(&self, patience: &mut Patience) -> Result<FileHead, OriginError> {
+        let first = self.ask(Part::Range(0..1), patience).await?;
+        // An empty file has no first byte.
+        if first.status.is_success() || first.status == StatusCode::RANGE_NOT_SATISFIABLE {
+            Ok(first.head)
+        } else {
+            Err(first.refusal())
+        }
+    }
+
     /// One request, and those that it leads to. The caller's headers go to the host of the URL only.
     pub async fn ask(&self, part: Part, patience: &mut Patience) -> Result<FileReply, OriginError> {
         let (mut url, mut speaker) = (self.url.clone(), Speaker::Registry);
@@ -94,7 +125,9 @@ impl FileClient {
             if !is_redirect(reply.status) {
                 let status = meant(reply.status, &reply.headers);
                 let (host, headers, body) = (reply.host, reply.headers, reply.body);
-                return Ok(FileReply { host, status, headers, speaker, body });
+                let head =
+                    FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &url);
+                return Ok(FileReply { host, status, head, headers, speaker, body });
             }
             // Its head came without one: where this leads no rule of the proxy has seen.
             if self.is_proxied {
@@ -133,29 +166,11 @@ impl Part {
 }
 
 impl FileReply {
-    /// As the headers say.
-    pub fn version(&self) -> FileVersion {
-        version_of(self.status, &self.headers)
-    }
-
-    pub fn marks(&self) -> FileVersion {
-        marks_of(self.status, &self.headers)
-    }
-
-    pub fn is_part(&self) -> bool {
-        meant(self.status, &self.headers) == StatusCode::PARTIAL_CONTENT
-    }
-
     /// True when a range was refused that begins at this byte, and nothing says that the file ends elsewhere.
     pub fn ends_at(&self, position: u64) -> bool {
         let said = self.headers.get(CONTENT_RANGE).and_then(|value| value.to_str().ok());
         let bytes = said.and_then(|said| digits(said.strip_prefix("bytes */")?));
         self.status == StatusCode::RANGE_NOT_SATISFIABLE && bytes.is_none_or(|bytes| bytes == position)
-    }
-
-    /// The byte of the file with which the body begins.
-    pub fn start(&self) -> Option<u64> {
-        start_of(self.status, &self.headers)
     }
 
     pub fn refusal(self) -> OriginError {
@@ -168,60 +183,5 @@ impl FileReply {
             429 => OriginError::RateLimited { host, retry_after, detail },
             _ => OriginError::Refused { host, speaker, status, retry_after, detail },
         }
-    }
-}
-
-/// The version of a file that the head of an answer tells of. A weak tag names none: other bytes may have the same (RFC 9110,
-/// sections 8.8.1 and 13.1.5).
-pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
-    let mut version = marks_of(status, headers);
-    if headers.get(ETAG).is_some_and(|tag| tag.as_bytes().trim_ascii().starts_with(b"W/")) {
-        version.entity_tag.clear();
-    }
-    version
-}
-
-/// All that an answer is compared by with a version. Here a weak tag counts: where it is another one, so is the file.
-pub(crate) fn marks_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
-    let text = |name: HeaderName| {
-        let value = headers.get(name).and_then(|value| value.to_str().ok());
-        value.unwrap_or_default().trim().to_owned()
-    };
-    let entity_tag = text(ETAG);
-    let bytes = match meant(status, headers) {
-        StatusCode::PARTIAL_CONTENT => content_range(headers).and_then(|range| range.total),
-        StatusCode::RANGE_NOT_SATISFIABLE => None,
-        // Some frameworks answer a HEAD with the length of its own body.
-        _ => digits(&text(CONTENT_LENGTH)).filter(|bytes| *bytes > 0),
-    };
-    FileVersion {
-        entity_tag: entity_tag.strip_prefix("W/").unwrap_or(&entity_tag).to_owned(),
-        modified: text(LAST_MODIFIED),
-        bytes,
-        step: None,
-    }
-}
-
-pub(crate) fn start_of(status: StatusCode, headers: &HeaderMap) -> Option<u64> {
-    match meant(status, headers) {
-        StatusCode::PARTIAL_CONTENT => Some(content_range(headers)?.first),
-        _ => Some(0),
-    }
-}
-
-/// True when an answer names the version, or its length where it has no name. One that only does not contradict it may be a page of a login.
-pub(crate) fn is_of_version(found: &FileVersion, wanted: &FileVersion) -> bool {
-    let names = [(&found.entity_tag, &wanted.entity_tag), (&found.modified, &wanted.modified)];
-    wanted.may_be(found)
-        && ((!wanted.is_named() && found.bytes.is_some())
-            || names.iter().any(|(found, wanted)| !found.is_empty() && found == wanted))
-}
-
-/// Some origins send a part with 200, rclone's S3 server among them.
-fn meant(status: StatusCode, headers: &HeaderMap) -> StatusCode {
-    if status == StatusCode::OK && content_range(headers).is_some() {
-        StatusCode::PARTIAL_CONTENT
-    } else {
-        status
     }
 }

@@ -1,13 +1,14 @@
 //! Files of HTTP origins, as curl would get them: any URL, redirects, the caller's own headers; and those of the origins in `tree`.
 //! `Origin::origin_of` alone chooses among them.
 //!
-//! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: an answer that is of
-//! another one ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
+//! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: a response that does not
+//! confirm it (`identity`) ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
 
 mod client;
 mod dialogue;
 pub(crate) mod disk;
 mod ftp;
+mod identity;
 mod sftp;
 mod stream;
 mod tree;
@@ -15,8 +16,10 @@ mod tree_url;
 mod webhdfs;
 mod width;
 
-pub use client::version_of;
-pub(crate) use client::{is_of_version, marks_of, start_of};
+pub(crate) use identity::{FileHead, marks_of};
+pub use identity::{
+    FileIdentity, Sharing, Unshareable, entity_tag_of, is_resumable, is_same_for_both, version_of,
+};
 pub use sftp::SshSocket;
 pub use tree::{Listed, ListedKind};
 pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};
@@ -25,17 +28,17 @@ pub use webhdfs::HDFS_TOKEN;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_types::{ByteRange, FileRef, FileVersion};
+use d7y_types::{ByteRange, FileRef, FileVersion, Sha256Digest};
 use http::header::{
     ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
     IF_UNMODIFIED_SINCE, RANGE, TRANSFER_ENCODING,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use url::Url;
 
 use crate::addresses::Reach;
 use crate::error::{OriginError, TreeFault};
-use crate::file::client::{FileClient, Part};
+use crate::file::client::FileClient;
 use crate::file::dialogue::timed;
 use crate::file::ftp::FtpPath;
 use crate::file::sftp::SftpPath;
@@ -104,6 +107,16 @@ impl FileAccess {
     /// True when the caller gave headers, so the file may be one that not everybody can read.
     pub fn has_headers(&self) -> bool {
         !self.headers.is_empty()
+    }
+
+    /// A hash of the headers. It is as secret as they are, because a password could be guessed from it.
+    pub fn digest(&self) -> Sha256Digest {
+        let mut headers: Vec<_> = self.headers.iter().collect();
+        // Stable, because the order of one header's values may matter.
+        headers.sort_by(|(one, _), (other, _)| one.as_str().cmp(other.as_str()));
+        let lines =
+            headers.iter().map(|(name, value)| format!("{name}: {}", value.as_bytes().escape_ascii()));
+        Sha256Digest::of_fields(lines)
     }
 }
 
@@ -207,32 +220,33 @@ impl Origin {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn find_file(&self, url: &str, access: &FileAccess) -> Result<FileVersion, OriginError> {
+        match self.origin_of(url, access)? {
+            OfOrigin::Web(client) => {
+                Ok(client.patiently(async |client, patience| client.head(patience).await).await?.version())
+            }
+            OfOrigin::Tree(client) => client.find().await,
+        }
+    }
+
+    /// As [`Self::find_file`], and says who may share the file. If the caller has headers, the origin may be asked once more without them.
+    ///
+    /// # Errors
+    /// As [`Self::find_file`].
+    pub async fn identify_file(&self, url: &str, access: &FileAccess) -> Result<FileIdentity, OriginError> {
         let client = match self.origin_of(url, access)? {
             OfOrigin::Web(client) => client,
-            OfOrigin::Tree(client) => return client.find().await,
+            OfOrigin::Tree(client) => {
+                return Ok(FileIdentity { version: client.find().await?, sharing: Sharing::Cluster });
+            }
         };
-        client
-            .patiently(async |client, patience| {
-                let head = client.ask(Part::Head, patience).await?;
-                if head.status.is_success() {
-                    return Ok(head.version());
-                }
-                // Who signs URLs signs the method too; others know no HEAD.
-                let may_get = [400, 403, 405, 501].contains(&head.status.as_u16());
-                if !may_get {
-                    return Err(head.refusal());
-                }
-                // It holds one of the few slots that the next question needs.
-                drop(head);
-                let first = client.ask(Part::Range(0..1), patience).await?;
-                match first.status {
-                    // Of no bytes there is no first one.
-                    StatusCode::RANGE_NOT_SATISFIABLE => Ok(first.version()),
-                    status if status.is_success() => Ok(first.version()),
-                    _ => Err(first.refusal()),
-                }
-            })
-            .await
+        let own = client.patiently(async |client, patience| client.head(patience).await).await?;
+        let mut anonymous = None;
+        if access.has_headers() && own.may_be_public(&access.headers) {
+            let client = FileClient { headers: HeaderMap::new(), ..client };
+            // A GET, because some origins answer anybody's HEAD. Not retried: a failure only keeps the file on this node.
+            anonymous = client.first_byte(&mut client.patience()).await.ok();
+        }
+        Ok(identity::identify(&access.headers, &own, anonymous.as_ref()))
     }
 
     /// Reads this version of a file from this byte on.
@@ -256,21 +270,20 @@ impl Origin {
         match origin {
             // Servers lock out whose logins fail.
             OfOrigin::Tree(client) if file.is_private && !access.has_headers() => Err(not_seen(&client.url)),
+            OfOrigin::Web(client) => {
+                let client = FileClient { digest: file.digest, ..client };
+                Ok(FileStream::new(OfOrigin::Web(client), file.version.clone(), from))
+            }
             origin => Ok(FileStream::new(origin, file.version.clone(), from)),
         }
     }
 
-    /// As [`Self::open_file`], from its first byte, for who has no more than a URL.
+    /// Reads whatever the URL has now, as a plain GET does. After a lost connection it resumes only if that response had a strong validator.
     ///
     /// # Errors
-    /// As [`Self::open_file`].
-    pub fn open_version(
-        &self,
-        url: &str,
-        version: FileVersion,
-        access: &FileAccess,
-    ) -> Result<FileStream, OriginError> {
-        Ok(FileStream::new(self.origin_of(url, access)?, version, 0))
+    /// As [`Self::open_file`]; and the URL has to be one of HTTP.
+    pub fn open_url(&self, url: &str, access: &FileAccess) -> Result<FileStream, OriginError> {
+        Ok(FileStream::new(OfOrigin::Web(self.file_client(url, access)?), FileVersion::default(), 0))
     }
 
     /// A range of this version of a file, which has to fit in memory.
@@ -349,7 +362,7 @@ impl Origin {
         let client = registries.client(&host_and_port(&url));
         let (transport, headers, retry) =
             (self.fetcher.transport.clone(), access.headers.clone(), self.retry.clone());
-        Ok(FileClient { transport, client, url, headers, retry, is_proxied: false })
+        Ok(FileClient { transport, client, url, headers, retry, is_proxied: false, digest: None })
     }
 
     /// Clients that reach nothing that only this machine can reach.
@@ -369,7 +382,7 @@ impl Origin {
 #[cfg(feature = "fuzzing")]
 pub(crate) fn exercise(text: &[u8]) {
     ftp::exercise(text);
-    let _ = webhdfs::refusal(StatusCode::FORBIDDEN, text);
+    let _ = webhdfs::refusal(http::StatusCode::FORBIDDEN, text);
     let _ = str::from_utf8(text).map(origin_url);
 }
 

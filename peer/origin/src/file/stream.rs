@@ -10,7 +10,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::file::client::{FileClient, FileReply, Part, is_of_version, rest};
+use crate::file::client::{FileClient, FileReply, Part, rest};
+use crate::file::identity::is_resumable;
 use crate::file::width::Run;
 use crate::patience::Patience;
 use crate::transport::{Body, BodyFault};
@@ -103,7 +104,7 @@ struct Connected {
 impl WebStream {
     pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
         let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
-        let state = match left >= LARGE_BYTES {
+        let state = match left >= LARGE_BYTES && is_resumable(&version, client.digest) {
             true => WebStreamState::Spans(Spans { next: position, ..Spans::default() }),
             false => one(&client),
         };
@@ -148,6 +149,10 @@ impl WebStream {
             let read = match connected {
                 Some(connected) => connected.read(patience).await,
                 None if version.bytes == Some(*position) && *position > 0 => return Ok(None),
+                None if *position > 0 && !is_resumable(version, client.digest) => {
+                    let host = client.url.host_str().unwrap_or_default().to_owned();
+                    return Err(OriginError::NotResumable { host, received: *position });
+                }
                 None => {
                     patience.begin(client.url.host_str().unwrap_or_default())?;
                     match connect(client, version, *position, is_open_ended, patience).await {
@@ -208,9 +213,14 @@ async fn connect(
     let fault = ProtocolFault::ContentRange;
     let skip = position.checked_sub(start);
     let skip = skip.ok_or_else(|| OriginError::Protocol { host: reply.host.clone(), fault })?;
+    let found = reply.head.version();
+    if !is_resumable(version, client.digest) {
+        // This first response defines the version. The step keeps a length alone from making it resumable.
+        *version = FileVersion { bytes: version.bytes, step: Some(0), ..found.clone() };
+    }
     // A part may be shorter than was asked for (RFC 9110, section 15.3.7): its end is not the file's.
-    version.bytes = version.bytes.or(reply.version().bytes);
-    *is_open_ended = version.bytes.is_none() && reply.is_part();
+    version.bytes = version.bytes.or(found.bytes);
+    *is_open_ended = version.bytes.is_none() && reply.head.is_part();
     if skip > 0 {
         patience.bear_drips();
     }
@@ -230,10 +240,10 @@ fn check(
     if !reply.status.is_success() {
         return Err(reply.refusal());
     }
-    if !version.may_be(&reply.marks()) || (client.is_proxied && !is_of_version(&reply.marks(), version)) {
+    if !reply.head.confirms(version, client.digest) {
         return Err(OriginError::Changed { host: reply.host });
     }
-    match reply.start() {
+    match reply.head.start() {
         Some(start) => Ok((reply, start)),
         None => Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::ContentRange }),
     }

@@ -135,7 +135,7 @@ impl TreePath for HdfsPath {
         // It may have been replaced since. What is open stays as it is: HDFS writes nothing in place.
         expect_version(&self.url, &self.version(patience).await?, version)?;
         // Nothing else in the answer says which bytes these are.
-        if reply.version().bytes.is_some_and(|bytes| bytes != length) {
+        if reply.head.version().bytes.is_some_and(|bytes| bytes != length) {
             return Err(TreeFault::Passing.at(&self.url, "another range comes than was asked for"));
         }
         Ok(Box::new(reply.body))

@@ -60,9 +60,9 @@ async fn the_version_is_what_a_head_says() {
     let table: [(&str, Script, FileVersion); 6] = [
         ("all", file, known.clone()),
         (
-            "a weak tag (13.1.5)",
-            |it| file(it).with("etag", "W/\"one\""),
-            FileVersion { entity_tag: String::new(), ..known.clone() },
+            "a weak tag alone (8.8.1)",
+            |it| file(it).unnamed().with("etag", "W/\"one\""),
+            FileVersion { bytes: known.bytes, ..FileVersion::default() },
         ),
         ("no name", |it| file(it).unnamed(), FileVersion { bytes: known.bytes, ..FileVersion::default() }),
         ("no length", |it| file(it).chunked(), version(None)),
@@ -200,7 +200,8 @@ fn open_ended(from: usize) -> Reply {
 
 #[tokio::test]
 async fn nothing_is_joined_to_what_came_but_the_rest_of_the_same_version() {
-    let table: [(&str, Script, &str, usize); 10] = [
+    let table: [(&str, Script, &str, usize); 11] = [
+        ("no validator", |it| file(it).unnamed(), "changed", 1),
         ("another weak tag", |it| file(it).with("etag", "W/\"two\""), "changed", 1),
         ("another tag", |it| file(it).with("etag", "\"two\""), "changed", 1),
         ("another date", |it| file(it).with("last-modified", "Mon, 07 Nov 1994 08:49:37 GMT"), "changed", 1),
@@ -216,6 +217,22 @@ async fn nothing_is_joined_to_what_came_but_the_rest_of_the_same_version() {
         let server = Server::start(move |it| broken_then(it, then(it))).await;
         assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (30_000, expected.into()), "{what}");
         assert_eq!(server.asked().len(), 1 + attempts, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_plain_get_resumes_only_with_a_strong_validator() {
+    let table: [(Script, usize, &str); 3] = [
+        (file, BYTES, "ok"),
+        (|it| file(it).unnamed(), 30_000, "truncated"),
+        (|it| file(it).unnamed().with("etag", "W/\"one\""), 30_000, "truncated"),
+    ];
+    for (script, bytes, end) in table {
+        let server =
+            Server::start(move |it| if it.number == 0 { script(it).cut(30_000) } else { script(it) }).await;
+        let stream = origin().open_url(&server.url("/file"), &FileAccess::default()).unwrap();
+        assert_eq!(drain(stream, &FILE).await, (bytes, end.into()));
+        assert_eq!(server.asked().len(), if end == "ok" { 2 } else { 1 });
     }
 }
 
@@ -358,7 +375,7 @@ async fn cve_2025_59346_a_strangers_url_reaches_nothing_of_this_machine_but_what
 async fn a_file_of_the_proxy_is_taken_only_from_its_url_and_under_its_name() {
     let table: [(&str, Script, &str); 4] = [
         ("as it was", file, "ok"),
-        ("its date alone", |it| file(it).without("etag"), "ok"),
+        ("its date alone", |it| file(it).without("etag"), "changed"),
         ("no name", |it| file(it).unnamed(), "changed"),
         ("moved", |it| if it.number == 0 { Reply::redirect(302, "/moved") } else { file(it) }, "changed"),
     ];

@@ -9,13 +9,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec, LayerIndex};
-use d7y_origin::FileAccess;
+use d7y_origin::{FileAccess, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion, Sha256Digest};
 use ring::digest::{Context, SHA256};
 
 use crate::engine::content::body::{Body, Stream};
+use crate::engine::content::key::key_piece_hash;
 use crate::engine::content::{Missing, OriginReads, stage};
 use crate::engine::failure::{self, OpenFailure};
 use crate::engine::fetch::Fetcher;
@@ -57,6 +58,9 @@ impl OriginReads {
         }
         for reply in 1.. {
             let staging = stage(&self.store, &content).await?;
+            if !is_resumable(&file.version, file.digest) {
+                staging.truncate(0).map_err(|error| OpenFailure::internal(&error))?;
+            }
             let begun = staging.clone();
             let resumed = reporter.meter.spawn_blocking(move || FileRead::resume(begun)).await;
             let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
@@ -69,11 +73,12 @@ impl OriginReads {
             let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
             let read = self.pump(content.task(), stream, &reporter.meter, move |body| {
                 this.read_pieces(&mut pieces, &reference, body, &reports)?;
-                this.finish(pieces, &reference)
+                if pieces.overlap.is_some() { Ok(None) } else { this.finish(pieces, &reference) }
             });
             let failure = match read.await {
                 Ok(Some(ready)) => return Ok(ready),
                 Err(failure) => return Err(failure),
+                Ok(None) if file.digest.is_none() => "its origin has other bytes than were received before",
                 Ok(None) => "its bytes have another digest than was asked for",
             };
             // Pieces of an earlier read may be what is wrong.
@@ -156,7 +161,7 @@ impl OriginReads {
         stream.map_err(|error| failure::of_origin(&error))
     }
 
-    /// Takes pieces in until the content ends.
+    /// Takes pieces in until the content ends, or turns out not to continue what was there.
     fn read_pieces(
         &self,
         pieces: &mut FileRead,
@@ -171,6 +176,9 @@ impl OriginReads {
                 Some(origin) => failure::of_origin(&origin),
                 None => OpenFailure::internal(&error),
             })?;
+            if !pieces.fits(&buffer[..filled]) {
+                return Ok(());
+            }
             if filled > 0 {
                 reporter.supplied();
                 // Not before: what was there is given under this name only once its registry has sent something.
@@ -277,6 +285,9 @@ struct FileRead {
     bytes: u64,
     /// The length of those that were there.
     piece_bytes: Option<u64>,
+    /// The hash of the piece that a resumed read begins with, until the origin has sent the same. An older peer may have signed
+    /// pieces of another response.
+    overlap: Option<ChunkHash>,
     sealed: u32,
     sealed_at: Option<Instant>,
 }
@@ -286,12 +297,15 @@ impl FileRead {
     fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
         let failed = |error: StoreError| OpenFailure::internal(&error);
         staging.keep_proven().map_err(failed)?;
+        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+        let last = last.map(|(chunk, _)| (chunk.device_range().offset, chunk.hash));
         // Whether the last one was whole nobody knows.
         staging.truncate(staging.len().saturating_sub(1)).map_err(failed)?;
         let mut this = Self {
             hash: Context::new(&SHA256),
             bytes: 0,
             piece_bytes: None,
+            overlap: None,
             sealed: 0,
             sealed_at: None,
             staging,
@@ -309,7 +323,14 @@ impl FileRead {
             this.bytes += data.len() as u64;
             this.piece_bytes = Some(data.len() as u64);
         }
+        this.overlap = last.filter(|(offset, _)| *offset == this.bytes && *offset > 0).map(|(_, hash)| hash);
         Ok(this)
+    }
+
+    /// False when this first piece of a resumed read differs from the one that was there.
+    fn fits(&mut self, piece: &[u8]) -> bool {
+        self.overlap.take_if(|known| *known == key_piece_hash(piece.to_vec()));
+        self.overlap.is_none()
     }
 
     fn count(&self) -> u32 {

@@ -78,7 +78,7 @@ fn key_numbers(bytes: u64, pieces: u64) -> Vec<u64> {
 }
 
 /// The digest that a piece has in its table.
-fn key_piece_hash(mut piece: Vec<u8>) -> ChunkHash {
+pub(super) fn key_piece_hash(mut piece: Vec<u8>) -> ChunkHash {
     piece.resize(piece.len().next_multiple_of(BLOCK_BYTES as usize), 0);
     ChunkHash(if piece.iter().all(|byte| *byte == 0) { [0; 32] } else { blake3::hash(&piece).into() })
 }

@@ -4,12 +4,14 @@ mod body;
 mod file;
 pub mod key;
 mod layer;
+mod local;
 mod published;
 pub mod ranges;
 mod seekable;
 mod shared_blob;
 
 pub use body::{IsAlive, Parts};
+pub use local::is_local;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,17 +1,19 @@
-//! The rules of a shared cache (RFC 9111), for a cache that never shows a client's headers to the origin.
+//! The rules of a shared cache (RFC 9111), for a cache that downloads without the client's headers.
 //!
 //! The origin is asked for the head of the file as a seed will ask for its body: as nobody. So the swarm holds only what anybody gets
-//! who knows the URL. A head is used again for as long as the origin says, and never by a guess.
+//! who knows the URL. If the client sends a header that could select other content, the origin has to show the same version for that too.
+//! A head is used again for as long as the origin says, and never by a guess.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use d7y_origin::{FileAccess, Forwarder, version_of};
+use d7y_origin::{FileAccess, Forwarder, is_same_for_both, version_of};
 use d7y_types::{FileRef, FileVersion};
 use http::header::{
-    AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, IF_MATCH, IF_MODIFIED_SINCE,
-    IF_NONE_MATCH, IF_UNMODIFIED_SINCE, PRAGMA, RANGE, SET_COOKIE, TRANSFER_ENCODING, UPGRADE, VARY,
+    ACCEPT, AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, IF_MATCH,
+    IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, PRAGMA, RANGE, SET_COOKIE, TRANSFER_ENCODING,
+    UPGRADE, VARY,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_cache_semantics::{CacheOptions, CachePolicy};
@@ -27,6 +29,19 @@ const MAX_HEADS: NonZeroUsize = NonZeroUsize::new(2048).expect("not zero");
 const MAX_HEAD_BYTES: usize = 8 << 10;
 /// Answers of origins that know no HEAD.
 const NO_HEAD: [u16; 4] = [400, 403, 405, 501];
+/// Request headers that every client sends, or that are about the transfer. Any other one may be a credential or select content.
+const NEUTRAL: [&str; 10] = [
+    "accept-encoding",
+    "cache-control",
+    "content-length",
+    "host",
+    "if-range",
+    "pragma",
+    "range",
+    "user-agent",
+    "via",
+    "want-digest",
+];
 
 pub struct Sharing {
     forwarder: Arc<Forwarder>,
@@ -57,7 +72,7 @@ impl Sharing {
             Some(head) => head,
             None => {
                 self.forget(target);
-                let head = Arc::new(self.ask(target).await?);
+                let head = Arc::new(self.ask(target, HeaderMap::new()).await?);
                 // A signature ends when it says, whatever is said of the content.
                 if !head.fresh_for.is_zero()
                     && FileRef::ignorable(&file.url, &file.ignored_parameters).is_empty()
@@ -69,6 +84,14 @@ impl Sharing {
         };
         head.suits(asked)?;
         Bypass::first_of([("no-version", !is_immutable && !head.version.is_named())])?;
+        let selecting = selecting(asked);
+        if !selecting.is_empty() {
+            let own = self.ask(target, selecting).await?;
+            own.suits(asked)?;
+            let is_same = is_same_for_both(&own.version, &head.version)
+                || (is_immutable && own.version == head.version);
+            Bypass::first_of([("varies", !is_same)])?;
+        }
         let mut headers = head.headers.clone();
         let age: u64 = web::text(&headers, AGE).and_then(|age| age.parse().ok()).unwrap_or_default();
         headers.insert(AGE, age.saturating_add(head.came.elapsed().as_secs()).into());
@@ -86,20 +109,20 @@ impl Sharing {
         self.heads.lock().pop(&key(target));
     }
 
-    async fn ask(&self, target: &Target) -> Result<Head, Bypass> {
+    async fn ask(&self, target: &Target, mut headers: HeaderMap) -> Result<Head, Bypass> {
         let ask = async |method, headers| {
             let answer = self.forwarder.ask(method, target.url.as_str(), headers).await;
             answer.map(|answer| answer.into_parts().0).map_err(|_| Bypass("failed"))
         };
         // A signature is for one method, and one for HEAD is not to open the body.
         if target.url.query().is_none() {
-            let answer = ask(Method::HEAD, HeaderMap::new()).await?;
+            let answer = ask(Method::HEAD, headers.clone()).await?;
             if !NO_HEAD.contains(&answer.status.as_u16()) {
                 return Head::of(answer.status, answer.headers);
             }
         }
-        let answer =
-            ask(Method::GET, HeaderMap::from_iter([(RANGE, HeaderValue::from_static("bytes=0-0"))])).await?;
+        headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+        let answer = ask(Method::GET, headers).await?;
         Head::of(answer.status, answer.headers)
     }
 }
@@ -143,6 +166,19 @@ impl Head {
         };
         Bypass::first_of([("varies", web::list(&self.headers, VARY).iter().any(differs))])
     }
+}
+
+/// The client's headers that could make the origin choose other content.
+fn selecting(asked: &HeaderMap) -> HeaderMap {
+    let mut headers = asked.clone();
+    end_to_end(&mut headers);
+    for name in NEUTRAL {
+        headers.remove(name);
+    }
+    if web::list(&headers, ACCEPT) == ["*/*"] {
+        headers.remove(ACCEPT);
+    }
+    headers
 }
 
 fn is_anybodys(asked: &HeaderMap) -> Result<(), Bypass> {

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use d7y_origin::Origin;
-use d7y_types::Sha256Digest;
-use futures_util::{StreamExt, stream};
+use d7y_origin::{BlobStream, FileStream, Origin, OriginError, TreeProtocol};
+use d7y_types::{FileRef, Sha256Digest};
+use futures_util::{Stream, StreamExt, stream};
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -22,29 +22,46 @@ pub async fn get(
     target: &Target,
     bar: &ProgressBar,
 ) -> Result<()> {
-    let mut stream = match download.blob() {
-        Some(blob) => {
-            bar.set_length(blob.size);
-            stream::unfold(origin.open_blob(&blob, 0).await?, async |mut parts| {
-                Some((parts.next().await?, parts))
-            })
-            .boxed_local()
-        }
-        None => {
-            let (url, access) = download.request()?;
-            let version = origin.find_file(&url, &access).await?;
-            bar.set_length(version.bytes.unwrap_or_default());
-            stream::unfold(origin.open_version(&url, version, &access)?, async |mut parts| {
-                Some((parts.next().await?, parts))
-            })
-            .boxed_local()
-        }
+    if let Some(blob) = download.blob() {
+        bar.set_length(blob.size);
+        let next = async |mut parts: BlobStream| Some((parts.next().await?, parts));
+        let parts = stream::unfold(origin.open_blob(&blob, 0).await?, next);
+        return write(parts, download.digest, rate, target, bar).await;
+    }
+    let save = async |file: FileStream| {
+        let parts = stream::unfold(file, async |mut parts| Some((parts.next().await?, parts)));
+        write(parts, download.digest, rate, target, bar).await
     };
+    let (url, access) = download.request()?;
+    let version = origin.find_file(&url, &access).await?;
+    bar.set_length(version.bytes.unwrap_or_default());
+    let is_http = TreeProtocol::of(&url).is_none();
+    if !is_http || version.is_named() || download.digest.is_some() {
+        let file = FileRef { digest: download.digest, ..FileRef::new(url.clone(), version) };
+        match save(origin.open_file(&file, &access, 0)?).await {
+            // The file changes, or its servers disagree on its validators. One response is still one version.
+            Err(error) if is_http && matches!(error.downcast_ref(), Some(OriginError::Changed { .. })) => {}
+            done => return done,
+        }
+    }
+    save(origin.open_url(&url, &access)?).await
+}
+
+async fn write(
+    stream: impl Stream<Item = Result<impl AsRef<[u8]>, OriginError>>,
+    digest: Option<Sha256Digest>,
+    rate: u64,
+    target: &Target,
+    bar: &ProgressBar,
+) -> Result<()> {
+    let mut stream = std::pin::pin!(stream);
+    bar.set_position(0);
     let (mut draft, mut hash, mut paid) = (target.begin()?, Sha256::new(), Instant::now());
     while let Some(bytes) = stream.next().await {
-        let bytes = bytes?;
-        hash.update(&bytes);
-        draft.file.write_all(&bytes).context("cannot write the file")?;
+        let part = bytes?;
+        let bytes = part.as_ref();
+        hash.update(bytes);
+        draft.file.write_all(bytes).context("cannot write the file")?;
         bar.inc(bytes.len() as u64);
         if rate > 0 {
             paid += Duration::from_secs_f64(bytes.len() as f64 / rate as f64);
@@ -52,7 +69,7 @@ pub async fn get(
         }
     }
     let found = Sha256Digest(hash.finalize().into());
-    if download.digest.is_some_and(|wanted| wanted != found) {
+    if digest.is_some_and(|wanted| wanted != found) {
         bail!("the file has the digest {found}, not the one that was asked for");
     }
     bar.finish_and_clear();

@@ -42,6 +42,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
+const UNSTABLE: &str =
+    "a file is downloaded without sharing: its version differs from one response to the next";
 /// Files side by side, whatever `--jobs` says.
 const MAX_JOBS: u16 = 32;
 const USAGE: u8 = 2;
@@ -323,6 +325,7 @@ async fn from_peer(
 ) -> Result<Brought, Failed> {
     let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
+    let mut once = single_response(&first);
     let (mut begun, mut so_far): (Option<(Draft, Ahead)>, _) = (None, None);
     loop {
         let copying = async {
@@ -368,9 +371,24 @@ async fn from_peer(
                 changes += 1;
                 (ask, stale) = (first.clone(), false);
             }
+            Err(ClientError::Refused { reason: Reason::Misnamed, .. })
+                if changes == CHANGES && once.is_some() =>
+            {
+                (ask, stale) = (once.take().unwrap_or_default(), false);
+                if said.is_first(UNSTABLE) {
+                    bar.suspend(|| eprintln!("d7y: {UNSTABLE}"));
+                }
+            }
             Err(error) => return Err(failed(error)),
         }
     }
+}
+
+/// The request for one whole response of an HTTP origin, whatever version that has.
+fn single_response(first: &GetFile) -> Option<GetFile> {
+    let file = first.file.clone().filter(|file| file_url(&file.url).is_ok())?;
+    let file = local::File { version: Some(local::FileVersion::default()), ..file };
+    Some(GetFile { file: Some(file), ..first.clone() })
 }
 
 async fn ask_once(

@@ -326,7 +326,9 @@ impl Files {
             }
             Some((_, known)) => match timeout(self.patience, self.source.locate(&file.found)).await {
                 Ok(Ok(new)) if new.digest == known.digest => {
-                    Arc::new(Download { version: known.version.clone(), ..new })
+                    // A file that was admitted without headers stays the shared task.
+                    let headers = if known.headers.is_empty() { Vec::new() } else { new.headers };
+                    Arc::new(Download { version: known.version.clone(), headers, ..new })
                 }
                 // Peers have the file all the same.
                 _ => known.clone(),

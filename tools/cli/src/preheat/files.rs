@@ -1,7 +1,6 @@
 //! Files to preheat. They are listed here, and only URLs that open one file each go to the cluster.
 
 use anyhow::{Context, Result, ensure};
-use d7y_origin::FileAccess;
 use d7y_proto::file_from_wire;
 use d7y_types::FileRef;
 
@@ -29,18 +28,17 @@ pub async fn of(url: &str, choice: &Choice) -> Result<Vec<FileRef>> {
     ensure!(listed.len() <= MOST_FILES, "it has more than {MOST_FILES} files; choose with --include");
     let mut files = Vec::new();
     for (found, download) in listed.iter().zip(pinned::admit_all(&source, &origin, &listed).await?) {
-        // A token is often set where none is needed.
-        let is_public =
-            async || origin.find_file(&download.url, &FileAccess::default()).await.ok() == download.version;
-        match download.headers.is_empty() || is_public().await {
-            true => files.push(file_from_wire(
-                source.wanted(found, &download, choice).file.context("it is no file")?,
-            )?),
-            false => eprintln!(
-                "d7y: {:?} is left out: it is read with your credentials, which stay here",
-                found.path
-            ),
-        }
+        let has_step = download.version.as_ref().is_some_and(|version| version.step.is_some());
+        let why = if !download.headers.is_empty() {
+            "it is read with your credentials, which stay here"
+        } else if has_step && download.digest.is_none() {
+            "its origin forbids sharing it, by Cache-Control or Vary"
+        } else {
+            let file = source.wanted(found, &download, choice).file.context("it is no file")?;
+            files.push(file_from_wire(file)?);
+            continue;
+        };
+        eprintln!("d7y: {:?} is left out: {why}", found.path);
     }
     ensure!(!files.is_empty(), "no file is left; name a signed URL");
     Ok(files)

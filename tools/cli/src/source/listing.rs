@@ -50,8 +50,7 @@ pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Fo
 }
 
 async fn links_at(directory: Url, origin: &Origin, access: &FileAccess) -> Result<Vec<Url>> {
-    let version = origin.find_file(directory.as_str(), access).await?;
-    let (mut stream, mut page) = (origin.open_version(directory.as_str(), version, access)?, Vec::new());
+    let (mut stream, mut page) = (origin.open_url(directory.as_str(), access)?, Vec::new());
     while let Some(bytes) = stream.next().await {
         page.extend_from_slice(&bytes?);
         if page.len() > MOST_PAGE_BYTES {

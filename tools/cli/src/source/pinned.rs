@@ -1,7 +1,9 @@
 //! Files that are read later than they are listed, each fixed in the version that it has now.
 
+use std::time::SystemTime;
+
 use anyhow::{Context, Result, ensure};
-use d7y_origin::Origin;
+use d7y_origin::{FileIdentity, Origin, Sharing, Unshareable, entity_tag_of};
 use d7y_peer::Config;
 use d7y_types::FileVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -12,6 +14,7 @@ use crate::source::{self, Download, Source, listing};
 
 /// Files about which the origin is asked at once.
 const SIDE_BY_SIDE: usize = 16;
+const NO_VALIDATOR: &str = "its origin sends neither ETag nor Last-Modified that is a strong validator, so two versions could mix; use `d7y get`";
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
@@ -30,20 +33,48 @@ pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config)
     stream::iter(fixing).buffered(SIDE_BY_SIDE).try_collect().await
 }
 
-/// The origin has to give the file to this user, in the version that was listed.
+/// The origin has to give the file to this user, in the version that was listed. Headers are kept only if the file may depend on them.
 pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Download> {
-    let download = source.locate(found).await?;
+    let mut download = source.locate(found).await?;
     // It was fixed by the answer of the file's own URL.
-    if download.version.is_some() || matches!(source, Source::Web(_) | Source::Tree(_)) {
+    let is_fixed = download.version.is_some() || matches!(source, Source::Web(_) | Source::Tree(_));
+    if is_fixed && (download.headers.is_empty() || !matches!(source, Source::Web(_))) {
         return Ok(Download { version: Some(found.version.clone()), ..download });
     }
     let (url, access) = download.request()?;
-    let version = origin.find_file(&url, &access).await?;
+    let identity = origin.identify_file(&url, &access).await;
+    if is_fixed {
+        if identity.is_ok_and(|now| now.sharing == Sharing::Cluster && now.version == found.version) {
+            download.headers.clear();
+        }
+        return Ok(Download { version: Some(found.version.clone()), ..download });
+    }
+    let identity = identity?;
+    if identity.sharing == Sharing::Cluster {
+        download.headers.clear();
+    }
     // Azure's listings have them without quotes.
-    let bare =
-        |of: &FileVersion| FileVersion { entity_tag: of.entity_tag.trim_matches('"').into(), ..of.clone() };
-    ensure!(bare(&version).may_be(&bare(&found.version)), "it is not what was listed");
-    Ok(Download { version: Some(FileVersion { bytes: found.version.bytes, ..version }), ..download })
+    let bare = |of: &FileVersion| FileVersion {
+        entity_tag: entity_tag_of(of).trim_matches('"').into(),
+        ..of.clone()
+    };
+    ensure!(bare(&identity.version).may_be(&bare(&found.version)), "it is not what was listed");
+    // The URL of a hub's file names a commit.
+    ensure!(
+        identity.version.is_named() || download.digest.is_some() || matches!(source, Source::Hub(_)),
+        NO_VALIDATOR
+    );
+    Ok(Download { version: Some(FileVersion { bytes: found.version.bytes, ..pin(identity) }), ..download })
+}
+
+/// The version, with a step of its own if the origin forbids sharing it.
+fn pin(FileIdentity { version, sharing }: FileIdentity) -> FileVersion {
+    let is_forbidden = matches!(
+        sharing,
+        Sharing::Never(Unshareable::NoStore | Unshareable::Private | Unshareable::VariesAlways)
+    );
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    FileVersion { step: (is_forbidden && version.is_named()).then_some(now.as_nanos() as u64), ..version }
 }
 
 pub async fn admit_all(
@@ -74,16 +105,16 @@ async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
     }
     let download = source.locate(file).await?;
     let (url, access) = download.request()?;
-    (file.version, file.digest) = (origin.find_file(&url, &access).await?, download.digest);
+    (file.version, file.digest) = (pin(origin.identify_file(&url, &access).await?), download.digest);
     if file.version.bytes.is_none() {
-        let first = origin.open_version(&url, file.version.clone(), &access)?.next().await.transpose()?;
+        let first = origin.open_url(&url, &access)?.next().await.transpose()?;
         ensure!(first.is_none(), "its origin does not say its length; use `d7y get`");
         file.version.bytes = Some(0);
         return Ok(());
     }
     ensure!(
         file.version.is_named() || (file.digest.is_some() && matches!(source, Source::Hub(_))),
-        "its origin sends neither ETag nor Last-Modified, so two versions could mix; use `d7y get`"
+        NO_VALIDATOR
     );
     Ok(())
 }

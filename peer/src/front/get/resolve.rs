@@ -1,0 +1,152 @@
+//! Turns a request for a file into a task: finds the version at the origin, and decides who may share it.
+
+use std::cmp::Reverse;
+
+use d7y_origin::{FileAccess, FileIdentity, OriginError, Sharing, TreeProtocol, is_resumable, origin_url};
+use d7y_proto::local::{File, GetFile};
+use d7y_proto::{file_from_wire, file_to_wire};
+use d7y_types::{Content, FailureCode, FileRef, FileVersion};
+
+use crate::engine::entry::Engine;
+use crate::engine::failure::{OpenFailure, of_origin};
+
+/// Ends the tag that a client is told to send next if its file is the same without its headers. The origin is then not asked again
+/// at each poll. It is no part of the task's name.
+const PUBLIC: &str = "\npublic";
+
+pub struct Resolved {
+    pub file: FileRef,
+    pub access: FileAccess,
+    /// The origin cannot be reached, and this is the version that it had last.
+    pub is_stale: bool,
+    /// The line that says why the file is not shared.
+    pub notice: Option<String>,
+    /// The file as the client named it.
+    asked: File,
+}
+
+pub async fn resolve(engine: &Engine, wanted: GetFile) -> Result<Resolved, OpenFailure> {
+    let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
+    let asked = wanted.file.unwrap_or_default();
+    let file = file_from_wire(asked.clone()).map_err(|error| invalid(error.to_string()))?;
+    engine.blocklist.admit(&Content::File(file.clone()))?;
+    let mut it = Resolved { file, access: FileAccess::default(), is_stale: false, notice: None, asked };
+    if !it.file.has_origin() {
+        return Ok(it);
+    }
+    if let Some(blob) = it.file.blob() {
+        if let Some(login) =
+            wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
+        {
+            engine.origin_reads.origin.lend(&blob.registry, &blob.repository, &login.value);
+        }
+        return Ok(it);
+    }
+    let (url, login) = origin_url(&it.file.url).map_err(|error| of_origin(&error))?;
+    it.file.ignored_parameters = FileRef::ignorable(&url, &it.file.ignored_parameters);
+    it.file.url = url;
+    if let Some(tag) = it.asked.tag.strip_suffix(PUBLIC) {
+        it.file.tag = tag.to_owned();
+    } else {
+        let login = login.as_deref().map(|login| ("Authorization", login));
+        let headers = wanted.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
+        let access = FileAccess::with_headers(login.into_iter().chain(headers));
+        it.access = access.map_err(|error| invalid(error.to_string()))?;
+    }
+    if it.asked.version.is_none() {
+        it.find_version(engine, wanted.fresh).await?;
+    }
+    if it.is_http() && !is_resumable(&it.file.version, it.file.digest) {
+        it.file.version.step.get_or_insert_with(rand::random);
+    }
+    it.file.is_private = it.access.has_headers();
+    if it.file.is_private && it.is_http() {
+        engine.origin_reads.keep_private(&mut it.file, &it.access);
+    }
+    Ok(it)
+}
+
+impl Resolved {
+    /// The file for the client's next request, which then resolves to the same task without a request to the origin.
+    pub fn next_request(&self) -> File {
+        File { version: file_to_wire(&self.file).version, ..self.asked.clone() }
+    }
+
+    /// True for a copy that no other request can find.
+    pub fn is_one_off(&self) -> bool {
+        self.is_http() && !is_resumable(&self.file.version, self.file.digest)
+    }
+
+    fn is_http(&self) -> bool {
+        self.file.has_origin() && TreeProtocol::of(&self.file.url).is_none()
+    }
+
+    async fn find_version(&mut self, engine: &Engine, fresh: bool) -> Result<(), OpenFailure> {
+        let error = match engine.origin_reads.origin.identify_file(&self.file.url, &self.access).await {
+            Ok(identity) => {
+                self.adopt(identity);
+                if fresh {
+                    self.file.version.step = Some(rand::random());
+                }
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        let failure = of_origin(&error);
+        // After a TLS error another server may be answering for the origin.
+        let is_away = failure.code == FailureCode::Unavailable && !matches!(error, OriginError::Tls { .. });
+        // Other protocols have no status that tells a refusal from an outage.
+        if !is_away || !self.is_http() || self.access.has_headers() || fresh {
+            return Err(failure);
+        }
+        self.file.version = last_version(engine, &self.file).await.ok_or_else(|| failure.clone())?;
+        self.is_stale = true;
+        tracing::warn!(url = self.file.without_query(), error = failure.message, "the last version is given");
+        Ok(())
+    }
+
+    fn adopt(&mut self, FileIdentity { version, sharing }: FileIdentity) {
+        self.file.version = version;
+        let reason = match sharing {
+            Sharing::Cluster => {
+                if self.is_http() && self.access.has_headers() {
+                    self.access = FileAccess::default();
+                    self.asked.tag.push_str(PUBLIC);
+                }
+                return;
+            }
+            Sharing::Never(reason) if self.file.digest.is_none() => {
+                let bytes = self.file.version.bytes;
+                self.file.version =
+                    FileVersion { bytes, step: Some(rand::random()), ..FileVersion::default() };
+                reason.to_string()
+            }
+            Sharing::Never(_) if !self.access.has_headers() => return,
+            Sharing::Never(_) | Sharing::SameHeaders => "it may depend on the request's headers".to_owned(),
+        };
+        self.notice =
+            Some(format!("a file from {} is downloaded without sharing: {reason}", self.file.host()));
+    }
+}
+
+/// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
+async fn last_version(engine: &Engine, wanted: &FileRef) -> Option<FileVersion> {
+    let (store, wanted) = (engine.store.clone(), wanted.clone());
+    let find = move || {
+        let mut tasks = store.layers();
+        tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
+        let content = Content::File(wanted.clone());
+        let known = tasks.iter().map(|task| task.reference().clone()).chain(store.small_versions(&content));
+        let mut files = known.filter_map(|known| match known {
+            Content::File(file) => Some(file),
+            Content::Layer(_) => None,
+        });
+        let is_same = |file: &FileRef| {
+            FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == wanted
+                && (file.digest.is_some()
+                    || (file.version.bytes.is_some() && is_resumable(&file.version, None)))
+        };
+        files.find(is_same).map(|file| file.version)
+    };
+    tokio::task::spawn_blocking(find).await.ok()?
+}

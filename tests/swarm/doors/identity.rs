@@ -1,0 +1,239 @@
+//! A caller gets what the origin would have given that caller (`docs/explanation/file-identity.md`).
+
+mod generated;
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use d7y_identity::{Component, Identity};
+use d7y_origin::{FileAccess, Origin, RegistryConfig};
+use d7y_peer::Config;
+use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_types::{FailureCode, FileRef};
+
+use super::scripted::{Message, Scripted};
+use super::site::Site;
+use crate::SOON;
+use crate::files::content;
+use crate::rig::{in_cluster, loopback_origin};
+
+const BYTES: usize = 200_000;
+const OLD: &str = "Last-Modified: Mon, 01 Jun 2020 10:00:00 GMT";
+const UNSHARED: &str = "downloaded without sharing";
+
+fn on_loopback(config: &mut Config) {
+    config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
+}
+
+/// Bodies of one length that differ in every byte.
+fn body(number: u8) -> Vec<u8> {
+    content(BYTES).into_iter().map(|byte| byte ^ number).collect()
+}
+
+/// The same response without a length. With `cut`, the connection ends in the middle of it.
+fn chunked(response: Message, cut: bool) -> Message {
+    let sent = &response.body[..if cut { response.body.len() / 2 } else { response.body.len() }];
+    let end = if cut { "\r\n" } else { "\r\n0\r\n\r\n" };
+    Message {
+        head: format!("{}\nTransfer-Encoding: chunked", response.head.trim_end()),
+        body: [format!("{:x}\r\n", sent.len()).as_bytes(), sent, end.as_bytes()].concat(),
+    }
+}
+
+/// The same response, of whose body only half arrives.
+fn cut_off(response: Message) -> Message {
+    Message {
+        head: format!("{}\nContent-Length: {}", response.head.trim_end(), response.body.len()),
+        body: response.body[..response.body.len() / 2].to_vec(),
+    }
+}
+
+/// What `d7y get` writes, if it succeeds, and what it says.
+async fn get(site: &Site, node: &str, args: &str) -> (Option<Vec<u8>>, String) {
+    let said =
+        site.sh(None, &format!("rm -f got; d7y get --peer {node}.yaml -o got {args} 2>&1 || true")).await;
+    (std::fs::read(site.path("got")).ok(), said)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sign_in_page_never_replaces_the_file() {
+    let origin = Scripted::start(|request| match (request.path(), request.header("authorization")) {
+        ("/sign-in", _) => Message::new("200", "please sign in"),
+        ("/long-sign-in", _) => chunked(Message::new("200", vec![b' '; 2 * BYTES]), false),
+        ("/sized", None) => Message::new("302\nLocation: /long-sign-in", ""),
+        (_, None) => Message::new("302\nLocation: /sign-in", ""),
+        ("/sized", _) => request.file("ETag: \"1\"", &body(1)),
+        ("/tagged", _) => chunked(Message::new("200\nETag: \"1\"", body(1)), false),
+        ("/dated", _) => chunked(Message::new(&format!("200\n{OLD}"), body(1)), false),
+        _ => chunked(Message::new("200", body(1)), false),
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    let _peers = site.swarm(on_loopback).await;
+    for name in ["sized", "tagged", "dated", "bare"] {
+        let (got, said) =
+            get(&site, "one", &format!("http://{}/{name} -H 'Authorization: a'", origin.address)).await;
+        assert!(got == Some(body(1)) && said.matches(UNSHARED).count() == 1, "{name}: {said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_whose_headers_select_content_each_get_their_own() {
+    let origin = Scripted::start(|request| {
+        let chosen = request.header("authorization").or(request.header("accept")).unwrap_or("anonymous");
+        let marks = match request.path() {
+            "/bare" => "Vary: Authorization, Accept\nCache-Control: private, no-store".to_owned(),
+            "/no-store" => format!("Vary: Authorization, Accept\nCache-Control: private, no-store\n{OLD}"),
+            "/tagged" => "Vary: Authorization, Accept\nETag: \"1\"".to_owned(),
+            _ => OLD.to_owned(),
+        };
+        request.file(&marks, format!("{chosen:16}").as_bytes())
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    let _peers = site.swarm(on_loopback).await;
+    for name in ["bare", "no-store", "tagged", "dated"] {
+        for (header, value) in
+            [("Authorization", "a"), ("Authorization", "b"), ("Accept", "c"), ("Accept", "d")]
+        {
+            let (got, said) =
+                get(&site, "one", &format!("http://{}/{name} -H '{header}: {value}'", origin.address)).await;
+            assert_eq!(got, Some(format!("{value:16}").into_bytes()), "{name}: {said}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_file_is_downloaded_again() {
+    let current = Arc::new(AtomicUsize::new(0));
+    let shown = current.clone();
+    let origin = Scripted::start(move |request| {
+        let number = shown.load(Ordering::Relaxed);
+        let marks = match request.path() {
+            "/latest" => return Message::new(&format!("302\nLocation: /releases/{number}"), ""),
+            "/weak" => format!("ETag: W/\"{number}\""),
+            "/weak-dated.bin" => format!("ETag: W/\"{number}\"\n{OLD}"),
+            "/no-store" => format!("Cache-Control: no-store\n{OLD}"),
+            "/bare" => String::new(),
+            _ => OLD.to_owned(),
+        };
+        request.file(&marks, number.to_string().as_bytes())
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    let [_seed, one, _two] = site.swarm(on_loopback).await;
+    for number in [1, 2] {
+        current.store(number, Ordering::Relaxed);
+        for (name, is_shared) in [
+            ("latest", true),
+            ("weak", false),
+            ("weak-dated.bin", true),
+            ("no-store", false),
+            ("bare", false),
+        ] {
+            let (got, said) = get(&site, "one", &format!("http://{}/{name}", origin.address)).await;
+            assert_eq!(got, Some(number.to_string().into_bytes()), "{name}: {said}");
+            assert_eq!(said.contains(UNSHARED), !is_shared, "{name}: {said}");
+        }
+        let curl = format!("curl -fs http://{}/weak-dated.bin", origin.address);
+        assert_eq!(site.sh(Some(&one), &curl).await, number.to_string());
+    }
+    assert_eq!(one.client.tasks(SOON).await.unwrap().len(), 4, "copies that were not shared are not kept");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_without_a_validator_are_never_joined() {
+    let site = Site::start().await;
+    let _node = site.peer("node", &[], on_loopback).await;
+    for (has_length, more, expected) in
+        [(true, "", Some(body(2))), (false, "", Some(body(2))), (false, "-e none.sock", None)]
+    {
+        let made = AtomicUsize::new(0);
+        let origin = Scripted::start(move |request| {
+            let is_get = usize::from(request.method() == "GET");
+            let number = made.fetch_add(is_get, Ordering::Relaxed) + is_get;
+            let response = Message::new("200", body(number as u8));
+            match (has_length, number == 1) {
+                (true, true) => cut_off(response),
+                (true, false) => response,
+                (false, cut) => chunked(response, cut),
+            }
+        });
+        let origin = origin.await;
+        let (got, said) = get(&site, "node", &format!("http://{}/export {more}", origin.address)).await;
+        assert!(got == expected && said.contains("cannot be resumed"), "{has_length} {more}: {said}");
+    }
+}
+
+/// As after an older seed has passed on the beginning of a sign-in page.
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_pieces_of_another_response_are_not_continued() {
+    let gets = AtomicUsize::new(0);
+    let origin = Scripted::start(move |request| {
+        match (request.method() == "GET").then(|| gets.fetch_add(1, Ordering::Relaxed)) {
+            Some(0) => cut_off(request.file("ETag: \"1\"", &body(9).repeat(3))),
+            Some(1) => Message::new("404", ""),
+            _ => request.file("ETag: \"1\"", &body(1).repeat(3)),
+        }
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    for expected in [None, Some(body(1).repeat(3))] {
+        let node = site.peer("node", &[], on_loopback).await;
+        let (got, said) = get(&site, "node", &format!("http://{}/a", origin.address)).await;
+        assert!(got == expected, "{said}");
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn needless_headers_and_redirects_still_cost_the_origin_one_copy() {
+    let site = Site::start().await;
+    site.serve("a.bin", content(3 << 20));
+    site.serve("b.bin", content(1 << 20));
+    let _peers = site.swarm(|_| {}).await;
+    for node in ["one", "two"] {
+        for args in ["$HTTP/moved".to_owned(), format!("$HTTP/b.bin --rate 2MiB -H 'Authorization: {node}'")]
+        {
+            let (got, said) = get(&site, node, &args).await;
+            assert!(got.is_some() && !said.contains(UNSHARED), "{said}");
+        }
+    }
+    assert_eq!(
+        [site.sent("a.bin").await, site.sent("b.bin").await],
+        [3 << 20, (1 << 20) + 2],
+        "and a byte for each node's check"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_file_is_given_to_no_member_by_its_name_or_digest() {
+    let origin = Scripted::start(|request| match request.header("authorization") {
+        Some(_) => request.file("ETag: \"1\"", &body(1)),
+        None => Message::new("401", ""),
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    site.serve("secret", body(1));
+    site.serve("bait", body(2));
+    let one = site.peer("one", &[], on_loopback).await;
+    let _two = site
+        .peer("two", &[&one], |config| {
+            config.fetch.origin_fallback_after = d7y_chassis::HumanDuration::from_secs(1)
+        })
+        .await;
+    let (url, digest) =
+        (format!("http://{}/a", origin.address), "--digest sha256:$(sha256sum www/secret | cut -c-64)");
+    for more in ["", digest, ""] {
+        assert!(get(&site, "one", &format!("{url} -H 'Authorization: a' {more}")).await.0 == Some(body(1)));
+    }
+    let is_download = |asked: &&Message| asked.method() == "GET" && asked.header("range").is_none();
+    assert_eq!(origin.asked().iter().filter(is_download).count(), 2, "the same headers find the copy again");
+    let (got, said) = get(&site, "two", &format!("$HTTP/bait {digest}")).await;
+    assert!(got.is_none(), "{said}");
+
+    let access = FileAccess::with_headers([("Authorization", "a")]).unwrap();
+    let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &access).await.unwrap();
+    let open =
+        Open::new(d7y_types::Content::File(FileRef { is_private: true, ..FileRef::new(url, version) }));
+    let member =
+        Identity::open(&in_cluster(), "member", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
+    let mut stream = OpenStream::connect(one.running.transfer, &member, &open, SOON).await.unwrap();
+    assert!(matches!(stream.next(SOON).await, Ok(Opened::Failed { code: FailureCode::Unauthorized, .. })));
+}
