@@ -87,7 +87,12 @@ impl Content {
             (Self::File(one), Self::File(other)) if one.blob().is_some() && other.blob().is_some() => {
                 one.host() == other.host()
             }
-            (Self::File(one), Self::File(other)) => one.without_query() == other.without_query(),
+            (Self::File(one), Self::File(other)) if one.is_in_hub_storage() => {
+                one.without_query() == other.without_query()
+            }
+            (Self::File(one), Self::File(other)) => {
+                one.name() == other.name() && one.ignored_parameters == other.ignored_parameters
+            }
             _ => true,
         }
     }
@@ -355,6 +360,11 @@ impl FileRef {
         };
         let told: Vec<_> = query.split('&').filter(is_told).collect();
         if told.is_empty() { path.to_owned() } else { format!("{path}?{}", told.join("&")) }
+    }
+
+    /// True when a hub, whose endpoint is the tag, has redirected here. The path then names the content, and the query is per user.
+    fn is_in_hub_storage(&self) -> bool {
+        self.tag.contains("://") && !self.url.starts_with(&self.tag)
     }
 
     /// With the port where the URL has one.

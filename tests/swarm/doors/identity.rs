@@ -10,7 +10,7 @@ use d7y_identity::{Component, Identity};
 use d7y_origin::{FileAccess, Origin, RegistryConfig};
 use d7y_peer::Config;
 use d7y_transfer::{Open, OpenStream, Opened};
-use d7y_types::{FailureCode, FileRef};
+use d7y_types::{Content, FailureCode, FileRef, FileVersion, Sha256Digest};
 
 use super::scripted::{Message, Scripted};
 use super::site::Site;
@@ -230,10 +230,31 @@ async fn a_private_file_is_given_to_no_member_by_its_name_or_digest() {
 
     let access = FileAccess::with_headers([("Authorization", "a")]).unwrap();
     let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &access).await.unwrap();
-    let open =
-        Open::new(d7y_types::Content::File(FileRef { is_private: true, ..FileRef::new(url, version) }));
+    let open = Open::new(Content::File(FileRef { is_private: true, ..FileRef::new(url, version) }));
     let member =
         Identity::open(&in_cluster(), "member", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
     let mut stream = OpenStream::connect(one.running.transfer, &member, &open, SOON).await.unwrap();
     assert!(matches!(stream.next(SOON).await, Ok(Opened::Failed { code: FailureCode::Unauthorized, .. })));
+}
+
+/// Pieces are used before the digest is checked, so those that were read for one claim must not reach the caller of another.
+#[test]
+fn claims_of_a_digest_share_unchecked_pieces_only_for_the_same_url() {
+    for (tag, one, other, expected) in [
+        ("", "http://h/get?id=1", "http://h/get?id=2", false),
+        ("", "http://h/get?filtered=1", "http://h/get", false),
+        ("", "http://h/a?Expires=1&Signature=a", "http://h/a?Expires=2&Signature=b", true),
+        ("http://hub", "http://storage/a?user=1", "http://storage/a?user=2", true),
+        ("http://hub", "http://hub/repo?FilePath=a", "http://hub/repo?FilePath=b", false),
+    ] {
+        let claim = |url: &str| {
+            Content::File(FileRef {
+                tag: tag.into(),
+                digest: Some(Sha256Digest([1; 32])),
+                ignored_parameters: FileRef::ignorable(url, &["filtered".into()]),
+                ..FileRef::new(url.into(), FileVersion::default())
+            })
+        };
+        assert_eq!(claim(one).is_at_same_place(&claim(other)), expected, "{one} and {other}");
+    }
 }
