@@ -281,6 +281,9 @@ impl Engine {
                 self.haves.announce_all(&ready);
                 self.engage(&ready).await;
                 self.classify_new(&ready, &content);
+                if self.config.seed && !content.has_origin() {
+                    self.verify_replica(&ready);
+                }
                 Outcome::Ready(ready)
             }
             Err(failure) => {

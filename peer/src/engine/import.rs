@@ -76,6 +76,30 @@ impl Engine {
         begun
     }
 
+    /// Hashes a seed's copy of an import once it is whole, and drops it if it has another digest. Any member may sign the index of an
+    /// import, and a wrong copy on a seed would fail every export.
+    pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
+        let (mut arrivals, replica) = (self.haves.follow(replica.pack()), Arc::downgrade(replica));
+        let (store, patience) = (self.store.clone(), self.config.origin_fallback_after);
+        let verify = async move {
+            while replica.upgrade().is_some_and(|task| !task.readable().is_full()) {
+                // An eviction is not announced.
+                let _ = tokio::time::timeout(patience, arrivals.recv()).await;
+            }
+            let check = move || {
+                let wrong = replica.upgrade().filter(|task| !is_sound(task))?;
+                tracing::warn!(task = %wrong.digest(), "the copy of an imported file has another digest, and is dropped");
+                store.drop_damaged(&wrong).ok()
+            };
+            let _ = tokio::task::spawn_blocking(check).await;
+        };
+        let stopping = self.tasks.shutdown().stopping();
+        self.tasks.spawn("verify the copy of an import", OnEnd::Expected, async move {
+            stopping.run_until_cancelled(verify).await;
+            Ok::<_, Infallible>(())
+        });
+    }
+
     /// True when the scheduler is sure that no peer has anything of a task. One that has all says "a part" after a reboot, until it is asked.
     pub async fn is_held_by_nobody(&self, task: TaskId) -> bool {
         let told = self.cluster.holders(task).await.filter(|told| !told.settling);

@@ -1,17 +1,22 @@
 //! A member that signs the index of a file itself, as the default of `indexTrust.files` lets it.
 
+use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use d7y_identity::{Component, Identity};
 use d7y_image::{Chunk, Codec, IndexSigner, LayerIndex};
 use d7y_origin::{FileAccess, Origin};
+use d7y_peer::Role;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::GetFile;
+use d7y_transfer::{Open, OpenStream, Opened};
 use d7y_types::{ChunkHash, FileRef, Sha256Digest};
 
 use super::site::Site;
+use crate::SOON;
 use crate::files::content;
-use crate::rig::{SEED_KEY, loopback_origin};
+use crate::rig::{Cluster, SEED_KEY, in_cluster, loopback_origin};
 use crate::sick::{Lie, liar};
 
 const PIECE_BYTES: u32 = 64 << 10;
@@ -73,4 +78,45 @@ async fn a_copy_of_another_length_than_its_version_is_not_used() {
     let _node = site.peer("node", &[], |config| config.seeds = vec![address.to_string()]).await;
     let said = site.sh(None, "d7y get --peer node.yaml $HTTP/a 2>&1; cmp a www/a").await;
     assert!(said.contains("another length"), "{said}");
+}
+
+/// The index describes zeros, so the seed has all of it at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_drops_an_import_that_has_another_digest() {
+    let member =
+        Identity::open(&in_cluster(), "member", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
+    // The seed asks the forger only for tasks for which that ranks first.
+    for number in 0..16 {
+        let digest = Sha256Digest([number; 32]);
+        let import = FileRef::imported(digest);
+        let zeros = Chunk {
+            device_block: 0,
+            blocks: 16,
+            pack_offset: 0,
+            frame_bytes: 0,
+            codec: Codec::Zero,
+            hash: ChunkHash([0; 32]),
+        };
+        let index = LayerIndex::new(import.task(), digest, vec![zeros], Vec::new());
+        let sealed = IndexSigner::from_hex(&"22".repeat(32)).unwrap().seal(&index).unwrap();
+        let ((address, _forger), cluster) = (liar(Lie::Denied(sealed)).await, Cluster::new());
+        let as_seed = |config: &mut d7y_peer::Config| {
+            (config.role, config.seeds) = (Role::Seed, vec![address.to_string()])
+        };
+        let seed = cluster.start_with("seed", &[], as_seed).await;
+        seed.wait_for_seeds().await;
+        let open = Open::new(d7y_types::Content::File(import));
+        let mut stream = OpenStream::connect(seed.running.transfer, &member, &open, SOON).await.unwrap();
+        while !matches!(stream.next(SOON).await, Ok(Opened::Index(_) | Opened::Failed { .. }) | Err(_)) {}
+        if seed.metric("d7y_peer_layers_opened_total{outcome=\"received\"}").await == 0.0 {
+            continue;
+        }
+        let deadline = Instant::now() + SOON;
+        while !seed.client.tasks(SOON).await.unwrap().is_empty() {
+            assert!(Instant::now() < deadline, "the seed keeps the wrong copy");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        return;
+    }
+    panic!("the seed never took the forged index");
 }
