@@ -8,13 +8,14 @@ use sea_orm::{
     ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder,
     QuerySelect,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::credentials::{self, AnyJob};
 use crate::database::{Database, DbError, MOST_OF_A_USER, Timestamp, taken};
 use crate::entity::job::{ActiveModel, Column, Entity, Model, State};
 use crate::entity::{layer, placement};
 use crate::selection::Selection;
-use crate::vault::{RegistryLogin, Vault};
+use crate::vault::{RegistryLogin, Vault, VaultError};
 
 /// Jobs removed in one step; the next step takes more.
 const PRUNED_AT_ONCE: u64 = 500;
@@ -40,6 +41,15 @@ pub struct NewJob {
     pub resolved: Option<(String, Vec<Content>)>,
     /// The event that is to have one job only: the second is [`DbError::Taken`].
     pub cause: Option<String>,
+}
+
+/// The JSON in a row of a job's tasks. Older managers store a signed URL in the task itself, and ignore `sealed_url`.
+#[derive(Serialize, Deserialize)]
+struct StoredTask {
+    #[serde(flatten)]
+    task: Content,
+    /// A file's URL with its signature, encrypted and in hex.
+    sealed_url: Option<String>,
 }
 
 /// How far one layer is on one peer.
@@ -80,7 +90,8 @@ impl Database {
             credentials::keep(&transaction, vault, (registry, AnyJob::Only(job.id)), login, now).await?;
         }
         if let Some((name, tasks)) = &new.resolved {
-            put_layers(&transaction, job.id, name, tasks, now).await?;
+            let rows = (0..).zip(tasks).map(|(number, task)| sealed_row(vault, job.id, number, task));
+            put_layers(&transaction, job.id, name, rows.collect::<Result<_, _>>()?, now).await?;
         }
         transaction.commit().await?;
         Ok(job)
@@ -201,12 +212,31 @@ impl Database {
         now: Timestamp,
     ) -> Result<(), DbError> {
         let transaction = self.begin().await?;
-        put_layers(&transaction, job, manifest, layers, now).await?;
+        let rows = (0..).zip(layers).map(|(number, task)| layer_row(job, number, task)).collect();
+        put_layers(&transaction, job, manifest, rows, now).await?;
         Ok(transaction.commit().await?)
     }
 
-    /// The job's layers from the bottom up.
+    /// The job's layers from the bottom up, or its files without their signatures.
     pub async fn layers(&self, job: i64) -> Result<Vec<Content>, DbError> {
+        Ok(self.stored_tasks(job).await?.into_iter().map(|stored| stored.task).collect())
+    }
+
+    /// The same as peers need them: until the job has ended, the URLs of files have their signatures.
+    pub async fn signed_layers(&self, vault: &Vault, job: i64) -> Result<Vec<Content>, DbError> {
+        let mut tasks = Vec::new();
+        for (number, StoredTask { mut task, sealed_url }) in (0..).zip(self.stored_tasks(job).await?) {
+            if let (Content::File(file), Some(sealed)) = (&mut task, sealed_url) {
+                let sealed = hex::decode(sealed).map_err(|_| VaultError::Open)?;
+                let url = vault.open_bytes(&place(job, number), &sealed)?;
+                file.url = String::from_utf8(url).map_err(|_| VaultError::Open)?;
+            }
+            tasks.push(task);
+        }
+        Ok(tasks)
+    }
+
+    async fn stored_tasks(&self, job: i64) -> Result<Vec<StoredTask>, DbError> {
         let rows = layer::Entity::find().filter(layer::Column::JobId.eq(job));
         let rows = rows.order_by_asc(layer::Column::Number).all(&self.connection).await?;
         let parse = |row: layer::Model| {
@@ -266,11 +296,10 @@ async fn put_layers(
     on: &impl ConnectionTrait,
     job: i64,
     manifest: &str,
-    layers: &[Content],
+    rows: Vec<layer::ActiveModel>,
     now: Timestamp,
 ) -> Result<(), DbError> {
     layer::Entity::delete_many().filter(layer::Column::JobId.eq(job)).exec(on).await?;
-    let rows: Vec<_> = (0..).zip(layers).map(|(number, task)| layer_row(job, number, task)).collect();
     for rows in rows.chunks(ROWS_PER_INSERT) {
         layer::Entity::insert_many(rows.iter().cloned()).exec_without_returning(on).await?;
     }
@@ -287,6 +316,24 @@ fn layer_row(job: i64, number: i32, task: &Content) -> layer::ActiveModel {
         number: Set(number),
         reference: Set(serde_json::to_string(task).expect("a reference is plain data")),
     }
+}
+
+fn sealed_row(
+    vault: &Vault,
+    job: i64,
+    number: i32,
+    task: &Content,
+) -> Result<layer::ActiveModel, VaultError> {
+    let Content::File(file) = task else { return Ok(layer_row(job, number, task)) };
+    let sealed_url = Some(hex::encode(vault.seal_bytes(&place(job, number), file.url.clone().into_bytes())?));
+    let stored = StoredTask { task: Content::File(file.clone().unsigned()), sealed_url };
+    let reference = Set(serde_json::to_string(&stored).expect("a reference is plain data"));
+    Ok(layer::ActiveModel { job_id: Set(job), number: Set(number), reference })
+}
+
+/// Bound into the encryption, so that a URL opens only in its own row.
+fn place(job: i64, number: i32) -> String {
+    format!("job {job} file {number}")
 }
 
 fn all_set(row: Placement) -> placement::ActiveModel {

@@ -276,7 +276,7 @@ impl CarryOn {
                 false => return Ok(Step::Fails(error.sentence())),
             }
         }
-        let layers = self.manager.db.layers(job.id).await?;
+        let layers = self.manager.db.signed_layers(&self.manager.vault, job.id).await?;
         let grant = image.as_ref().and_then(|image| driver.access.grant(image));
         let (mut waits, mut given_up) = (None, None);
         for cluster in clusters {

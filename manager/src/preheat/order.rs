@@ -152,7 +152,7 @@ impl Manager {
             return Err(nothing());
         }
         let resolved = match job.manifest.clone() {
-            Some(manifest) => Some((manifest, self.db.layers(job.id).await?)),
+            Some(manifest) => Some((manifest, self.db.signed_layers(&self.vault, job.id).await?)),
             None => None,
         };
         let timeout = Duration::from_millis(job.deadline_at.abs_diff(job.created_at));

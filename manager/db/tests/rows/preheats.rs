@@ -2,6 +2,7 @@
 
 use d7y_manager_db::Selection;
 use d7y_manager_db::entity::{schedule, warm_up};
+use d7y_types::{Content, FileRef, FileVersion};
 
 use super::*;
 
@@ -126,4 +127,41 @@ async fn old_jobs_go_one_by_one() {
     let before = db.changes();
     assert_eq!(db.prune_jobs(T.plus(Duration::from_secs(1)), 100).await.unwrap(), 3);
     assert_eq!(db.changes(), before + 3);
+}
+
+#[tokio::test]
+async fn signed_urls_are_stored_encrypted_until_their_job_ends() {
+    let fixture = Fixture::new().await;
+    let (db, vault) = (&fixture.db, &fixture.vault);
+    let file = FileRef {
+        ignored_parameters: vec!["Expires".into(), "Signature".into()],
+        ..FileRef::new("https://files.example/a?Expires=1&Signature=s3cret".into(), FileVersion::default())
+    };
+    let (signed, unsigned) = (vec![Content::File(file.clone())], vec![Content::File(file.unsigned())]);
+    let new = NewJob {
+        resolved: Some(("sha256:x".into(), signed.clone())),
+        kind: "preheat".into(),
+        bio: String::new(),
+        args: "{}".into(),
+        clusters: vec![1],
+        deadline: T,
+        user_id: 1,
+        login: None,
+        cause: None,
+    };
+    let sealed = db.add_job(vault, new, T).await.unwrap().id;
+    for entry in std::fs::read_dir(fixture.directory.path()).unwrap() {
+        let stored = std::fs::read(entry.unwrap().path()).unwrap();
+        assert!(!stored.windows(6).any(|part| part == b"s3cret"));
+    }
+    assert_eq!(db.layers(sealed).await.unwrap(), unsigned);
+    assert!(db.signed_layers(&Vault::new(&"cd".repeat(32)).unwrap(), sealed).await.is_err());
+    // As 7c55f28 stored it.
+    let plain = fixture.job(None).await;
+    db.keep_layers(plain, "sha256:x", &signed, T).await.unwrap();
+    for job in [sealed, plain] {
+        assert_eq!(db.signed_layers(vault, job).await.unwrap(), signed);
+        db.end_job(job, JobState::Success, "", (T, T)).await.unwrap();
+        assert_eq!(db.signed_layers(vault, job).await.unwrap(), unsigned);
+    }
 }
