@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 
 /// Pause after accept failed, which is for want of descriptors or memory.
 pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Connections that wait to be accepted; the kernel caps it at `net.core.somaxconn`. Beyond it the kernel drops connection
+/// requests, and clients retry after pauses that grow to many seconds. Tokio's default of 128 is less than one burst of nodes or logins.
+const BACKLOG: u32 = 4096;
 
 /// A socket that could not be opened; the message names the key to change.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +34,13 @@ pub enum BindError {
 
 /// Opens a TCP listener. `key` is the configuration key that holds the address; port 0 takes a free one.
 pub async fn bind(address: SocketAddr, key: &'static str) -> Result<TcpListener, BindError> {
-    TcpListener::bind(address).await.map_err(|source| BindError::Tcp { address, key, source })
+    let listen = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    listen().map_err(|source| BindError::Tcp { address, key, source })
 }
 
 /// The next connection; want of descriptors or memory is waited out.
@@ -102,6 +111,18 @@ mod tests {
         let message = bind(address, "server.listen").await.unwrap_err().to_string();
         for part in [address.to_string().as_str(), "server.listen", "taken", "set another"] {
             assert!(message.contains(part), "{message:?} lacks {part:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_connections_waits_in_the_backlog() {
+        let listener = bind("127.0.0.1:0".parse().unwrap(), "server.listen").await.unwrap();
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        // Nothing is accepted, so a connection beyond the backlog would never be established.
+        for number in 0..allowed.trim().parse::<u32>().unwrap().min(1000) {
+            let connecting = TcpStream::connect(listener.local_addr().unwrap());
+            let connected = tokio::time::timeout(Duration::from_secs(20), connecting).await;
+            connected.unwrap_or_else(|_| panic!("the backlog holds only {number} connections")).unwrap();
         }
     }
 
