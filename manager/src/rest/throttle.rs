@@ -67,6 +67,8 @@ pub(crate) struct Charge {
     of: Try,
     /// Its user has logged in from there before.
     pub known: bool,
+    /// The end of the name's wait before this try. Taking the charge back must not end a wait that other tries caused.
+    name_closed_until: Instant,
 }
 
 #[derive(Debug)]
@@ -104,7 +106,9 @@ impl Throttle {
     /// Lets a try in, or says how long to wait.
     pub fn admit(&mut self, of: Try, now: Instant) -> Result<Charge, Duration> {
         let known = self.known.contains(&of);
-        let charge = Charge { of, known };
+        let name_closed_until =
+            self.series.peek(&Subject::Name(of.name)).map_or(now, |name| name.closed_until);
+        let charge = Charge { of, known, name_closed_until };
         let is_clean = !known && self.failures(Subject::Source(of.source), now) == 0;
         let subjects = charge.subjects().into_iter();
         let heeded = subjects.filter(|subject| !(is_clean && matches!(subject, Subject::Name(_))));
@@ -133,7 +137,10 @@ impl Throttle {
             match self.series.get_mut(&subject) {
                 Some(series) if series.failures > 1 => {
                     series.failures -= 1;
-                    series.closed_until = now;
+                    series.closed_until = match subject {
+                        Subject::Name(_) => charge.name_closed_until,
+                        Subject::Source(_) | Subject::Known(_) => now,
+                    };
                 }
                 Some(_) => drop(self.series.pop(&subject)),
                 None => {}
@@ -258,6 +265,18 @@ mod tests {
             }
         }
         assert_eq!(wrong, FREE + 1, "a login of one's own does not begin a series anew");
+    }
+
+    #[tokio::test]
+    async fn a_try_that_is_taken_back_leaves_its_name_closed() {
+        let (mut throttle, now) = (Throttle::default(), Instant::now());
+        let first = throttle.admit(at(1, "root"), now).unwrap();
+        throttle.failed(first, now);
+        fail(&mut throttle, at(2, "root"), now);
+        let wait = throttle.admit(at(1, "root"), now).unwrap_err();
+        let busy = throttle.admit(at(3, "root"), now).expect("a new address has one try");
+        throttle.take_back(busy, now);
+        assert_eq!(throttle.admit(at(1, "root"), now).unwrap_err(), wait);
     }
 
     #[tokio::test]

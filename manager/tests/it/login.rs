@@ -13,8 +13,8 @@ use tokio::net::TcpSocket;
 use crate::manager::{Manager, PASSWORD};
 
 const GUESSERS: usize = 400;
-/// Many times what it takes; unthrottled it was more than a minute in a debug build.
-const SERVED_WITHIN: Duration = Duration::from_secs(15);
+/// Wrong passwords of one address, or for one name, that are checked before the first wait.
+const FREE_GUESSES: usize = 11;
 
 #[derive(Default)]
 struct Tally {
@@ -52,18 +52,20 @@ async fn guess(tally: Arc<Tally>, from: Ipv4Addr, rest: SocketAddr) {
                 tally.told_to_wait.fetch_add(1, Ordering::Relaxed);
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
+            // On a starved machine a guess waits in line beyond the manager's limit for one request.
+            Some((408, _)) => {}
             Some((status, answer)) => panic!("{status}: {answer}"),
             None => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-/// Runs the guessers until a true login from elsewhere has been served; returns how long that took.
+/// Runs the guessers until a true login from elsewhere has been served; returns for how long they ran.
 async fn beside_guessers(addresses: usize, home: Ipv4Addr) -> (Duration, Arc<Tally>) {
     let directory = tempfile::tempdir().unwrap();
     let manager = Manager::start(directory.path()).await;
     let rest = manager.running.rest;
-    let tally = Arc::new(Tally::default());
+    let (tally, began) = (Arc::new(Tally::default()), Instant::now());
     let guessers: Vec<_> = (0..GUESSERS)
         .map(|n| {
             let last = u16::try_from(2 + n % addresses).unwrap().to_be_bytes();
@@ -75,34 +77,34 @@ async fn beside_guessers(addresses: usize, home: Ipv4Addr) -> (Duration, Arc<Tal
         assert!(Instant::now() < deadline, "the guessers are not heard");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let asked = Instant::now();
-    let (status, answer) = log_in(home, rest, PASSWORD).await.expect("an answer");
-    let took = asked.elapsed();
+    let login = tokio::time::timeout(crate::SOON, log_in(home, rest, PASSWORD));
+    let (status, answer) = login.await.expect("the login is starved").expect("an answer");
     assert_eq!(status, 200, "{answer}");
     tally.stop.store(true, Ordering::Relaxed);
     for guesser in guessers {
         guesser.await.unwrap();
     }
+    let lasted = began.elapsed();
     manager.stop().await;
-    (took, tally)
+    assert!(tally.told_to_wait.load(Ordering::Relaxed) > 0, "no guesser was turned away");
+    (lasted, tally)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_true_login_is_served_beside_400_guessers_at_one_address() {
-    let (took, tally) = beside_guessers(1, Ipv4Addr::new(127, 9, 9, 9)).await;
-    let (checked, told) = (tally.checked.load(Ordering::Relaxed), tally.told_to_wait.load(Ordering::Relaxed));
-    println!("served in {took:?}; {checked} guesses were checked, {told} told to wait");
-    assert!(took < SERVED_WITHIN, "served only after {took:?}");
-    assert!(checked <= 16, "{checked} guesses were checked");
-    assert!(told > 0);
+    let (lasted, tally) = beside_guessers(1, Ipv4Addr::new(127, 9, 9, 9)).await;
+    let checked = tally.checked.load(Ordering::Relaxed);
+    // One more guess after each wait, of 1, 2, 4 and more seconds.
+    let waits = (lasted.as_secs() + 1).ilog2() as usize;
+    assert!(checked <= FREE_GUESSES + waits, "{checked} guesses were checked in {lasted:?}");
 }
 
 /// Where root has logged in before, to make the token of [`Manager::start`].
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_from_a_known_address_is_served_beside_guessers_at_400() {
-    let (took, tally) = beside_guessers(GUESSERS, Ipv4Addr::LOCALHOST).await;
+    let (lasted, tally) = beside_guessers(GUESSERS, Ipv4Addr::LOCALHOST).await;
     let checked = tally.checked.load(Ordering::Relaxed);
-    println!("served in {took:?}; {checked} guesses were checked");
-    assert!(took < SERVED_WITHIN, "served only after {took:?}");
-    assert!(checked <= 2 * GUESSERS, "{checked} guesses were checked");
+    // Each address has a first guess. Further ones wait for the name, at least a second each.
+    let most = GUESSERS + FREE_GUESSES + lasted.as_secs() as usize;
+    assert!(checked <= most, "{checked} guesses were checked in {lasted:?}");
 }
