@@ -72,6 +72,8 @@ struct Task {
     bound: BTreeSet<ParentId>,
     /// Those of them whose maps were asked for anew.
     audits: BTreeMap<ParentId, parents::Audit>,
+    /// Links to seeds that were asked for a new map because they lacked a piece of their last one, until the map arrives.
+    stale: BTreeSet<ParentId>,
     spans: SpanTable,
     downloads: downloads::Downloads,
 }

@@ -73,6 +73,7 @@ impl Core {
                 if task.audits.get_mut(&link).is_some_and(|audit| audit.fails(bits.as_ref(), self.now)) {
                     self.actions.push(Action::Accuse(id, self.connected[&link].clone(), Charge::Incomplete));
                 }
+                task.stale.remove(&link);
                 // It may know the task when it is asked again.
                 if bits.is_none() {
                     task.bound.remove(&link);
@@ -93,7 +94,19 @@ impl Core {
                         false => Action::Complain(id, parent),
                     });
                 }
+                self.refresh_map(id, link);
             }
+        }
+    }
+
+    /// A seed does not announce an eviction. With its old map this peer would request every piece that the seed is still
+    /// downloading again, and report each miss, until the scheduler gave the origin lease to a second reader.
+    ///
+    /// Nodes are not asked: they do not download again for others, and a lying node's new map would keep this peer from the seeds.
+    fn refresh_map(&mut self, id: TaskId, link: ParentId) {
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        if self.connected[&link].seed && task.bound.contains(&link) && task.stale.insert(link) {
+            self.actions.push(Action::Rebind(link, id));
         }
     }
 
@@ -191,6 +204,7 @@ impl Core {
         for task in self.tasks.values_mut() {
             task.bound.remove(&link);
             task.audits.remove(&link);
+            task.stale.remove(&link);
         }
         self.actions.push(Action::Drop(link));
         self.is_to_rewire = true;

@@ -25,6 +25,7 @@ impl Core {
             parents,
             bound,
             audits: BTreeMap::new(),
+            stale: BTreeSet::new(),
             spans: SpanTable::Absent,
             downloads: Default::default(),
         };

@@ -184,3 +184,26 @@ fn a_piece_that_is_rotten_again_after_its_holder_has_mended_it_is_complained_of(
         by 905 ms complains of seed-0",
     );
 }
+
+/// Two complaints would move the origin lease away from the seed in the middle of its read.
+#[test]
+fn an_eviction_costs_one_miss_and_no_complaint() {
+    for evicted in ["has no table", "has 0 to 0"] {
+        play(&format!(
+            "node
+            0 ms scheduler names seed-0
+            0 ms me has the table
+            0 ms me reads 15
+            100 ms seed-0 {evicted}
+            100 ms me reads 0
+            200 ms scheduler names lease seed-0
+            1500 ms seed-0 has 0 to 1
+            by 1800 ms serves 0
+            1800 ms me reads 1
+            2000 ms seed-0 has 0 to 16
+            by 2005 ms serves 1
+            at most 0 times complains
+            at most 1 times gets 1 from seed-0"
+        ));
+    }
+}

@@ -109,13 +109,16 @@ impl Stage {
     fn get(&mut self, link: ParentId, piece: u32) {
         let name = self.links[&link].clone();
         self.say(format!("gets {piece} from {name}"));
-        let Actor { condition, rotten, says, .. } = self.actor(&name).clone();
+        let Actor { condition, rotten, says, holds } = self.actor(&name).clone();
         let arrival = if condition == Condition::Lying || rotten == Some(piece) {
             Arrival::Rejected
         } else {
             Arrival::Kept
         };
         match condition {
+            Condition::Well if !holds.is_some_and(|held| held.contains(&piece)) => {
+                self.cue(SOON, Cue::Event(Event::Link(link, LinkEvent::Missing(TASK, piece))))
+            }
             Condition::Well | Condition::Lying => self.cue(SOON, Cue::Piece(piece, Some(link), arrival)),
             Condition::Dripping => self.cue(DRIP, Cue::Piece(piece, Some(link), arrival)),
             // And at once that it has it after all.
