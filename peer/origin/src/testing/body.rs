@@ -5,6 +5,7 @@ use futures_util::{StreamExt, stream};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
+use tokio::sync::watch;
 
 pub(super) type Answer = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -29,6 +30,19 @@ pub(super) fn cut(content: Bytes) -> Answer {
 
 pub(super) fn stall(content: Bytes) -> Answer {
     from_stream(stream::iter([Ok(content)]).chain(stream::pending()))
+}
+
+/// The first `bytes` of the content at once, and the rest when the sender of `released` is dropped.
+pub(super) fn withhold(mut content: Bytes, bytes: usize, mut released: watch::Receiver<()>) -> Answer {
+    if bytes >= content.len() {
+        return whole(content);
+    }
+    let first = content.split_to(bytes);
+    let rest = stream::once(async move {
+        let _ = released.changed().await;
+        Ok(content)
+    });
+    from_stream(stream::iter([Ok(first)]).chain(rest))
 }
 
 /// `bytes` of the content ten times a second.

@@ -9,6 +9,7 @@ mod body;
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,11 +24,12 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use access::Gate;
 pub use access::{Access, Login};
-use body::{Answer, cut, drip, endless, gzip, stall, whole};
+use body::{Answer, cut, drip, endless, gzip, stall, whole, withhold};
 
 /// The way that the registry answers one GET of a blob that passed the access check.
 #[derive(Debug, Clone)]
@@ -68,6 +70,8 @@ pub enum Turn {
     Drip(usize),
     /// With the blob in which the byte at this place is another one.
     Flip(usize),
+    /// As it should, but it pauses before any of these bytes of the blob: see [`FakeRegistry::withhold`].
+    Withhold(Range<usize>, watch::Receiver<()>),
 }
 
 impl Turn {
@@ -225,7 +229,15 @@ impl FakeRegistry {
         self.state.turns.lock().1 = turn;
     }
 
-    /// The same for manifests, and for the token service, which knows [`Turn::Status`] and [`Turn::Serve`].
+    /// No reply gets these bytes of a blob until the result is dropped. A [`Turn::Stall`] ends when the client retries, after seconds.
+    #[must_use = "dropping it releases the bytes"]
+    pub fn withhold(&self, bytes: Range<usize>) -> watch::Sender<()> {
+        let (hold, released) = watch::channel(());
+        self.always(Turn::Withhold(bytes, released));
+        hold
+    }
+
+    /// As [`Self::then`] for manifests, and for the token service, which knows [`Turn::Status`] and [`Turn::Serve`].
     pub fn manifests_then(&self, turns: impl IntoIterator<Item = Turn>) {
         self.state.manifest_turns.lock().0.extend(turns);
     }
@@ -383,6 +395,12 @@ impl State {
                 let mut changed = blob.to_vec();
                 changed[at] ^= 0x10;
                 Box::pin(self.take_turn(Turn::Serve, seen, changed.into())).await
+            }
+            Turn::Withhold(held, released) => {
+                let content = blob.slice(from.min(blob.len())..until.unwrap_or(blob.len()));
+                let bytes = if from < held.end { held.start.saturating_sub(from) } else { content.len() };
+                let served = Box::pin(self.take_turn(Turn::Serve, seen, blob)).await;
+                served.map(|_| withhold(content, bytes, released))
             }
             Turn::Encoded => {
                 let mut response = part(&blob, from, whole(rest));
