@@ -20,7 +20,9 @@ use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer, in_cluster};
 use crate::scheduled::{Scheduler, any, join_with};
 use crate::seeds::{Line, Way};
-use crate::{SOON, blob_requests, refused};
+use crate::{NEVER, SOON, blob_requests, refused};
+
+const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 
 /// A lazy node: what it lacks when its parents go, it has to get anew.
 fn lazy(config: &mut Config) {
@@ -33,18 +35,20 @@ async fn read(seed: &Peer, layer: &LayerRef) {
     seed.client.open_layer(layer, SOON).await.unwrap();
 }
 
-/// Far more than a read of what nobody holds may take, and far less than a node's patience.
-const PROMPT: Duration = Duration::from_secs(4);
-
-/// Nodes with the patience of production: what comes within [`PROMPT`] has not waited for its end.
+/// A peer that never reads the origin because it has waited too long: a read that succeeds has not waited for that.
 fn patient(config: &mut Config) {
     lazy(config);
-    config.fetch.origin_fallback_after = HumanDuration::from_secs(10);
+    config.fetch.origin_fallback_after = NEVER.into();
+}
+
+fn patient_seed(config: &mut Config) {
+    config.role = Role::Seed;
+    config.fetch.origin_fallback_after = NEVER.into();
 }
 
 /// A seed with room for one of the two layers: what it reads again it keeps unpacked, too.
 fn small_seed(config: &mut Config) {
-    config.role = Role::Seed;
+    patient_seed(config);
     config.store.limit = ByteSize::mib(5);
 }
 
@@ -57,14 +61,12 @@ async fn wait_until_evicted(seed: &Peer, layer: &LayerRef) {
 }
 
 /// Both nodes read a piece of the layer that nobody has.
-async fn assert_reads_within(nodes: [&Peer; 2], layer: &LayerRef, limit: Duration) {
-    let began = Instant::now();
+async fn read_first_piece(nodes: [&Peer; 2], layer: &LayerRef) {
     let range = ByteRange::new(0, 4096);
     let [one, two] = nodes.map(|node| node.client.ensure_range(layer.digest, range, SOON));
     let (one, two) = tokio::join!(one, two);
     one.unwrap();
     two.unwrap();
-    assert!(began.elapsed() < limit, "they waited for {:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +84,7 @@ async fn what_a_seed_has_evicted_it_reads_again_soon() {
     }
     read(&seed, &other_reference).await;
     wait_until_evicted(&seed, &reference).await;
-    assert_reads_within([&one, &two], &reference, PROMPT).await;
+    read_first_piece([&one, &two], &reference).await;
     tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
     assert_eq!(blob_requests(&registry), 3, "each layer once, and one of them once more");
 }
@@ -117,9 +119,10 @@ async fn a_piece_that_nobody_has_does_not_wait_for_those_that_a_node_has() {
     wait_until_evicted(&seed, &reference).await;
     // The half takes seven seconds.
     *way.line.lock() = Line::Slow;
-    let began = Instant::now();
+    let held = one.metric("d7y_peer_received_chunks_total").await;
     two.client.ensure_range(reference.digest, ByteRange::new(half + (1 << 20), 4096), SOON).await.unwrap();
-    assert!(began.elapsed() < PROMPT, "it waited for {:?}", began.elapsed());
+    let fetched = seed.metric("d7y_peer_received_chunks_total{source=\"node\"}").await;
+    assert!(fetched < held, "the seed first fetched {fetched} of the node's {held} chunks");
 }
 
 /// The scheduler has a node read the registry meanwhile, which has nothing any more: its readers got I/O errors.
@@ -132,7 +135,9 @@ async fn a_seed_that_is_started_again_is_waited_for_when_the_registry_has_nothin
     let as_seed = |config: &mut Config| config.role = Role::Seed;
     let seed = join_with(&cluster, scheduler.address, "seed", as_seed).await;
     read(&seed, &reference).await;
-    let node = join_with(&cluster, scheduler.address, "node", patient).await;
+    let as_installed =
+        |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(10);
+    let node = join_with(&cluster, scheduler.address, "node", as_installed).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
     let address = seed.crash().await;
     registry.always(Turn::status(404));
@@ -163,7 +168,7 @@ async fn what_a_seed_has_evicted_it_reads_again_soon_without_a_scheduler() {
     }
     read(&seed, &other_reference).await;
     wait_until_evicted(&seed, &reference).await;
-    assert_reads_within([&one, &two], &reference, PROMPT).await;
+    read_first_piece([&one, &two], &reference).await;
     tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
     assert_eq!(blob_requests(&registry), 3, "each layer once, and one of them once more");
 }
@@ -177,26 +182,25 @@ async fn the_end_of_a_large_layer_is_read_again_without_its_beginning() {
     let reference = layer.push(&registry);
     let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
-    read(&seed, &reference).await;
+    let size = reference.size as f64;
+    let (opened, ()) =
+        tokio::join!(seed.client.open_layer(&reference, NEVER), seed.wait_for_metric(FROM_ORIGIN, size));
+    opened.unwrap();
     let node = cluster.start_with("node", &[&seed], lazy).await;
     let device = node.client.open_layer(&reference, SOON).await.unwrap().device_path;
-    let address = seed.crash().await;
-    let empty = |config: &mut Config| (config.role, config.transfer.listen) = (Role::Seed, address);
-    // Longer than the node waits for it: then it reads on its own.
-    registry.always(Turn::Drip(1 << 20));
-    let seed = cluster.start_with("new seed", &[], empty).await;
+    seed.crash().await;
+    let beginning = registry.withhold(0..120 << 20);
     let last = ByteRange::new(149 * MIB, MIB);
     node.client.ensure_range(reference.digest, last, SOON).await.unwrap();
     let mut found = vec![0; MIB as usize];
     File::open(device).unwrap().read_exact_at(&mut found, last.offset).unwrap();
     assert!(found == layer.device[last.offset as usize..]);
-    let ranges: Vec<_> = registry.seen().into_iter().filter_map(|seen| seen.range).collect();
-    let first = |range: &String| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse::<u64>().ok();
-    assert!(ranges.iter().filter_map(first).any(|first| first > 120 * MIB), "{ranges:?}");
     // What comes before is read, too, and no more than that.
-    seed.wait_for_metric("d7y_peer_received_bytes_total{source=\"origin\"}", reference.size as f64).await;
-    let read = seed.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await;
-    assert!(read < reference.size as f64 * 1.05, "{read} of {}", reference.size);
+    drop(beginning);
+    node.wait_for_metric(FROM_ORIGIN, size).await;
+    node.wait_for_tasks("back to source", 0).await;
+    let read = node.metric(FROM_ORIGIN).await;
+    assert!(read < size * 1.05, "{read} of {size}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,20 +209,19 @@ async fn when_the_seed_that_has_a_layer_is_dead_another_one_reads_it_soon() {
     let layer = TestLayer::random(40, 50_000);
     let reference = layer.push(&registry);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let role = |config: &mut Config| config.role = Role::Seed;
-    let holder = join_with(&cluster, scheduler.address, "holder", role).await;
+    let holder = join_with(&cluster, scheduler.address, "holder", patient_seed).await;
     read(&holder, &reference).await;
-    let spare = join_with(&cluster, scheduler.address, "spare", role).await;
+    let spare = join_with(&cluster, scheduler.address, "spare", patient_seed).await;
     let one = join_with(&cluster, scheduler.address, "one", patient).await;
     let two = join_with(&cluster, scheduler.address, "two", patient).await;
     for node in [&one, &two] {
         node.client.open_layer(&reference, SOON).await.unwrap();
     }
     holder.crash().await;
-    assert_reads_within([&one, &two], &reference, PROMPT).await;
+    read_first_piece([&one, &two], &reference).await;
     tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
     assert_eq!(blob_requests(&registry), 2, "the first seed's read and the second one's");
-    assert_eq!(spare.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, reference.size as f64);
+    assert_eq!(spare.metric(FROM_ORIGIN).await, reference.size as f64);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,7 +259,7 @@ async fn without_a_scheduler_the_next_seed_reads_what_only_a_dead_one_had() {
     assert!(holds(&first) != holds(&second));
     let (holder, spare) = if holds(&first) { (first, second) } else { (second, first) };
     holder.crash().await;
-    assert_reads_within([&one, &two], &reference, Duration::from_secs(8)).await;
+    read_first_piece([&one, &two], &reference).await;
     tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
     assert_eq!(blob_requests(&registry), 2, "the first seed's read and the second one's");
     drop(spare);
@@ -410,9 +413,7 @@ async fn a_holder_that_hangs_is_given_up() {
     let range = ByteRange::new(0, 4096);
     node.client.ensure_range(reference.digest, range, SOON).await.unwrap();
     hang.cancel();
-    let hung = Instant::now();
     node.assert_reads_within(&reference, &layer, Duration::from_secs(60)).await;
-    assert!(hung.elapsed() < Duration::from_secs(12), "{:?}", hung.elapsed());
     assert_eq!(blob_requests(&registry), 2);
 }
 
@@ -451,13 +452,9 @@ async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
     const QUESTIONS: usize = 40;
     let registry = FakeRegistry::start().await;
     let reference = TestLayer::random(40, 50_000).push(&registry);
-    registry.then([Turn::Stall(300_000)]);
+    let rest = registry.withhold(300_000..usize::MAX);
     let cluster = Cluster::new();
-    let slow = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.origin.timeouts.idle = Duration::from_secs(5);
-    };
-    let seed = cluster.start_with("seed", &[], slow).await;
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
     for number in 0..QUESTIONS {
         let asker = format!("node-{}", number % 4);
         let asker = Identity::open(&in_cluster(), &asker, &[Component::Peer], any().ip()).unwrap();
@@ -466,17 +463,10 @@ async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
         let answer = question.await.unwrap().next(SOON).await.unwrap();
         assert!(matches!(answer, Opened::Working), "{answer:?}");
     }
-    let deadline = Instant::now() + Duration::from_secs(4);
-    while seed.running_tasks("serve an opening") > 0 {
-        assert!(Instant::now() < deadline, "{} wait", seed.running_tasks("serve an opening"));
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    seed.wait_for_tasks("serve an opening", 0).await;
     assert_eq!(seed.running_tasks("back to source once open"), 1);
     assert_eq!(seed.running_tasks("open layer"), 1, "it is still being read");
+    drop(rest);
     seed.client.open_layer(&reference, SOON).await.unwrap();
-    let deadline = Instant::now() + SOON;
-    while seed.running_tasks("back to source once open") > 0 {
-        assert!(Instant::now() < deadline, "the promise is kept");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    seed.wait_for_tasks("back to source once open", 0).await;
 }

@@ -128,11 +128,11 @@ async fn a_large_file_is_passed_on_from_node_to_node() {
     for name in ["one", "two", "three", "four"] {
         nodes.push(cluster.start(name, Role::Node, &[&seed]).await);
     }
-    // Until the seed has lost its patience and asks for the rest.
-    origin.then([Turn::Stall(BYTES / 2)]);
+    let rest = origin.withhold(BYTES / 2..BYTES);
     let wanted = wanted(&file);
     join_all(nodes.iter().map(|node| node.get_part(&wanted, BYTES as u64 / 3))).await;
     assert_passed_on(&nodes).await;
+    drop(rest);
     for has in join_all(nodes.iter().map(|node| node.file(&wanted))).await {
         assert!(has.unwrap() == content);
     }
@@ -146,13 +146,14 @@ async fn a_seed_that_dies_midway_costs_the_origin_little_more_than_one_copy() {
     let content = content(BYTES);
     let file = origin.add_blob("files", content.clone());
     // The seed is not further ahead on a busy machine.
-    origin.then([Turn::Stall(BYTES / 3 + (512 << 10))]);
+    let rest = origin.withhold(BYTES / 3 + (512 << 10)..BYTES);
     let cluster = Cluster::new();
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
     let wanted = node.get_part(&wanted(&file), BYTES as u64 / 3).await;
     let of_seed = seed.metric(FROM_ORIGIN).await;
     seed.crash().await;
+    drop(rest);
     assert!(node.file(&wanted).await.unwrap() == content);
     let ratio = (of_seed + node.metric(FROM_ORIGIN).await) / BYTES as f64;
     assert!((1.0..1.15).contains(&ratio), "{ratio:.2} copies");
@@ -165,7 +166,7 @@ async fn nodes_whose_seed_dies_midway_read_the_rest_once() {
     let origin = FakeRegistry::start().await;
     let content = content(BYTES);
     let file = origin.add_blob("files", content.clone());
-    origin.then([Turn::Stall(BYTES / 3 + (512 << 10))]);
+    let rest = origin.withhold(BYTES / 3 + (512 << 10)..BYTES);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
     let seed = join_with(&cluster, scheduler.address, "seed", with_origin(Role::Seed)).await;
     let one = join_with(&cluster, scheduler.address, "one", |_| {}).await;
@@ -174,6 +175,7 @@ async fn nodes_whose_seed_dies_midway_read_the_rest_once() {
     two.get_part(&wanted, BYTES as u64 / 3).await;
     let of_seed = seed.metric(FROM_ORIGIN).await;
     seed.crash().await;
+    drop(rest);
     let (one_has, two_has) = tokio::join!(one.file(&wanted), two.file(&wanted));
     assert!(one_has.unwrap() == content && two_has.unwrap() == content);
     let bytes = of_seed + one.metric(FROM_ORIGIN).await + two.metric(FROM_ORIGIN).await;
@@ -187,11 +189,12 @@ async fn a_peer_that_is_killed_goes_on_where_it_stood() {
     let origin = FakeRegistry::start().await;
     let content = content(BYTES);
     let file = origin.add_blob("files", content.clone());
-    origin.then([Turn::Drip(1 << 20)]);
+    let rest = origin.withhold(BYTES / 2..BYTES);
     let cluster = Cluster::new();
     let node = cluster.start("node", Role::Node, &[]).await;
     let wanted = node.get_part(&wanted(&file), BYTES as u64 / 3).await;
     node.crash().await;
+    drop(rest);
     let node = cluster.start("node", Role::Node, &[]).await;
     assert!(node.file(&wanted).await.unwrap() == content);
     let again = node.metric(FROM_ORIGIN).await / BYTES as f64;

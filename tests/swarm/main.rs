@@ -46,6 +46,8 @@ use layer::TestLayer;
 use rig::Cluster;
 
 const SOON: Duration = Duration::from_secs(20);
+/// A wait that no test outlasts: a test that passes with it has not depended on that wait.
+const NEVER: Duration = Duration::from_secs(600);
 
 fn refused(result: Result<impl std::fmt::Debug, ClientError>) -> (Reason, String) {
     match result {
@@ -269,7 +271,7 @@ async fn a_restarted_peer_fetches_for_readers_that_never_opened_the_layer_again(
     two.stop().await;
     let two = cluster.start_lazy("two", &[&seed]).await;
     let range = ByteRange::new(0, layer.device.len() as u64);
-    two.client.ensure_range(reference.digest, range, Duration::from_secs(5)).await.unwrap();
+    two.client.ensure_range(reference.digest, range, SOON).await.unwrap();
 }
 
 /// Each first read of a layer asked it, and waited a second for it.

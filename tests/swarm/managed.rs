@@ -159,7 +159,6 @@ impl Site {
             config.role = role;
             config.fetch.background = false;
             config.fetch.origin_fallback_after = HumanDuration::from_secs(8);
-            config.origin.timeouts.idle = Duration::from_millis(500);
             config.origin.retry.max_delay = Duration::from_millis(500);
             change(config);
         };
@@ -448,7 +447,7 @@ async fn a_preheat_ends_whoever_is_killed_meanwhile() {
     let one = site.join("one", Role::Node).await;
     // No layer comes to its end before everybody has died once. The config is read first, so it must come.
     registry.then([Turn::Serve]);
-    registry.always(Turn::Stall(5000));
+    let rest = registry.withhold(5000..usize::MAX);
     let job = site.preheat(&name, "all-peers").await;
     let path = format!("/api/v1/jobs/{job}");
     let under_way = |job: &Value| {
@@ -470,7 +469,7 @@ async fn a_preheat_ends_whoever_is_killed_meanwhile() {
     assert_eq!(missing["state"], "PENDING", "it waits for the seed");
     let _seed = site.join("seed", Role::Seed).await;
     site.wait(&path, under_way).await;
-    registry.always(Turn::Serve);
+    drop(rest);
     let ended = site.wait_for_job(job).await;
     assert_eq!(ended["state"], "SUCCESS", "{ended}");
     drop(registry);

@@ -214,6 +214,18 @@ impl Peer {
         format!("{:?}", self.tasks).matches(&format!("{name:?}")).count()
     }
 
+    pub async fn wait_for_tasks(&self, name: &str, count: usize) {
+        let deadline = Instant::now() + SOON;
+        while self.running_tasks(name) != count {
+            assert!(
+                Instant::now() < deadline,
+                "{} tasks {name:?} run, not {count}",
+                self.running_tasks(name)
+            );
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     /// The sum of a metric's samples, 0 when there is none.
     pub async fn metric(&self, name: &str) -> f64 {
         metric_at(self.running.observability[0], name).await
@@ -238,11 +250,18 @@ impl Peer {
     }
 }
 
-/// Waits until the samples that a daemon has of a metric add up to this.
+/// Waits until the samples that a daemon has of a metric add up to this. Fails when they stop growing, not when they grow slowly.
 pub async fn wait_for_metric_at(address: SocketAddr, name: &str, at_least: f64) {
-    let deadline = Instant::now() + SOON;
-    while metric_at(address, name).await < at_least {
-        assert!(Instant::now() < deadline, "{name} stays below {at_least}");
+    let (mut most, mut deadline) = (0.0, Instant::now() + SOON);
+    loop {
+        let now = metric_at(address, name).await;
+        if now >= at_least {
+            return;
+        }
+        if now > most {
+            (most, deadline) = (now, Instant::now() + SOON);
+        }
+        assert!(Instant::now() < deadline, "{name} stays at {now}, below {at_least}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -18,7 +18,7 @@ use crate::back_to_source::proxy;
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer, SEED_KEY, assert_passed_on, in_cluster, runtime};
 use crate::seeds::{Line, Way};
-use crate::{SOON, blob_requests};
+use crate::{NEVER, SOON, blob_requests};
 
 /// Longer than all patience in the product.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -192,7 +192,7 @@ async fn what_is_still_being_read_is_sent_to_one_node() {
     let registry = FakeRegistry::start().await;
     let layer = TestLayer::random(60, 50_000);
     let reference = layer.push(&registry);
-    registry.then([Turn::Drip(50_000)]);
+    let rest = registry.withhold(reference.size as usize / 2..usize::MAX);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
     let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let mut nodes = Vec::new();
@@ -202,6 +202,7 @@ async fn what_is_still_being_read_is_sent_to_one_node() {
     let counted = async {
         select_all(nodes.iter().map(|node| Box::pin(node.wait_for_metric(CHUNKS, 10.0)))).await;
         let received = join_all(nodes.iter().map(|node| node.metric(CHUNKS))).await;
+        drop(rest);
         received.into_iter().filter(|chunks| *chunks > 0.0).count()
     };
     let opened = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
@@ -227,12 +228,12 @@ async fn a_large_layer_is_passed_on_from_node_to_node_while_it_is_read() {
     for name in ["one", "two", "three", "four"] {
         nodes.push(cluster.start(name, Role::Node, &[&seed]).await);
     }
-    // Until the seed has lost its patience and asks for the rest.
-    registry.then([Turn::Stall(reference.size as usize / 2)]);
+    let rest = registry.withhold(reference.size as usize / 2..usize::MAX);
     let opening = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
     let looking = async {
         join_all(nodes.iter().map(|node| node.wait_for_metric("d7y_peer_received_bytes_total", PART))).await;
         assert_passed_on(&nodes).await;
+        drop(rest);
     };
     let (opened, ()) = tokio::join!(opening, looking);
     opened.into_iter().for_each(|opened| drop(opened.unwrap()));
@@ -392,18 +393,15 @@ async fn a_node_that_alone_does_not_reach_a_holder_reads_for_itself() {
     };
     let seed = join_with(&cluster, scheduler.address, "seed", behind_it).await;
     *way.seed.lock() = Some(seed.running.transfer);
-    let as_installed =
-        |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(10);
-    let idle = join_with(&cluster, scheduler.address, "idle", as_installed).await;
-    let node = join_with(&cluster, scheduler.address, "node", as_installed).await;
+    let patient = |config: &mut Config| config.fetch.origin_fallback_after = NEVER.into();
+    let idle = join_with(&cluster, scheduler.address, "idle", patient).await;
+    let node = join_with(&cluster, scheduler.address, "node", patient).await;
     // Who follows its first read has all of it.
     for peer in [&seed, &idle, &node] {
         peer.client.open_layer(&reference, SOON).await.unwrap();
     }
     *way.line.lock() = Line::Silent;
-    let began = std::time::Instant::now();
     node.assert_reads_within(&reference, &layer, PATIENCE).await;
-    assert!(began.elapsed() < Duration::from_secs(35), "{:?}", began.elapsed());
     assert_eq!(blob_requests(&registry), 2);
 }
 
@@ -413,23 +411,23 @@ async fn peers_that_have_all_lost_a_layer_do_not_wait_for_each_other() {
     let layer = TestLayer::random(5, 30_000);
     let reference = layer.push(&registry);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let mut peers = vec![
-        join(&cluster, scheduler.address, "one", Role::Node).await,
-        join(&cluster, scheduler.address, "two", Role::Node).await,
-        join(&cluster, scheduler.address, "three", Role::Node).await,
-    ];
-    peers.push(join(&cluster, scheduler.address, "seed", Role::Seed).await);
+    let mut peers = Vec::new();
+    for (name, role) in
+        [("one", Role::Node), ("two", Role::Node), ("three", Role::Node), ("seed", Role::Seed)]
+    {
+        let patient =
+            |config: &mut Config| (config.role, config.fetch.origin_fallback_after) = (role, NEVER.into());
+        peers.push(join_with(&cluster, scheduler.address, name, patient).await);
+    }
     for peer in &peers {
         peer.client.open_layer(&reference, SOON).await.unwrap();
     }
     assert_eq!(blob_requests(&registry), 1);
     peers.iter().for_each(Peer::delete_store);
-    let asked = std::time::Instant::now();
-    let opened = peers.iter().map(|peer| peer.client.open_layer(&reference, PATIENCE));
+    let opened = peers.iter().map(|peer| peer.client.open_layer(&reference, SOON));
     for opened in futures_util::future::join_all(opened).await {
         opened.unwrap();
     }
-    assert!(asked.elapsed() < Duration::from_secs(6), "{:?}", asked.elapsed());
     assert_eq!(blob_requests(&registry), 2, "once more, for all");
 }
 

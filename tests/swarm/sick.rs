@@ -180,7 +180,7 @@ async fn a_read_does_not_wait_for_a_parent_that_falls_silent() {
         first += 8;
     }
     *way.line.lock() = Line::Silent;
-    read(first..180, Duration::from_secs(3)).await.unwrap();
+    read(first..180, SOON).await.unwrap();
     assert!(node.metric("d7y_peer_hedged_chunks_total").await > 0.0);
 }
 

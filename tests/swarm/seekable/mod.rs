@@ -73,7 +73,9 @@ async fn the_origin_is_asked_for_what_is_read_and_once_for_all_nodes() {
         let _seeds = patient(&cluster, &scheduler, Role::Seed, seeds).await;
         let nodes = patient(&cluster, &scheduler, Role::Node, 8).await;
         image.read(&nodes[0], [7]).await.unwrap();
-        assert!(image.copies(&registry) < 0.5, "{} for one file of 40", image.copies(&registry));
+        // A seed goes on to fetch the rest once readers have been quiet for two seconds.
+        let asked = if seeds == 0 { image.copies(&registry) } else { image.requests(&registry)[0] };
+        assert!(asked < 0.25, "{asked} for one file of 40");
         let reads = nodes
             .iter()
             .enumerate()
@@ -99,8 +101,17 @@ async fn another_peer_goes_on_where_a_killed_supplier_was() {
             .for_each(Result::unwrap);
         let supplier = usize::from(seeds[0].metric(FROM_ORIGIN).await == 0.0);
         seeds.remove(supplier).crash().await;
+        // The killed seed may have fetched the second blob by itself, which is lost with it. Only the survivors' reads count.
+        let received = async || {
+            join_all(seeds.iter().chain(&nodes).map(|peer| peer.metric(FROM_ORIGIN)))
+                .await
+                .iter()
+                .sum::<f64>()
+        };
+        let before = received().await;
         join_all(nodes.iter().map(|node| image.assert_reads(node))).await;
-        assert!(image.copies(&registry) <= 1.15, "{}", image.copies(&registry));
+        let copies = (received().await - before) / image.bytes();
+        assert!(copies <= 0.65, "{copies} copies for the second half");
     }
 }
 

@@ -118,6 +118,11 @@ impl Nydus {
 
     /// The bytes of its blobs that the registry was asked for, over all that they have.
     pub fn copies(&self, registry: &FakeRegistry) -> f64 {
+        self.requests(registry).iter().sum()
+    }
+
+    /// The same for each request, in order.
+    pub fn requests(&self, registry: &FakeRegistry) -> Vec<f64> {
         let is_data =
             |target: &str| self.blobs.iter().any(|(blob, _)| target.ends_with(&blob.digest.to_hex()));
         let asked = registry.seen().into_iter().filter(|seen| is_data(&seen.target)).map(|seen| {
@@ -125,6 +130,10 @@ impl Nydus {
             let (first, last) = range.trim_start_matches("bytes=").split_once('-').unwrap();
             last.parse::<f64>().unwrap() + 1.0 - first.parse::<f64>().unwrap()
         });
-        asked.sum::<f64>() / self.blobs.iter().map(|(blob, _)| blob.size as f64).sum::<f64>()
+        asked.map(|bytes| bytes / self.bytes()).collect()
+    }
+
+    pub fn bytes(&self) -> f64 {
+        self.blobs.iter().map(|(blob, _)| blob.size as f64).sum()
     }
 }
