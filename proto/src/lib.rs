@@ -5,6 +5,7 @@ pub mod allowance;
 mod budget;
 mod convert;
 pub mod gate;
+mod heartbeat;
 mod masked;
 mod observed;
 
@@ -39,6 +40,7 @@ mod d7y {
     pub mod scheduler {
         /// Peer and scheduler, scheduler and manager: `protos/scheduler.proto`.
         pub mod v1 {
+            pub use crate::heartbeat::Heartbeat;
             tonic::include_proto!("d7y.scheduler.v1");
         }
     }

@@ -6,3 +6,4 @@ mod managed;
 mod placement;
 mod process;
 mod sessions;
+mod upgrade;
