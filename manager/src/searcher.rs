@@ -43,7 +43,7 @@ pub(crate) struct Scopes {
 
 /// A node, as it is held against scopes.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 pub(crate) struct Whereabouts {
     /// The node's address: that of its transfer.advertise or transfer.listen, else the one that the manager sees.
     pub ip: Option<IpAddr>,

@@ -137,7 +137,6 @@ pub(super) async fn list(
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(super) struct ExportFrom {
     /// The id of the last record that you have; from the oldest when left out.
     after: Option<i64>,

@@ -68,13 +68,12 @@ struct ArgsRequest {
     /// single_seed_peer (also without it), all_seed_peers, all_peers, or a share of the nodes such as 25%.
     #[serde(default)]
     scope: String,
-    /// With all_peers: this share of the nodes.
+    /// With all_peers: this share of the nodes, from 1 to 100. With another scope, 0 is the same as leaving it out.
     #[serde(default)]
-    #[schemars(range(min = 1, max = 100))]
+    #[schemars(range(max = 100))]
     percentage: Option<u32>,
-    /// So many nodes; with all_seed_peers so many seeds. Comes before `percentage`.
+    /// So many nodes; with all_seed_peers so many seeds. Comes before `percentage`. 0 is the same as leaving it out.
     #[serde(default)]
-    #[schemars(range(min = 1))]
     count: Option<u32>,
     /// Exactly the peers with these addresses or names. Comes before `scope` and `count`.
     #[serde(default)]
@@ -126,8 +125,9 @@ impl JobRequest {
             kind,
             platform: asked.platform.clone().unwrap_or_default(),
             scope: asked.scope.clone(),
-            percentage: asked.percentage,
-            count: asked.count,
+            // Clients written in Go send 0 for a number that is not set.
+            percentage: asked.percentage.filter(|percent| *percent > 0 || asked.scope == "all_peers"),
+            count: asked.count.filter(|count| *count > 0),
             ips: asked.ips.clone().unwrap_or_default(),
         };
         let timeout = match Duration::from_nanos(asked.timeout) {

@@ -42,12 +42,15 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
         let mut selection = Selection::page(page.number(), page.size());
         let mut named = HashSet::new();
         for (key, value) in url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
+            // Clients add parameters of their own, such as `_=123` against caches.
+            if !["search", "sort"].contains(&&*key) && !T::FIELDS.contains(&&*key) {
+                continue;
+            }
             if !named.insert(key.clone()) {
                 return Err(ApiError::bad("a list's query names nothing twice"));
             }
             let value: String = value.chars().take(MAX_TEXT_CHARS).collect();
             match &*key {
-                "page" | "per_page" => {}
                 "search" => selection.search = Some(value).filter(|text| !text.is_empty()),
                 "sort" => {
                     let (name, order) = value

@@ -11,6 +11,7 @@ mod sessions;
 mod streams;
 mod surveys;
 mod tokens;
+mod upgrade;
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ const OK: StatusCode = StatusCode::OK;
 const DIGEST: &str = "sha256:0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a";
 
 /// The clusters default (1), east (2) and west (3), each with a scheduler and so many nodes; and a token of root.
-async fn site(nodes: u16) -> (Api, String) {
+pub(super) async fn site(nodes: u16) -> (Api, String) {
     let api = Api::new().await;
     let (db, now) = (&api.manager.db, Timestamp::now());
     for name in ["east", "west"] {
