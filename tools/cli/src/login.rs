@@ -55,7 +55,7 @@ fn end(text: &str) -> Result<TokenEnd> {
 /// What `d7y login` keeps.
 #[derive(Serialize, Deserialize)]
 pub struct Login {
-    /// As [`Place`] shows it; the token goes nowhere else.
+    /// A URL; the token goes nowhere else. Earlier releases saved `host:port`, which meant HTTP in 75fd835 and HTTPS in 7c55f28.
     pub manager: String,
     pub token: String,
 }
@@ -74,13 +74,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let made = runtime.block_on(api.post(TOKENS, &wanted)).context("the login failed")?;
     let token = made["token"].as_str().context("the manager's answer has no token")?.to_owned();
-    let kept = Login { manager: place.to_string(), token };
+    let kept = Login { manager: place.url(), token };
     kept.save(&path).with_context(|| format!("cannot write {}", path.display()))?;
     let until = until.as_deref().unwrap_or("the token is taken back");
     eprintln!(
-        "d7y: {} is logged in to {} until {until}; the token is in {}",
+        "d7y: {} is logged in to {place} until {until}; the token is in {}",
         args.username,
-        kept.manager,
         path.display()
     );
     Ok(ExitCode::SUCCESS)
@@ -102,6 +101,21 @@ impl Login {
         }
         let kept = serde_json::from_str(&text);
         kept.map(Some).map_err(|_| anyhow::anyhow!("{shown} is damaged: d7y login again"))
+    }
+
+    /// Returns the token if this login is for `manager`. A login without a scheme is sent over HTTP to another host only if the
+    /// user has named `manager` with `http://`.
+    pub fn token_for(self, manager: &Place) -> Option<String> {
+        if Place::parse(&self.manager) == *manager {
+            return Some(self.token);
+        }
+        if self.manager.contains("://") || Place::parse(&self.manager).without_tls() != *manager {
+            return None;
+        }
+        eprintln!(
+            "d7y: sending the saved token unencrypted; `d7y login {manager}` saves HTTP for this manager"
+        );
+        Some(self.token)
     }
 
     /// In one step, so that nobody sees a part of it, and never readable by others.

@@ -71,10 +71,9 @@ impl At {
             true => Login::load()?,
             false => None,
         };
-        let kept = kept.map(|kept| (Place::parse(&kept.manager), kept.token));
-        let known = || kept.as_ref().map(|(manager, _)| manager.clone());
+        let known = || kept.as_ref().map(|kept| Place::parse(&kept.manager));
         let manager = named.or_else(known).unwrap_or_else(|| Place::parse(DEFAULT));
-        let kept = kept.filter(|(kept, _)| *kept == manager).map(|(_, token)| token);
+        let kept = kept.and_then(|kept| kept.token_for(&manager));
         match (said.is_empty(), kept) {
             (false, _) => Ok(Api::with_token(&manager, said)),
             (true, Some(kept)) => Ok(Api::with_token(&manager, &kept)),
@@ -102,6 +101,15 @@ impl Place {
         Self { address, is_encrypted }
     }
 
+    /// The address with its scheme, which is unambiguous.
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.is_encrypted { "https" } else { "http" }, self.address)
+    }
+
+    pub fn without_tls(&self) -> Self {
+        Self { address: self.address.clone(), is_encrypted: false }
+    }
+
     fn host(&self) -> &str {
         self.address.rsplit_once(':').map_or(&*self.address, |(host, _)| host)
     }
@@ -124,6 +132,14 @@ impl Place {
                 "{error}: `d7y cluster authority` on a host of its cluster prints the one of a manager without a certificate of its own; \
                  {AUTHORITY} names the file"
             ),
+            // A manager without TLS answers the handshake in HTTP, or closes the connection.
+            io::ErrorKind::InvalidData | io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
+                let url = self.without_tls().url();
+                anyhow::anyhow!(
+                    "the TLS handshake failed ({error}); if this manager runs without TLS, run `d7y login {url}`, or pass \
+                     `--manager {url}` to use your token unencrypted"
+                )
+            }
             _ => error.into(),
         })
     }
@@ -216,6 +232,7 @@ mod tests {
             let place = Place::parse(written);
             assert_eq!((place.to_string().as_str(), place.is_encrypted), (shown, is_encrypted), "{written}");
             assert_eq!(Place::parse(shown), place);
+            assert_eq!(Place::parse(&place.url()), place);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `d7y preheat` against a manager, a scheduler and a node in this process.
 
 mod later;
+mod saved_login;
 mod warm_up;
 
 use std::io::Write;
@@ -241,6 +242,7 @@ async fn a_login_is_kept_for_its_own_manager_and_gives_way_to_what_is_said() {
     assert!(code == Some(0) && told.contains("root is logged in"), "{told}");
     let file = home.path().join(".config/d7y/login.json");
     let kept = std::fs::read_to_string(&file).unwrap();
+    assert!(kept.contains(&format!("\"http://{rest}\"")), "the scheme is saved: {kept}");
     assert!(kept.contains("d7y_") && !kept.contains(PASSWORD) && !told.contains("d7y_"), "{told}");
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
