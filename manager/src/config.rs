@@ -3,8 +3,9 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use d7y_chassis::config::Origins;
 use d7y_chassis::{
-    DaemonConfig, Fault, HumanDuration, LogConfig, Secret, ShutdownConfig, TracingConfig, Validate,
+    DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, Secret, ShutdownConfig, TracingConfig, Validate,
 };
 use d7y_identity::ClusterConfig;
 use d7y_manager_db::{Location, Vault};
@@ -251,6 +252,17 @@ impl DaemonConfig for Config {
 
     fn shutdown(&self) -> &ShutdownConfig {
         &self.shutdown
+    }
+
+    fn note_origins(&mut self, origins: &Origins) {
+        self.cluster.note_origins(origins);
+        // Release 75fd835 had neither key, and a manager with either one may have a secret without leaving evidence on this host.
+        self.cluster.is_explicit |=
+            self.database != DatabaseConfig::default() || !self.rest.certificate.as_os_str().is_empty();
+    }
+
+    fn preflight(&self, checks: &mut Preflight<'_>) {
+        crate::preflight::check(self, checks);
     }
 }
 

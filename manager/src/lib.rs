@@ -22,6 +22,7 @@ mod manager;
 mod members;
 mod metrics;
 mod oidc;
+mod preflight;
 mod preheat;
 mod program;
 mod pulse;
@@ -42,7 +43,7 @@ use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::tasks::Starting;
 use d7y_chassis::{Action, Daemon, DaemonName, Health, OnEnd, Secret, Tasks};
-use d7y_identity::{Component, Identity};
+use d7y_identity::{Component, History, Identity};
 pub use d7y_manager_db::Timestamp;
 use d7y_manager_db::{Database, DbError, Location};
 use d7y_origin::Origin;
@@ -130,15 +131,20 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let (rest, rest_address) = open(config.rest.listen, "rest.listen").await?;
     let (grpc, grpc_address) = open(config.grpc.listen, "grpc.listen").await?;
     let (metrics_listener, metrics_address) = open(config.metrics.listen, "metrics.listen").await?;
-    let db = open_database(&config).await?;
+    let identity = open_identity(&config)?;
+    let (origin, location) = (open_origin(&config)?, secrets::database(&config)?);
+    let (web, vault) = (secrets::web(&config, &identity)?, secrets::vault(&config)?);
     let mut registry = d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version);
     let (metrics, health) = (metrics::Metrics::register(&mut registry), Health::new());
     let counts = SpanCounts::register(&mut registry);
-    let identity =
-        Identity::open(&config.cluster, DAEMON.name.as_str(), &[Component::Manager], config.grpc.listen.ip())
-            .map_err(Obstacle::configured)?;
+    let spans = Spans::start(&config.tracing, &DAEMON, &grpc_address.to_string(), counts, tasks)?;
+    if !matches!(location, Location::File(_)) {
+        Database::check(&location, Some(&vault)).await?;
+    }
+    // Last of all that can refuse the start: the previous release cannot open a migrated database.
+    let db = open_database(&location).await?;
+    identity.record_history();
     identity.register(&mut registry);
-    let web = secrets::web(&config, &identity)?;
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {
         issuing: Issuing::new(config.hosts.certificate_life.get(), identity.clone(), clock.clone()),
@@ -147,10 +153,9 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         changes: changes::Changes::default(),
         about: about::About::new(&config, registry),
         identity,
-        spans: Spans::start(&config.tracing, &DAEMON, &grpc_address.to_string(), counts, tasks)?,
-        vault: secrets::vault(&config)?,
-        origin: Origin::guarded(config.origin.clone())
-            .map_err(|error| ConfigError::Faults(config::origin_faults(&error.0)))?,
+        spans,
+        vault,
+        origin,
         settings: Settings {
             interval: config.keep_alive.interval.get(),
             refresh: config.discovery.refresh.get(),
@@ -196,14 +201,33 @@ async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
     Ok(())
 }
 
-async fn open_database(config: &Config) -> anyhow::Result<Database> {
-    let location = secrets::database(config)?;
-    Database::at(&location).await.map_err(|error| match (error, location) {
+fn open_identity(config: &Config) -> Result<Identity, Obstacle> {
+    let history = History { directories: vec![config.directory.clone()], ..History::default() };
+    let (name, listens) = (DAEMON.name.as_str(), config.grpc.listen.ip());
+    Identity::open_daemon(&config.cluster, name, &[Component::Manager], listens, history)
+        .map_err(Obstacle::configured)
+}
+
+fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
+    Origin::guarded(config.origin.clone())
+        .map_err(|error| ConfigError::Faults(config::origin_faults(&error.0)))
+}
+
+async fn open_database(location: &Location) -> anyhow::Result<Database> {
+    if let Location::File(path) = location {
+        secrets::close_to_others(path);
+    }
+    Database::at(location).await.map_err(|error| database_error(error, location))
+}
+
+/// Gives a newer SQLite database the exit code for data of another version.
+fn database_error(error: DbError, location: &Location) -> anyhow::Error {
+    match (error, location) {
         (DbError::Newer { found, .. }, Location::File(path)) => {
-            Obstacle::Version { path, found, expected: Database::version() }.into()
+            Obstacle::Version { path: path.clone(), found, expected: Database::version() }.into()
         }
         (other, _) => other.into(),
-    })
+    }
 }
 
 async fn open(address: SocketAddr, key: &'static str) -> Result<(TcpListener, SocketAddr), BindError> {

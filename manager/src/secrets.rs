@@ -20,6 +20,8 @@ use crate::manager::KEEP_AUDITS;
 
 /// In the manager's directory.
 const DATABASE: &str = "manager.db";
+const KEY: &str = "secrets.key";
+const BROWSER_CERTIFICATE: &str = "browser.pem";
 /// The first user.
 const ROOT: &str = "root";
 
@@ -32,24 +34,30 @@ struct KeyFileError {
 
 /// Opens the vault with the configured key, or with one that is made once and kept in a file that only its owner reads.
 pub(crate) fn vault(config: &Config) -> anyhow::Result<Vault> {
+    if let Some(vault) = stored_vault(config)? {
+        return Ok(vault);
+    }
+    let (path, key) = (config.directory.join(KEY), hex::encode(rand::random::<[u8; 32]>()));
+    durable::replace(&path, key.as_bytes(), Readers::None).map_err(|source| KeyFileError { path, source })?;
+    Ok(Vault::new(&key)?)
+}
+
+/// Like [`vault`], but returns nothing instead of generating a key.
+pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
     let configured = config.secrets.key.expose();
     if !configured.is_empty() {
-        return Ok(Vault::new(configured)?);
+        return Ok(Some(Vault::new(configured)?));
     }
-    let made = config.directory.join("secrets.key");
+    let made = config.directory.join(KEY);
     let path = config.secrets.key_file.as_ref().unwrap_or(&made);
     let failed = |source| KeyFileError { path: path.clone(), source };
     let key = match durable::read(path).map_err(failed)? {
         Some(key) => String::from_utf8_lossy(&key).into_owned(),
         // Also one that was never synced: nothing was sealed with it.
-        None if config.secrets.key_file.is_none() => {
-            let key = hex::encode(rand::random::<[u8; 32]>());
-            durable::replace(path, key.as_bytes(), Readers::None).map_err(failed)?;
-            key
-        }
+        None if config.secrets.key_file.is_none() => return Ok(None),
         None => return Err(failed(io::Error::new(io::ErrorKind::NotFound, "there is no key in it")).into()),
     };
-    Vault::new(key.trim()).with_context(|| {
+    Vault::new(key.trim()).map(Some).with_context(|| {
         format!(
             "there is no key in {}: restore it from a backup, or move it away and store the credentials again",
             path.display()
@@ -65,18 +73,14 @@ pub(crate) fn database(config: &Config) -> Result<Location, ConfigError> {
         None if !config.database.url.is_empty() => {
             ("database.url", Ok(config.database.url.expose().to_owned()))
         }
-        None => {
-            let path = config.directory.join(DATABASE);
-            close_to_others(&path);
-            return Ok(Location::File(path));
-        }
+        None => return Ok(Location::File(config.directory.join(DATABASE))),
     };
     let url = url.map_err(|error| fault(key, format!("cannot be read: {error}")))?;
     url.trim().parse::<Location>().map_err(|error| fault(key, error.to_string()))
 }
 
 /// The database has hashes of passwords, and SQLite gives its journals the mode that it has. What is in the way here, its opening says.
-fn close_to_others(path: &Path) {
+pub(crate) fn close_to_others(path: &Path) {
     // One that is there is not opened: closing it would end this process's locks on it (fcntl(2)).
     let _ = File::options().write(true).create_new(true).mode(0o600).open(path);
     let _ = fs::set_permissions(path, Permissions::from_mode(0o600));
@@ -84,18 +88,28 @@ fn close_to_others(path: &Path) {
 
 /// Without `rest.certificate` browsers are shown one that is made once, so that their users accept it once.
 pub(crate) fn web(config: &Config, identity: &Identity) -> anyhow::Result<Web> {
+    if let Some(web) = stored_web(config, identity)? {
+        return Ok(web);
+    }
+    let path = config.directory.join(BROWSER_CERTIFICATE);
+    durable::replace(&path, Web::self_signed(Component::Manager)?.as_bytes(), Readers::None)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    stored_web(config, identity)?.with_context(|| format!("{} was removed during the start", path.display()))
+}
+
+/// Like [`web`], but returns nothing instead of generating a certificate.
+pub(crate) fn stored_web(config: &Config, identity: &Identity) -> anyhow::Result<Option<Web>> {
     let web =
         Web::open(identity, &config.rest.certificate, &config.rest.key).map_err(Obstacle::configured)?;
     if !config.rest.certificate.as_os_str().is_empty() || !web.is_encrypted() {
-        return Ok(web);
+        return Ok(Some(web));
     }
-    let path = config.directory.join("browser.pem");
+    let path = config.directory.join(BROWSER_CERTIFICATE);
     let remedy = || format!("cannot use {}; when it is removed, another is made", path.display());
     if durable::read(&path).with_context(remedy)?.is_none() {
-        durable::replace(&path, Web::self_signed(Component::Manager)?.as_bytes(), Readers::None)
-            .with_context(remedy)?;
+        return Ok(None);
     }
-    web.with_fallback(&path).with_context(remedy)
+    web.with_fallback(&path).map(Some).with_context(remedy)
 }
 
 /// Makes the user `root` when there is no user yet. Returns the password when it was made up here.
@@ -123,7 +137,7 @@ pub async fn reset_root_password(config: &Config) -> anyhow::Result<Secret> {
         "there is no database at {}: name the manager's configuration with --config, or start the manager once",
         path.display()
     );
-    let db = crate::open_database(config).await?;
+    let db = crate::open_database(&database(config)?).await?;
     let password = Secret::new(identity::random_password());
     let hash = identity::hash_password(password.clone()).await?;
     let record = audit::Model {

@@ -10,15 +10,15 @@ pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use d7y_chassis::TracingConfig;
-use d7y_chassis::config::{ApplicationConfig, ByteSize, Fault, HumanDuration, Secret, Validate};
+use d7y_chassis::config::{ApplicationConfig, ByteSize, Fault, HumanDuration, Origins, Secret, Validate};
 use d7y_chassis::daemon::DaemonConfig;
 use d7y_chassis::shutdown::ShutdownConfig;
 use d7y_chassis::telemetry::LogConfig;
-use d7y_identity::{ClusterConfig, Component, Identity, IdentityError};
+use d7y_chassis::{Preflight, TracingConfig};
+use d7y_identity::ClusterConfig;
 use d7y_image::{IndexSigner, TrustedKeys};
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::OriginConfig;
@@ -347,6 +347,14 @@ impl DaemonConfig for Config {
     fn kept_settings(&self) -> Option<PathBuf> {
         self.manager.is_set().then(|| self.discovered_file())
     }
+
+    fn note_origins(&mut self, origins: &Origins) {
+        self.cluster.note_origins(origins);
+    }
+
+    fn preflight(&self, checks: &mut Preflight<'_>) {
+        crate::start::preflight(self, checks);
+    }
 }
 
 impl Config {
@@ -363,22 +371,6 @@ impl Config {
     /// Holds the manager's last answer.
     pub fn discovered_file(&self) -> PathBuf {
         self.store.directory.join("discovered.json")
-    }
-
-    /// The identity that this peer shows to others: under `name`, unless its certificate has another.
-    pub fn identity(&self, name: &str) -> Result<Identity, IdentityError> {
-        let components: &[_] = match self.role {
-            Role::Node => &[Component::Peer],
-            Role::Seed => &[Component::Peer, Component::Seed],
-        };
-        let mut cluster = self.cluster.clone();
-        if cluster.state_file.as_os_str().is_empty() {
-            // Not in a cache that may be deleted: after a change of the secret only this file has the new authority.
-            let is_installed = cluster.secret_file == ClusterConfig::default().secret_file;
-            let directory = if is_installed { Path::new("/var/lib/d7y") } else { &self.store.directory };
-            cluster.state_file = directory.join("cluster.json");
-        }
-        Identity::open(&cluster, name, components, self.transfer.listen.ip())
     }
 }
 

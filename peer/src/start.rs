@@ -3,13 +3,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::Reloads;
 use d7y_chassis::config::ConfigError;
 use d7y_chassis::listen;
 use d7y_chassis::metrics::{self, Health};
 use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::tasks::{OnEnd, Starting, Tasks};
+use d7y_chassis::{Preflight, Reloads};
 use d7y_fuse::inherited;
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
@@ -32,11 +32,12 @@ use crate::engine::logins::Logins;
 use crate::engine::metrics::Metrics;
 use crate::engine::seeds::SeedBook;
 use crate::engine::traces::Traces;
-use crate::engine::trust::{Trust, TrustConfig, TrustSetupError};
+use crate::engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
 use crate::front::doors::Listeners;
 use crate::front::fd_store::FdStore;
 use crate::front::local::LocalService;
 use crate::front::pieces::{Promised, Uploads};
+use crate::front::proxy::Proxy;
 use crate::front::status;
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
@@ -101,7 +102,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let identity = identity(&config)?;
     let peer_id = identity.name().clone();
     let (registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
-    let (health, store) = (Health::new(), open_store(&config).await?);
+    let (health, store) = (Health::new(), open_store(&config, identity.clone()).await?);
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
@@ -167,6 +168,29 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
     Ok(running)
+}
+
+/// The steps of [`start`] that can fail, without writing: the peer's part of `--check-config`.
+pub fn preflight(config: &Config, checks: &mut Preflight<'_>) {
+    checks.socket(&config.local.socket, "local.socket");
+    checks.address(config.transfer.listen, "transfer.listen");
+    for address in &config.observability.listen {
+        checks.address(*address, "observability.listen");
+    }
+    for (key, address) in Listeners::addresses(config) {
+        checks.address(address, key);
+    }
+    if let Some(identity) = checks.require(identity(config)) {
+        identity.warn_of_fallback(checks);
+    }
+    if checks.directory(&config.store.directory, STORE) {
+        checks.require(d7y_store::stored_format(&config.store.directory).map_err(store_obstacle));
+    }
+    if config.index_trust.signing_key.is_empty() {
+        checks.require(key_in(&config.index_trust.signing_key_file).map_err(trust_obstacle));
+    }
+    checks.require(open_origin(config));
+    checks.require(Proxy::check(config));
 }
 
 /// Opens the origins. A problem that the check missed, such as a file that has gone since, is a configuration fault too.
@@ -300,7 +324,7 @@ fn trust_obstacle(error: TrustSetupError) -> anyhow::Error {
     }
 }
 
-async fn open_store(config: &Config) -> anyhow::Result<Arc<Store>> {
+async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<Store>> {
     let (wanted, devices) = (config.store.clone(), config.role == Role::Node);
     let opened = tokio::task::spawn_blocking(move || {
         obstacle::writable_directory(&wanted.directory, STORE)?;
@@ -308,6 +332,7 @@ async fn open_store(config: &Config) -> anyhow::Result<Arc<Store>> {
         let options = StoreOptions { directory: wanted.directory, limit_bytes, devices };
         let store = Store::open(options).map_err(store_obstacle)?;
         store.spare_images(spares_images);
+        identity.record_history();
         anyhow::Ok(store)
     });
     Ok(Arc::new(opened.await??))

@@ -1,8 +1,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use d7y_chassis::config::OriginBudgetConfig;
-use d7y_chassis::{DaemonConfig, Fault, HumanDuration, LogConfig, ShutdownConfig, TracingConfig, Validate};
+use d7y_chassis::config::{OriginBudgetConfig, Origins};
+use d7y_chassis::{
+    DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, ShutdownConfig, TracingConfig, Validate,
+};
 use d7y_identity::ClusterConfig;
 use d7y_manager_client::ManagerConfig;
 use d7y_types::advertised;
@@ -125,5 +127,17 @@ impl DaemonConfig for Config {
 
     fn reloadable() -> Vec<&'static str> {
         vec!["log.level", "originBudgets", "schedule"]
+    }
+
+    fn note_origins(&mut self, origins: &Origins) {
+        self.cluster.note_origins(origins);
+    }
+
+    fn preflight(&self, checks: &mut Preflight<'_>) {
+        checks.address(self.server.listen, "server.listen");
+        checks.address(self.metrics.listen, "metrics.listen");
+        if let Some(identity) = checks.require(crate::manager::identity(self)) {
+            identity.warn_of_fallback(checks);
+        }
     }
 }

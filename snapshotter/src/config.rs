@@ -1,9 +1,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use d7y_chassis::{DaemonConfig, Fault, HumanDuration, LogConfig, ShutdownConfig, TracingConfig, Validate};
+use d7y_chassis::{
+    DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, ShutdownConfig, TracingConfig, Validate,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::format::RootFormat;
 
 /// overlayfs takes the paths of all layers in one page of mount options: a long directory would cost layers.
 const MAX_RUN_DIRECTORY_BYTES: usize = 64;
@@ -159,6 +163,20 @@ impl DaemonConfig for Config {
 
     fn shutdown(&self) -> &ShutdownConfig {
         &self.shutdown
+    }
+
+    fn preflight(&self, checks: &mut Preflight<'_>) {
+        checks.socket(&self.socket, "socket");
+        if self.containerd.socket.is_some() {
+            checks.socket(&self.image_service(), "imageService");
+        }
+        if let Some(address) = self.metrics.listen {
+            checks.address(address, "metrics.listen");
+        }
+        if checks.directory(&self.root_directory, "rootDirectory") {
+            checks.require(RootFormat::check(&self.root_directory));
+        }
+        checks.directory(&self.run_directory, "runDirectory");
     }
 }
 

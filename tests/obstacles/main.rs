@@ -12,6 +12,8 @@ mod frozen;
 mod interface;
 mod names;
 mod obstacles;
+mod plaintext;
+mod preflight;
 mod running;
 mod secrets;
 mod shares;
@@ -83,7 +85,7 @@ mod privileged {
         }
     }
 
-    fn is_root() -> bool {
+    pub fn is_root() -> bool {
         let root = nix::unistd::geteuid().is_root();
         if !root {
             d7y_skip::test("root");

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::daemon::Daemon;
+use crate::preflight::{self, check_predicted_refusal};
 use crate::running::{self, Running, check_refusal};
 use crate::{signals, unreachable};
 
@@ -64,6 +65,8 @@ fn twice(daemon: &Daemon) {
     let same = at(&free_address());
     let same: Vec<_> = same.iter().map(String::as_str).collect();
     let first = Running::start(daemon.command(place.path(), &same));
+    let (code, said) = preflight::run(&daemon.command(place.path(), &same));
+    assert_eq!(code, Some(0), "the check passes beside the running daemon: {said}");
     let (code, key) = daemon.twice;
     let said = if code == TWICE { "runs already" } else { "taken" };
     check_refusal(daemon.command(place.path(), &same), code, &[key, said, "stop"]);
@@ -227,11 +230,11 @@ fn port_taken(daemon: &Daemon) {
     for (key, value) in daemon.listens {
         let setting = format!("{key}={}", value.replace("ADDRESS", &address));
         let parts = [*key, &address, "is taken", "set another"];
-        check_refusal(daemon.command(place.path(), &[&setting]), UNAVAILABLE, &parts);
+        check_predicted_refusal(daemon.command(place.path(), &[&setting]), UNAVAILABLE, &parts);
         // TEST-NET-1: no host has it.
         let setting = format!("{key}={}", value.replace("ADDRESS", "192.0.2.1:1"));
         let parts = [*key, "192.0.2.1:1", "no such address", "set one it has"];
-        check_refusal(daemon.command(place.path(), &[&setting]), UNAVAILABLE, &parts);
+        check_predicted_refusal(daemon.command(place.path(), &[&setting]), UNAVAILABLE, &parts);
     }
 }
 
@@ -258,7 +261,11 @@ fn no_directory(daemon: &Daemon) {
         let path = path.to_str().unwrap();
         for key in daemon.directories {
             let parts = [*key, path, what, remedy];
-            check_refusal(daemon.command(place.path(), &[&format!("{key}={path}")]), DIRECTORY, &parts);
+            check_predicted_refusal(
+                daemon.command(place.path(), &[&format!("{key}={path}")]),
+                DIRECTORY,
+                &parts,
+            );
         }
     }
     assert_eq!(fs::read(file).unwrap(), b"precious");
@@ -274,7 +281,11 @@ pub fn read_only(daemon: &Daemon) {
     let directories = daemon.directories.iter().map(|key| (*key, path.to_owned()));
     for (key, value) in directories.chain(sockets) {
         let command = daemon.command_without(&directory, place.path(), &[&format!("{key}={value}")]);
-        check_refusal(command, DIRECTORY, &[key, &value, "its file system is read-only", "set another path"]);
+        check_predicted_refusal(
+            command,
+            DIRECTORY,
+            &[key, &value, "its file system is read-only", "set another path"],
+        );
     }
 }
 
@@ -283,7 +294,7 @@ fn newer_layout(daemon: &Daemon) {
     let place = tempfile::tempdir().unwrap();
     make_newer(place.path());
     let before = files(place.path());
-    check_refusal(
+    check_predicted_refusal(
         daemon.command(place.path(), &[]),
         NEWER,
         &["77", "this program writes version", "start the version that wrote it", "move it away"],
@@ -295,7 +306,7 @@ fn newer_layout(daemon: &Daemon) {
 }
 
 /// Every file with its content.
-fn files(directory: &Path) -> HashMap<PathBuf, Vec<u8>> {
+pub fn files(directory: &Path) -> HashMap<PathBuf, Vec<u8>> {
     let mut found = HashMap::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let (path, kind) = (entry.path(), entry.file_type().unwrap());
@@ -319,10 +330,14 @@ fn no_socket(daemon: &Daemon) {
     fs::remove_file(&path).unwrap();
     fs::write(&path, "precious").unwrap();
     let parts = [key, path.to_str().unwrap(), "no socket", "remove it"];
-    check_refusal(daemon.command(place.path(), &[]), UNAVAILABLE, &parts);
+    check_predicted_refusal(daemon.command(place.path(), &[]), UNAVAILABLE, &parts);
     assert_eq!(fs::read(&path).unwrap(), b"precious");
     let long = format!("{key}=@/{}", "x".repeat(200));
-    check_refusal(daemon.command(place.path(), &[&long]), DIRECTORY, &[key, "too long", "set a shorter one"]);
+    check_predicted_refusal(
+        daemon.command(place.path(), &[&long]),
+        DIRECTORY,
+        &[key, "too long", "set a shorter one"],
+    );
 }
 
 fn configuration(daemon: &Daemon) {
@@ -334,13 +349,17 @@ fn configuration(daemon: &Daemon) {
     };
     let missing = place.path().join("d7y.yaml");
     let name = missing.to_str().unwrap().to_owned();
-    check_refusal(with(&missing), CONFIGURATION, &[&name, "there is no configuration file", "is enough"]);
+    check_predicted_refusal(
+        with(&missing),
+        CONFIGURATION,
+        &[&name, "there is no configuration file", "is enough"],
+    );
     let parts = [place.path().to_str().unwrap(), "cannot read", "a directory", "name a file"];
-    check_refusal(with(place.path()), CONFIGURATION, &parts);
+    check_predicted_refusal(with(place.path()), CONFIGURATION, &parts);
     fs::write(&missing, "{}").unwrap();
     fs::set_permissions(&missing, fs::Permissions::from_mode(0o000)).unwrap();
     let parts = [&name, "cannot read", "let the daemon's user read it"];
-    check_refusal(without_override(with(&missing)), CONFIGURATION, &parts);
+    check_predicted_refusal(without_override(with(&missing)), CONFIGURATION, &parts);
     fs::set_permissions(&missing, fs::Permissions::from_mode(0o600)).unwrap();
     drop(Running::start(with(&missing)));
 }
@@ -351,7 +370,7 @@ fn no_secret(daemon: &Daemon) {
     let place = tempfile::tempdir().unwrap();
     let settings = [&format!("{key}=0.0.0.0:0"), "cluster.secretFile=@/secret"];
     let parts = ["/secret", "cluster.secretFile", "d7y cluster init"];
-    check_refusal(daemon.command(place.path(), &settings), CONFIGURATION, &parts);
+    check_predicted_refusal(daemon.command(place.path(), &settings), CONFIGURATION, &parts);
 }
 
 /// Root reads every file unless it is kept from it.

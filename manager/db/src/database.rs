@@ -1,14 +1,18 @@
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, EntityTrait, PrimaryKeyTrait};
-use sea_orm_migration::MigratorTrait;
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DbBackend, DbErr, EntityTrait, PrimaryKeyTrait, QuerySelect,
+};
+use sea_orm_migration::{MigratorTrait, SchemaManager};
 
+use crate::backup;
 use crate::connection::{Connection, Transaction};
+use crate::entity::shared;
 use crate::location::{Duty, Location};
 use crate::migration::Migrator;
 use crate::outage::{self, Outage};
-use crate::vault::VaultError;
+use crate::vault::{Vault, VaultError};
 
 /// Of pending jobs, and of tokens.
 pub(crate) const MOST_OF_A_USER: u64 = 1000;
@@ -48,6 +52,11 @@ pub enum DbError {
          (secrets.keyFile; by default it is secrets.key in the first one's directory)"
     )]
     OtherKey,
+    #[error(
+        "cannot copy the database to {} before migrating it; the database is unchanged; check free space and permissions",
+        copy.display()
+    )]
+    Backup { copy: PathBuf, source: std::io::Error },
     #[error("the tables of the database cannot be brought up to date")]
     Migrate(#[source] DbErr),
     #[error("the manager's database failed; the manager's log says how")]
@@ -97,23 +106,32 @@ impl Database {
     }
 
     /// Opens the database and brings its tables up to date; of replicas that do so together, one does the work.
+    /// A SQLite database is copied before it is migrated.
     pub async fn at(location: &Location) -> Result<Self, DbError> {
-        let remedy = match location {
-            Location::File(_) => "check the directory's owner and free space",
-            Location::Postgres(_) | Location::MySql(_) => "see whether its server runs and takes this URL",
-        };
-        let connect = async |duty| {
-            let connected = location.connect(duty).await;
-            connected.map_err(|source| DbError::Open { database: location.to_string(), remedy, source })
-        };
-        let alone = connect(Duty::Migrating).await?;
-        let newer = Migrator::bring_up(&alone).await;
+        let alone = connect(location, Duty::Migrating).await?;
+        let migrated = migrate(&alone, location).await;
         alone.close().await?;
-        if let Some(found) = newer.map_err(DbError::Migrate)? {
-            return Err(DbError::Newer { database: location.to_string(), found });
+        migrated?;
+        let writer = connect(location, Duty::Writing).await?;
+        Ok(Self { connection: Connection::new(connect(location, Duty::Reading).await?, writer) })
+    }
+
+    /// Checks without writing that the database opens, is not newer than this program, and has no other key than `vault`.
+    /// Pass no vault if the manager's key has yet to be generated.
+    pub async fn check(location: &Location, vault: Option<&Vault>) -> Result<(), DbError> {
+        if matches!(location, Location::File(path) if !path.exists()) {
+            return Ok(());
         }
-        let writer = connect(Duty::Writing).await?;
-        Ok(Self { connection: Connection::new(connect(Duty::Reading).await?, writer) })
+        let connection = connect(location, Duty::Checking).await?;
+        let checked = match (applied(&connection, location).await, location) {
+            // The check ignores the write-ahead log, and during a checkpoint the file alone can be inconsistent.
+            (Err(DbError::Migrate(_)), Location::File(path)) if has_log(path) => Ok(()),
+            (Err(error), _) => Err(error),
+            (Ok(_), Location::File(_)) => Ok(()),
+            (Ok(_), _) => check_key(&connection, vault).await,
+        };
+        connection.close().await?;
+        checked
     }
 
     /// True for a server's, which other managers may use too.
@@ -153,6 +171,54 @@ impl Database {
     pub async fn close(self) -> Result<(), DbError> {
         Ok(self.connection.close().await?)
     }
+}
+
+async fn connect(location: &Location, duty: Duty) -> Result<DatabaseConnection, DbError> {
+    let remedy = match location {
+        Location::File(_) => "check the directory's owner and free space",
+        Location::Postgres(_) | Location::MySql(_) => "see whether its server runs and takes this URL",
+    };
+    let connected = location.connect(duty).await;
+    connected.map_err(|source| DbError::Open { database: location.to_string(), remedy, source })
+}
+
+async fn migrate(alone: &DatabaseConnection, location: &Location) -> Result<(), DbError> {
+    Migrator::lock(alone).await.map_err(DbError::Migrate)?;
+    let version = applied(alone, location).await?;
+    if let Location::File(path) = location
+        && (1..Migrator::migrations().len()).contains(&version)
+    {
+        let copy = path.with_added_extension(format!("v{version}.backup"));
+        backup::make(alone, &copy).await.map_err(|source| DbError::Backup { copy: copy.clone(), source })?;
+        tracing::info!(copy = %copy.display(), "copied the database before migrating it; the previous release needs this copy");
+    }
+    Migrator::up(alone, None).await.map_err(DbError::Migrate)
+}
+
+/// Returns the number of migrations that the database has had, or [`DbError::Newer`].
+async fn applied(connection: &DatabaseConnection, location: &Location) -> Result<usize, DbError> {
+    let applied = Migrator::applied(connection).await.map_err(DbError::Migrate)?;
+    match Migrator::newer(&applied) {
+        Some(found) => Err(DbError::Newer { database: location.to_string(), found: found.clone() }),
+        None => Ok(applied.len()),
+    }
+}
+
+/// Predicts the result of [`Database::agree_on_key`]. Reads one column, because the tables may not be migrated yet.
+async fn check_key(on: &DatabaseConnection, vault: Option<&Vault>) -> Result<(), DbError> {
+    if !SchemaManager::new(on).has_table("shared").await? {
+        return Ok(());
+    }
+    let column = shared::Entity::find_by_id(shared::ROW).select_only().column(shared::Column::KeyFingerprint);
+    let agreed = column.into_tuple::<String>().one(on).await?.filter(|agreed| !agreed.is_empty());
+    let own = vault.map(Vault::fingerprint).transpose()?;
+    if agreed.is_some() && agreed != own { Err(DbError::OtherKey) } else { Ok(()) }
+}
+
+fn has_log(database: &Path) -> bool {
+    let mut log = database.as_os_str().to_owned();
+    log.push("-wal");
+    std::fs::metadata(log).is_ok_and(|log| log.len() > 0)
 }
 
 /// A name that is taken is not the database's fault.

@@ -11,6 +11,7 @@
 
 mod activity;
 mod audits;
+mod backup;
 mod causes;
 mod clusters;
 mod connection;

@@ -49,6 +49,8 @@ pub(crate) enum Duty {
     Writing,
     /// Takes as long as it takes.
     Migrating,
+    /// Reads without creating or changing any file.
+    Checking,
 }
 
 impl FromStr for Location {
@@ -67,6 +69,11 @@ impl FromStr for Location {
 impl Location {
     pub(crate) async fn connect(&self, duty: Duty) -> Result<DatabaseConnection, sqlx::Error> {
         Ok(match self {
+            // Even a read-only connection creates the journal files, unless it is told that the file is immutable.
+            Self::File(path) if duty == Duty::Checking => {
+                let file = SqliteConnectOptions::new().filename(path).read_only(true).immutable(true);
+                pool::<Sqlite>(duty).connect_with(file.disable_statement_logging()).await?.into()
+            }
             Self::File(path) => {
                 let file = SqliteConnectOptions::new()
                     .filename(path)
@@ -98,14 +105,14 @@ impl Duty {
     fn connections(self) -> u32 {
         match self {
             Self::Reading => 4,
-            Self::Writing | Self::Migrating => 1,
+            Self::Writing | Self::Migrating | Self::Checking => 1,
         }
     }
 
     /// The server takes the lock from a replica that has said nothing for 10 s.
     fn postgres_session(self) -> &'static str {
         match self {
-            Self::Reading | Self::Writing => {
+            Self::Reading | Self::Writing | Self::Checking => {
                 "SET default_transaction_isolation = 'read committed'; SET statement_timeout = '10s'; \
                  SET idle_in_transaction_session_timeout = '10s'"
             }
@@ -116,7 +123,9 @@ impl Duty {
     /// The same; and a text that is too long is refused, not cut.
     fn mysql_session(self) -> &'static str {
         match self {
-            Self::Reading | Self::Migrating => "SET sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'",
+            Self::Reading | Self::Migrating | Self::Checking => {
+                "SET sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'"
+            }
             Self::Writing => {
                 "SET sql_mode = 'STRICT_ALL_TABLES', wait_timeout = 10, innodb_lock_wait_timeout = 10"
             }

@@ -44,33 +44,30 @@ impl MigratorTrait for Migrator {
 }
 
 impl Migrator {
-    /// Takes the steps that are missing, unless there is a [`Self::newer`] one. Other replicas wait until this one connection
-    /// is closed.
-    pub async fn bring_up(alone: &DatabaseConnection) -> Result<Option<String>, DbErr> {
+    /// Makes other replicas wait with their migration until this connection is closed.
+    pub async fn lock(alone: &DatabaseConnection) -> Result<(), DbErr> {
         let lock = match alone.get_database_backend() {
             // "d7y" as a number.
-            DbBackend::Postgres => Some("SELECT pg_advisory_lock(6567801)"),
-            DbBackend::MySql => Some("DO GET_LOCK(LEFT(CONCAT('d7y ', DATABASE()), 64), 86400)"),
-            _ => None,
+            DbBackend::Postgres => "SELECT pg_advisory_lock(6567801)",
+            DbBackend::MySql => "DO GET_LOCK(LEFT(CONCAT('d7y ', DATABASE()), 64), 86400)",
+            _ => return Ok(()),
         };
-        if let Some(lock) = lock {
-            alone.execute_unprepared(lock).await?;
-        }
-        let newer = Self::newer(alone).await?;
-        if newer.is_none() {
-            Self::up(alone, None).await?;
-        }
-        Ok(newer)
+        alone.execute_unprepared(lock).await.map(drop)
     }
 
-    /// The last step that the database has taken and this program does not know. Only reads.
-    async fn newer(connection: &DatabaseConnection) -> Result<Option<String>, DbErr> {
+    /// Returns the names of the migrations that the database has had. Only reads.
+    pub async fn applied(connection: &DatabaseConnection) -> Result<Vec<String>, DbErr> {
         if !SchemaManager::new(connection).has_table("seaql_migrations").await? {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let taken = Self::get_migration_models(connection).await?.into_iter().map(|step| step.version);
+        let rows = connection.query_all(Query::select().column("version").from("seaql_migrations")).await?;
+        rows.iter().map(|row| row.try_get("", "version")).collect()
+    }
+
+    /// Returns the last of the applied migrations that this program does not know.
+    pub fn newer(applied: &[String]) -> Option<&String> {
         let known = Self::migrations();
-        Ok(taken.filter(|name| known.iter().all(|step| step.name() != name)).max())
+        applied.iter().filter(|name| known.iter().all(|step| step.name() != *name)).max()
     }
 }
 

@@ -30,7 +30,7 @@ fn faults_are_told_before_anything_starts() {
     let no_directory = format!("directory={}", directory.path().join("file/sub").display());
     std::fs::write(directory.path().join("file"), "").unwrap();
     let table: [(&[&str], i32, &[&str]); 6] = [
-        (&["--check-config"], 0, &["ok"]),
+        (&["--check-config", "--config=/dev/null"], 0, &["ok"]),
         (
             &["--check-config", "--set", "keepAlive.interval=0s", "--set", "secrets.key=x"],
             78,

@@ -1,14 +1,18 @@
 //! The peer as its manager knows it.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::Context;
-use d7y_identity::Identity;
+use d7y_identity::{Component, History, Identity, IdentityError};
 use d7y_manager_client::Asking;
 use d7y_proto::manager::Whereabouts;
 
 use super::{Config, Role};
 use crate::daemon::DAEMON;
+
+/// Entries of the store's directory that release 75fd835 did not write and release 7c55f28 did.
+const NEWER_FILES: [&str; 3] = ["image-layers", "logins", "segments"];
 
 impl Config {
     /// `peerId`, or else the host's name.
@@ -18,6 +22,23 @@ impl Config {
         }
         let name = nix::unistd::gethostname().context("cannot read the host's name; set peerId")?;
         Ok(name.to_string_lossy().into_owned())
+    }
+
+    /// The identity that this peer shows to others: under `name`, unless its certificate has another.
+    pub fn identity(&self, name: &str) -> Result<Identity, IdentityError> {
+        let components: &[_] = match self.role {
+            Role::Node => &[Component::Peer],
+            Role::Seed => &[Component::Peer, Component::Seed],
+        };
+        let (mut cluster, store) = (self.cluster.clone(), &self.store.directory);
+        if cluster.state_file.as_os_str().is_empty() {
+            // Not in a cache that may be deleted: after a change of the secret only this file has the new authority.
+            let directory = if cluster.has_default_secret_file() { Path::new("/var/lib/d7y") } else { store };
+            cluster.state_file = directory.join("cluster.json");
+        }
+        let newer_files = NEWER_FILES.map(|name| store.join(name)).into();
+        let history = History { directories: vec![store.clone()], newer_files };
+        Identity::open_daemon(&cluster, name, components, self.transfer.listen.ip(), history)
     }
 
     /// The question for this peer's cluster. A seed is of the one that it has registered in, whatever its address.

@@ -220,7 +220,7 @@ fn statement(task: TaskId, records: &blake3::Hasher) -> Vec<u8> {
 }
 
 /// The cluster's key, where somebody has put it on this host.
-fn key_in(path: &Path) -> Result<Option<String>, TrustSetupError> {
+pub fn key_in(path: &Path) -> Result<Option<String>, TrustSetupError> {
     let found =
         durable::read(path).map_err(|error| TrustSetupError::File(path.display().to_string(), error))?;
     let Some(found) = found else { return Ok(None) };

@@ -51,6 +51,15 @@ struct Doors {
 impl Listeners {
     pub async fn bind(config: &Config) -> anyhow::Result<Self> {
         let mut listeners = Self(Vec::new());
+        for (key, address) in Self::addresses(config) {
+            listeners.0.push((address, listen::bind(address, key).await?));
+        }
+        Ok(listeners)
+    }
+
+    /// The distinct configured addresses, each with its first key. Services with the same address share a listener.
+    pub fn addresses(config: &Config) -> Vec<(&'static str, SocketAddr)> {
+        let mut addresses = Vec::new();
         let Config { mirror, proxy, hub, s3, .. } = config;
         for (key, address) in [
             ("mirror.listen", mirror.listen),
@@ -58,11 +67,11 @@ impl Listeners {
             ("hub.listen", hub.listen),
             ("s3.listen", s3.listen),
         ] {
-            if let (Some(address), None) = (address, listeners.bound(address)) {
-                listeners.0.push((address, listen::bind(address, key).await?));
+            if let Some(address) = address.filter(|new| addresses.iter().all(|(_, known)| known != new)) {
+                addresses.push((key, address));
             }
         }
-        Ok(listeners)
+        addresses
     }
 
     /// The address that a configured one has become.

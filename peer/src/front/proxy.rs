@@ -60,6 +60,14 @@ impl Proxy {
         })
     }
 
+    /// Checks the certificate authority that [`Self::new`] would read, without creating one.
+    pub fn check(config: &Config) -> Result<(), Obstacle> {
+        if config.proxy.listen.is_none() || config.proxy.decrypt.is_empty() || Authority::is_new(config) {
+            return Ok(());
+        }
+        Authority::open(config).map(drop).map_err(Obstacle::configured)
+    }
+
     pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         if !self.gate.knows(request.headers()) {
             let problem = "this proxy wants the login of proxy.login: http://user:password@host:port";

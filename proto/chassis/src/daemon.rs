@@ -11,10 +11,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::config::{self, Assignment, ConfigError, DaemonArgs, Loaded, Validate};
+use crate::config::{self, Assignment, ConfigError, DaemonArgs, Loaded, Origins, Validate};
 use crate::listen::BindError;
 use crate::notify::Notifier;
 use crate::obstacle::Obstacle;
+use crate::preflight::Preflight;
 use crate::reload::{Reloader, Reloads};
 use crate::shutdown::{Shutdown, ShutdownConfig};
 use crate::tasks::Tasks;
@@ -50,6 +51,11 @@ impl DaemonName {
     pub fn environment_prefix(self) -> String {
         format!("{}__", self.0.replace('-', "_").to_ascii_uppercase())
     }
+
+    /// The file that the daemon's systemd unit passes to `--config`.
+    fn installed_config(self) -> PathBuf {
+        format!("/etc/d7y/{}.yaml", self.0.trim_start_matches("d7y-")).into()
+    }
 }
 
 /// A flag without a value that stands for one `--set`.
@@ -84,6 +90,12 @@ pub trait DaemonConfig: Serialize + DeserializeOwned + Default + Validate + Send
     fn kept_settings(&self) -> Option<PathBuf> {
         None
     }
+
+    /// Lets the configuration tell a default from the same value set by the operator.
+    fn note_origins(&mut self, _origins: &Origins) {}
+
+    /// Checks what the start needs besides a valid configuration, for `--check-config`. Must not write.
+    fn preflight(&self, _checks: &mut Preflight<'_>) {}
 }
 
 /// Who a daemon is.
@@ -124,20 +136,19 @@ impl Daemon {
         Fut: Future<Output = anyhow::Result<()>>,
     {
         let args = self.parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+        if args.check_config {
+            return self.check::<C>(args);
+        }
         let loaded: Loaded<C> = match config::load_managed(self.name, &args, None) {
             Ok(loaded) => loaded,
             Err(error) => return self.refuse(&error.into()),
         };
-        if args.check_config {
-            println!("ok");
-            return ExitCode::SUCCESS;
-        }
         if args.print_config {
             return self.print(&loaded);
         }
         give_memory_back();
         dump_no_core();
-        let config = loaded.config;
+        let config = loaded.into_config();
         let level = match telemetry::init(config.log()) {
             Ok(level) => level,
             Err(error) => return self.refuse(&error.into()),
@@ -224,6 +235,28 @@ impl Daemon {
         });
         runtime.shutdown_timeout(RUNTIME_GRACE);
         served
+    }
+
+    /// Prints every error that would stop the start, and returns the exit code of the first.
+    fn check<C: DaemonConfig>(self, mut args: DaemonArgs) -> ExitCode {
+        let installed = self.name.installed_config();
+        if args.config.is_none() && installed.symlink_metadata().is_ok() {
+            eprintln!(
+                "{}: checking {}, which the systemd unit uses",
+                self.name.as_str(),
+                installed.display()
+            );
+            args.config = Some(installed);
+        }
+        let errors = match config::load_managed::<C>(self.name, &args, None) {
+            Ok(loaded) => Preflight::run(self.name.as_str(), |checks| loaded.into_config().preflight(checks)),
+            Err(error) => vec![error.into()],
+        };
+        let codes: Vec<_> = errors.iter().map(|error| self.refuse(error)).collect();
+        codes.first().copied().unwrap_or_else(|| {
+            println!("ok");
+            ExitCode::SUCCESS
+        })
     }
 
     fn print<C: Serialize>(self, loaded: &Loaded<C>) -> ExitCode {

@@ -5,7 +5,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FlockOperation, StatxFlags, flock, statx};
+use rustix::fs::{Access, AtFlags, CWD, FlockOperation, StatxFlags, access, flock, statfs, statx};
+
+/// systemd keeps the state of units with `DynamicUser=` here, and sets its owner at each start.
+const DYNAMIC_USER_STATE: &str = "/var/lib/private";
 
 /// Each has an exit code of its own; the message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +60,34 @@ pub fn writable_directory(path: &Path, key: &'static str) -> Result<(), Obstacle
         }
         made => made.map_err(failed),
     }
+}
+
+/// Predicts the result of [`writable_directory`] without writing.
+pub(crate) fn check_directory(path: &Path, key: &'static str) -> Result<(), Obstacle> {
+    can_write_in(path).map_err(|source| Obstacle::Directory { path: path.to_owned(), key, source })?;
+    let has_dynamic_owner = path.canonicalize().is_ok_and(|real| real.starts_with(DYNAMIC_USER_STATE));
+    match foreign(path) {
+        Some((path, owner)) if !has_dynamic_owner => Err(Obstacle::Foreign { path, key, owner }),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the directory is writable. For a missing directory, checks its nearest existing ancestor.
+pub(crate) fn can_write_in(directory: &Path) -> io::Result<()> {
+    let directory = Path::new(".").join(directory);
+    let mut ancestors = directory.ancestors();
+    let existing = ancestors.find(|path| path.symlink_metadata().is_ok()).unwrap_or(&directory);
+    if !fs::metadata(existing)?.is_dir() {
+        let is_itself = existing == directory;
+        return Err(
+            if is_itself { io::ErrorKind::AlreadyExists } else { io::ErrorKind::NotADirectory }.into()
+        );
+    }
+    // access(2) lets root write in /proc, where no file can be created.
+    if statfs(existing)?.f_type == rustix::fs::PROC_SUPER_MAGIC {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    Ok(access(existing, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
 /// The first that is neither this user's nor root's, of a link to the directory, the directory, and what lies directly in it.

@@ -1,7 +1,10 @@
 use std::path::{Path, PathBuf};
 
+use d7y_chassis::config::Origins;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+const DEFAULT_SECRET_FILE: &str = "/etc/d7y/cluster.secret";
 
 /// Who belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
@@ -23,11 +26,26 @@ pub struct ClusterConfig {
     /// The certificates of the authorities whose members are believed, in PEM.
     pub authority: PathBuf,
     /// Also speak unencrypted, with anybody who can reach the ports: while hosts are given their secret, or where another layer
-    /// keeps strangers out.
+    /// keeps strangers out. If no `cluster` key is set and the host has never had a secret, the daemon falls back to plaintext with a
+    /// warning. Set this key to `false` to forbid that.
     pub plaintext: bool,
+    /// True if the operator has configured cluster security, which rules out the fallback to plaintext.
+    #[serde(skip)]
+    pub is_explicit: bool,
 }
 
 impl ClusterConfig {
+    /// Sets `is_explicit`. The paths that the systemd units pass in the environment do not count.
+    pub fn note_origins(&mut self, origins: &Origins) {
+        self.is_explicit = origins.names_section("cluster")
+            || origins.is_set("cluster.plaintext")
+            || (origins.is_set("cluster.secretFile") && self.has_default_secret_file());
+    }
+
+    pub fn has_default_secret_file(&self) -> bool {
+        self.secret_file == Path::new(DEFAULT_SECRET_FILE)
+    }
+
     pub(crate) fn files(&self) -> [&Path; 3] {
         [&self.certificate, &self.key, &self.authority]
     }
@@ -36,7 +54,7 @@ impl ClusterConfig {
 impl Default for ClusterConfig {
     fn default() -> Self {
         let [state_file, certificate, key, authority] = Default::default();
-        let secret_file = "/etc/d7y/cluster.secret".into();
-        Self { secret_file, state_file, certificate, key, authority, plaintext: false }
+        let secret_file = DEFAULT_SECRET_FILE.into();
+        Self { secret_file, state_file, certificate, key, authority, plaintext: false, is_explicit: false }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use d7y_chassis::Preflight;
 use d7y_chassis::metrics::{Flag, Registry};
 use d7y_chassis::quotas::Party;
 use parking_lot::{Mutex, RwLock};
@@ -17,6 +18,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 
 use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
+use crate::history::History;
 use crate::join::{self, Registrar};
 use crate::keys::{DOOR, IdentityError, Keys, Proof};
 use crate::membership::Membership;
@@ -28,6 +30,8 @@ use issued::State;
 const LOOK: Duration = Duration::from_secs(10);
 /// The first byte of whoever speaks TLS (RFC 8446, 5.1: handshake). No other protocol here begins with it.
 const TLS_HANDSHAKE: u8 = 22;
+const FALLBACK_WARNING: &str = "this host has no cluster secret: the daemon runs in plaintext, and any host that reaches its port can use \
+    it; secure the cluster with `d7y cluster init`, or set cluster.plaintext: true to accept this";
 
 /// Who this daemon is, and whom it believes. Cheap to clone.
 #[derive(Clone)]
@@ -37,6 +41,9 @@ struct Inner {
     name: Arc<str>,
     components: Vec<Component>,
     config: ClusterConfig,
+    history: History,
+    /// True if the daemon started in plaintext only because its host has never had a secret.
+    fell_back: bool,
     keys: RwLock<Option<Arc<Keys>>>,
     /// Held while new keys are made of those that there are.
     changing: Mutex<()>,
@@ -89,6 +96,24 @@ impl Caller {
     }
 }
 
+impl Inner {
+    fn new(name: &str, components: &[Component], config: ClusterConfig, standing: Arc<Standing>) -> Self {
+        Self {
+            name: name.into(),
+            components: components.to_vec(),
+            config,
+            history: History::default(),
+            fell_back: false,
+            keys: RwLock::default(),
+            changing: Mutex::default(),
+            standing,
+            keeping: Mutex::default(),
+            kept_as_of_ms: AtomicU64::default(),
+            renew_now: Notify::new(),
+        }
+    }
+}
+
 impl Identity {
     /// Reads the cluster's secret. Without one only what `listens` on a loopback address, or is told to, speaks with anybody.
     /// A name in its certificate comes before `name`.
@@ -98,11 +123,35 @@ impl Identity {
         components: &[Component],
         listens: IpAddr,
     ) -> Result<Self, IdentityError> {
+        Self::open_with(config, name, components, listens, None)
+    }
+
+    /// Like [`Self::open`], but falls back to plaintext if no `cluster` key is set and the host has never had a secret.
+    /// Writes nothing: a daemon that goes on to serve calls [`Self::record_history`].
+    pub fn open_daemon(
+        config: &ClusterConfig,
+        name: &str,
+        components: &[Component],
+        listens: IpAddr,
+        history: History,
+    ) -> Result<Self, IdentityError> {
+        Self::open_with(config, name, components, listens, Some(history))
+    }
+
+    fn open_with(
+        config: &ClusterConfig,
+        name: &str,
+        components: &[Component],
+        listens: IpAddr,
+        history: Option<History>,
+    ) -> Result<Self, IdentityError> {
         let proof = Proof::read(config)?;
-        if proof.is_none() && !config.plaintext && !listens.is_loopback() {
-            return Err(IdentityError::Missing(config.secret_file.clone()));
-        }
-        if config.plaintext || proof.is_none() {
+        let fell_back = proof.is_none() && !config.plaintext && !listens.is_loopback();
+        if fell_back {
+            let missing = || IdentityError::Missing(config.secret_file.clone());
+            history.as_ref().ok_or_else(missing)?.allow_fallback(config)?;
+            tracing::warn!("{FALLBACK_WARNING}");
+        } else if config.plaintext || proof.is_none() {
             tracing::warn!("other daemons are spoken with unencrypted, whoever they are (cluster.plaintext)");
         }
         let standing = Arc::new(Standing::default());
@@ -110,28 +159,38 @@ impl Identity {
         let keys = proof.map(|proof| Keys::new(proof, renewed, config, components, standing.clone()));
         let keys = keys.transpose()?;
         let certified = keys.as_ref().and_then(|keys| keys.name.clone());
-        let identity = Self::new(certified.as_deref().unwrap_or(name), components, config.clone(), standing);
-        *identity.0.keys.write() = keys.map(Arc::new);
-        Ok(identity)
+        let inner = Inner::new(certified.as_deref().unwrap_or(name), components, config.clone(), standing);
+        let (history, keys) = (history.unwrap_or_default(), RwLock::new(keys.map(Arc::new)));
+        Ok(Self(Arc::new(Inner { history, fell_back, keys, ..inner })))
     }
 
     /// Speaks unencrypted, with anybody.
     pub fn unencrypted(name: &str) -> Self {
-        Self::new(name, &[], ClusterConfig { plaintext: true, ..ClusterConfig::default() }, Arc::default())
+        let config = ClusterConfig { plaintext: true, ..ClusterConfig::default() };
+        Self(Arc::new(Inner::new(name, &[], config, Arc::default())))
     }
 
-    fn new(name: &str, components: &[Component], config: ClusterConfig, standing: Arc<Standing>) -> Self {
-        Self(Arc::new(Inner {
-            name: name.into(),
-            components: components.to_vec(),
-            config,
-            keys: RwLock::default(),
-            changing: Mutex::default(),
-            standing,
-            keeping: Mutex::default(),
-            kept_as_of_ms: AtomicU64::default(),
-            renew_now: Notify::new(),
-        }))
+    /// Returns true if the daemon runs in plaintext although its configuration does not ask for that.
+    pub fn uses_plaintext_fallback(&self) -> bool {
+        self.0.fell_back && self.is_open()
+    }
+
+    /// Has `--check-config` print the warning that the start would log.
+    pub fn warn_of_fallback(&self, checks: &Preflight<'_>) {
+        if self.uses_plaintext_fallback() {
+            checks.warn(FALLBACK_WARNING);
+        }
+    }
+
+    /// Records whether the daemon has a secret, for later starts. Its directories must exist. Blocks on the disk.
+    pub fn record_history(&self) {
+        let Inner { config, history, keys, fell_back, .. } = &*self.0;
+        let has_secret = keys.read().is_some();
+        if has_secret {
+            history.record_secret(config);
+        } else if *fell_back {
+            history.record_fallback(config);
+        }
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -190,6 +249,7 @@ impl Identity {
             Some(proof) if before.as_ref().is_none_or(|keys| keys.proof != proof) => {
                 let same_host = before.filter(|keys| keys.proof.host_key() == proof.host_key());
                 self.install(proof, same_host.and_then(|keys| keys.membership.clone()))?;
+                self.record_history();
                 self.renew_soon();
                 tracing::info!("what makes this daemon one of its cluster has changed");
                 Ok(())

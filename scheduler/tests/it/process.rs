@@ -24,7 +24,7 @@ fn faults_are_told_before_anything_starts() {
     std::fs::write(&file, "server:\n  listn: 127.0.0.1:1\n").unwrap();
     let file = file.to_str().unwrap();
     let table: [(&[&str], i32, &[&str]); 7] = [
-        (&["--check-config"], 0, &["ok"]),
+        (&[&["--check-config", "--config=/dev/null"][..], &PRIVATE].concat(), 0, &["ok"]),
         (&["--check-config", "--config", file], 78, &["line 2", "listn", "listen"]),
         (&["--config", "/nonexistent.yaml"], 78, &["/nonexistent.yaml", "there is no configuration file"]),
         (

@@ -12,7 +12,8 @@ Made by `cargo run -p d7y-cli -- config-reference > docs/reference/configuration
 
 Every daemon reads one YAML file (`--config PATH`). Over the file goes the environment, over that the command line:
 `store.limit` of `d7y-peer` is also `D7Y_PEER__STORE__LIMIT=200GiB` and `--set store.limit=200GiB`. `--check-config` names
-all faults with line and column, `--print-config` shows what holds and where each value comes from, with secrets masked.
+all faults with line and column, and checks the secrets, keys, directories, addresses and stored data that the start needs.
+It writes nothing; without `--config` it checks the daemon's file in `/etc/d7y`. `--print-config` shows what holds and where each value comes from, with secrets masked.
 Under the file lies what a manager sets for a whole cluster: keys with *SIGHUP* of peers and schedulers
 (`PATCH /api/v1/clusters/ID`).
 

@@ -392,6 +392,7 @@ mod tests {
     #[test]
     fn a_first_host_makes_the_secret_and_others_need_it() {
         let first = steps("manager scheduler seed --manager m.example");
+        assert!(first.find("cluster init") < first.find("systemctl restart") && !first.contains("plaintext"));
         for part in [
             "install -m 755 /here/d7y-manager /usr/local/bin/d7y-manager\n",
             "[ -e /etc/d7y/cluster.secret ] || /usr/local/bin/d7y cluster init\n",

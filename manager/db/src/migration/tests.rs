@@ -1,11 +1,15 @@
 //! Rows of the first step's time through all later steps, and the lock that those end with.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
 use sea_orm::{ColumnTrait, EntityTrait, QueryFilter};
 
 use super::*;
 use crate::entity::{credential, member};
 use crate::location::Duty;
-use crate::{Database, Kind, Location, Timestamp, UserRole};
+use crate::{Database, DbError, Kind, Location, Timestamp, UserRole, Vault};
 
 d7y_databases::also_on_servers!("migration::tests");
 
@@ -96,4 +100,82 @@ async fn the_server_takes_the_lock_from_a_replica_that_is_frozen_with_it() {
         assert!(began.elapsed().as_secs() < 60, "it still has the lock");
     }
     assert!(held.commit().await.is_err(), "the other has written beside it");
+}
+
+/// A database with the tables of release 75fd835. While the connection is open, its rows are only in the write-ahead log.
+async fn released_database(path: &Path) -> DatabaseConnection {
+    let raw = Location::File(path.to_owned()).connect(Duty::Migrating).await.unwrap();
+    Migrator::up(&raw, Some(1)).await.unwrap();
+    first_rows(&raw).await;
+    Migrator::up(&raw, Some(1)).await.unwrap();
+    raw
+}
+
+fn backups(directory: &Path) -> Vec<String> {
+    let names =
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> = names.filter(|name| name.contains("backup")).collect();
+    names.sort();
+    names
+}
+
+#[tokio::test]
+async fn backup_is_complete_private_and_made_only_before_a_migration() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name);
+    for _ in 0..2 {
+        Database::open(&at("new.db")).await.unwrap().close().await.unwrap();
+    }
+    assert_eq!(backups(directory.path()), [""; 0]);
+
+    let _open = released_database(&at("manager.db")).await;
+    fs::write(at("manager.db.v2.backup"), "of an earlier attempt").unwrap();
+    fs::write(at("manager.db.v2.backup.partial"), "left by a kill").unwrap();
+    for _ in 0..2 {
+        Database::open(&at("manager.db")).await.unwrap().close().await.unwrap();
+    }
+    assert_eq!(backups(directory.path()), ["manager.db.v2.backup", "manager.db.v2.backup.first"]);
+    assert_eq!(fs::read(at("manager.db.v2.backup.first")).unwrap(), b"of an earlier attempt");
+    assert_eq!(fs::metadata(at("manager.db.v2.backup")).unwrap().permissions().mode() & 0o777, 0o600);
+    let copy = Location::File(at("manager.db.v2.backup")).connect(Duty::Checking).await.unwrap();
+    assert_eq!(Migrator::applied(&copy).await.unwrap().len(), 2);
+    let user = copy.query_one(Query::select().column("name").from("user")).await.unwrap().unwrap();
+    assert_eq!(user.try_get::<String>("", "name").unwrap(), "root");
+}
+
+#[tokio::test]
+async fn backup_failure_prevents_the_migration() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("manager.db");
+    let raw = released_database(&path).await;
+    fs::create_dir(directory.path().join("manager.db.v2.backup.partial")).unwrap();
+    assert!(matches!(Database::open(&path).await, Err(DbError::Backup { .. })));
+    assert_eq!(Migrator::applied(&raw).await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn check_and_open_refuse_a_newer_database_and_another_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = Location::File(directory.path().join("manager.db"));
+    let location = d7y_databases::url_of_this_run().await.map_or(file, |url| url.parse().unwrap());
+    let [own, other] = ["11", "22"].map(|digits| Vault::new(&digits.repeat(32)).unwrap());
+    Database::check(&location, None).await.unwrap();
+    let db = Database::at(&location).await.unwrap();
+    db.agree_on_key(&own).await.unwrap();
+    Database::check(&location, Some(&own)).await.unwrap();
+    for vault in [Some(&other), None] {
+        let checked = Database::check(&location, vault).await;
+        assert_eq!(matches!(checked, Err(DbError::OtherKey)), db.is_shared(), "{checked:?}");
+    }
+    db.close().await.unwrap();
+
+    let raw = location.connect(Duty::Migrating).await.unwrap();
+    insert(&raw, "seaql_migrations", row!(version: "9999_later", applied_at: 0)).await;
+    if matches!(location, Location::File(_)) {
+        raw.execute_unprepared("PRAGMA wal_checkpoint(TRUNCATE)").await.unwrap();
+    }
+    raw.close().await.unwrap();
+    assert!(matches!(Database::check(&location, Some(&own)).await, Err(DbError::Newer { .. })));
+    assert!(matches!(Database::at(&location).await, Err(DbError::Newer { .. })));
+    assert_eq!(backups(directory.path()), [""; 0]);
 }

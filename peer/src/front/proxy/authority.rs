@@ -48,9 +48,13 @@ impl Authority {
     pub fn open(config: &Config) -> Result<Self, AuthorityError> {
         let path = config.proxy_ca_file();
         let key = config.proxy.ca_key_file.clone().unwrap_or_else(|| path.with_extension("key"));
-        let is_new = config.proxy.ca_file.is_none() && matches!(durable::read(&path), Ok(None));
-        let made = if is_new { make(&path, &key) } else { Ok(()) };
+        let made = if Self::is_new(config) { make(&path, &key) } else { Ok(()) };
         made.and_then(|()| Self::read(&path, &key)).map_err(|problem| AuthorityError { path, problem })
+    }
+
+    /// Returns true if [`Self::open`] would create the authority.
+    pub fn is_new(config: &Config) -> bool {
+        config.proxy.ca_file.is_none() && matches!(durable::read(&config.proxy_ca_file()), Ok(None))
     }
 
     fn read(path: &Path, key: &Path) -> anyhow::Result<Self> {

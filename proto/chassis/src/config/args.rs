@@ -10,7 +10,7 @@ pub struct DaemonArgs {
     /// YAML configuration file; without it the defaults hold
     #[arg(long, value_name = "PATH")]
     pub config: Option<PathBuf>,
-    /// Check the configuration, print "ok" or every fault (exit code 78), and stop
+    /// Print "ok" or every error that would stop the start, and stop; without --config, check the daemon's file in /etc/d7y
     #[arg(long)]
     pub check_config: bool,
     /// Print the effective configuration as YAML, secrets masked, each value with where it comes from, and stop

@@ -1,7 +1,7 @@
 //! Values from the file, the environment and the command line, laid over the defaults one by one: a fault of one does
 //! not hide those of the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -62,18 +62,32 @@ impl fmt::Display for Source {
 
 /// Who has set which key; keys that are not here have their default.
 #[derive(Debug, Clone, Default)]
-pub struct Origins(BTreeMap<Vec<String>, Source>);
+pub struct Origins {
+    sources: BTreeMap<Vec<String>, Source>,
+    /// Top-level keys that the file or a flag names, even if a later source overrides the value.
+    named_sections: BTreeSet<String>,
+}
 
 impl Origins {
+    /// Returns true if any source sets this key, such as `log.level`.
+    pub fn is_set(&self, key: &str) -> bool {
+        self.of(&key.split('.').map(str::to_owned).collect::<Vec<_>>()).is_some()
+    }
+
+    /// Returns true if the file or a flag sets any key of this section, such as `log`.
+    pub fn names_section(&self, section: &str) -> bool {
+        self.named_sections.contains(section)
+    }
+
     /// Who has set this key, or the nearest one around it.
     pub(super) fn of(&self, path: &[String]) -> Option<&Source> {
-        (1..=path.len()).rev().find_map(|length| self.0.get(&path[..length]))
+        (1..=path.len()).rev().find_map(|length| self.sources.get(&path[..length]))
     }
 
     /// The fault of a check, with the place of the value that it is about.
     pub(super) fn locate(&self, fault: Fault) -> Fault {
         let path: Vec<_> = fault.place.split('.').map(str::to_owned).collect();
-        let below = || self.0.iter().find(|(set, _)| set.starts_with(&path)).map(|(_, source)| source);
+        let below = || self.sources.iter().find(|(set, _)| set.starts_with(&path)).map(|(_, source)| source);
         match self.of(&path).or_else(below) {
             Some(Source::File(file, place)) => {
                 Fault::new(format!("{} {place}: {}", file.display(), fault.place), fault.problem)
@@ -196,7 +210,10 @@ impl Applied {
     fn take<'a>(&mut self, value: Value, changes: impl IntoIterator<Item = &'a Override<'a>>) {
         self.value = value;
         for change in changes {
-            self.origins.0.insert(change.path.clone(), change.source.clone());
+            self.origins.sources.insert(change.path.clone(), change.source.clone());
+            if matches!(change.source, Source::File(..) | Source::Flag(_)) {
+                self.origins.named_sections.extend(change.path.first().cloned());
+            }
         }
     }
 }

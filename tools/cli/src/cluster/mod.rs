@@ -86,7 +86,11 @@ fn read(file: &Path) -> Result<Option<ClusterFile>> {
 fn make(file: &Path) -> Result<ExitCode> {
     let key = file.with_file_name("index.key");
     let (secret, index) = (file.display(), key.display());
-    match init(file, &key)? {
+    let made = init(file, &key)?;
+    if !matches!(made, Made::Nothing) {
+        mark_secured(file)?;
+    }
+    match made {
         Made::Nothing => eprintln!("{secret} is there already, and stays."),
         Made::Key => eprintln!("{secret} is there already, and names the seeds' key now: copy it again."),
         Made::Secret => eprintln!("{secret} is made."),
@@ -107,6 +111,12 @@ fn make(file: &Path) -> Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Keeps the daemons from falling back to plaintext if the secret in `file` is lost.
+fn mark_secured(file: &Path) -> Result<()> {
+    let directory = file.parent().context("the secret's path has no directory")?;
+    d7y_identity::mark_secured(directory).with_context(|| format!("cannot write in {}", directory.display()))
 }
 
 /// What was missing.

@@ -74,7 +74,7 @@ fn load<C: DaemonConfig>(check: &'static str, name: DaemonName, path: &Path, che
                 format!("no {shown}: defaults hold; its systemd unit needs the file ({{}} is enough)")
             };
             checks.push(Check::ok(check, detail));
-            loaded.config
+            loaded.into_config()
         }
         Err(error) => {
             let name = name.as_str();

@@ -54,7 +54,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
         "the seeds' key alone"
     );
     assert_eq!(std::fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(std::fs::read_dir(at("node")).unwrap().count(), 1);
+    assert_eq!(file_names(&at("node")), ["cluster.secret", "cluster.secured"]);
     assert_fails(&join(&manager, &[]), "--replace");
     assert_fails(&with(&own, &["join-token"]), "on the manager's host");
     std::fs::write(at("first/manager.yaml"), "{}").unwrap();
@@ -97,4 +97,19 @@ fn about_the_secret(peer: &str, config: &str) -> String {
 
 fn of_another_cluster(token: &str) -> String {
     format!("{}{}{}", &token[..5], u8::from(&token[5..6] == "0"), token[6..].trim())
+}
+
+fn file_names(directory: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name());
+    let mut names: Vec<_> = entries.map(|name| name.into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn init_marks_the_host_as_secured() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path().to_str().unwrap();
+    assert_eq!(d7y(["cluster", "init", "--file", &format!("{directory}/cluster.secret")]).code, Some(0));
+    assert_eq!(file_names(directory), ["cluster.secret", "cluster.secured", "index.key"]);
 }

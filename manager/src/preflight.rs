@@ -1,0 +1,30 @@
+//! The manager's part of `--check-config`: the steps of its start that can fail, without writing.
+
+use d7y_chassis::Preflight;
+use d7y_manager_db::Database;
+
+use crate::config::Config;
+use crate::{DIRECTORY, database_error, open_identity, open_origin, secrets};
+
+pub(crate) fn check(config: &Config, checks: &mut Preflight<'_>) {
+    let has_directory = checks.directory(&config.directory, DIRECTORY);
+    checks.address(config.rest.listen, "rest.listen");
+    checks.address(config.grpc.listen, "grpc.listen");
+    checks.address(config.metrics.listen, "metrics.listen");
+    let identity = checks.require(open_identity(config));
+    checks.require(open_origin(config));
+    let location = checks.require(secrets::database(config));
+    // The remaining checks read files in the directory, and would only repeat its error.
+    if !has_directory {
+        return;
+    }
+    if let Some(identity) = identity {
+        identity.warn_of_fallback(checks);
+        checks.require(secrets::stored_web(config, &identity));
+    }
+    let vault = checks.require(secrets::stored_vault(config));
+    if let Some((location, vault)) = location.zip(vault) {
+        let checked = checks.block_on(Database::check(&location, vault.as_ref()));
+        checks.require(checked.map_err(|error| database_error(error, &location)));
+    }
+}
