@@ -20,6 +20,7 @@ mod shares;
 mod sick;
 mod signals;
 mod unreachable;
+mod upgrade;
 mod version;
 
 use daemon::{Daemon, MANAGER, PEER, SCHEDULER, SNAPSHOTTER};

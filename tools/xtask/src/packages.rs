@@ -55,7 +55,7 @@ pub const WEB: &[&str] = &[
 pub const FOR_SLAPD: &[&str] = &["ldap-utils", "libltdl7", "libwrap0"];
 
 /// Clients that the tests run only as root.
-pub const AS_ROOT: &[&str] = &["git-lfs", "podman"];
+pub const AS_ROOT: &[&str] = &["git-lfs", "jq", "podman", "xz-utils"];
 
 /// Installs those that are missing, after naming them.
 ///
