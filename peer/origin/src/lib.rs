@@ -61,9 +61,9 @@ pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
 pub use fetch::PassthroughRequest;
 pub use file::{
-    FileAccess, FileIdentity, FileStream, FtpTls, HDFS_TOKEN, HDFS_USER, HeaderError, Listed, ListedKind,
-    Sharing, SshSocket, TreeProtocol, Unshareable, entity_tag_of, file_url, is_resumable, is_same_for_both,
-    origin_url, version_of,
+    DATE_SETTLES_AFTER, FileAccess, FileIdentity, FileStream, FtpTls, HDFS_TOKEN, HDFS_USER, HeaderError,
+    Listed, ListedKind, Sharing, SshSocket, TreeProtocol, Unshareable, entity_tag_of, file_url, is_resumable,
+    is_same_for_both, origin_url, version_of,
 };
 pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};

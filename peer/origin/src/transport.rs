@@ -82,6 +82,8 @@ pub(crate) struct Transport {
 pub(crate) enum Paused {
     Wait,
     Leave,
+    /// As `Wait`, for a request without the caller's credentials. Its rate limit is not the caller's, so its response starts no pause.
+    WaitAsProbe,
 }
 
 /// The kind of connection slot that a request takes at a host.
@@ -119,7 +121,9 @@ impl Transport {
         let response =
             self.head(&host, &ask, patience).await?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();
-        if let Some(pause) = pause(head.status, &head.headers) {
+        if let Some(pause) =
+            pause(head.status, &head.headers).filter(|_| ask.if_paused != Paused::WaitAsProbe)
+        {
             host.pause_until(
                 Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()),
             );
@@ -150,7 +154,7 @@ impl Transport {
         };
         // A mirror may have to fetch first what it is asked for, and an upload takes its time.
         let heads_known =
-            heads.too_long().filter(|_| ask.if_paused == Paused::Wait && ask.method != Method::PUT);
+            heads.too_long().filter(|_| ask.if_paused != Paused::Leave && ask.method != Method::PUT);
         let usual = heads_known.and_then(|long| Some(long.max(patience.pace_window()?)));
         let (limit, wait) = match usual {
             Some(usual) if usual < self.timeouts.response => (usual, Wait::Head),

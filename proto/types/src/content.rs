@@ -364,7 +364,7 @@ impl FileRef {
 
     /// True when a hub, whose endpoint is the tag, has redirected here. The path then names the content, and the query is per user.
     fn is_in_hub_storage(&self) -> bool {
-        self.tag.contains("://") && !self.url.starts_with(&self.tag)
+        self.tag.contains("://") && self.url.strip_prefix(&self.tag).is_none_or(|path| !path.starts_with('/'))
     }
 
     /// With the port where the URL has one.

@@ -5,9 +5,10 @@ mod generated;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
-use d7y_origin::{FileAccess, Origin, RegistryConfig};
+use d7y_origin::{FileAccess, Origin, RegistryConfig, Sharing};
 use d7y_peer::Config;
 use d7y_transfer::{Open, OpenStream, Opened};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion, Sha256Digest};
@@ -204,6 +205,24 @@ async fn needless_headers_and_redirects_still_cost_the_origin_one_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_rate_limit_for_anonymous_requests_does_not_stop_a_caller_with_a_token() {
+    let origin = Scripted::start(|request| match request.header("authorization") {
+        Some(_) => request.file("ETag: \"1\"", b"file"),
+        None => Message::new("429\nRetry-After: 3600", ""),
+    });
+    let (origin, mut config) = (origin.await, loopback_origin());
+    // A pause that long fails the next request at once.
+    config.retry.max_retry_after = Duration::from_secs(3600);
+    config.retry.attempts = std::num::NonZeroU32::MIN;
+    let (client, url) = (Origin::new(config).unwrap(), format!("http://{}/a", origin.address));
+    let access = FileAccess::with_headers([("Authorization", "a")]).unwrap();
+    let identity = client.identify_file(&url, &access).await.unwrap();
+    assert_eq!(identity.sharing, Sharing::SameHeaders);
+    let mut file = client.open_file(&FileRef::new(url, identity.version), &access, 0).unwrap();
+    assert_eq!(file.next().await.unwrap().unwrap(), "file");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_private_file_is_given_to_no_member_by_its_name_or_digest() {
     let origin = Scripted::start(|request| match request.header("authorization") {
         Some(_) => request.file("ETag: \"1\"", &body(1)),
@@ -245,6 +264,7 @@ fn claims_of_a_digest_share_unchecked_pieces_only_for_the_same_url() {
         ("", "http://h/get?filtered=1", "http://h/get", false),
         ("", "http://h/a?Expires=1&Signature=a", "http://h/a?Expires=2&Signature=b", true),
         ("http://hub", "http://storage/a?user=1", "http://storage/a?user=2", true),
+        ("http://hub", "http://hub:9000/a?user=1", "http://hub:9000/a?user=2", true),
         ("http://hub", "http://hub/repo?FilePath=a", "http://hub/repo?FilePath=b", false),
     ] {
         let claim = |url: &str| {

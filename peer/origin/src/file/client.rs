@@ -45,6 +45,7 @@ pub(super) struct FileClient {
     pub is_proxied: bool,
     /// The digest that the reader checks the whole file against.
     pub digest: Option<Sha256Digest>,
+    pub if_paused: Paused,
 }
 
 /// An answer whose redirects have been followed.
@@ -113,7 +114,7 @@ impl FileClient {
             };
             headers.extend(part.range().map(|range| (RANGE, range)));
             let ask = Ask {
-                if_paused: Paused::Wait,
+                if_paused: self.if_paused,
                 lane: if [Part::Head, Part::Range(0..1)].contains(&part) { Lane::Quick } else { Lane::Bulk },
                 client: &self.client,
                 method: if part == Part::Head { Method::HEAD } else { Method::GET },

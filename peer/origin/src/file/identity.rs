@@ -15,7 +15,7 @@ use crate::blob::{content_range, digits};
 
 /// How much older than `Date` a `Last-Modified` has to be. RFC 9110, section 8.8.2.2, asks for one second; the second one excludes
 /// generated responses that read the clock just before it ticks.
-const SETTLED: Duration = Duration::from_secs(2);
+pub const DATE_SETTLES_AFTER: Duration = Duration::from_secs(2);
 /// The same for a response without `Date`, which is compared with this machine's clock.
 const SETTLED_BY_OWN_CLOCK: Duration = Duration::from_secs(60);
 /// Reproducible builds give every file a date on the first day of 1970.
@@ -203,7 +203,8 @@ impl FileHead {
 
     fn has_strong_date(&self) -> bool {
         let date = |name| httpdate::parse_http_date(text(&self.headers, name)).ok();
-        let (now, settled) = date(DATE).map_or((self.received, SETTLED_BY_OWN_CLOCK), |sent| (sent, SETTLED));
+        let (now, settled) =
+            date(DATE).map_or((self.received, SETTLED_BY_OWN_CLOCK), |sent| (sent, DATE_SETTLES_AFTER));
         date(LAST_MODIFIED)
             .filter(|modified| *modified >= SystemTime::UNIX_EPOCH + PLACEHOLDER_DATES)
             .and_then(|modified| now.duration_since(modified).ok())

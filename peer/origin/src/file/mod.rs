@@ -16,10 +16,11 @@ mod tree_url;
 mod webhdfs;
 mod width;
 
-pub(crate) use identity::{FileHead, marks_of};
 pub use identity::{
-    FileIdentity, Sharing, Unshareable, entity_tag_of, is_resumable, is_same_for_both, version_of,
+    DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable, entity_tag_of, is_resumable, is_same_for_both,
+    version_of,
 };
+pub(crate) use identity::{FileHead, marks_of};
 pub use sftp::SshSocket;
 pub use tree::{Listed, ListedKind};
 pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};
@@ -49,7 +50,7 @@ use crate::file::webhdfs::HdfsPath;
 use crate::origin::Origin;
 use crate::proxy::{Proxies, decoded};
 use crate::registry::Registries;
-use crate::transport::{connector, host_and_port};
+use crate::transport::{Paused, connector, host_and_port};
 
 /// Headers that are about the connection, or about the part and the version that are asked for: those are not the caller's.
 const OURS: [HeaderName; 11] = [
@@ -242,7 +243,7 @@ impl Origin {
         let own = client.patiently(async |client, patience| client.head(patience).await).await?;
         let mut anonymous = None;
         if access.has_headers() && own.may_be_public(&access.headers) {
-            let client = FileClient { headers: HeaderMap::new(), ..client };
+            let client = FileClient { headers: HeaderMap::new(), if_paused: Paused::WaitAsProbe, ..client };
             // A GET, because some origins answer anybody's HEAD. Not retried: a failure only keeps the file on this node.
             anonymous = client.first_byte(&mut client.patience()).await.ok();
         }
@@ -362,7 +363,16 @@ impl Origin {
         let client = registries.client(&host_and_port(&url));
         let (transport, headers, retry) =
             (self.fetcher.transport.clone(), access.headers.clone(), self.retry.clone());
-        Ok(FileClient { transport, client, url, headers, retry, is_proxied: false, digest: None })
+        Ok(FileClient {
+            transport,
+            client,
+            url,
+            headers,
+            retry,
+            is_proxied: false,
+            digest: None,
+            if_paused: Paused::Wait,
+        })
     }
 
     /// Clients that reach nothing that only this machine can reach.
