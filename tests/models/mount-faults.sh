@@ -36,6 +36,10 @@ at one mount $HTTP/private/a private; cmp private/a www/private/a
 at one mount $HTTP/open open -H 'Authorization: a'; cmp open/open www/open
 is "$(received seed origin)" = $((before + 300000))
 
+# Its only validator is a date, which is too recent at first.
+random www/dated/a 9
+at one mount $HTTP/dated/a dated; cmp dated/a www/dated/a
+
 refused "neither ETag" at one mount $HTTP/bare/ bare
 wrong=sha256:$(sha256 www/large)
 at one mount $HTTP/m/a first --digest "$wrong" --verify-first

@@ -179,6 +179,22 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_was_first_requested_when_just_written_is_shared_later() {
+    let second = Arc::new(Mutex::new(0));
+    let clock = second.clone();
+    let origin = Scripted::start(move |request| {
+        let date = format!("Date: Thu, 01 Jan 2015 00:00:0{} GMT", *clock.lock());
+        request.file(&format!("{MODIFIED}\n{date}\nCache-Control: max-age=3600"), b"file")
+    });
+    let (origin, door) = (origin.await, proxy().await);
+    for (now, expected) in [(0, "200 no-version"), (2, "200 stored")] {
+        *second.lock() = now;
+        let answer = door.ask(&format!("GET http://{}/new.bin", origin.address)).await;
+        assert_eq!([answer.outcome(), answer.text()], [expected, "file"], "at {now} s");
+    }
+}
+
 /// The origin sends no `Vary`, as many do that take a key in a header of their own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_same_etag() {

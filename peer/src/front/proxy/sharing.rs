@@ -12,8 +12,8 @@ use d7y_origin::{FileAccess, Forwarder, is_same_for_both, version_of};
 use d7y_types::{FileRef, FileVersion};
 use http::header::{
     ACCEPT, AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, IF_MATCH,
-    IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, PRAGMA, RANGE, SET_COOKIE, TRANSFER_ENCODING,
-    UPGRADE, VARY,
+    IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, LAST_MODIFIED, PRAGMA, RANGE, SET_COOKIE,
+    TRANSFER_ENCODING, UPGRADE, VARY,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_cache_semantics::{CacheOptions, CachePolicy};
@@ -73,8 +73,12 @@ impl Sharing {
             None => {
                 self.forget(target);
                 let head = Arc::new(self.ask(target, HeaderMap::new()).await?);
+                // A date that is too recent to identify a version will be old enough soon.
+                let is_unsettled =
+                    !is_immutable && !head.version.is_named() && head.headers.contains_key(LAST_MODIFIED);
                 // A signature ends when it says, whatever is said of the content.
                 if !head.fresh_for.is_zero()
+                    && !is_unsettled
                     && FileRef::ignorable(&file.url, &file.ignored_parameters).is_empty()
                 {
                     self.heads.lock().put(key(target), head.clone());

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use d7y_origin::{FileIdentity, Origin, Sharing, Unshareable, entity_tag_of};
+use d7y_origin::{DATE_SETTLES_AFTER, FileIdentity, Origin, Sharing, Unshareable, entity_tag_of};
 use d7y_peer::Config;
 use d7y_types::FileVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -106,15 +106,18 @@ async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
     let download = source.locate(file).await?;
     let (url, access) = download.request()?;
     (file.version, file.digest) = (pin(origin.identify_file(&url, &access).await?), download.digest);
+    let is_vouched = file.digest.is_some() && matches!(source, Source::Hub(_));
+    if file.version.bytes.is_some() && !file.version.is_named() && !is_vouched {
+        // The file may have just been written.
+        tokio::time::sleep(DATE_SETTLES_AFTER).await;
+        file.version = pin(origin.identify_file(&url, &access).await?);
+    }
     if file.version.bytes.is_none() {
         let first = origin.open_url(&url, &access)?.next().await.transpose()?;
         ensure!(first.is_none(), "its origin does not say its length; use `d7y get`");
         file.version.bytes = Some(0);
         return Ok(());
     }
-    ensure!(
-        file.version.is_named() || (file.digest.is_some() && matches!(source, Source::Hub(_))),
-        NO_VALIDATOR
-    );
+    ensure!(file.version.is_named() || is_vouched, NO_VALIDATOR);
     Ok(())
 }
