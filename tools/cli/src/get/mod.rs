@@ -17,7 +17,7 @@ pub use transfer::export;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Origin, OriginError, file_url};
@@ -387,7 +387,9 @@ async fn from_peer(
 /// The request for one whole response of an HTTP origin, whatever version that has.
 fn single_response(first: &GetFile) -> Option<GetFile> {
     let file = first.file.clone().filter(|file| file_url(&file.url).is_ok())?;
-    let file = local::File { version: Some(local::FileVersion::default()), ..file };
+    // Without a step, a peer of 7c55f28 would keep the response and give it to every later call.
+    let step = Some(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64);
+    let file = local::File { version: Some(local::FileVersion { step, ..Default::default() }), ..file };
     Some(GetFile { file: Some(file), ..first.clone() })
 }
 
