@@ -5,7 +5,6 @@
 
 mod cache;
 mod cluster;
-mod config_reference;
 mod containerd;
 mod dfdaemon;
 mod dfget;
@@ -17,13 +16,13 @@ mod image_name;
 mod login;
 mod manager;
 mod manuals;
-mod metrics_reference;
 mod mirror;
 mod mount;
 mod node_peer;
 mod output;
 mod preheat;
 mod proxy;
+mod reference;
 mod resource;
 mod setup;
 mod signals;
@@ -144,17 +143,17 @@ fn command() -> clap::Command {
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::ApiReference => resource::print_document(),
+        Command::ApiReference => reference::print(reference::OPENAPI),
         Command::Completions { shell } => manuals::completions(shell),
         Command::Man { directory } => manuals::pages(&directory),
         Command::Cluster(args) => cluster::run(&args),
         Command::Containerd(args) => containerd::run(args),
-        Command::ConfigReference => config_reference::run(),
+        Command::ConfigReference => reference::print(reference::CONFIGURATION),
         Command::Dfdaemon(args) => dfdaemon::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Quick(QuickCommand::Get(args)) => get::run(&args),
         Command::Login(args) => login::run(&args),
-        Command::MetricsReference => metrics_reference::run(),
+        Command::MetricsReference => reference::print(reference::METRICS),
         Command::Mirror(args) => mirror::of_all(args),
         Command::Crio(args) => mirror::of_one(mirror::Client::Crio, args),
         Command::Docker(args) => mirror::of_one(mirror::Client::Docker, args),

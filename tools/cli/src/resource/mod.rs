@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::manager::{Api, At, Refused};
 use crate::output::Form;
+use crate::reference::openapi;
 use field::{Field, Part};
 
 /// The nouns that are commands. Their verbs are looked up only when one is used: other commands begin sooner.
@@ -80,10 +81,6 @@ pub fn augment(mut d7y: Command) -> Command {
     d7y.mut_subcommands(|command| command.display_order(0))
 }
 
-pub fn print_document() -> Result<ExitCode> {
-    show::print(d7y_manager::openapi(), Form::Json, &[])
-}
-
 fn with_verbs(command: Command) -> Command {
     let verbs: Vec<_> =
         Call::all().filter(|call| call.noun == command.get_name()).map(Call::command).collect();
@@ -120,7 +117,7 @@ impl Call {
     }
 
     fn all() -> impl Iterator<Item = Self> {
-        entries(&d7y_manager::openapi()["paths"]).flat_map(|(path, methods)| {
+        entries(&openapi()["paths"]).flat_map(|(path, methods)| {
             entries(methods).filter_map(move |(method, object)| {
                 let (noun, verb) = object["operationId"].as_str()?.split_once('.')?;
                 Some(Self { noun, verb, method, path, object })
@@ -153,7 +150,7 @@ impl Call {
     /// Those of a list: the ones that it names, else the fields of its rows in their order.
     fn columns(self) -> Vec<&'static str> {
         let row = &self.object["responses"]["200"]["content"]["application/json"]["schema"]["items"]["$ref"];
-        let row = row.as_str().and_then(|place| d7y_manager::openapi().pointer(place.strip_prefix('#')?));
+        let row = row.as_str().and_then(|place| openapi().pointer(place.strip_prefix('#')?));
         let names = self.object.get("x-columns").or_else(|| row?.get("required"));
         names.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect()
     }

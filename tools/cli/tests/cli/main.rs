@@ -11,6 +11,7 @@ mod mirror;
 mod preheat;
 mod program;
 mod reference;
+mod reference_pages;
 mod resources;
 mod units;
 mod watch;

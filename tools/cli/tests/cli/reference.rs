@@ -1,23 +1,33 @@
 use std::collections::HashSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::program::d7y;
+use crate::reference_pages;
+
+fn in_repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
 
 fn kept(path: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)).unwrap_or_default()
+    fs::read_to_string(in_repository(path)).unwrap_or_default()
 }
 
 #[test]
 fn the_references_are_up_to_date() {
-    for (path, command) in [
-        ("docs/reference/configuration.md", "config-reference"),
-        ("docs/reference/metrics.md", "metrics-reference"),
-        ("docs/reference/openapi.json", "api-reference"),
+    for (path, made, command) in [
+        ("docs/reference/configuration.md", reference_pages::configuration(), "config-reference"),
+        ("docs/reference/metrics.md", reference_pages::metrics(), "metrics-reference"),
+        ("docs/reference/openapi.json", reference_pages::openapi(), "api-reference"),
     ] {
-        let (kept, made) = (kept(path), d7y([command]).stdout);
+        let kept = kept(path);
+        assert!(d7y([command]).stdout == kept, "d7y {command} does not print {path}");
+        if made != kept && std::env::var_os("D7Y_UPDATE_DOCS").is_some() {
+            fs::write(in_repository(path), made).unwrap();
+            continue;
+        }
         let differs = made.lines().zip(kept.lines()).find(|(made, kept)| made != kept);
-        assert!(made == kept, "{path} is out of date at {differs:?}: d7y {command} prints it");
+        assert!(made == kept, "{path} is out of date at {differs:?}; run {}", reference_pages::UPDATE);
     }
 }
 
