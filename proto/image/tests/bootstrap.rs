@@ -1,7 +1,6 @@
 //! Trees survive the bootstrap, and foreign bootstraps never bring the reader down.
 
-mod trees;
-
+use crate::trees;
 use d7y_image::{Node, NodeId, NodeKind, ReadError, Tree, WriteError, read_bootstrap, write_bootstrap};
 use proptest::prelude::*;
 

@@ -1,15 +1,14 @@
 //! The build as a whole: digests, decompression, chunks, limits, and what it says when something is wrong.
 
-mod fixture;
-
+use crate::fixture;
 use std::io::{self, Read, Write};
 
+use crate::fixture::{Built, Item, Store, build, build_with, compress, layer_ref, listing, sha256, tar};
 use d7y_image::{
     BuildError, BuildOptions, Chunk, ChunkSink, Codec, LayerIndex, Limits, NodeKind, build_layer, layer_tree,
     rebuild_layer,
 };
 use d7y_types::{Compression, LayerRef};
-use fixture::{Built, Item, Store, build, build_with, compress, layer_ref, listing, sha256, tar};
 use proptest::prelude::*;
 
 const KIB: usize = 1024;

@@ -1,15 +1,13 @@
 //! Converted layers have the files of their tars, for our readers. Those of the formats' own are asked in `tests/e2e`.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
-mod fixture;
-
 use std::io::Read;
 
+use crate::fixture::{Built, Item, build, layer_ref, listing, sha256, tar, unpacked};
 use d7y_image::{
     BuildOptions, ConvertError, NodeId, NodeKind, RafsImage, layer_tree, read_index, write_estargz,
 };
 use d7y_types::{ByteRange, Compression, Format, LayerRef, Sha256Digest};
-use fixture::{Built, Item, build, layer_ref, listing, sha256, tar, unpacked};
 
 /// Parts of 1 MiB that differ, or not, and one that does not compress.
 fn large() -> Vec<u8> {

@@ -1,16 +1,14 @@
 //! Foreign formats give the files that their tars have.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
-mod fixture;
-
 use std::io::Read;
 
+use crate::fixture::{Built, Store, build, compress, layer_ref, listing, sha256, unpacked};
 use d7y_image::{
     BuildError, BuildOptions, Fault, LayerIndex, NodeKind, build_erofs_layer, decode_span, index_of_rafs,
     index_of_toc, index_of_ztoc, layer_tree, read_index,
 };
 use d7y_types::{ByteRange, Compression, Format, LayerRef};
-use fixture::{Built, Store, build, compress, layer_ref, listing, sha256, unpacked};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

@@ -1,17 +1,14 @@
 //! The kernel and `fsck.erofs` judge what the builder writes. Mounting needs root.
 
-mod fixture;
-mod mount;
-mod trees;
-
+use crate::trees;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
+use crate::fixture::{Built, Item, build, build_with, tar};
+use crate::mount::{Mounted, compare_with_tree, fsck, is_root};
 use d7y_image::{BuildOptions, layer_tree, write_bootstrap};
 use d7y_skip::Extent;
 use d7y_types::Compression;
-use fixture::{Built, Item, build, build_with, tar};
-use mount::{Mounted, compare_with_tree, fsck, is_root};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 

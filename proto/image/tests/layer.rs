@@ -1,9 +1,7 @@
 //! What the entries of a tar mean for an overlayfs layer.
 
-mod fixture;
-
+use crate::fixture::{Built, Item, build, listing, tar};
 use d7y_image::layer_tree;
-use fixture::{Built, Item, build, listing, tar};
 
 /// Items from words: `a/` a directory, `a` a file that contains its number, `a->b` a symbolic link, `a=b` a hard link.
 fn items(text: &str) -> Vec<Item> {

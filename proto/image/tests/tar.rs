@@ -1,11 +1,9 @@
 //! Archives in every dialect, from our own hand and from GNU tar's.
 
-mod fixture;
-
 use std::process::Command;
 
+use crate::fixture::{Item, build, header, listing, push, push_raw, record, seal, tar};
 use d7y_image::{EntryKind, Extent, TarError, TarReader};
-use fixture::{Item, build, header, listing, push, push_raw, record, seal, tar};
 use proptest::prelude::*;
 
 /// Paths, kinds and contents in words; stops at the first error.

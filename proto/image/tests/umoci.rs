@@ -1,9 +1,6 @@
 //! Layers over one another against umoci's unpacking of the same image. Needs root and umoci.
 #![allow(clippy::unwrap_used, reason = "a failure here fails the test")]
 
-mod fixture;
-mod mount;
-
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::fs;
@@ -12,11 +9,11 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::fixture::{Built, Item, build, compress, sha256, tar};
+use crate::mount::{Mounted, is_root, xattrs};
 use d7y_image::{Tree, layer_tree, write_bootstrap};
 use d7y_skip::Extent;
 use d7y_types::Compression;
-use fixture::{Built, Item, build, compress, sha256, tar};
-use mount::{Mounted, is_root, xattrs};
 
 /// Everything that a user can see of one name, but the time, which is compared apart.
 #[derive(Debug, PartialEq)]
