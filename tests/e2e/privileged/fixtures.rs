@@ -2,13 +2,16 @@
 
 use std::fs;
 use std::io::Read;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use d7y_bench::rig::client::Wanted;
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::counter::{Answer, Asked};
 use d7y_bench::rig::image::{Content, Layout, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -169,13 +172,25 @@ fn soci_starts_without_its_layer_and_a_forged_ztoc_harms_only_its_image() -> Res
         let lost = author.soci("lost", &layer, None)?;
         let [first, second] =
             ["first", "second"].map(|name| node(&cluster, lab, name, &settings, &READ_SOCI));
-        let (first, second, before) = (first?, second?, cluster.registry.counter.total());
+        let (first, second) = (first?, second?);
+        // A seed fetches the remaining spans after two quiet seconds, so the registry's byte count depends on timing.
+        let (blob_digest, whole) = (digest(&blob), blob.len() as u64);
+        cluster.registry.counter.set_rule(Some(Arc::new(move |asked: &Asked| {
+            let is_of_blob = asked.method == Method::GET && asked.blob.as_ref() == Some(&blob_digest);
+            let is_whole = asked.range().is_none_or(|range| *range.start() == 0 && *range.end() >= whole - 1);
+            if is_of_blob && is_whole {
+                Answer::Refuse(StatusCode::FORBIDDEN, Vec::new())
+            } else {
+                Answer::Pass
+            }
+        })));
         // containerd may fetch it with the image, whose platform it has in the index of `soci convert`. It is to put no claim in doubt.
         let index = author.named("honest-index")?.reference.to_string();
         run(&mut ctr(&first, &["content", "fetch", "--plain-http", &index]))?;
         says(&first, &honest, "honest", "3 d/1")?;
-        let sent = cluster.registry.counter.total().since(&before).blobs[&digest(&blob)].body_bytes;
-        ensure!(sent < blob.len() as u64 / 2, "{sent} bytes");
+        let received = first.peer.received()?.total();
+        ensure!(received < whole * 2 / 3, "{received} bytes, with busybox");
+        cluster.registry.counter.set_rule(None);
         says(&second, &forged, "forged", "3 d/9")?;
         says(&second, &honest, "victim", "3 d/1")?;
         author.assert_is_read_on_demand(&honest, "soci")?;
