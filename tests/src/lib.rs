@@ -15,6 +15,9 @@ use d7y_bench::rig::places::Places;
 /// named, and of their tests where a test is: with any other selection all of d7y is compiled a second time.
 const SELECTION: [&str; 4] = ["--workspace", "--bins", "--test", "obstacles"];
 
+/// Set by `cargo xtask test`, which has built the programs and may still hold cargo's lock for other tests.
+const ARE_BUILT: &str = "D7Y_PROGRAMS_ARE_BUILT";
+
 /// What the tests start.
 const PROGRAMS: [&str; 5] = ["d7y-manager", "d7y-peer", "d7y-scheduler", "d7y-snapshotter", "d7y"];
 
@@ -32,7 +35,7 @@ pub fn built() -> &'static Places {
 
 /// cargo does not build other packages' programs for a test; an old one would be tested in their place.
 fn build(places: &Places) -> Result<()> {
-    if !places.binaries.ends_with("debug") {
+    if std::env::var_os(ARE_BUILT).is_some() || !places.binaries.ends_with("debug") {
         return PROGRAMS.iter().try_for_each(|name| places.daemon(name).map(drop));
     }
     let target = places.binaries.parent().context("a profile's directory has a parent")?;

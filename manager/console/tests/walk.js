@@ -56,18 +56,26 @@ async function secretOf(button, fields) {
   return secret;
 }
 
-/** What holds for every page. */
-async function judge(name) {
-  await page.locator("h1").waitFor();
-  await page.waitForFunction(
-    () => !document.querySelector("[aria-busy], [data-loading]") && document.getAnimations().length === 0,
-  );
+/** The audit is most of this test's CPU time, so only `cargo xtask test --full` runs it on every view. */
+const AUDIT_EVERY = process.env.D7Y_TEST_FULL_SIZE ? 1 : 5;
+let judged = 0;
+
+async function auditAccessibility(name) {
   const { violations } = await new AxeBuilder({ page })
     .setLegacyMode()
     .options({ preload: false, resultTypes: ["violations"] })
     .analyze();
   const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
   faults.push(...serious.map(({ id, nodes: [first] }) => `${name}: ${id}: ${first.html} ${first.failureSummary}`));
+}
+
+/** What holds for every page. */
+async function judge(name) {
+  await page.locator("h1").waitFor();
+  await page.waitForFunction(
+    () => !document.querySelector("[aria-busy], [data-loading]") && document.getAnimations().length === 0,
+  );
+  if (judged++ % AUDIT_EVERY === 0) await auditAccessibility(name);
   if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth))
     faults.push(`${name} is wider than the screen`);
   if (!D7Y_SCREENSHOTS) return;

@@ -8,10 +8,16 @@ use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
 use rustix::time::{ClockId, clock_gettime};
 
 const TASK: TaskId = Sha256Digest([7; 32]);
-/// 100 GiB in pieces of 64 KiB.
-const PIECES: u32 = 1_600_000;
-/// Linear planning takes seconds of a core without optimisation; quadratic takes days.
-const ENOUGH: Duration = Duration::from_secs(100);
+
+/// 100 GiB in pieces of 64 KiB at full size.
+fn pieces() -> u32 {
+    d7y_skip::size(200_000, 1_600_000)
+}
+
+/// Linear planning of the full size takes seconds of a core without optimisation; quadratic takes days.
+fn enough() -> Duration {
+    Duration::from_secs(100) * pieces() / 1_600_000
+}
 
 /// What this thread has taken of a core, whatever else the machine does.
 fn worked() -> Duration {
@@ -28,7 +34,7 @@ struct Rig {
 impl Rig {
     fn new(frame_bytes: u32) -> Self {
         let mut planner = Planner::new(Limits::default(), NameHash::of(""));
-        planner.add_task(TASK, vec![frame_bytes; PIECES as usize], &Bits::new(PIECES));
+        planner.add_task(TASK, vec![frame_bytes; pieces() as usize], &Bits::new(pieces()));
         for parent in 0..4 {
             let role = if parent == 0 { Role::Seed } else { Role::Node };
             planner.add_parent(ParentId(parent), role, NameHash::of(""));
@@ -53,7 +59,7 @@ impl Rig {
                     asked.extend(more.into_iter().flat_map(|request| request.pieces));
                 }
             }
-            assert!(worked() - self.began < ENOUGH, "{} pieces took {ENOUGH:?}", self.arrived);
+            assert!(worked() - self.began < enough(), "{} pieces took {:?}", self.arrived, enough());
         }
     }
 }
@@ -62,8 +68,8 @@ impl Rig {
 #[test]
 fn a_huge_task_streams_in_the_background() {
     let mut rig = Rig::new(20);
-    rig.planner.set_holding(TASK, ParentId(0), Bits::all(PIECES));
-    rig.planner.set_holding(TASK, ParentId(1), Bits::all(PIECES));
+    rig.planner.set_holding(TASK, ParentId(0), Bits::all(pieces()));
+    rig.planner.set_holding(TASK, ParentId(1), Bits::all(pieces()));
     rig.planner.want_rest(TASK, rig.now);
     rig.drain();
     assert!(rig.planner.is_complete(TASK));
@@ -72,11 +78,11 @@ fn a_huge_task_streams_in_the_background() {
 #[test]
 fn a_huge_task_that_comes_to_its_holders_bit_by_bit() {
     let mut rig = Rig::new(30_000);
-    (0..4).for_each(|parent| rig.planner.set_holding(TASK, ParentId(parent), Bits::new(PIECES)));
+    (0..4).for_each(|parent| rig.planner.set_holding(TASK, ParentId(parent), Bits::new(pieces())));
     rig.planner.want_rest(TASK, rig.now);
     rig.drain();
     assert_eq!(rig.arrived, 0);
-    for first in (0..PIECES).step_by(16) {
+    for first in (0..pieces()).step_by(16) {
         rig.planner.add_holding(TASK, ParentId(first / 16 % 4), first..first + 16);
         rig.drain();
     }
@@ -86,10 +92,10 @@ fn a_huge_task_that_comes_to_its_holders_bit_by_bit() {
 #[test]
 fn a_huge_task_of_which_readers_want_all_at_once() {
     let mut rig = Rig::new(30_000);
-    rig.planner.set_holding(TASK, ParentId(0), Bits::all(PIECES));
+    rig.planner.set_holding(TASK, ParentId(0), Bits::all(pieces()));
     rig.planner.want_rest(TASK, rig.now);
-    rig.planner.want(TASK, 0..PIECES, Lane::Prefetch, rig.now);
-    rig.planner.want(TASK, (0..PIECES).rev(), Lane::Demand, rig.now);
+    rig.planner.want(TASK, 0..pieces(), Lane::Prefetch, rig.now);
+    rig.planner.want(TASK, (0..pieces()).rev(), Lane::Demand, rig.now);
     rig.drain();
     assert!(rig.planner.is_complete(TASK));
 }

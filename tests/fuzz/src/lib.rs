@@ -5,5 +5,7 @@ mod fixture;
 
 mod foreign;
 mod layer;
+#[cfg(test)]
+mod mutations;
 pub mod seeds;
 pub mod targets;

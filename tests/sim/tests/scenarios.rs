@@ -90,9 +90,9 @@ fn the_trace_by_which_runs_are_compared_tells_scenarios_apart() {
 fn whatever_befalls_a_swarm_all_get_all_and_the_origin_is_spared() {
     // The rest of a task is with a node that withholds it; a seed dies while the scheduler restarts; a node is cut off in the endgame.
     let found_once = [504, 543, 1558];
-    let faults: Vec<String> = (0..150)
+    let faults: Vec<String> = (0..d7y_skip::size(30, 150))
         .chain(found_once)
-        .chain((scenario::DOWNLOADS..).take(40))
+        .chain((scenario::DOWNLOADS..).take(d7y_skip::size(8, 40)))
         .filter_map(|number| scenario::check(number).err())
         .collect();
     assert!(faults.is_empty(), "{}", faults.join("\n"));

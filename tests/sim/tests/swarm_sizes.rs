@@ -39,7 +39,7 @@ fn nodes_trade_what_the_seed_sends_once() {
 
 #[test]
 fn a_thousand_nodes_take_little_longer_than_eight() {
-    let settings = settings(1000);
+    let settings = settings(d7y_skip::size(250, 1000));
     check(&settings, &run(&settings), 1.15);
 }
 

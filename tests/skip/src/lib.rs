@@ -13,6 +13,14 @@ use std::path::{Path, PathBuf};
 /// The environment variable with the file's path; without it nothing is written.
 pub const FILE: &str = "D7Y_SKIPPED";
 
+/// The environment variable that makes [`size`] return the full size.
+pub const FULL_SIZE: &str = "D7Y_TEST_FULL_SIZE";
+
+/// The size of a slow test's input: `short` in CI, and `full` under `cargo xtask test --full`, which runs nightly.
+pub fn size<T>(short: T, full: T) -> T {
+    if std::env::var_os(FULL_SIZE).is_some() { full } else { short }
+}
+
 /// What was not tested.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Skipped {
@@ -110,11 +118,6 @@ pub fn read(file: &Path) -> io::Result<BTreeSet<Skipped>> {
     text.lines().map(line).collect()
 }
 
-/// A file for the tests of this process's children.
-pub fn file_in(directory: &Path) -> PathBuf {
-    directory.join(format!("skipped-{}", std::process::id()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,7 +129,7 @@ mod tests {
     #[test]
     fn what_is_written_is_read_once_each() -> io::Result<()> {
         let directory = tempfile::tempdir()?;
-        let file = file_in(directory.path());
+        let file = directory.path().join("skipped");
         assert!(read(&file)?.is_empty(), "no test has skipped anything");
         let told =
             [skipped(Extent::Whole, "Go"), skipped(Extent::Part, "a disk"), skipped(Extent::Whole, "Go")];

@@ -1,26 +1,40 @@
 //! cargo-deny: licenses and sources of all that d7y is built from, and crates that it is never built from.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{run, setup};
+use crate::run;
+use crate::setup::{self, CARGO_DENY};
 
-const VERSION: &str = "0.20.2";
-
-/// Builds it where it is not there yet, behind everything else that the machine has to do.
+/// Installs conda-forge's build, or compiles the crate at low priority where there is no micromamba.
 ///
 /// # Errors
 /// No registry, or it does not compile.
 pub fn install() -> Result<()> {
-    if setup::says(&run::tools_dir().join("bin/cargo-deny"), &[VERSION]) {
+    let _lock = setup::lock_tools()?;
+    if !setup::says(&program(), &[CARGO_DENY]) {
+        setup::conda_package("cargo-deny", CARGO_DENY);
+    }
+    if setup::says(&program(), &[CARGO_DENY]) {
         return Ok(());
     }
     let mut install = run::cargo();
     // Unoptimised it is built in half the time, and a check takes two seconds.
     install.env("CARGO_PROFILE_DEV_DEBUG", "0");
-    install.args(["install", "--debug", "--locked", "--quiet", "cargo-deny", "--version", VERSION, "--root"]);
-    let ended = run::aside(install.arg(run::tools_dir())).output().context("cannot start nice")?;
+    install.args([
+        "install",
+        "--debug",
+        "--locked",
+        "--quiet",
+        "cargo-deny",
+        "--version",
+        CARGO_DENY,
+        "--root",
+    ]);
+    let ended =
+        run::aside(install.arg(run::tools_dir().join("cargo-deny"))).output().context("cannot start nice")?;
     if !ended.status.success() {
         bail!("cargo install ended with {}: {}", ended.status, String::from_utf8_lossy(&ended.stderr).trim());
     }
@@ -44,7 +58,11 @@ pub fn audit() -> Result<()> {
     deny(&["advisories"])
 }
 
+fn program() -> PathBuf {
+    run::tools_dir().join("cargo-deny/bin/cargo-deny")
+}
+
 fn deny(checks: &[&str]) -> Result<()> {
-    let mut deny = Command::new(run::tools_dir().join("bin/cargo-deny"));
+    let mut deny = Command::new(program());
     run::to_end(deny.args(["--locked", "check"]).args(checks).current_dir(run::workspace()))
 }

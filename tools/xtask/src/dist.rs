@@ -20,7 +20,9 @@ pub fn run(options: &[String]) -> Result<()> {
         [] => {
             run::step("build the console", console::build)?;
             run::step("build the programs (release)", build)?;
-            pack(&run::target_dir().join("release"), &dist, &sbom::make()?)?
+            let stripped = tempfile::tempdir_in(&dist)?;
+            run::step("strip the programs", || strip(stripped.path()))?;
+            pack(stripped.path(), &dist, &sbom::make()?)?
         }
         [only] if only == "--sbom-only" => {
             fs::write(dist.join(SBOM), sbom::make()?).map(|()| SBOM.to_owned())?
@@ -34,6 +36,16 @@ pub fn run(options: &[String]) -> Result<()> {
 fn build() -> Result<()> {
     let packages = sbom::PROGRAMS.iter().flat_map(|(package, _)| ["-p", package]);
     run::to_end(run::cargo().args(["build", "--release", "--locked", "--bins"]).args(packages))
+}
+
+/// Copies the programs without their symbols, which `target/release` keeps for profilers, and prints their sizes.
+fn strip(into: &Path) -> Result<()> {
+    for (_, program) in sbom::PROGRAMS {
+        let (built, shipped) = (run::target_dir().join("release").join(program), into.join(program));
+        run::to_end(Command::new("strip").arg(built).arg("-o").arg(&shipped))?;
+        eprintln!("{:>8.1} MB  {program}", fs::metadata(shipped)?.len() as f64 / 1e6);
+    }
+    Ok(())
 }
 
 /// Returns the name of the tar, which lies in `dist` with its checksum beside it.

@@ -51,7 +51,7 @@ pub fn run(names: &[String]) -> Result<ExitCode> {
         "the judges are installed by go and micromamba; install both"
     );
     packages::ensure(&[packages::BUILD, packages::WEB, PACKAGES].concat())?;
-    setup::judges();
+    setup::lock_tools().map(|_lock| setup::judges())?;
     // With a test among them, crates have the features of `cargo xtask test`, and are not compiled a second time.
     let build = "build --locked --workspace --bin d7y --bin d7y-peer --test obstacles".split(' ');
     run::step("build d7y and its peer", || run::to_end(test::linted().args(build)))?;

@@ -1,14 +1,19 @@
 //! One command line for developers of d7y and for people who try it: `cargo xtask COMMAND`.
 //!
-//! Built from std and anyhow alone, because it has to run before anything else is installed.
+//! It has few dependencies, all in pure Rust, because it runs before anything else is installed.
 
+mod cache;
+mod compile;
 mod console;
 mod deny;
 mod dist;
 mod fuzz;
 mod judges;
+mod lint;
 mod nightly;
 mod packages;
+mod progress;
+mod rig;
 mod run;
 mod sbom;
 mod setup;
@@ -30,9 +35,12 @@ cargo xtask COMMAND
       --client nerdctl|api   what drives containerd, default nerdctl where it could be built
       --keep                 leave everything running until Ctrl-C, and print the console's address
       --models               instead, two nodes load a model from `d7y mount`
-  test [OPTIONS]             every check and test, and where the time went
-      --unprivileged         without those that need root
-      --timings              each test binary's time too
+  test [PACKAGE [FILTER]]    run every check and test, or the tests of one package whose name contains FILTER
+      --unprivileged         skip the tests that need root
+      --full                 give the slow tests their full inputs, as nightly does
+      --strict               fail on a skipped test, as CI does
+      --jobs N               tests at a time, default 2 per core
+      --timings              list the slowest tests
   fuzz [TARGET...]           feed mutated input to the parsers of tests/fuzz
       --seconds N            for so long each, default 60
   bench NAME ...             measure: cold-start, doors, files, flood, idle, image, manager, miss, models, pull, sick, spread, warm or warm-start, each with --help (root)
@@ -50,12 +58,12 @@ cargo xtask COMMAND
       --order DAEMON,...     upgrade these first: manager, scheduler, seed, node1-peer, node1-snapshotter, node2-peer, node2-snapshotter
       --old-programs DIR     use the programs in DIR instead of building the last release
   judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
-  nightly                    what is too long for test: audit, demo, judges, matrix, upgrade-test, chaos and fuzzing (root)
+  nightly                    what is too long for test: audit, test --full, demo, judges, matrix, upgrade-test, chaos and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
   tidy                       check what holds the house: crate directions, sizes, circles, promises, documents
-  setup                      install what the others need (root), and nothing else
+  setup                      install what the demo and the tests need (root), and nothing else
 ";
 
 fn main() -> ExitCode {
@@ -74,9 +82,9 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     };
     match command.as_str() {
-        "demo" | "bench" | "chaos" | "matrix" => setup::then_bench(command, rest),
+        "demo" | "bench" | "chaos" | "matrix" => rig::run(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
-        "test" => test::run(test::Plan::parse(rest)?),
+        "test" => test::run(&test::Plan::parse(rest)?),
         "judges" => judges::run(rest),
         "upgrade-test" => upgrade::run(rest),
         "nightly" => nightly::run(),
@@ -84,7 +92,9 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "console" => console::build().map(|()| ExitCode::SUCCESS),
         "dist" => dist::run(rest).map(|()| ExitCode::SUCCESS),
         "tidy" => tidy::run(),
-        "setup" => setup::everything().map(|()| ExitCode::SUCCESS),
+        "setup" => packages::ensure(packages::BUILD)
+            .and_then(|()| setup::for_tests(true))
+            .map(|()| ExitCode::SUCCESS),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");
             Ok(ExitCode::SUCCESS)

@@ -7,8 +7,9 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/development.md has them.
-const STEPS: [&str; 9] = [
+const STEPS: [&str; 10] = [
     "audit",
+    "test --full --strict",
     "demo",
     "judges",
     "matrix",

@@ -51,6 +51,9 @@ pub const WEB: &[&str] = &[
     "wget",
 ];
 
+/// Linters that Debian has.
+pub const LINTERS: &[&str] = &["shellcheck"];
+
 /// The libraries of slapd, which is only unpacked: its package would start a service.
 pub const FOR_SLAPD: &[&str] = &["ldap-utils", "libltdl7", "libwrap0"];
 

@@ -47,6 +47,10 @@ pub fn cargo() -> Command {
             command.env_remove(name);
         }
     }
+    // rustc's allocator then uses huge pages, which saves page faults.
+    if std::env::var_os("MALLOC_CONF").is_none() {
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    }
     command.current_dir(workspace());
     command
 }

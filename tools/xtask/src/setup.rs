@@ -1,12 +1,12 @@
 //! Everything between a fresh Debian and a running demo.
 
-use std::os::unix::process::CommandExt;
+use std::fs::File;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 
-use crate::{packages, run};
+use crate::{cache, console, packages, run};
 
 /// The last nerdctl whose module and dependencies a module proxy is known to answer for.
 const NERDCTL: &str = "2.1.2";
@@ -16,71 +16,73 @@ const CONTAINERD: &str = "2.4.2+unknown";
 const RUNC: &str = "1.3.3";
 
 const NYDUS: &str = "nydus-rs@2.2.0";
-/// The clients of hubs and of S3, the loaders of models, and the fuzzer of the manager's API.
-const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5";
+/// The clients of hubs and of S3, the loaders of models, the fuzzer of the manager's API, and the linters.
+const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5 ruff==0.17.8 mypy==2.5.0";
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
 const OF_CONDA: [(&str, &str); 5] =
     [("crane", "0.21"), ("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];
 
-/// Installs and builds all that demo, bench and test need, except d7y itself.
+/// cargo-deny, from conda-forge or else from its crate.
+pub const CARGO_DENY: &str = "0.19.0";
+/// The Go modules that tools are built from, each with a `go.sum` that pins its dependencies.
+const GO_MODULES: &str = "tools/bench/go";
+
+/// Links `target/tools` to the cached tools of exactly these versions. Hold the result while installing.
 ///
 /// # Errors
-/// Not root, or an installation failed.
-pub fn everything() -> Result<()> {
-    packages::ensure(packages::BUILD)?;
-    packages::ensure(packages::RIG)?;
-    nerdctl();
+/// The cache is not writable.
+pub fn lock_tools() -> Result<File> {
+    let pins = |module| std::fs::read(run::workspace().join(GO_MODULES).join(module).join("go.sum")).ok();
+    let go = ["containerd", "nerdctl", "runc"].map(pins);
+    cache::link_tools((NERDCTL, CONTAINERD, RUNC, NYDUS, OF_PYPI, OF_CONDA, CARGO_DENY, go))
+}
+
+/// Installs the programs that tests start. A tool that fails to install is reported, and its tests are skipped.
+///
+/// # Errors
+/// Debian packages cannot be installed, or the cache is not writable.
+pub fn for_tests(as_root: bool) -> Result<()> {
+    let _lock = lock_tools()?;
+    packages::ensure(&[packages::WEB, packages::LINTERS].concat())?;
+    if as_root {
+        packages::ensure(&[packages::RIG, packages::AS_ROOT].concat())?;
+        console::browser();
+        nerdctl();
+        containerd();
+        nydus();
+    }
+    databases();
+    judges();
+    if console::has_node() {
+        let _ = run::step("build the console", console::build);
+    }
     Ok(())
 }
 
-/// Sets up, builds the daemons and becomes `d7y-bench`.
-pub fn then_bench(command: &str, args: &[String]) -> Result<ExitCode> {
-    let wants_help = args.iter().any(|arg| arg == "--help" || arg == "-h");
-    if !wants_help && !run::is_root() {
-        bail!("cargo xtask {command} makes network namespaces and mounts: run it as root");
-    }
-    if !wants_help {
-        everything()?;
-        if let Err(error) = run::step("build the console", crate::console::build) {
-            eprintln!("The manager will have no console: {error:#}");
-        }
-    }
-    if args.first().is_some_and(|bench| bench == "doors") && !wants_help {
-        packages::ensure(&["aria2", "curl", "mitmproxy", "nginx", "squid", "wrk"])?;
-    }
-    if args.iter().any(|arg| arg == "models" || arg == "--models") && !wants_help {
+/// Installs what `d7y-bench COMMAND ARGS` needs.
+///
+/// # Errors
+/// Not root, or an installation failed.
+pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
+    let _lock = lock_tools()?;
+    packages::ensure(packages::RIG)?;
+    nerdctl();
+    if args.iter().any(|arg| arg == "models" || arg == "--models") {
         packages::ensure(&["curl", "python3-venv"])?;
         python()?;
     }
-    if args.first().is_some_and(|bench| bench == "image") && !wants_help {
-        packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?;
+    match args.first().map(String::as_str) {
+        Some("doors") => packages::ensure(&["aria2", "curl", "mitmproxy", "nginx", "squid", "wrk"])?,
+        Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,
+        Some("manager") => databases(),
+        _ => {}
     }
-    if args.first().is_some_and(|bench| bench == "manager") && !wants_help {
-        databases();
-    }
-    if command == "matrix" && !wants_help {
+    if command == "matrix" {
         packages::ensure(&["python3"])?;
         nydus();
         of_conda();
     }
-    run::step("build the daemons and the rig (release)", build)?;
-    let mut bench = Command::new(run::target_dir().join("release/d7y-bench"));
-    if command != "bench" {
-        bench.arg(command);
-    }
-    bench.args(args).env("D7Y_TARGET_DIR", run::target_dir());
-    let error = bench.exec();
-    Err(error).context("cannot start d7y-bench")
-}
-
-/// Builds every daemon, and the rig that starts them, optimised.
-fn build() -> Result<()> {
-    let mut build = run::cargo();
-    build.args(["build", "--release", "--locked", "--bins"]);
-    for package in ["d7y-manager", "d7y-peer", "d7y-scheduler", "d7y-snapshotter", "d7y-bench", "d7y-cli"] {
-        build.args(["-p", package]);
-    }
-    run::to_end(&mut build)
+    Ok(())
 }
 
 /// Programs that Debian does not have, built with Go from a module whose go.sum pins all that they need.
@@ -96,7 +98,7 @@ struct GoTool {
 
 /// Builds nerdctl where Go is present. Without Go, or without its modules, the rig drives
 /// containerd through its own API: said here, and again in what the demo prints.
-pub fn nerdctl() {
+fn nerdctl() {
     GoTool {
         name: "nerdctl",
         version: NERDCTL,
@@ -109,7 +111,7 @@ pub fn nerdctl() {
 }
 
 /// Builds containerd 2.x with its shim and its ctr where Go is present; Debian 12 has 1.6.
-pub fn containerd() {
+fn containerd() {
     GoTool {
         name: "containerd",
         version: CONTAINERD,
@@ -131,7 +133,8 @@ pub fn containerd() {
 }
 
 fn python() -> Result<()> {
-    let python = run::tools_dir().join("python");
+    // The environment's scripts name it by its path, which must outlive this checkout.
+    let python = std::fs::canonicalize(run::tools_dir())?.join("python");
     if std::fs::read_to_string(python.join("installed")).is_ok_and(|installed| installed == OF_PYPI) {
         return Ok(());
     }
@@ -156,18 +159,29 @@ pub fn judges() {
 
 fn of_conda() {
     for (name, version) in OF_CONDA {
-        let (prefix, package) = (run::tools_dir().join(name), format!("{name}={version}"));
-        if !prefix.join("bin").exists() && run::in_path("micromamba") {
-            let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", &package, "--prefix"];
-            let _ = run::step("micromamba create", || {
-                run::to_end(Command::new("micromamba").args(create).arg(&prefix))
-            });
-        }
+        conda_package(name, version);
     }
 }
 
+/// Installs a package of conda-forge into `target/tools/NAME`, if micromamba is present.
+pub fn conda_package(name: &str, version: &str) {
+    let prefix = run::tools_dir().join(name);
+    // micromamba's own files also exist after an interrupted installation.
+    let installed = prefix.join("installed");
+    if installed.exists() || !run::in_path("micromamba") {
+        return;
+    }
+    let _ = std::fs::remove_dir_all(&prefix);
+    let _ = run::step(&format!("micromamba create {name}"), || {
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--quiet", "--yes", "--channel", "conda-forge", &format!("{name}={version}")]);
+        run::to_end(create.arg("--prefix").arg(std::fs::canonicalize(run::tools_dir())?.join(name)))?;
+        Ok(std::fs::write(&installed, version)?)
+    });
+}
+
 /// Gets the servers of PostgreSQL and MariaDB without their services. Tests that lack one are counted as skipped.
-pub fn databases() {
+fn databases() {
     // The last two bring the libraries of PostgreSQL's server.
     let _ = packages::ensure(&["mariadb-server-core", "libpq5", "libxml2"]);
     if !Path::new("/usr/share/postgresql/15/postgres.bki").exists() {
@@ -176,7 +190,7 @@ pub fn databases() {
 }
 
 /// Builds Nydus's own builder and daemon from their crate, unoptimised and with the machine's OpenSSL: in less than half the time.
-pub fn nydus() {
+fn nydus() {
     if !run::tools_dir().join("bin/nydusd").exists() {
         let mut install = run::cargo();
         install
@@ -263,7 +277,7 @@ impl GoTool {
         ])
         .arg(place.join(""))
         .args(self.packages.iter().map(|package| format!("{}/{package}", self.module)))
-        .current_dir(run::workspace().join("tools/bench/go").join(self.name))
+        .current_dir(run::workspace().join(GO_MODULES).join(self.name))
         .env("CGO_ENABLED", cgo)
         // The compiler's own collector, which by default saves memory.
         .env("GOGC", "400");

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 
 use crate::run;
-use sources::Tree;
+pub use sources::Tree;
 
 /// Checks everything, and prints each fault with what to do.
 ///

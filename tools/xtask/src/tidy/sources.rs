@@ -43,9 +43,14 @@ impl Tree {
         self.0.contains_key(path) || after.is_some_and(|(name, _)| name.starts_with(&directory))
     }
 
+    /// Each file's path and text.
+    pub fn files(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(path, text)| (path.as_str(), text.as_str()))
+    }
+
     pub fn with_extension<'a>(&'a self, extension: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let files = self.0.iter().map(|(path, text)| (path.as_str(), text.as_str()));
-        files.filter(move |(path, _)| Path::new(path).extension().is_some_and(|found| found == extension))
+        self.files()
+            .filter(move |(path, _)| Path::new(path).extension().is_some_and(|found| found == extension))
     }
 }
 

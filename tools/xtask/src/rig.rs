@@ -1,0 +1,75 @@
+//! `cargo xtask demo`, `bench`, `chaos` and `matrix`: prepares the machine, builds d7y and starts `d7y-bench`.
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, Result, bail};
+
+use crate::cache::Dependencies;
+use crate::{console, packages, progress, run, sbom, setup};
+
+/// Settings that leave the control plane unoptimised.
+const DEMO_SETTINGS: &str = ".cargo/demo.toml";
+
+/// Replaces this process with `d7y-bench`.
+///
+/// # Errors
+/// Not root, or an installation or the build fails.
+pub fn run(command: &str, args: &[String]) -> Result<ExitCode> {
+    let has = |words: &[&str]| args.iter().any(|arg| words.contains(&arg.as_str()));
+    // `--models` reads through `d7y mount`, which puts the CLI on the data path.
+    let build = if command == "demo" && !has(&["--models"]) { build_for_demo } else { build_release };
+    let programs = if has(&["--help", "-h"]) {
+        build()?
+    } else if run::is_root() {
+        prepare_and_build(command, args, build)?
+    } else {
+        bail!("cargo xtask {command} creates network namespaces and mounts: run it as root")
+    };
+    let mut bench = Command::new(programs.join("d7y-bench"));
+    if command != "bench" {
+        bench.arg(command);
+    }
+    let error = bench.args(args).env("D7Y_TARGET_DIR", run::target_dir()).exec();
+    Err(error).context("failed to start d7y-bench")
+}
+
+fn prepare_and_build(command: &str, args: &[String], build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
+    packages::ensure(packages::BUILD)?;
+    // The manager embeds the console when it is compiled.
+    if let Err(error) = run::step("build the console", console::build) {
+        eprintln!("The manager will have no console: {error:#}");
+    }
+    std::thread::scope(|scope| {
+        let installing = scope.spawn(|| setup::for_rig(command, args));
+        let built = build();
+        installing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(built)
+    })
+}
+
+fn build_release() -> Result<PathBuf> {
+    compile(run::cargo(), "release").map(|()| run::target_dir().join("release"))
+}
+
+/// The programs go to a directory of their own, so that an unoptimised manager is never taken for a release. The
+/// compiled crates stay in `target/release`, where a release build reuses the optimised ones.
+fn build_for_demo() -> Result<PathBuf> {
+    let programs = run::target_dir().join("demo-programs");
+    let mut cargo = run::cargo();
+    cargo.args(["--config", DEMO_SETTINGS]);
+    cargo.env("CARGO_TARGET_DIR", &programs).env("CARGO_BUILD_BUILD_DIR", run::target_dir());
+    compile(cargo, "demo").map(|()| programs.join("release"))
+}
+
+fn compile(mut cargo: Command, cache: &str) -> Result<()> {
+    let packages = sbom::PROGRAMS.iter().map(|(package, _)| *package).chain(["d7y-bench"]);
+    let selection: Vec<&str> = packages.flat_map(|package| ["-p", package]).collect();
+    cargo.args(["build", "--release", "--locked", "--bins"]);
+    run::step("build d7y and the test rig", || {
+        let dependencies = Dependencies::of(cache, "release");
+        dependencies.restore()?;
+        dependencies.save_or_warn(&progress::build(cargo, &selection)?);
+        Ok(())
+    })
+}
