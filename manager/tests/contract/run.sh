@@ -12,7 +12,7 @@ curl -sf -o /dev/null --retry 60 --retry-delay 1 --retry-all-errors -u root:sche
 export SCHEMATHESIS_HOOKS="$here/hooks.py" PYTHONDONTWRITEBYTECODE=1
 # The seed is fixed, so that a finding is of the code and not of luck. The stream of events has no end.
 "$2" --config-file "$here/schemathesis.toml" run $api/openapi.json --exclude-operation-id console.events \
-    --max-examples "${D7Y_EXAMPLES:-5}" --seed "${D7Y_SEED:-1}"
+    --max-examples "${D7Y_EXAMPLES:-5}" --seed "${D7Y_SEED:-1}" ${D7Y_PHASES:+--phases "$D7Y_PHASES"}
 # Who was shut out on the way has tested nothing since.
 for token in $(cat tokens); do
     curl -sSf -o /dev/null -H "Authorization: Bearer $token" $api/users

@@ -14,9 +14,8 @@ fn privileged_schemathesis_finds_nothing() {
     run.args(["--signal=KILL", "30m", "unshare", "--map-root-user", "--net", "--pid", "--kill-child", "sh"]);
     run.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/contract/run.sh"));
     run.arg(env!("CARGO_BIN_EXE_d7y-manager")).arg(schemathesis);
-    if std::env::var_os("D7Y_EXAMPLES").is_none() {
-        run.env("D7Y_EXAMPLES", d7y_skip::size("1", "5"));
-    }
+    // The other phases take most of the time.
+    run.env("D7Y_PHASES", d7y_skip::size("examples,fuzzing", ""));
     let ended = run.current_dir(directory.path()).env("no_proxy", "*").output().unwrap();
     let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
     assert!(ended.status.success(), "{said}");
