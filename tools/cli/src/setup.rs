@@ -23,6 +23,8 @@ const INDEX_KEY: &str = "/etc/d7y/index.key";
 const CONTAINERD: &str = "/etc/containerd/config.toml";
 /// A line of a peer's configuration.
 const SEED: &str = "role: seed";
+/// Without a `cluster` section, a copy of the file would start in plaintext on a host that has no secret.
+const SECURE: &str = "cluster: {plaintext: false}\n";
 /// Each daemon's, and where it lies.
 const UNITS: [(&str, &str); 4] = [
     ("d7y-manager", include_str!("../../../deploy/systemd/d7y-manager.service")),
@@ -198,7 +200,7 @@ impl Args {
                 }
                 _ => String::new(),
             };
-            let text = if text.is_empty() { "{}\n".to_owned() } else { text };
+            let text = if *daemon == "d7y-snapshotter" { "{}\n".to_owned() } else { text + SECURE };
             let name = daemon.trim_start_matches("d7y-");
             steps.push(Step::Configure { to: format!("/etc/d7y/{name}.yaml").into(), text });
         }
@@ -392,12 +394,13 @@ mod tests {
     #[test]
     fn a_first_host_makes_the_secret_and_others_need_it() {
         let first = steps("manager scheduler seed --manager m.example");
-        assert!(first.find("cluster init") < first.find("systemctl restart") && !first.contains("plaintext"));
+        assert!(first.find("cluster init") < first.find("systemctl restart"));
+        assert_eq!(first.matches("cluster: {plaintext: false}\n").count(), 3, "{first}");
         for part in [
             "install -m 755 /here/d7y-manager /usr/local/bin/d7y-manager\n",
             "[ -e /etc/d7y/cluster.secret ] || /usr/local/bin/d7y cluster init\n",
-            "scheduler.yaml, unless it is there: advertise: \"m.example:8002\"\\nmanager:\\n  address: \"m.example:65003\"\n",
-            "peer.yaml, unless it is there: role: seed\\ntransfer:\\n  advertise: \"m.example:4000\"\\nmanager:\\n  address: \"m.example:65003\"\n",
+            "scheduler.yaml, unless it is there: advertise: \"m.example:8002\"\\nmanager:\\n  address: \"m.example:65003\"\\n",
+            "peer.yaml, unless it is there: role: seed\\ntransfer:\\n  advertise: \"m.example:4000\"\\nmanager:\\n  address: \"m.example:65003\"\\n",
             "systemctl restart d7y-manager d7y-scheduler d7y-peer\n",
         ] {
             assert!(first.contains(part), "{part:?} is not in\n{first}");
@@ -422,12 +425,12 @@ mod tests {
     #[test]
     fn without_a_manager_peers_are_told_of_scheduler_and_seeds() {
         let node = steps("node --scheduler s.example --seed one --seed two:4100 --no-containerd");
-        let told = "scheduler:\\n  address: \"s.example:8002\"\\nseeds: [\"one:4000\", \"two:4100\"]\n";
+        let told = "scheduler:\\n  address: \"s.example:8002\"\\nseeds: [\"one:4000\", \"two:4100\"]\\n";
         assert!(
             node.contains(told) && node.ends_with("systemctl restart d7y-peer d7y-snapshotter\n"),
             "{node}"
         );
-        assert!(steps("scheduler --scheduler s.example").contains("there: advertise: \"s.example:8002\"\n"));
+        assert!(steps("scheduler --scheduler s.example").contains("there: advertise: \"s.example:8002\"\\n"));
         assert!(steps("seed node --manager m").contains("cannot be both"));
         assert!(steps("node --manager http://m").contains("is no host"));
     }
