@@ -106,7 +106,10 @@ impl Engine {
         name: &Content,
     ) -> Result<(), OpenFailure> {
         let wanted = (!name.is_verbatim()).then(|| (layer.clone(), vec![name.clone()]));
-        self.admit(self.private(wanted, Vec::new()).await).await
+        let mut layers = self.private(wanted, Vec::new()).await;
+        // The exception for an unreachable registry is for images that the node already has, not for new ones.
+        layers.iter_mut().flat_map(|layer| &mut layer.names).for_each(|name| name.may_be_public = false);
+        self.admit(layers).await
     }
 
     /// Ok when a proof of each stands, or is had now.

@@ -76,6 +76,7 @@ async fn unclassified_layer_starts_only_under_names_that_have_had_it() {
     let other = [LayerRef { repository: "other".into(), ..image[0].clone() }];
     node.client.check_access(&other, &[], &other, SOON).await.expect("an earlier release pulled it");
     assert_eq!(refused(start(&node, &other, SOON).await).0, Reason::Unauthorized, "no release pulled it");
+    assert!(pull(&node, &image[0]).await.is_err(), "a new image needs a proof");
 }
 
 #[tokio::test(flavor = "multi_thread")]
