@@ -50,8 +50,9 @@ pub const OBSTACLES: [Obstacle; 14] = [
 /// process's sockets until its program runs. All of 127.0.0.0/8 is loopback.
 pub fn free_address() -> String {
     static PORT: AtomicU16 = AtomicU16::new(10_000);
-    let [third, second, first, _] = std::process::id().to_le_bytes().map(|byte| byte.max(1));
-    format!("127.{first}.{second}.{third}:{}", PORT.fetch_add(1, Ordering::Relaxed))
+    let [third, second, first, _] = std::process::id().to_le_bytes();
+    // A process id has at most 22 bits. Tests that run at the same time are processes with nearby ids.
+    format!("127.{}.{second}.{third}:{}", first + 1, PORT.fetch_add(1, Ordering::Relaxed))
 }
 
 fn twice(daemon: &Daemon) {

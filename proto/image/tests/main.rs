@@ -11,3 +11,14 @@ mod mount;
 mod tar;
 mod trees;
 mod umoci;
+
+/// Cargo does not discover the files of this directory, so one that is missing above would silently not run.
+#[test]
+fn every_test_file_is_a_module() -> std::io::Result<()> {
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests"))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let Some(module) = name.strip_suffix(".rs").filter(|module| *module != "main") else { continue };
+        assert!(include_str!("main.rs").contains(&format!("\nmod {module};")), "add {name} to main.rs");
+    }
+    Ok(())
+}
