@@ -31,7 +31,7 @@ const LOOK: Duration = Duration::from_secs(10);
 /// The first byte of whoever speaks TLS (RFC 8446, 5.1: handshake). No other protocol here begins with it.
 const TLS_HANDSHAKE: u8 = 22;
 const FALLBACK_WARNING: &str = "this host has no cluster secret: the daemon runs in plaintext, and any host that reaches its port can use \
-    it; secure the cluster with `d7y cluster init`, or set cluster.plaintext: true to accept this";
+    it; to secure a running cluster, follow docs/how-to/upgrade.md#secure-a-plaintext-cluster";
 
 /// Who this daemon is, and whom it believes. Cheap to clone.
 #[derive(Clone)]
@@ -152,7 +152,9 @@ impl Identity {
             history.as_ref().ok_or_else(missing)?.allow_fallback(config)?;
             tracing::warn!("{FALLBACK_WARNING}");
         } else if config.plaintext || proof.is_none() {
-            tracing::warn!("other daemons are spoken with unencrypted, whoever they are (cluster.plaintext)");
+            tracing::warn!(
+                "this daemon accepts unencrypted, unauthenticated connections (cluster.plaintext)"
+            );
         }
         let standing = Arc::new(Standing::default());
         let renewed = proof.as_ref().and_then(|proof| recall(proof, config, &standing));
