@@ -17,8 +17,8 @@ mod daemon;
 mod denied;
 mod differ;
 mod error;
-#[cfg(feature = "fuzzing")]
 mod format;
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod id_maps;
 mod image_service;
