@@ -44,6 +44,9 @@ pub struct Options {
     /// Leave everything running until Ctrl-C, and print how to look around and to preheat
     #[arg(long)]
     keep: bool,
+    /// Only build the image, which xtask does while it compiles nerdctl
+    #[arg(long, hide = true)]
+    prepare: bool,
     /// Instead, have two nodes load a model from `d7y mount`
     #[arg(long, conflicts_with_all = ["image", "client", "keep"])]
     pub models: bool,
@@ -76,6 +79,9 @@ impl Driver {
 /// A step failed, or a container's root differs from the image.
 pub fn run(options: &Options) -> Result<()> {
     let lab = Lab::open(Places::find()?)?;
+    if options.prepare {
+        return step("the image, from Debian packages", || image::obtain(&lab, &recipe::SERVICE)).map(drop);
+    }
     lab.keep_logs(show(&lab, options))
 }
 

@@ -13,7 +13,7 @@ use crate::run;
 
 const REPORT_EVERY: Duration = Duration::from_secs(15);
 /// An average dependency takes about as long to compile as this much of d7y's own source.
-const DEPENDENCY_BYTES: u64 = 8_000;
+const DEPENDENCY_BYTES: u64 = 12_000;
 /// The speed of less work than this says too little for an estimate.
 const SAMPLE_BYTES: u64 = 20 * DEPENDENCY_BYTES;
 

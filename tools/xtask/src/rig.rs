@@ -1,7 +1,7 @@
 //! `cargo xtask demo`, `bench`, `chaos` and `matrix`: prepares the machine, builds d7y and starts `d7y-bench`.
 
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
@@ -27,23 +27,35 @@ pub fn run(command: &str, args: &[String]) -> Result<ExitCode> {
     } else {
         bail!("cargo xtask {command} creates network namespaces and mounts: run it as root")
     };
-    let mut bench = Command::new(programs.join("d7y-bench"));
+    let mut bench = bench(&programs);
     if command != "bench" {
         bench.arg(command);
     }
-    let error = bench.args(args).env("D7Y_TARGET_DIR", run::target_dir()).exec();
+    let error = bench.args(args).exec();
     Err(error).context("failed to start d7y-bench")
 }
 
+fn bench(programs: &Path) -> Command {
+    let mut bench = Command::new(programs.join("d7y-bench"));
+    bench.env("D7Y_TARGET_DIR", run::target_dir());
+    bench
+}
+
 fn prepare_and_build(command: &str, args: &[String], build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
-    packages::ensure(packages::BUILD)?;
+    packages::ensure(&[packages::BUILD, packages::RIG].concat())?;
     // The manager embeds the console when it is compiled.
     if let Err(error) = run::step("build the console", console::build) {
         eprintln!("The manager will have no console: {error:#}");
     }
     std::thread::scope(|scope| {
         let installing = scope.spawn(|| setup::for_rig(command, args));
-        let built = build();
+        let built = build().and_then(|programs| {
+            // Building the image leaves a core to nerdctl. With other options, the demo first has to check them.
+            if command == "demo" && args.is_empty() {
+                run::to_end(bench(&programs).args(["demo", "--prepare"]))?;
+            }
+            Ok(programs)
+        });
         installing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(built)
     })
 }

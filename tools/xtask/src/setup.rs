@@ -47,7 +47,7 @@ pub fn for_tests(as_root: bool) -> Result<()> {
     if as_root {
         packages::ensure(&[packages::RIG, packages::AS_ROOT].concat())?;
         console::browser();
-        nerdctl();
+        nerdctl(Priority::Normal);
         containerd();
         nydus();
     }
@@ -59,14 +59,13 @@ pub fn for_tests(as_root: bool) -> Result<()> {
     Ok(())
 }
 
-/// Installs what `d7y-bench COMMAND ARGS` needs.
+/// Installs what `d7y-bench COMMAND ARGS` needs besides the rig's Debian packages.
 ///
 /// # Errors
 /// Not root, or an installation failed.
 pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
     let _lock = lock_tools()?;
-    packages::ensure(packages::RIG)?;
-    nerdctl();
+    nerdctl(Priority::Low);
     if args.iter().any(|arg| arg == "models" || arg == "--models") {
         packages::ensure(&["curl", "python3-venv"])?;
         python()?;
@@ -98,7 +97,7 @@ struct GoTool {
 
 /// Builds nerdctl where Go is present. Without Go, or without its modules, the rig drives
 /// containerd through its own API: said here, and again in what the demo prints.
-fn nerdctl() {
+fn nerdctl(priority: Priority) {
     GoTool {
         name: "nerdctl",
         version: NERDCTL,
@@ -107,7 +106,7 @@ fn nerdctl() {
         linked: Linked::Nothing,
         without: "containerd is driven through its API instead",
     }
-    .ensure();
+    .ensure(priority);
 }
 
 /// Builds containerd 2.x with its shim and its ctr where Go is present; Debian 12 has 1.6.
@@ -120,7 +119,7 @@ fn containerd() {
         linked: Linked::Nothing,
         without: "nothing is tried with containerd 2.x",
     }
-    .ensure();
+    .ensure(Priority::Normal);
     GoTool {
         name: "runc",
         version: RUNC,
@@ -129,7 +128,7 @@ fn containerd() {
         linked: Linked::Seccomp,
         without: "containerd 2.x has the machine's own, and user namespaces are not tried",
     }
-    .ensure();
+    .ensure(Priority::Normal);
 }
 
 fn python() -> Result<()> {
@@ -217,6 +216,14 @@ fn nydus() {
     }
 }
 
+/// How a tool's build competes with others for the processor.
+#[derive(Clone, Copy)]
+enum Priority {
+    Normal,
+    /// The build mostly gets the time that others leave.
+    Low,
+}
+
 /// What of C a program needs.
 enum Linked {
     Nothing,
@@ -242,7 +249,7 @@ impl Linked {
 }
 
 impl GoTool {
-    fn ensure(&self) {
+    fn ensure(&self, priority: Priority) {
         let Self { name, version, without, packages, linked, .. } = self;
         let place = run::tools_dir();
         let programs = packages.iter().map(|package| package.trim_start_matches("cmd/"));
@@ -254,8 +261,12 @@ impl GoTool {
             eprintln!("Go is not here, so there will be no {name} {version}: {without}.");
             return;
         }
-        eprintln!("This builds {name} {version} with Go, into {} (about a minute).", place.display());
-        if run::step(&format!("go build {name}"), || run::to_end(&mut self.build(&place))).is_err() {
+        eprintln!("This builds {name} {version} with Go, into {}.", place.display());
+        let mut build = match priority {
+            Priority::Normal => self.build(&place),
+            Priority::Low => run::aside(&self.build(&place)),
+        };
+        if run::step(&format!("go build {name}"), || run::to_end(&mut build)).is_err() {
             eprintln!("{name} could not be built: {without}.");
         }
     }

@@ -6,6 +6,7 @@
 mod circles;
 mod crates;
 mod docs;
+mod features;
 mod peer;
 mod promises;
 mod rooms;
@@ -31,6 +32,7 @@ pub fn run() -> Result<ExitCode> {
         circles::check,
         promises::check,
         docs::check,
+        features::check,
         rooms::check,
         peer::check,
     ]
