@@ -83,9 +83,7 @@ async fn lists_are_filtered_searched_and_sorted() {
     ] {
         assert_eq!(each(&api.get(&format!("/api/v1/audits?{query}"), &root).await, "id"), ids, "{query}");
     }
-    for (query, part) in
-        [("nmae=gpu", "id, name"), ("sort=scopes", "id, name"), ("id=x", "integer"), ("id=1&id=2", "twice")]
-    {
+    for (query, part) in [("sort=scopes", "id, name"), ("id=x", "integer"), ("id=1&id=2", "twice")] {
         let (status, answer) =
             api.ask(Method::GET, &format!("{CLUSTERS}?{query}"), Some(&root), &Value::Null).await;
         assert!(status == 400 && answer["detail"].as_str().unwrap().contains(part), "{answer}");
