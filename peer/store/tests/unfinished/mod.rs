@@ -102,11 +102,13 @@ fn a_record_that_was_given_up_at_a_start_proves_nothing_at_the_next() {
 #[test]
 fn a_part_is_gone_on_with_only_at_the_place_where_it_was_read() {
     let at = |url: &str| {
-        let file = FileRef::new(url.into(), FileVersion::default());
+        let ignored_parameters = vec!["signature".to_owned()];
+        let file = FileRef { ignored_parameters, ..FileRef::new(url.into(), FileVersion::default()) };
         Task::of(Content::File(FileRef { digest: Some(Sha256Digest([9; 32])), ..file }), &[1, 2, 3, 4, 5])
     };
     for (url, expected) in [
         ("https://files.example/a?signature=2", 3),
+        ("https://files.example/a?signature=1&id=2", 0),
         ("https://files.example/b?signature=1", 0),
         ("https://other.example/a?signature=1", 0),
     ] {
