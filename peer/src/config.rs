@@ -22,6 +22,7 @@ use d7y_identity::ClusterConfig;
 use d7y_image::{IndexSigner, TrustedKeys};
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::OriginConfig;
+pub use d7y_peer_engine::PrivateContent;
 use d7y_store::file_system_bytes;
 use d7y_types::is_address;
 use schemars::JsonSchema;
@@ -220,15 +221,6 @@ impl Default for AccessConfig {
             proof_lifetime: HumanDuration::from_secs(7 * 24 * 3600),
         }
     }
-}
-
-/// The peers that are given private content.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PrivateContent {
-    #[default]
-    Proven,
-    Members,
 }
 
 /// Whose word is taken for files. Layers are mounted on the word of listed keys only.

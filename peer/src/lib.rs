@@ -1,6 +1,6 @@
 //! The peer: all bytes of a node. Origins, swarm, verification, decompression, cache.
 //!
-//! `engine` brings content to this node. `front` is what others see of it, `cluster` the session with scheduler and manager, `jobs`
+//! The engine (`peer/engine`) brings content to this node. `front` is what others see of it, `cluster` the session with scheduler and manager, `jobs`
 //! what they order, `care` what the store needs; each of them uses the engine and none of the others.
 //! Everything on disk belongs to the store. All tasks are supervised and end at shutdown; nothing needs flushing,
 //! because bits are written after the data that they vouch for.
@@ -13,21 +13,18 @@ mod care;
 mod cluster;
 mod config;
 mod daemon;
-mod engine;
 mod front;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod jobs;
 mod program;
 mod reloadable;
+mod services;
 mod start;
-#[cfg(test)]
-mod testing;
 
 pub use cluster::report::doctor_file;
 pub use config::{Config, FileTrust, PrivateContent, ProxyRule, Role};
-pub use daemon::DAEMON;
-pub use engine::metrics::described as described_metrics;
+pub use daemon::{DAEMON, described_metrics};
 pub use front::status;
 pub use program::main;
 pub use start::{Running, start};

@@ -7,35 +7,35 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::config::{Config, ScrubConfig};
-use crate::engine::entry::Engine;
+use crate::services::Services;
 
 #[derive(Debug, Clone)]
 pub struct Reloadable {
     /// A handle to a started peer does not keep it alive.
-    engine: Weak<Engine>,
+    services: Weak<Services>,
     pub scrub: watch::Sender<ScrubConfig>,
     pub shedding: watch::Sender<Duration>,
 }
 
 impl Reloadable {
     /// The store has been opened with its limit.
-    pub fn new(engine: &Arc<Engine>, config: &Config) -> Self {
-        set_shares(engine, config);
+    pub fn new(services: &Arc<Services>, config: &Config) -> Self {
+        set_shares(services, config);
         Self {
-            engine: Arc::downgrade(engine),
+            services: Arc::downgrade(services),
             scrub: watch::Sender::new(config.store.scrub.clone()),
             shedding: watch::Sender::new(config.shedding.delay.get()),
         }
     }
 
     pub async fn take_over(&self, config: &Config) {
-        let Some(engine) = self.engine.upgrade() else { return };
-        set_shares(&engine, config);
+        let Some(services) = self.services.upgrade() else { return };
+        set_shares(&services, config);
         let asked = config.store.clone();
         // The file system may take its time to say how large it is.
         let set = tokio::task::spawn_blocking(move || {
-            engine.store.set_limit(asked.limit_bytes());
-            engine.store.spare_images(!engine.config.seed && asked.spares_images());
+            services.store.set_limit(asked.limit_bytes());
+            services.store.spare_images(!services.engine.is_seed() && asked.spares_images());
         });
         let _ = set.await;
         send_if_other(&self.scrub, config.store.scrub.clone());
@@ -43,8 +43,8 @@ impl Reloadable {
     }
 }
 
-fn set_shares(engine: &Engine, config: &Config) {
-    let Engine { rates, store, priorities, .. } = engine;
+fn set_shares(services: &Services, config: &Config) {
+    let Services { rates, store, .. } = services;
     rates.upload.set(config.rates.upload.as_u64());
     rates.download.set(config.rates.download.as_u64());
     rates.back_to_source.set(config.rates.back_to_source.as_u64());
@@ -57,8 +57,8 @@ fn set_shares(engine: &Engine, config: &Config) {
         all().filter_map(|one| Some((one.name.clone(), NonZeroU64::new(one.upload_rate.as_u64())?))),
     );
     store.set_quotas(all().map(|one| (one.name.clone(), one.quota.as_u64())).filter(|(_, quota)| *quota > 0));
-    priorities.set(all().map(|one| (one.name.clone(), one.priority)));
-    engine.blocklist.set(&config.proxy.block);
+    services.engine.priorities().set(all().map(|one| (one.name.clone(), one.priority)));
+    services.engine.blocklist().set(&config.proxy.block);
 }
 
 fn send_if_other<T: PartialEq>(to: &watch::Sender<T>, new: T) {

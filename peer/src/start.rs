@@ -25,14 +25,6 @@ use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::config::{Config, FileTrust, IndexTrustConfig, Role, origin_faults};
 use crate::daemon::DAEMON;
-use crate::engine::entry::{Engine, EngineConfig, EngineParts};
-use crate::engine::failure::chain;
-use crate::engine::images::Images;
-use crate::engine::logins::Logins;
-use crate::engine::metrics::Metrics;
-use crate::engine::seeds::SeedBook;
-use crate::engine::traces::Traces;
-use crate::engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
 use crate::front::doors::Listeners;
 use crate::front::fd_store::FdStore;
 use crate::front::local::LocalService;
@@ -41,6 +33,16 @@ use crate::front::proxy::Proxy;
 use crate::front::status;
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
+use crate::services::Services;
+use d7y_peer_engine::entry::{Engine, EngineConfig, EngineParts};
+use d7y_peer_engine::failure::chain;
+use d7y_peer_engine::images::Images;
+use d7y_peer_engine::logins::Logins;
+use d7y_peer_engine::metrics::Metrics;
+use d7y_peer_engine::rates::Rates;
+use d7y_peer_engine::seeds::SeedBook;
+use d7y_peer_engine::traces::Traces;
+use d7y_peer_engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
 
 /// The configuration key of the store's place.
 const STORE: &str = "store.directory";
@@ -112,19 +114,30 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     tracing::info!(peer = %peer_id, transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
+    let rates = Arc::<Rates>::default();
     let (engine, fetch_loop) = Engine::new(EngineParts {
         config: engine_config(&config),
         identity: identity.clone(),
         store: store.clone(),
-        trust,
+        trust: trust.clone(),
         origin: origin.clone(),
         cluster: cluster.clone(),
         seeds: control.seeds.clone(),
         metrics: peer_metrics.clone(),
-        rates: Arc::default(),
+        rates: rates.clone(),
         tasks: tasks.clone(),
     });
-    let reloadable = Reloadable::new(&engine, &config);
+    let services = Arc::new(Services {
+        engine,
+        store: store.clone(),
+        origin: origin.clone(),
+        trust,
+        cluster: cluster.clone(),
+        metrics: peer_metrics.clone(),
+        rates,
+        tasks: tasks.clone(),
+    });
+    let reloadable = Reloadable::new(&services, &config);
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
     let running = Running {
         transfer: address,
@@ -138,32 +151,32 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         discovered: control.discovered(),
         seeds: control.seeds.clone(),
     };
-    let doors = doors.open(&config, &engine)?;
-    let views = status::views(&config, &peer_id, &engine);
+    let doors = doors.open(&config, &services)?;
+    let views = status::views(&config, &peer_id, &services);
     // Before anything is counted towards the limit: what images have is not.
-    let images = Images::of(&engine);
+    let images = Images::of(&services.engine);
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
 
     supervise(&tasks, "fetch loop", fetch_loop);
-    let orders = control.begin(&tasks, Observed::new(&config, &engine, &health));
-    let preheater = Arc::new(Preheater::new(config.role, &engine));
+    let orders = control.begin(&tasks, Observed::new(&config, &services, &health));
+    let preheater = Arc::new(Preheater::new(config.role, &services));
     supervise(&tasks, "preheater", preheater.run(orders));
-    supervise(&tasks, "inventory", engine.clone().keep_inventory());
-    supervise(&tasks, "proofs", engine.clone().keep_proofs());
-    supervise(&tasks, "dedup", crate::care::dedup::run(engine.clone()));
-    supervise(&tasks, "scrub", Scrubber::new(engine.clone(), scrub).run());
-    supervise(&tasks, "load", load::watch(engine.clone(), shedding));
-    supervise(&tasks, "written", written::watch(engine.clone()));
-    supervise(&tasks, "erofs cache", erofs_cache::keep(engine.clone(), config.erofs_cache.clone()));
+    supervise(&tasks, "inventory", services.engine.clone().keep_inventory());
+    supervise(&tasks, "proofs", services.engine.clone().keep_proofs());
+    supervise(&tasks, "dedup", crate::care::dedup::run(services.clone()));
+    supervise(&tasks, "scrub", Scrubber::new(services.clone(), scrub).run());
+    supervise(&tasks, "load", load::watch(services.clone(), shedding));
+    supervise(&tasks, "written", written::watch(services.clone()));
+    supervise(&tasks, "erofs cache", erofs_cache::keep(services.clone(), config.erofs_cache.clone()));
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
-    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &engine, &spans));
+    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &services, &spans));
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
     let (of_node, checks) = (tasks.clone(), Default::default());
     let service =
-        LocalService { peer_id, engine, images, traces, logins, tasks: of_node, fd_store, spans, checks };
+        LocalService { peer_id, services, images, traces, logins, tasks: of_node, fd_store, spans, checks };
     serve_node(&tasks, local, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
@@ -207,9 +220,15 @@ fn is_reachable(config: &Config) -> bool {
     !config.transfer.listen.ip().is_loopback()
 }
 
-fn uploads(peer_id: &Arc<str>, engine: &Arc<Engine>, spans: &Spans) -> Uploads {
-    let (peer_id, tasks) = (peer_id.clone(), engine.tasks.clone());
-    Uploads { peer_id, engine: engine.clone(), tasks, spans: spans.clone(), promised: Promised::default() }
+fn uploads(peer_id: &Arc<str>, services: &Arc<Services>, spans: &Spans) -> Uploads {
+    let (peer_id, tasks) = (peer_id.clone(), services.tasks.clone());
+    Uploads {
+        peer_id,
+        services: services.clone(),
+        tasks,
+        spans: spans.clone(),
+        promised: Promised::default(),
+    }
 }
 
 /// The peer's observability: the metrics registry, its own metrics, and the exporter of spans.
@@ -252,7 +271,7 @@ fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads
         stopping: shutdown.stopping(),
         under_way: Arc::new(shutdown.drain_guard()),
     };
-    let limits = ServerLimits { upload: uploads.engine.rates.upload.clone(), ..ServerLimits::default() };
+    let limits = ServerLimits { upload: uploads.services.rates.upload.clone(), ..ServerLimits::default() };
     let serving = d7y_transfer::serve(listener, identity, Arc::new(uploads), limits, stop);
     run(tasks, "transfer server", serving);
 }

@@ -1,5 +1,5 @@
 //! Every wait, limit and factor by which a peer decides when to ask whom, each with its reason. What carries the decisions out
-//! (`peer/src/engine`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
+//! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -7,31 +7,31 @@ use std::time::Instant;
 
 use d7y_store::{Layer, StoreError};
 
-use crate::engine::entry::Engine;
-use crate::engine::failure::chain;
+use crate::services::Services;
+use d7y_peer_engine::failure::chain;
 
 /// Chunks taken in one turn, some 4 MiB.
 const TURN_CHUNKS: usize = 64;
 
 /// Runs for as long as the peer does.
-pub async fn run(engine: Arc<Engine>) {
+pub async fn run(services: Arc<Services>) {
     let mut line: VecDeque<(Weak<Layer>, Vec<u32>)> = VecDeque::new();
     loop {
-        for layer in engine.dedup.take_due().iter().filter_map(Weak::upgrade) {
+        for layer in services.engine.layers_with_duplicates().iter().filter_map(Weak::upgrade) {
             line.retain(|(known, _)| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(&layer)));
             // Backwards: the next ones are taken from the end.
             line.push_back((Arc::downgrade(&layer), layer.with_duplicates().into_iter().rev().collect()));
         }
         let Some((waiting, mut left)) = line.pop_front() else {
-            engine.dedup.more_due().await;
+            services.engine.more_duplicates().await;
             continue;
         };
-        let Some(layer) = waiting.upgrade().filter(|layer| engine.store.holds(layer)) else { continue };
+        let Some(layer) = waiting.upgrade().filter(|layer| services.store.holds(layer)) else { continue };
         let began = Instant::now();
         // After a failure readers still find the chunks where they are.
-        if take(&engine, &layer, left.split_off(left.len().saturating_sub(TURN_CHUNKS))).await {
+        if take(&services, &layer, left.split_off(left.len().saturating_sub(TURN_CHUNKS))).await {
             match left.is_empty() {
-                true => finish(&engine, layer).await,
+                true => finish(&services, layer).await,
                 false => line.push_back((waiting, left)),
             }
         }
@@ -39,8 +39,8 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-async fn take(engine: &Engine, layer: &Arc<Layer>, numbers: Vec<u32>) -> bool {
-    let (store, to) = (engine.store.clone(), layer.clone());
+async fn take(services: &Services, layer: &Arc<Layer>, numbers: Vec<u32>) -> bool {
+    let (store, to) = (services.store.clone(), layer.clone());
     let take =
         move || numbers.into_iter().rev().try_for_each(|number| store.take_duplicate(&to, number).map(drop));
     match tokio::task::spawn_blocking(take).await {
@@ -53,9 +53,7 @@ async fn take(engine: &Engine, layer: &Arc<Layer>, numbers: Vec<u32>) -> bool {
     }
 }
 
-async fn finish(engine: &Engine, layer: Arc<Layer>) {
+async fn finish(services: &Services, layer: Arc<Layer>) {
     tracing::debug!(layer = %layer.digest(), bytes = layer.reused_bytes(), "took from other layers what they had");
-    engine.haves.announce_all(&layer);
-    // Some were not there after all, perhaps.
-    engine.fetcher.recount(layer, true).await;
+    services.engine.duplicates_taken(layer).await;
 }

@@ -25,8 +25,8 @@ use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use crate::config::ErofsCacheConfig;
-use crate::engine::entry::Engine;
-use crate::engine::is_named_by_diff_id;
+use crate::services::Services;
+use d7y_peer_engine::is_named_by_diff_id;
 
 /// Between two looks at the store, which read no disk.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -43,16 +43,16 @@ const UNFINISHED: &str = "new";
 const EMPTY_TAR: [u8; 1024] = [0; 1024];
 
 /// Never ends.
-pub async fn keep(engine: Arc<Engine>, config: ErofsCacheConfig) {
+pub async fn keep(services: Arc<Services>, config: ErofsCacheConfig) {
     let Some(containerd) = config.containerd else { return std::future::pending().await };
-    let directory = engine.store.directory().join("erofs/sha256");
+    let directory = services.store.directory().join("erofs/sha256");
     let (mut tended, mut due) = (BTreeSet::new(), Instant::now());
     loop {
-        let Candidates { state, names, whole } = Candidates::of(&engine.store);
+        let Candidates { state, names, whole } = Candidates::of(&services.store);
         if state != tended || Instant::now() >= due {
             let hidden = match sweep(&directory, names, &containerd).await {
                 Ok(hidden) => {
-                    add_all(&engine, &directory, whole).await;
+                    add_all(&services, &directory, whole).await;
                     hidden
                 }
                 Err(error) => {
@@ -90,26 +90,26 @@ impl Candidates {
     }
 }
 
-async fn add_all(engine: &Engine, directory: &Path, layers: Vec<Weak<Layer>>) {
+async fn add_all(services: &Services, directory: &Path, layers: Vec<Weak<Layer>>) {
     for layer in layers {
-        let Some(layer) = layer.upgrade().filter(|layer| engine.store.holds(layer)) else { continue };
+        let Some(layer) = layer.upgrade().filter(|layer| services.store.holds(layer)) else { continue };
         let digest = layer.digest();
-        if let Err(error) = add(engine, directory, layer).await {
+        if let Err(error) = add(services, directory, layer).await {
             tracing::warn!(layer = %digest, "containerd will download it, it is not in erofsCache: {error:#}");
         }
     }
 }
 
-async fn add(engine: &Engine, directory: &Path, layer: Arc<Layer>) -> Result<()> {
+async fn add(services: &Services, directory: &Path, layer: Arc<Layer>) -> Result<()> {
     let name = layer.content_digest().to_hex();
     let entry = directory.join(&name[..2]).join(&name).with_extension(ENTRY);
     // Every image that names its diff id has an entry, and nobody is asked for a proof.
     if tokio::fs::try_exists(&entry).await?
-        || (engine.access.asks_for_tickets && !engine.access.is_public(&layer).await)
+        || (services.engine.access().asks_for_tickets && !services.engine.access().is_public(&layer).await)
     {
         return Ok(());
     }
-    let store = engine.store.clone();
+    let store = services.store.clone();
     spawn_blocking(move || {
         let written = write(&layer, &entry, store.floor_bytes(layer.digest()));
         written.inspect_err(|_| drop(fs::remove_file(entry.with_extension(UNFINISHED))))

@@ -8,34 +8,34 @@ use d7y_peer_core::policy::LOAD_LOOK_EVERY;
 use d7y_types::Priority;
 use tokio::sync::watch;
 
-use crate::engine::entry::Engine;
+use crate::services::Services;
 
 /// Follows `shedding.delay`; while that is 0 nothing wakes up.
-pub async fn watch(engine: Arc<Engine>, mut delay: watch::Receiver<Duration>) {
+pub async fn watch(services: Arc<Services>, mut delay: watch::Receiver<Duration>) {
     loop {
         let limit = *delay.borrow_and_update();
-        begin_from(&engine, Priority::Low);
+        begin_from(&services, Priority::Low);
         tokio::select! {
-            never = look(&engine, Shedder::new(limit)), if !limit.is_zero() => match never {},
+            never = look(&services, Shedder::new(limit)), if !limit.is_zero() => match never {},
             Ok(()) = delay.changed() => {}
             else => std::future::pending().await,
         }
     }
 }
 
-async fn look(engine: &Engine, mut shedder: Shedder) -> std::convert::Infallible {
+async fn look(services: &Services, mut shedder: Shedder) -> std::convert::Infallible {
     loop {
         let due = Instant::now() + LOAD_LOOK_EVERY;
         tokio::time::sleep_until(due.into()).await;
-        begin_from(engine, shedder.look(due.elapsed()));
+        begin_from(services, shedder.look(due.elapsed()));
     }
 }
 
-fn begin_from(engine: &Engine, least: Priority) {
-    if !engine.priorities.least.send_if_modified(|now| std::mem::replace(now, least) != least) {
+fn begin_from(services: &Services, least: Priority) {
+    if !services.engine.priorities().least.send_if_modified(|now| std::mem::replace(now, least) != least) {
         return;
     }
-    engine.metrics.shed_priorities.set(least as i64);
+    services.metrics.shed_priorities.set(least as i64);
     match least {
         Priority::Low => tracing::info!("files of any priority are begun again"),
         Priority::Normal => tracing::warn!("for shedding.delay, no new files of low priority are begun"),

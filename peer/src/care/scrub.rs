@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::config::ScrubConfig;
-use crate::engine::bring::Lost;
-use crate::engine::entry::Engine;
-use crate::engine::failure::chain;
+use crate::services::Services;
+use d7y_peer_engine::bring::Lost;
+use d7y_peer_engine::failure::chain;
 
 /// Chunks read in one turn, 1 to 2 MiB.
 const TURN_CHUNKS: usize = 16;
@@ -24,7 +24,7 @@ const FIRST_AFTER: Duration = Duration::from_secs(600);
 const ASK_AGAIN: u32 = 60;
 
 pub struct Scrubber {
-    engine: Arc<Engine>,
+    services: Arc<Services>,
     settings: watch::Receiver<ScrubConfig>,
     /// Data that the disk lost and nobody gave: no more than the layers have chunks.
     owed: Vec<Owed>,
@@ -37,8 +37,8 @@ struct Owed {
 }
 
 impl Scrubber {
-    pub fn new(engine: Arc<Engine>, settings: watch::Receiver<ScrubConfig>) -> Self {
-        Self { engine, settings, owed: Vec::new(), asked: Instant::now() }
+    pub fn new(services: Arc<Services>, settings: watch::Receiver<ScrubConfig>) -> Self {
+        Self { services, settings, owed: Vec::new(), asked: Instant::now() }
     }
 
     pub async fn run(mut self) {
@@ -47,22 +47,22 @@ impl Scrubber {
         loop {
             let began = Instant::now();
             // Weak: a pass takes hours, and an evicted layer must not keep its space.
-            let layers: Vec<_> = self.engine.store.layers().iter().map(Arc::downgrade).collect();
+            let layers: Vec<_> = self.services.store.layers().iter().map(Arc::downgrade).collect();
             for layer in layers.iter().filter_map(Weak::upgrade) {
                 // Since the pass began another may have taken its place, under the same name.
-                if !self.engine.store.holds(&layer) {
+                if !self.services.store.holds(&layer) {
                     continue;
                 }
                 if let Err(error) = self.scrub(&layer).await
-                    && self.engine.store.holds(&layer)
+                    && self.services.store.holds(&layer)
                 {
                     tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer cannot be scrubbed");
                 }
             }
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            self.engine.metrics.scrub_finished.set(now.as_secs());
+            self.services.metrics.scrub_finished.set(now.as_secs());
             loop {
-                let again = self.asked + self.engine.config.origin_fallback_after * ASK_AGAIN;
+                let again = self.asked + self.services.engine.origin_fallback_after() * ASK_AGAIN;
                 tokio::select! {
                     () = rest(&mut self.settings, began, Duration::MAX) => break,
                     () = tokio::time::sleep_until(again), if !self.owed.is_empty() => {}
@@ -74,12 +74,13 @@ impl Scrubber {
 
     /// At its time, one layer after the other.
     async fn ask_again(&mut self) {
-        if self.owed.is_empty() || self.asked.elapsed() < self.engine.config.origin_fallback_after * ASK_AGAIN
+        if self.owed.is_empty()
+            || self.asked.elapsed() < self.services.engine.origin_fallback_after() * ASK_AGAIN
         {
             return;
         }
         for Owed { layer, mut chunks } in std::mem::take(&mut self.owed) {
-            let Some(layer) = layer.upgrade().filter(|layer| self.engine.store.holds(layer)) else {
+            let Some(layer) = layer.upgrade().filter(|layer| self.services.store.holds(layer)) else {
                 continue;
             };
             chunks.retain(|number| !layer.readable().get(*number));
@@ -89,25 +90,25 @@ impl Scrubber {
     }
 
     async fn scrub(&mut self, layer: &Arc<Layer>) -> Result<(), StoreError> {
-        let (store, of) = (self.engine.store.clone(), layer.clone());
+        let (store, of) = (self.services.store.clone(), layer.clone());
         let begun = blocking(move || {
             let scrub = Scrub::begin(&store, &of)?;
             let index_whole = scrub.check_files()?;
             Ok((scrub, index_whole))
         });
         let Some((mut scrub, index_whole)) = begun.await? else { return Ok(()) };
-        if !index_whole && !self.engine.replace_index(layer).await? {
+        if !index_whole && !self.services.engine.replace_index(layer).await? {
             tracing::warn!(layer = %layer.digest(), "a mounted layer has a damaged index; restart d7y-peer to have it fetched anew");
         }
         let numbers: Vec<u32> = (0..layer.chunk_count()).collect();
         for numbers in numbers.chunks(TURN_CHUNKS) {
-            if !self.engine.store.holds(layer) {
+            if !self.services.store.holds(layer) {
                 return Ok(());
             }
             let (numbers, began) = (numbers.to_vec(), Instant::now());
             let looks = {
                 // Hashing for readers has its turn, too.
-                let _turn = self.engine.rechecker.turn.acquire().await.expect("never closed");
+                let _turn = self.services.engine.hashing_turn().await;
                 let look = move || {
                     let looks: Result<Vec<(u32, Scrubbed)>, StoreError> =
                         numbers.into_iter().map(|number| Ok((number, scrub.check(number)?))).collect();
@@ -136,7 +137,7 @@ impl Scrubber {
             return;
         }
         let mut chunks = lost.data.clone();
-        let Err(error) = self.engine.refetch(layer, lost).await else { return };
+        let Err(error) = self.services.engine.refetch(layer, lost).await else { return };
         tracing::warn!(layer = %layer.digest(), error = chain(&error), "damaged chunks are not fetched yet");
         chunks.retain(|number| !layer.readable().get(*number));
         if self.owed.is_empty() {
@@ -151,7 +152,7 @@ impl Scrubber {
 
     /// Waits until so many bytes may have been read since then.
     async fn pace(&mut self, began: Instant, bytes: u64) {
-        self.engine.metrics.scrubbed_bytes.inc_by(bytes);
+        self.services.metrics.scrubbed_bytes.inc_by(bytes);
         let rate = self.settings.borrow().rate.as_u64();
         if rate == 0 {
             rest(&mut self.settings, began, Duration::ZERO).await;

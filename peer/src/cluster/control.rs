@@ -15,10 +15,10 @@ use crate::cluster::report::Observed;
 use crate::cluster::session::{Order, Session};
 use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
-use crate::engine::cluster::Cluster;
-use crate::engine::metrics::Metrics;
-use crate::engine::seeds::SeedBook;
 use crate::start::{supervise, supervise_until_closing};
+use d7y_peer_engine::cluster::Cluster;
+use d7y_peer_engine::metrics::Metrics;
+use d7y_peer_engine::seeds::SeedBook;
 
 /// Orders that wait.
 const ORDER_QUEUE: usize = 64;
@@ -106,7 +106,7 @@ impl Control {
         let (send_orders, orders) = mpsc::channel(ORDER_QUEUE);
         if is_scheduled {
             let (cluster, closing) = (self.cluster.clone(), tasks.shutdown().closing());
-            let engine = observed.engine.clone();
+            let services = observed.services.clone();
             let session = Session {
                 identity: self.identity,
                 cluster: self.cluster,
@@ -122,8 +122,8 @@ impl Control {
                 closing.run_until_cancelled(session.run()).await;
                 // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.
                 cluster.end_session();
-                engine.origin_reads.origin.budgets().lift();
-                engine.fetcher.feed(Event::Session(SessionState::Left)).await;
+                services.origin.budgets().lift();
+                services.engine.feed(Event::Session(SessionState::Left)).await;
             });
         }
         orders

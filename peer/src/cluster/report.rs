@@ -11,15 +11,15 @@ use d7y_store::{Layer, Tenure};
 
 use crate::config::Config;
 use crate::daemon::DAEMON;
-use crate::engine::entry::Engine;
-use crate::engine::metrics::{BySource, Source};
+use crate::services::Services;
+use d7y_peer_engine::metrics::{BySource, Source};
 
 const MAX_NAME_CHARS: usize = 256;
 const MAX_DOCTOR_BYTES: u64 = 64 << 10;
 
 #[derive(Clone)]
 pub struct Observed {
-    pub engine: Arc<Engine>,
+    pub services: Arc<Services>,
     health: Health,
     doctor_file: PathBuf,
 }
@@ -30,15 +30,15 @@ pub fn doctor_file(config: &Config) -> PathBuf {
 }
 
 impl Observed {
-    pub fn new(config: &Config, engine: &Arc<Engine>, health: &Health) -> Self {
-        Self { engine: engine.clone(), health: health.clone(), doctor_file: doctor_file(config) }
+    pub fn new(config: &Config, services: &Arc<Services>, health: &Health) -> Self {
+        Self { services: services.clone(), health: health.clone(), doctor_file: doctor_file(config) }
     }
 
     /// Never waits for the store: a heartbeat carries them.
     pub fn vitals(&self) -> Vitals {
-        let metrics = &self.engine.metrics;
+        let metrics = &self.services.metrics;
         let from = |source| metrics.received_bytes.get(&BySource { source }).map_or(0, |bytes| bytes.get());
-        let doubted = self.engine.origin_reads.trust.doubted_seeds().into_iter().next();
+        let doubted = self.services.trust.doubted_seeds().into_iter().next();
         Vitals {
             version: DAEMON.version.to_owned(),
             traffic: Some(Traffic {
@@ -53,7 +53,7 @@ impl Observed {
             unhealthy: self.health.check().err().unwrap_or_default(),
             untrusted_seed: doubted.map(|(_, address)| address).unwrap_or_default(),
             damaged_chunks: metrics.damaged_chunks.get(),
-            cold_starts: self.engine.cluster.starts.cold(),
+            cold_starts: self.services.cluster.starts.cold(),
         }
     }
 
@@ -61,10 +61,10 @@ impl Observed {
         let this = self.clone();
         let (of_store, starts) = tokio::join!(
             tokio::task::spawn_blocking(move || this.of_store()),
-            self.engine.cluster.starts.ask()
+            self.services.cluster.starts.ask()
         );
         let parents = self
-            .engine
+            .services
             .metrics
             .tally
             .parents()
@@ -76,7 +76,7 @@ impl Observed {
     }
 
     fn of_store(&self) -> Report {
-        let all = self.engine.store.outlook();
+        let all = self.services.store.outlook();
         let tasks =
             all.iter().take(Report::MAX_TASKS).map(|(task, tenure)| self.task(task, *tenure)).collect();
         let doctor = File::open(&self.doctor_file)
@@ -97,7 +97,7 @@ impl Observed {
                 .unwrap_or_default(),
         };
         let present = std::cmp::max_by_key(task.readable(), task.shareable(), |bits| bits.count());
-        let received = self.engine.metrics.tally.of(task.digest());
+        let received = self.services.metrics.tally.of(task.digest());
         let (kept, room_bytes) = match tenure {
             Tenure::Mounted => ("mounted", None),
             Tenure::Pinned => ("pinned", None),

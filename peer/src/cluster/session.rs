@@ -24,8 +24,8 @@ use tokio::time::{Instant, Interval};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster::report::Observed;
-use crate::engine::cluster::Cluster;
-use crate::engine::failure::chain;
+use d7y_peer_engine::cluster::Cluster;
+use d7y_peer_engine::failure::chain;
 
 /// Messages to the scheduler between the topics and the socket.
 const OUTBOUND_QUEUE: usize = 16;
@@ -265,11 +265,11 @@ impl Session {
     }
 
     fn budgets(&self) -> &BudgetTurns {
-        self.observed.engine.origin_reads.origin.budgets()
+        self.observed.services.origin.budgets()
     }
 
     async fn tell(&self, event: Event) {
-        self.observed.engine.fetcher.feed(event).await;
+        self.observed.services.engine.feed(event).await;
     }
 
     async fn order(&self, order: Order) {

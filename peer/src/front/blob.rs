@@ -13,19 +13,19 @@ use futures_util::stream::BoxStream;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 
-use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, chain};
+use crate::services::Services;
+use d7y_peer_engine::failure::{OpenFailure, chain};
 
 /// Starts to read the blob; it comes through the socket that this returns, which ends early when something fails.
-pub async fn blob(engine: &Arc<Engine>, layer: LayerRef) -> Result<OwnedFd, OpenFailure> {
-    let blob = Box::pin(engine.blob(layer.clone())).await?;
+pub async fn blob(services: &Arc<Services>, layer: LayerRef) -> Result<OwnedFd, OpenFailure> {
+    let blob = Box::pin(services.engine.blob(layer.clone())).await?;
     let pair = UnixStream::pair().and_then(|(here, there)| Ok((here, there.into_std()?)));
     let (here, there) = pair.map_err(|error| OpenFailure::internal(&error))?;
-    let (engine, stopping) = (engine.clone(), engine.tasks.shutdown().stopping());
-    engine.tasks.clone().spawn("give a whole blob", OnEnd::Expected, async move {
-        let _under_way = engine.under_way();
+    let (services, stopping) = (services.clone(), services.tasks.shutdown().stopping());
+    services.tasks.clone().spawn("give a whole blob", OnEnd::Expected, async move {
+        let _under_way = services.engine.under_way();
         let given = stopping.run_until_cancelled(give(blob, here)).await;
-        engine.store.is_done_with(FileRef::of_blob(&layer).task());
+        services.store.is_done_with(FileRef::of_blob(&layer).task());
         if let Some(Err(error)) = given {
             tracing::warn!(layer = %layer.digest, error = chain(&error), "a blob was not given to its end");
         }

@@ -19,13 +19,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::config::Config;
-use crate::engine::entry::Engine;
 use crate::front::gateway::Gateway;
 use crate::front::hub::HubEndpoint;
 use crate::front::mirror::Mirror;
 use crate::front::proxy::Proxy;
 use crate::front::s3::{self, S3Gateway};
 use crate::front::web::{self, Visit, WebAnswer};
+use crate::services::Services;
 
 /// Of one listener, tunnels included; more wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 2048;
@@ -83,28 +83,28 @@ impl Listeners {
     pub fn open(
         self,
         config: &Config,
-        engine: &Arc<Engine>,
+        services: &Arc<Services>,
     ) -> anyhow::Result<Vec<impl Future<Output = ()> + use<>>> {
         let forwarder =
-            config.proxy.listen.or(config.hub.listen).map(|_| engine.origin_reads.origin.guarded_forwarder());
+            config.proxy.listen.or(config.hub.listen).map(|_| services.origin.guarded_forwarder());
         let gateway = forwarder
             .transpose()
             .map_err(Obstacle::configured)?
-            .map(|forwarder| Arc::new(Gateway::new(engine, forwarder)));
+            .map(|forwarder| Arc::new(Gateway::new(services, forwarder)));
         let mut serving = Vec::new();
         for (address, listener) in self.0 {
             let gateway_at = |listen| gateway.clone().filter(|_| listen == Some(address));
             let proxy = gateway_at(config.proxy.listen).map(|gateway| Proxy::new(gateway, config));
             let hub = gateway_at(config.hub.listen).map(|gateway| HubEndpoint::new(gateway, &config.hub));
             let mirror = (config.mirror.listen == Some(address))
-                .then(|| Mirror::new(engine.clone(), config.mirror.clone()));
+                .then(|| Mirror::new(services.clone(), config.mirror.clone()));
             let s3 = (config.s3.listen == Some(address))
-                .then(|| S3Gateway::new(engine, &config.s3))
+                .then(|| S3Gateway::new(services, &config.s3))
                 .transpose()?;
             let doors = Doors { mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
             serving.push(Arc::new(doors).serve(
                 listener,
-                engine.tasks.clone(),
+                services.tasks.clone(),
                 config.proxy.tunnel_idle.get(),
             ));
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use d7y_chassis::Notifier;
 use parking_lot::Mutex;
 
-use crate::engine::metrics::Metrics;
+use d7y_peer_engine::metrics::Metrics;
 
 /// Descriptors at once; one per snapshotter is what is needed. As many as the unit's `FileDescriptorStoreMax=`.
 const MOST: usize = 8;

@@ -20,12 +20,12 @@ use hyper::upgrade;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
 
-use crate::engine::deliver::{Deliveries, Unshared};
-use crate::engine::entry::Engine;
-use crate::engine::metrics::{ByWay, Way};
-use crate::engine::priorities::SHED;
 use crate::front::prefetch::Prefetches;
 use crate::front::web::{self, Visit, WebAnswer};
+use crate::services::Services;
+use d7y_peer_engine::deliver::{Deliveries, Unshared};
+use d7y_peer_engine::metrics::{ByWay, Way};
+use d7y_peer_engine::priorities::SHED;
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
 const MAX_DOWNLOADS: usize = 1024;
@@ -78,20 +78,20 @@ pub struct Gateway {
     deliveries: Arc<Deliveries>,
     downloads: Arc<Semaphore>,
     prefetches: Prefetches,
-    pub engine: Arc<Engine>,
+    pub services: Arc<Services>,
     /// This process in `Via`, by which a request is known that comes back.
     via: String,
 }
 
 impl Gateway {
-    pub fn new(engine: &Arc<Engine>, forwarder: Forwarder) -> Self {
+    pub fn new(services: &Arc<Services>, forwarder: Forwarder) -> Self {
         let forwarder = Arc::new(forwarder);
         Self {
-            deliveries: Deliveries::new(engine.clone(), forwarder.clone()),
+            deliveries: Deliveries::new(services.engine.clone(), forwarder.clone()),
             forwarder,
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
             prefetches: Prefetches::default(),
-            engine: engine.clone(),
+            services: services.clone(),
             via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
         }
     }
@@ -100,8 +100,8 @@ impl Gateway {
     pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<WebAnswer, Bypass> {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
         let Offer { file, access, mut headers, priority, is_prefetched } = offer;
-        let priority = self.engine.priorities.of(&file, priority);
-        if self.engine.sheds(&file, priority) {
+        let priority = self.services.engine.priorities().of(&file, priority);
+        if self.services.engine.sheds(&file, priority) {
             let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, SHED);
             refusal.headers_mut().insert(RETRY_AFTER, SHED_SECONDS.into());
             return Ok(refusal);
@@ -125,7 +125,7 @@ impl Gateway {
             let _held = &place;
         });
         if let Some((file, access)) = whole {
-            self.prefetches.begin(&self.engine, file, access, priority);
+            self.prefetches.begin(&self.services, file, access, priority);
         }
         let body = web::begun(parts.boxed()).await.map_err(|_| Bypass("failed"))?;
         Ok(self.ended(head.map(|_| body), way, status))
@@ -233,7 +233,7 @@ impl Gateway {
     }
 
     pub fn count(&self, way: Way) {
-        self.engine.metrics.proxied_requests.get_or_create(&ByWay { way }).inc();
+        self.services.metrics.proxied_requests.get_or_create(&ByWay { way }).inc();
     }
 
     fn ended(&self, mut answer: WebAnswer, way: Way, status: &str) -> WebAnswer {

@@ -24,11 +24,11 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 use self::resolve::Resolved;
-use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, not_held, reason};
-use crate::engine::priorities::{SHED, lane};
-use crate::engine::reader::{self, Far, Found};
 use crate::front::tasks;
+use crate::services::Services;
+use d7y_peer_engine::failure::{OpenFailure, not_held, reason};
+use d7y_peer_engine::priorities::{SHED, lane};
+use d7y_peer_engine::reader::{self, Far, Found};
 
 /// The bytes of a file in one answer.
 const SENT_BYTES: u64 = 4 << 20;
@@ -70,48 +70,50 @@ impl Checks {
     }
 }
 
-pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answer {
+pub async fn get(services: &Arc<Services>, checks: &Checks, wanted: GetFile) -> Answer {
     if !wanted.task.is_empty() {
-        return export(engine, &wanted).await;
+        return export(services, &wanted).await;
     }
     let (deadline, send_from) = (Duration::from_millis(u64::from(wanted.deadline_ms)), wanted.send_from);
     let (rate, asked) = (NonZeroU64::new(wanted.rate), priority(wanted.priority()));
     let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
-    let resolved = match resolve(engine, wanted).await {
+    let resolved = match resolve(services, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
     let (next_request, is_one_off) = (Some(resolved.next_request()), resolved.is_one_off());
     let Resolved { file, access, is_stale: stale, notice, .. } = resolved;
-    if is_too_large(engine, &file) {
+    if is_too_large(services, &file) {
         return refuse(&OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
-    let is_here = engine.store.has_whole(file.task());
+    let is_here = services.store.has_whole(file.task());
     if only_here && !is_here {
         return Answer::failure(Reason::NotFound, "the file is not on this node");
     }
-    let priority = engine.priorities.of(&file, asked);
+    let priority = services.engine.priorities().of(&file, asked);
     // Asked each time: its last holder may go while it comes.
-    if !file.has_origin() && !is_here && engine.is_held_by_nobody(file.task()).await {
+    if !file.has_origin() && !is_here && services.engine.is_held_by_nobody(file.task()).await {
         return refuse(&not_held());
     }
-    let mut notices = notices(engine, &file, priority);
+    let mut notices = notices(services, &file, priority);
     let content = Content::File(file);
-    engine.rates.set(content.task(), rate);
-    let task = match tokio::time::timeout(deadline, whole(engine, checks, &content, access, priority)).await {
+    services.rates.set(content.task(), rate);
+    let task = match tokio::time::timeout(deadline, whole(services, checks, &content, access, priority)).await
+    {
         Ok(Ok(task)) => Some(task),
         Ok(Err(failure)) => return refuse(&failure),
         Err(_) => None,
     };
     // Of an empty file there is nothing to share.
     notices.extend(notice.filter(|_| !is_here && task.as_ref().is_none_or(|task| task.content_bytes() > 0)));
-    let engine = engine.clone();
+    let services = services.clone();
     // It opens a file, and may read an index.
     let answer = move || {
-        let mut progress = FileProgress { file: next_request, notices, stale, ..progress(&engine, &content) };
+        let mut progress =
+            FileProgress { file: next_request, notices, stale, ..progress(&services, &content) };
         let Some(task) = task else {
-            let device = is_ahead.then(|| so_far(&engine, content.task(), &mut progress)).flatten();
+            let device = is_ahead.then(|| so_far(&services, content.task(), &mut progress)).flatten();
             return Ok(answer_with(progress, device));
         };
         if is_first && is_here {
@@ -122,21 +124,21 @@ pub async fn get(engine: &Arc<Engine>, checks: &Checks, wanted: GetFile) -> Answ
         // The client's descriptor stays valid. A copy that cannot be removed now is evicted like any other.
         if is_one_off && send_from.is_none_or(|from| from.saturating_add(SENT_BYTES) >= task.content_bytes())
         {
-            let _ = engine.store.drop_damaged(&task);
+            let _ = services.store.drop_damaged(&task);
         }
         Ok(answer)
     };
     blocking(answer).await
 }
 
-fn notices(engine: &Engine, file: &FileRef, priority: Priority) -> Vec<String> {
-    let shed = engine.sheds(file, priority).then(|| format!("{SHED}; waiting until that is over"));
-    shed.into_iter().chain(engine.priorities.unknown(&file.application)).collect()
+fn notices(services: &Services, file: &FileRef, priority: Priority) -> Vec<String> {
+    let shed = services.engine.sheds(file, priority).then(|| format!("{SHED}; waiting until that is over"));
+    shed.into_iter().chain(services.engine.priorities().unknown(&file.application)).collect()
 }
 
 /// A file that is whole here, by its id. Its origin is not asked, so it has to be one for which that would ask no login.
-async fn export(engine: &Engine, wanted: &GetFile) -> Answer {
-    let task = match tasks::stored(engine, &wanted.task).await {
+async fn export(services: &Services, wanted: &GetFile) -> Answer {
+    let task = match tasks::stored(services, &wanted.task).await {
         Ok(task) => task,
         Err(refusal) => return refusal,
     };
@@ -146,13 +148,14 @@ async fn export(engine: &Engine, wanted: &GetFile) -> Answer {
             "a layer lies here unpacked, and not as a file; pull its image",
         );
     };
-    if file.is_private || !engine.access.is_public(&task).await {
+    if file.is_private || !services.engine.access().is_public(&task).await {
         let problem = "its origin gives it only with a login; `d7y get` with that login finds it here";
         return Answer::failure(Reason::Unauthorized, problem);
     }
     // After a crash of the machine all that is here has to be hashed before it counts.
     if (0..task.chunk_count()).all(|number| task.readable().get(number) || task.may_be_here(number)) {
-        let _ = tokio::time::timeout(RECOVERED_WITHIN, engine.make_whole(&task, Lane::Preheat)).await;
+        let _ =
+            tokio::time::timeout(RECOVERED_WITHIN, services.engine.make_whole(&task, Lane::Preheat)).await;
     }
     if !task.readable().is_full() {
         return Answer::failure(
@@ -203,12 +206,12 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
 }
 
 pub async fn read(
-    engine: &Arc<Engine>,
+    services: &Arc<Services>,
     ReadFile { wanted, offset, length, waits_far_ahead }: ReadFile,
 ) -> Answer {
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
-    let Resolved { file, access, .. } = match resolve(engine, wanted).await {
+    let Resolved { file, access, .. } = match resolve(services, wanted).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
@@ -220,16 +223,22 @@ pub async fn read(
         return Answer::failure(Reason::Invalid, "the range lies outside the file");
     }
     let (mut is_alive, no_room) =
-        (engine.signs_of(file.task()), || OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
+        (services.engine.signs_of(file.task()), || OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     is_alive();
     let gathering = async {
-        if is_too_large(engine, &file) {
+        if is_too_large(services, &file) {
             return Err(no_room());
         }
         let far = if waits_far_ahead { Far::Wait } else { Far::Say };
         let with = |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
-        match reader::find(engine.clone(), Content::File(file), access, ByteRange::new(offset, length), far)
-            .await?
+        match reader::find(
+            services.engine.clone(),
+            Content::File(file),
+            access,
+            ByteRange::new(offset, length),
+            far,
+        )
+        .await?
         {
             Found::In(file) => Ok(Answer {
                 descriptor: Some(file.try_clone().map_err(|error| OpenFailure::internal(&error))?.into()),
@@ -246,13 +255,13 @@ pub async fn read(
         Err(_) => Answer::failure(Reason::Deadline, "the swarm brings nothing of it"),
         Ok(Err(failure)) => refuse(&failure),
     };
-    engine.metrics.hedged_downloads.inc();
+    services.metrics.hedged_downloads.inc();
     refusal
 }
 
-fn is_too_large(engine: &Engine, file: &FileRef) -> bool {
-    file.version.bytes > Some(engine.store.limit_for(&file.application))
-        && engine.store.layer(file.task()).is_none()
+fn is_too_large(services: &Services, file: &FileRef) -> bool {
+    file.version.bytes > Some(services.store.limit_for(&file.application))
+        && services.store.layer(file.task()).is_none()
 }
 
 fn priority(asked: local::Priority) -> Priority {
@@ -264,67 +273,67 @@ fn priority(asked: local::Priority) -> Priority {
 }
 
 async fn whole(
-    engine: &Arc<Engine>,
+    services: &Arc<Services>,
     checks: &Checks,
     file: &Content,
     access: FileAccess,
     priority: Priority,
 ) -> Result<Arc<Layer>, OpenFailure> {
-    if matches!(file, Content::File(file) if engine.sheds(file, priority)) {
+    if matches!(file, Content::File(file) if services.engine.sheds(file, priority)) {
         // The sender lives as long as the engine.
-        let _ = engine.priorities.least.subscribe().wait_for(|least| priority >= *least).await;
+        let _ = services.engine.priorities().least.subscribe().wait_for(|least| priority >= *least).await;
     }
-    let task = engine.open_file(file, access).await?.ready().await?;
+    let task = services.engine.open_file(file, access).await?.ready().await?;
     if !file.claims_digest() && file.bytes().is_some_and(|bytes| bytes != task.content_bytes()) {
         // An older peer may have stored another response under this version.
-        let store = engine.store.clone();
+        let store = services.store.clone();
         let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&task)).await;
         let problem = "the cluster's copy of the file has another length than its origin says";
         return Err(OpenFailure::new(FailureCode::Changed, problem));
     }
-    let brought = engine.make_whole(&task, lane(priority)).await;
+    let brought = services.engine.make_whole(&task, lane(priority)).await;
     let brought = brought.map_err(|error| OpenFailure::new(FailureCode::Unavailable, error.to_string()))?;
     if !brought.uncached.is_empty() {
         return Err(OpenFailure::new(FailureCode::Unavailable, NO_ROOM));
     }
     if matches!(file, Content::File(FileRef { digest: Some(_), .. })) {
-        let (engine, checked) = (engine.clone(), task.clone());
-        checks.once(task.pack(), move || check_digest(&engine, &checked)).await?;
+        let (services, checked) = (services.clone(), task.clone());
+        checks.once(task.pack(), move || check_digest(&services, &checked)).await?;
     }
     Ok(task)
 }
 
 /// A table that nobody vouches for is compared with the digest that the caller wants.
-fn check_digest(engine: &Engine, task: &Arc<Layer>) -> Result<(), OpenFailure> {
-    if engine.upstream.trust.vouches_for(task).map_err(|error| OpenFailure::internal(&error))? {
+fn check_digest(services: &Services, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+    if services.trust.vouches_for(task).map_err(|error| OpenFailure::internal(&error))? {
         return Ok(());
     }
     if task.reference().accepts(reader::digest_of(task)?) {
         return Ok(());
     }
-    engine.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
+    services.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
     Err(OpenFailure::new(FailureCode::BadReply, "a peer gave other bytes than the digest says; try again"))
 }
 
 /// The device of a file that is not whole yet; says which of its pieces are there.
-fn so_far(engine: &Engine, task: TaskId, progress: &mut FileProgress) -> Option<File> {
-    if let Some(task) = engine.store.layer(task) {
+fn so_far(services: &Services, task: TaskId, progress: &mut FileProgress) -> Option<File> {
+    if let Some(task) = services.store.layer(task) {
         (progress.piece_bytes, progress.pieces_here) =
             (task.held_chunks()?.first()?.bytes(), task.readable().to_bytes());
         return task.open_device().ok();
     }
-    let staging = engine.openings.running(task)?.borrow().staging.clone()?;
+    let staging = services.engine.opening(task)?.borrow().staging.clone()?;
     (progress.piece_bytes, progress.pieces_here) =
         (staging.chunk(0)?.0.bytes(), vec![u8::MAX; staging.len() as usize / 8]);
     File::open(staging.device_path()).ok()
 }
 
-fn progress(engine: &Engine, content: &Content) -> FileProgress {
+fn progress(services: &Services, content: &Content) -> FileProgress {
     let Content::File(file) = content else { return FileProgress::default() };
     let task = content.task();
-    let received = engine.metrics.tally.of(task);
-    let staged = engine.openings.running(task).and_then(|progress| progress.borrow().staging.clone());
-    let bytes_done = match (engine.store.layer(task), staged) {
+    let received = services.metrics.tally.of(task);
+    let staged = services.engine.opening(task).and_then(|progress| progress.borrow().staging.clone());
+    let bytes_done = match (services.store.layer(task), staged) {
         (Some(task), _) => {
             let chunks = task.chunks().unwrap_or_default();
             let here = (0..).zip(&*chunks).filter(|(number, _)| task.readable().get(*number));

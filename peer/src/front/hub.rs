@@ -27,9 +27,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use url::Url;
 
 use crate::config::HubConfig;
-use crate::engine::metrics::Way;
 use crate::front::gateway::{Bypass, Gateway, Offer};
 use crate::front::web::{self, Visit, WebAnswer};
+use d7y_peer_engine::metrics::Way;
 
 /// A page of a listing has 1,000 entries of some hundred bytes.
 const MAX_LISTING_BYTES: usize = 8 << 20;
@@ -148,7 +148,7 @@ impl HubEndpoint {
 
     /// The shared form of a file that was found with a token, if the hub shows the same version without one.
     async fn if_public(&self, url: &Url, private: &FileRef) -> Option<(FileRef, FileAccess)> {
-        if !private.is_private || self.gateway.engine.store.has_whole(private.task()) {
+        if !private.is_private || self.gateway.services.store.has_whole(private.task()) {
             return None;
         }
         let Ok(Resolved::File(public)) = self.resolve(&Method::GET, url, None).await else { return None };
@@ -174,7 +174,7 @@ impl HubEndpoint {
         if let Resolved::File(found) = &mut resolved
             && found.file.is_private
         {
-            self.gateway.engine.origin_reads.keep_private(&mut found.file, &found.access);
+            self.gateway.services.engine.keep_private(&mut found.file, &found.access);
         }
         match &resolved {
             Resolved::File(file) => drop(self.resolved.lock().put(question, (Instant::now(), file.clone()))),

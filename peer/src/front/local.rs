@@ -15,19 +15,19 @@ use d7y_proto::local::{
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
 
-use crate::engine::clock;
-use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, chain, reason};
-use crate::engine::fetch::{Brought, FetchError, Giver};
-use crate::engine::images::Images;
-use crate::engine::logins::Logins;
-use crate::engine::openings::{self, Asker, Open, Outcome, Supply};
-use crate::engine::proofs::Private;
-use crate::engine::reader::assemble;
-use crate::engine::traces::{Traces, chunks};
 use crate::front::blob;
 use crate::front::fd_store::FdStore;
 use crate::front::{get, tasks};
+use crate::services::Services;
+use d7y_peer_engine::clock;
+use d7y_peer_engine::failure::{OpenFailure, chain, reason};
+use d7y_peer_engine::fetch::{Brought, FetchError, Giver};
+use d7y_peer_engine::images::Images;
+use d7y_peer_engine::logins::Logins;
+use d7y_peer_engine::openings::{self, Asker, Open, Outcome, Supply};
+use d7y_peer_engine::proofs::Private;
+use d7y_peer_engine::reader::assemble;
+use d7y_peer_engine::traces::{Traces, chunks};
 
 /// One read of the kernel is at most 1 MiB.
 const MAX_RANGE_BYTES: u64 = 4 << 20;
@@ -43,7 +43,7 @@ const SLOW_READ: Duration = Duration::from_secs(1);
 
 pub struct LocalService {
     pub peer_id: Arc<str>,
-    pub engine: Arc<Engine>,
+    pub services: Arc<Services>,
     pub images: Arc<Images>,
     pub traces: Arc<Traces>,
     pub logins: Arc<Logins>,
@@ -68,25 +68,27 @@ impl Handler for LocalService {
             Some(request::Kind::SetImageLayers(images)) => self.set_image_layers(&images.digests).await,
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
-            Some(request::Kind::GetFile(wanted)) => get::get(&self.engine, &self.checks, wanted).await,
+            Some(request::Kind::GetFile(wanted)) => get::get(&self.services, &self.checks, wanted).await,
             Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
-                get::read(&self.engine, read).await
+                get::read(&self.services, read).await
             }
             Some(request::Kind::ReadFile(_)) => Answer::failure(Reason::Invalid, "the range is too long"),
             Some(request::Kind::OfferStarts(_)) => {
-                match descriptor.map(|socket| self.engine.cluster.starts.offered(socket)) {
+                match descriptor.map(|socket| self.services.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),
                     _ => Answer::failure(Reason::Invalid, "OfferStarts came without a socket"),
                 }
             }
             Some(request::Kind::SetColdStarts(cold)) => {
-                self.engine.cluster.starts.set_cold(&cold.counts);
+                self.services.cluster.starts.set_cold(&cold.counts);
                 done()
             }
-            Some(request::Kind::ListTasks(list)) => tasks::list(&self.engine, list.from).await,
-            Some(request::Kind::ChangeTask(change)) => tasks::change(&self.engine, change).await,
-            Some(request::Kind::ImportFile(import)) => tasks::import(&self.engine, import, descriptor).await,
-            Some(request::Kind::LocateTask(locate)) => tasks::locate(&self.engine, locate).await,
+            Some(request::Kind::ListTasks(list)) => tasks::list(&self.services, list.from).await,
+            Some(request::Kind::ChangeTask(change)) => tasks::change(&self.services, change).await,
+            Some(request::Kind::ImportFile(import)) => {
+                tasks::import(&self.services, import, descriptor).await
+            }
+            Some(request::Kind::LocateTask(locate)) => tasks::locate(&self.services, locate).await,
             None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),
         }
     }
@@ -102,14 +104,14 @@ impl LocalService {
         };
         let mut opens = Vec::new();
         for layer in &layers {
-            if let Ok(open) = self.engine.open(&layer.into(), Asker::Local).await {
+            if let Ok(open) = self.services.engine.open(&layer.into(), Asker::Local).await {
                 opens.push(open);
             }
         }
         let trace = self.traces.find(manifest).await;
         let has_trace = trace.is_some();
         if let Some(trace) = trace {
-            self.tasks.spawn("replay a trace", OnEnd::Expected, replay(self.engine.clone(), opens, trace));
+            self.tasks.spawn("replay a trace", OnEnd::Expected, replay(self.services.clone(), opens, trace));
         }
         Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace }))
     }
@@ -124,7 +126,7 @@ impl LocalService {
         let supply = pull.checked_sub(deadline);
         let opened = async {
             loop {
-                let progress = match self.engine.open(&layer, Asker::Local).await? {
+                let progress = match self.services.engine.open(&layer, Asker::Local).await? {
                     Open::Ready(ready) => return Ok(ready),
                     Open::Following(progress) => progress,
                 };
@@ -133,7 +135,7 @@ impl LocalService {
                     // Opened for another image, which calls it otherwise.
                     Outcome::Ready(_) => {}
                     // It was under way already, from another registry.
-                    Outcome::Failed(_) if self.engine.openings.failed_elsewhere(&layer) => {}
+                    Outcome::Failed(_) if self.services.engine.failed_elsewhere(&layer) => {}
                     Outcome::Failed(failure) => return Err(failure),
                 }
             }
@@ -144,7 +146,7 @@ impl LocalService {
             Ok(Ok(ready)) => {
                 if !pull.is_zero()
                     && let Err(refusal) =
-                        admitted(self.engine.admit_layer(&ready, &layer), began + pull).await
+                        admitted(self.services.engine.admit_layer(&ready, &layer), began + pull).await
                 {
                     return refusal;
                 }
@@ -167,13 +169,13 @@ impl LocalService {
         };
         let names = layers.iter().map(|layer| names_of(layer, &check.repositories));
         let unchecked = unchecked.into_iter().map(Content::Layer).collect();
-        let private = self.engine.private_of(names.collect(), unchecked).await;
+        let private = self.services.engine.private_of(names.collect(), unchecked).await;
         let unanswered = || Answer::failure(Reason::Deadline, "the registry has not answered yet");
         if check.deadline_ms == 0 && !private.iter().all(Private::stands) {
             return unanswered();
         }
         let deadline = Duration::from_millis(u64::from(check.deadline_ms));
-        match tokio::time::timeout(deadline, self.engine.admit(private)).await {
+        match tokio::time::timeout(deadline, self.services.engine.admit(private)).await {
             Ok(admitted) => admitted.map_or_else(|failure| refuse(&failure), |()| done()),
             Err(_) => unanswered(),
         }
@@ -182,7 +184,7 @@ impl LocalService {
     /// The index is not here yet; `supply` is how long one waits who wants to know whether it ever will be.
     async fn not_yet(&self, layer: &Content, supply: Option<Duration>) -> Answer {
         let supply = match supply {
-            Some(within) => self.engine.openings.supply(layer, within).await,
+            Some(within) => self.services.engine.supply(layer, within).await,
             None => Supply::Shown,
         };
         match supply {
@@ -194,7 +196,8 @@ impl LocalService {
 
     async fn ensure_range(&self, wanted: EnsureRange) -> Answer {
         let range = ByteRange::new(wanted.offset, wanted.length);
-        let layer = digest_from_wire(&wanted.digest).ok().and_then(|digest| self.engine.store.layer(digest));
+        let layer =
+            digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.store.layer(digest));
         let Some(layer) = layer else {
             return Answer::failure(Reason::NotFound, "the layer is not in the store; open it again");
         };
@@ -210,8 +213,8 @@ impl LocalService {
         let in_name_of = span.map(|span| span.caller()).or(caller);
         let bringing = async {
             match wanted.unreadable {
-                true => self.engine.reread(&layer, range, in_name_of).await,
-                false => self.engine.make_readable(&layer, range, in_name_of).await,
+                true => self.services.engine.reread(&layer, range, in_name_of).await,
+                false => self.services.engine.make_readable(&layer, range, in_name_of).await,
             }
         };
         let brought = tokio::time::timeout(deadline, bringing).await.unwrap_or(Err(FetchError::Deadline));
@@ -230,7 +233,7 @@ impl LocalService {
             Err(FetchError::Deadline) => {
                 // An answer of before still holds: the origin is asked further and further apart.
                 let since = clock::now() - deadline * 2;
-                let cause = self.engine.fetcher.origin_failure(layer.digest(), since).await;
+                let cause = self.services.engine.origin_failure(layer.digest(), since).await;
                 Answer::failure(Reason::Deadline, in_time(range, layer.digest(), cause))
             }
             Err(FetchError::Refused(failure)) => {
@@ -246,13 +249,13 @@ impl LocalService {
     /// Pinned layers are in use: what they still lack is fetched, also after a restart of the peer.
     fn pin(&self, digests: &[Vec<u8>]) -> Answer {
         let digests: Vec<_> = digests.iter().filter_map(|raw| digest_from_wire(raw).ok()).collect();
-        self.engine.store.pin(digests.iter().copied());
-        let (engine, images) = (self.engine.clone(), self.images.clone());
+        self.services.store.pin(digests.iter().copied());
+        let (services, images) = (self.services.clone(), self.images.clone());
         self.tasks.spawn("engage pinned layers", OnEnd::Expected, async move {
-            for layer in digests.into_iter().filter_map(|digest| engine.store.layer(digest)) {
+            for layer in digests.into_iter().filter_map(|digest| services.store.layer(digest)) {
                 // What is mounted does not rest: its index may be damaged when it is needed.
-                let _ = engine.wake(&layer).await;
-                engine.engage(&layer).await;
+                let _ = services.engine.wake(&layer).await;
+                services.engine.engage(&layer).await;
             }
             images.look_again().await;
             Ok::<_, std::convert::Infallible>(())
@@ -266,7 +269,7 @@ impl LocalService {
         else {
             return Answer::failure(Reason::Invalid, "a digest is malformed");
         };
-        if !self.engine.config.seed {
+        if !self.services.engine.is_seed() {
             self.images.have(layers).await.closed().await;
         }
         done()
@@ -288,7 +291,7 @@ impl LocalService {
         let Some(Ok(layer)) = read.layer.map(layer_from_wire) else {
             return Answer::failure(Reason::Invalid, "the layer reference is malformed");
         };
-        match blob::blob(&self.engine, layer).await {
+        match blob::blob(&self.services, layer).await {
             Ok(stream) => Answer { descriptor: Some(stream), ..done() },
             Err(failure) => refuse(&failure),
         }
@@ -323,7 +326,7 @@ impl LocalService {
     }
 
     fn status(&self) -> Answer {
-        let usage = self.engine.store.usage();
+        let usage = self.services.store.usage();
         let layer_status = |layer: Arc<Layer>| LayerStatus {
             digest: layer.digest().0.to_vec(),
             chunks: layer.chunk_count(),
@@ -334,8 +337,8 @@ impl LocalService {
         };
         Answer::of(response::Kind::Status(Status {
             peer_id: self.peer_id.to_string(),
-            scheduler_connected: self.engine.cluster.is_connected(),
-            layers: self.engine.store.layers().into_iter().map(layer_status).collect(),
+            scheduler_connected: self.services.cluster.is_connected(),
+            layers: self.services.store.layers().into_iter().map(layer_status).collect(),
             store_bytes: usage.kept_bytes,
             store_limit_bytes: usage.limit_bytes,
             lacked_room: usage.lacked_room,
@@ -381,7 +384,7 @@ impl Read {
     }
 }
 
-async fn replay(engine: Arc<Engine>, opens: Vec<Open>, trace: RecordTrace) -> anyhow::Result<()> {
+async fn replay(services: Arc<Services>, opens: Vec<Open>, trace: RecordTrace) -> anyhow::Result<()> {
     let mut lengths: HashMap<Sha256Digest, u32> = HashMap::new();
     let indexes = async {
         for open in opens {
@@ -396,7 +399,7 @@ async fn replay(engine: Arc<Engine>, opens: Vec<Open>, trace: RecordTrace) -> an
         }
     };
     tokio::time::timeout(TRACE_PATIENCE, indexes).await?;
-    engine.fetcher.prefetch(chunks(&trace, &lengths)).await;
+    services.engine.prefetch(chunks(&trace, &lengths)).await;
     Ok(())
 }
 

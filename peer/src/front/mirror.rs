@@ -22,11 +22,11 @@ use self::admission::{Admissions, Client};
 use self::manifests::{Manifest, Manifests};
 use self::paths::{MirrorPath, MirrorRequest};
 use crate::config::MirrorConfig;
-use crate::engine::blocklist::BLOCKED;
-use crate::engine::entry::Engine;
-use crate::engine::failure::of_origin;
-use crate::engine::reader;
 use crate::front::web::{self, WebAnswer, value, whole};
+use crate::services::Services;
+use d7y_peer_engine::blocklist::BLOCKED;
+use d7y_peer_engine::failure::of_origin;
+use d7y_peer_engine::reader;
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 /// The headers of a registry's answer that are passed on to the client as they are.
@@ -41,7 +41,7 @@ const PASSED: [HeaderName; 7] = [
 ];
 
 pub struct Mirror {
-    engine: Arc<Engine>,
+    services: Arc<Services>,
     origin: Arc<Origin>,
     config: MirrorConfig,
     admissions: Admissions,
@@ -56,9 +56,9 @@ enum Heard<T> {
 }
 
 impl Mirror {
-    pub fn new(engine: Arc<Engine>, config: MirrorConfig) -> Self {
-        let origin = engine.origin_reads.origin.clone();
-        Self { engine, origin, config, admissions: Admissions::new(), manifests: Manifests::new() }
+    pub fn new(services: Arc<Services>, config: MirrorConfig) -> Self {
+        let origin = services.origin.clone();
+        Self { services, origin, config, admissions: Admissions::new(), manifests: Manifests::new() }
     }
 
     pub async fn answer(&self, request: Request<Incoming>) -> WebAnswer {
@@ -69,7 +69,9 @@ impl Mirror {
             return refuse(StatusCode::NOT_FOUND, "NAME_UNKNOWN", problem);
         };
         let Client { registry, repository, .. } = &asked.client;
-        if asked.what != MirrorPath::Base && self.engine.blocklist.has_repository(registry, repository) {
+        if asked.what != MirrorPath::Base
+            && self.services.engine.blocklist().has_repository(registry, repository)
+        {
             return refuse(StatusCode::FORBIDDEN, "DENIED", BLOCKED);
         }
         let answered = match (&asked.what, request.method().as_str()) {
@@ -173,7 +175,7 @@ impl Mirror {
             // Looked up again: the registry may have refused the client meanwhile.
             if is_gone && let Some(stand_in) = stand_in() {
                 let kept = stand_in.map_err(ask_for_login)?;
-                self.engine.metrics.offline_answers.inc();
+                self.services.metrics.offline_answers.inc();
                 return Ok(Heard::Kept(kept));
             }
         }
@@ -248,7 +250,8 @@ impl Mirror {
             compression: d7y_types::Compression::None,
             format: d7y_types::Format::Tar,
         };
-        let parts = reader::bytes(self.engine.clone(), Content::File(FileRef::of_blob(&blob)), range);
+        let parts =
+            reader::bytes(self.services.engine.clone(), Content::File(FileRef::of_blob(&blob)), range);
         let parts = parts
             .inspect_err(move |error| tracing::warn!(%digest, %error, "a blob was not given to its end"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.

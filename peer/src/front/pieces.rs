@@ -19,10 +19,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::pass::Pass;
-use crate::engine::entry::Engine;
-use crate::engine::failure::OpenFailure;
-use crate::engine::is_local;
-use crate::engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
+use crate::services::Services;
+use d7y_peer_engine::failure::OpenFailure;
+use d7y_peer_engine::is_local;
+use d7y_peer_engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
 use d7y_types::FailureCode;
 
 /// A peer's read that was answered this late is in the log of an ordinary day.
@@ -30,7 +30,7 @@ const SLOW_ANSWER: Duration = Duration::from_secs(1);
 
 pub struct Uploads {
     pub peer_id: Arc<str>,
-    pub engine: Arc<Engine>,
+    pub services: Arc<Services>,
     pub tasks: Tasks,
     pub spans: Spans,
     pub promised: Promised,
@@ -42,7 +42,7 @@ pub type Promised = Arc<Mutex<HashSet<Sha256Digest>>>;
 impl Uploads {
     /// The layer, when its chunks here are those that the other side means.
     fn known(&self, pack: PackId) -> Option<Arc<Layer>> {
-        self.engine
+        self.services
             .store
             .layer(pack.layer)
             .filter(|layer| layer.pack() == pack && !is_local(layer.reference()))
@@ -52,25 +52,25 @@ impl Uploads {
 impl Provider for Uploads {
     fn open(&self, open: Open, asker: Client) -> Feed {
         let (send, mut receive) = Feed::channel();
-        receive.rates = self.engine.rates.of_upload(open.content.task(), open.content.application());
-        let (engine, closing) = (self.engine.clone(), self.tasks.shutdown().closing());
+        receive.rates = self.services.rates.of_upload(open.content.task(), open.content.application());
+        let (services, closing) = (self.services.clone(), self.tasks.shutdown().closing());
         let promised = self.promised.clone();
         self.tasks.spawn("serve an opening", OnEnd::Expected, async move {
             if let Some(grant) = &open.grant {
-                engine.take_grant(&open.content, grant);
+                services.engine.take_grant(&open.content, grant);
             }
             let plea = Plea { asker: asker.peer_id.clone(), first: open.first_wanted() };
-            let pass = Pass::new(&engine, &open, asker.channel);
-            let last = match open_within_share(&engine, &open.content, &asker.party).await {
+            let pass = Pass::new(&services, &open, asker.channel);
+            let last = match open_within_share(&services, &open.content, &asker.party).await {
                 Ok(openings::Open::Ready(ready)) => match open.purpose {
                     Purpose::Index => {
                         Follower::new(&open, asker.peer_id, pass, &send, closing).give(ready).await
                     }
-                    Purpose::BackToSource => plea.answer(&engine, ready).await,
+                    Purpose::BackToSource => plea.answer(&services, ready).await,
                 },
                 Ok(openings::Open::Following(progress)) if open.purpose == Purpose::BackToSource => {
-                    plea.clone().promise(&promised, &engine, open.content.task(), progress.clone());
-                    let answered = plea.answer_once_open(&engine, progress, &send);
+                    plea.clone().promise(&promised, &services, open.content.task(), progress.clone());
+                    let answered = plea.answer_once_open(&services, progress, &send);
                     closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
                 }
                 Ok(openings::Open::Following(progress)) => match relay_for(&open, &progress) {
@@ -80,7 +80,7 @@ impl Provider for Uploads {
                 Err(failure) => failed(failure),
             };
             let last = match last {
-                Opening::Index(sealed) => vouched(&engine, sealed).await,
+                Opening::Index(sealed) => vouched(&services, sealed).await,
                 last => last,
             };
             // An asker that went away needs no answer.
@@ -96,23 +96,24 @@ impl Provider for Uploads {
 
     fn holding(&self, pack: PackId) -> Option<Holding> {
         let known = self.known(pack)?;
-        self.engine.rechecker.start(&known);
+        self.services.engine.recheck(&known);
         // Listening first: what arrives in between is said twice rather than never.
-        let haves = self.engine.haves.follow(pack);
+        let haves = self.services.engine.arrivals(pack);
         Some(Holding { bits: known.shareable().to_bytes(), haves })
     }
 
     fn wanted(&self, pack: PackId, lane: Lane, chunks: Vec<u32>) {
-        let Some(known) = self.known(pack).filter(|known| known.has_spans() && !self.engine.is_whole(known))
+        let Some(known) =
+            self.known(pack).filter(|known| known.has_spans() && !self.services.engine.is_whole(known))
         else {
             return;
         };
-        self.engine.fetcher.want_for_another(known.clone(), lane, chunks);
+        self.services.engine.want_for_another(known.clone(), lane, chunks);
         // After a restart nobody here has opened it.
-        if !self.engine.engaged.has(&known) && self.promised.lock().insert(pack.layer) {
-            let (engine, promised) = (self.engine.clone(), self.promised.clone());
+        if !self.services.engine.is_engaged(&known) && self.promised.lock().insert(pack.layer) {
+            let (services, promised) = (self.services.clone(), self.promised.clone());
             self.tasks.spawn("engage a layer for another peer", OnEnd::Expected, async move {
-                engine.engage(&known).await;
+                services.engine.engage(&known).await;
                 promised.lock().remove(&pack.layer);
                 Ok::<_, std::convert::Infallible>(())
             });
@@ -120,7 +121,7 @@ impl Provider for Uploads {
     }
 
     fn asks_for_tickets(&self) -> bool {
-        self.engine.access.asks_for_tickets
+        self.services.engine.access().asks_for_tickets
     }
 
     fn admits(&self, pack: PackId, ticket: Option<Ticket>, channel: Channel) -> bool {
@@ -129,18 +130,20 @@ impl Provider for Uploads {
         }
         let Some(known) = self.known(pack) else { return false };
         let is_right = |ticket| AccessKey(known.table_key()).has_made(ticket, pack.layer, channel);
-        let is_admitted = self.engine.access.is_known_public(&known) || ticket.is_some_and(is_right);
-        self.engine.metrics.refused_tickets.inc_by((!is_admitted).into());
+        let is_admitted =
+            self.services.engine.access().is_known_public(&known) || ticket.is_some_and(is_right);
+        self.services.metrics.refused_tickets.inc_by((!is_admitted).into());
         is_admitted
     }
 
     fn upload_rates(&self, pack: PackId) -> Throttles {
-        let of = |known: Arc<Layer>| self.engine.rates.of_upload(pack.layer, known.reference().application());
+        let of =
+            |known: Arc<Layer>| self.services.rates.of_upload(pack.layer, known.reference().application());
         self.known(pack).map(of).unwrap_or_default()
     }
 
     fn uploaded(&self, bytes: u64) {
-        self.engine.metrics.uploaded_bytes.inc_by(bytes);
+        self.services.metrics.uploaded_bytes.inc_by(bytes);
     }
 
     fn served(&self, served: &Served) {
@@ -170,7 +173,7 @@ impl Provider for Uploads {
 
 /// A host that has begun its share of openings still gets what is here or on its way.
 async fn open_within_share(
-    engine: &Arc<Engine>,
+    services: &Arc<Services>,
     content: &Content,
     party: &Party,
 ) -> Result<openings::Open, OpenFailure> {
@@ -183,14 +186,14 @@ async fn open_within_share(
         return Err(OpenFailure::new(FailureCode::Unauthorized, "this file is not shared between peers"));
     }
     let task = content.task();
-    let share = engine.openings.share_of(party);
-    if share.is_none() && !engine.openings.is_running(task) && !engine.store.has(task) {
+    let share = services.engine.share_of(party);
+    if share.is_none() && !services.engine.is_opening(task) && !services.store.has(task) {
         let problem = "this peer opens too many layers for the asker's host already; try again";
         return Err(OpenFailure::new(FailureCode::Unavailable, problem));
     }
-    let opened = engine.open(content, Asker::Peer).await?;
+    let opened = services.engine.open(content, Asker::Peer).await?;
     if let Some(share) = share {
-        engine.openings.charge(task, share);
+        services.engine.charge(task, share);
     }
     Ok(opened)
 }
@@ -367,23 +370,28 @@ struct Plea {
 }
 
 impl Plea {
-    async fn answer(self, engine: &Engine, layer: Arc<Layer>) -> Opening {
-        engine.asked_to_read(layer, self.asker, self.first).await.map_or_else(failed, |()| Opening::Working)
+    async fn answer(self, services: &Services, layer: Arc<Layer>) -> Opening {
+        services
+            .engine
+            .asked_to_read(layer, self.asker, self.first)
+            .await
+            .map_or_else(failed, |()| Opening::Working)
     }
 
     /// Sees to a task once it is open, whether or not the asker is still there: one task for all who ask.
     fn promise(
         self,
         promised: &Promised,
-        engine: &Arc<Engine>,
+        services: &Arc<Services>,
         task: Sha256Digest,
         progress: watch::Receiver<Progress>,
     ) {
         if !promised.lock().insert(task) {
             return;
         }
-        let (promised, this, closing) = (promised.clone(), engine.clone(), engine.tasks.shutdown().closing());
-        engine.tasks.spawn("back to source once open", OnEnd::Expected, async move {
+        let (promised, this, closing) =
+            (promised.clone(), services.clone(), services.tasks.shutdown().closing());
+        services.tasks.spawn("back to source once open", OnEnd::Expected, async move {
             let outcome = closing.run_until_cancelled(openings::outcome(progress)).await;
             promised.lock().remove(&task);
             if let Some(Outcome::Ready(ready)) = outcome
@@ -399,7 +407,7 @@ impl Plea {
     /// pieces, from a peer that has no more of it than the asker.
     async fn answer_once_open(
         self,
-        engine: &Engine,
+        services: &Services,
         mut progress: watch::Receiver<Progress>,
         send: &Feeder,
     ) -> Opening {
@@ -407,7 +415,7 @@ impl Plea {
         loop {
             let now = progress.borrow_and_update().clone();
             match now.outcome {
-                Some(Outcome::Ready(ready)) => return self.answer(engine, ready).await,
+                Some(Outcome::Ready(ready)) => return self.answer(services, ready).await,
                 Some(Outcome::Failed(failure)) => return failed(failure),
                 None => {}
             }
@@ -464,8 +472,8 @@ async fn index_of(layer: Arc<Layer>) -> Opening {
 }
 
 /// Signing takes as long as the index is.
-async fn vouched(engine: &Arc<Engine>, sealed: Bytes) -> Opening {
-    let trust = engine.origin_reads.trust.clone();
+async fn vouched(services: &Arc<Services>, sealed: Bytes) -> Opening {
+    let trust = services.trust.clone();
     match tokio::task::spawn_blocking(move || trust.vouch(sealed)).await {
         Ok(sealed) => Opening::Index(sealed),
         Err(panic) => failed(OpenFailure::internal(&panic)),

@@ -9,8 +9,8 @@ use d7y_origin::FileAccess;
 use d7y_types::{Content, FileRef, Priority, TaskId};
 use parking_lot::Mutex;
 
-use crate::engine::entry::Engine;
-use crate::engine::priorities::unattended_lane;
+use crate::services::Services;
+use d7y_peer_engine::priorities::unattended_lane;
 
 /// Of more files only what is asked for comes.
 const MAX_PREFETCHES: usize = 256;
@@ -21,18 +21,19 @@ pub struct Prefetches(Arc<Mutex<HashSet<TaskId>>>);
 
 impl Prefetches {
     /// Nobody waits for it, and nobody is told when it fails.
-    pub fn begin(&self, engine: &Arc<Engine>, file: FileRef, access: FileAccess, priority: Priority) {
+    pub fn begin(&self, services: &Arc<Services>, file: FileRef, access: FileAccess, priority: Priority) {
         let (task, mut begun) = (file.task(), self.0.lock());
         if begun.len() >= MAX_PREFETCHES || !begun.insert(task) {
             return;
         }
         drop(begun);
-        let (begun, own, stopping) = (self.0.clone(), engine.clone(), engine.tasks.shutdown().stopping());
+        let (begun, own, stopping) =
+            (self.0.clone(), services.engine.clone(), services.tasks.shutdown().stopping());
         let whole = async move {
             let opened = own.open_file(&Content::File(file), access).await.ok()?.ready().await.ok()?;
             own.make_whole(&opened, unattended_lane(priority)).await.ok()
         };
-        engine.tasks.spawn("the prefetch of a file", OnEnd::Expected, async move {
+        services.tasks.spawn("the prefetch of a file", OnEnd::Expected, async move {
             if stopping.run_until_cancelled(whole).await.flatten().is_none() {
                 tracing::debug!(%task, "a file was not prefetched; its parts come when they are asked for");
             }

@@ -40,8 +40,8 @@ use self::heads::Heads;
 use self::store::{Store, of_upload};
 use self::upload::Upload;
 use crate::config::{ANY_BUCKET, S3Config, S3Key};
-use crate::engine::entry::Engine;
-use crate::engine::metrics::Way;
+use crate::services::Services;
+use d7y_peer_engine::metrics::Way;
 
 use crate::front::gateway::{Bypass, Gateway, Offer, end_to_end};
 use crate::front::web::{self, WebAnswer};
@@ -61,7 +61,7 @@ const MAX_WAITING: usize = 4096;
 
 pub struct S3Gateway {
     gateway: Gateway,
-    engine: Arc<Engine>,
+    services: Arc<Services>,
     keys: Vec<S3Key>,
     stores: Vec<Store>,
     heads: Mutex<Heads>,
@@ -70,14 +70,14 @@ pub struct S3Gateway {
 }
 
 impl S3Gateway {
-    pub fn new(engine: &Arc<Engine>, config: &S3Config) -> anyhow::Result<Arc<Self>> {
+    pub fn new(services: &Arc<Services>, config: &S3Config) -> anyhow::Result<Arc<Self>> {
         // The configuration names the hosts, and no client.
-        let gateway = Gateway::new(engine, engine.origin_reads.origin.forwarder()?);
+        let gateway = Gateway::new(services, services.origin.forwarder()?);
         let stores = config.stores.iter().map(|store| Store::new(store.clone(), gateway.forwarder.clone()));
         Ok(Arc::new(Self {
             stores: stores.collect::<Result<_, _>>()?,
             gateway,
-            engine: engine.clone(),
+            services: services.clone(),
             keys: config.keys.clone(),
             heads: Mutex::new(Heads::new()),
             preheats: Semaphore::new(MAX_PREHEATS),
@@ -227,16 +227,11 @@ impl S3Gateway {
         let store = self.store(&resource.bucket).ok()?;
         let Offer { file, access, .. } =
             self.offer(store, (resource, false), &Query::default()).await.ok()?;
-        file.version.bytes.filter(|bytes| *bytes <= self.engine.store.usage().limit_bytes)?;
-        let (file, upstream) = (Content::File(file), &self.engine.upstream);
-        let task = self.engine.open_file(&file, access).await.ok()?.ready().await.ok()?;
-        let mut wanted = store.config.replicas;
-        for seed in upstream.seeds.of(file.task()) {
-            if wanted > 0 && upstream.have_opened(&seed.address, &file).await {
-                wanted -= 1;
-            }
-        }
-        self.engine.make_whole(&task, Lane::Background).await.ok().map(drop)
+        file.version.bytes.filter(|bytes| *bytes <= self.services.store.usage().limit_bytes)?;
+        let file = Content::File(file);
+        let task = self.services.engine.open_file(&file, access).await.ok()?.ready().await.ok()?;
+        self.services.engine.open_on_seeds(&file, store.config.replicas).await;
+        self.services.engine.make_whole(&task, Lane::Background).await.ok().map(drop)
     }
 }
 
@@ -257,7 +252,7 @@ impl Drop for Write {
     fn drop(&mut self) {
         self.forget();
         if self.is_replicated {
-            let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.engine.tasks);
+            let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.services.tasks);
             let stopping = tasks.shutdown().stopping();
             tasks.spawn("the replicas of a written object", OnEnd::Expected, async move {
                 if stopping.run_until_cancelled(s3.preheat(resource.clone())).await == Some(None) {

@@ -7,10 +7,10 @@ use d7y_store::Store;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Role};
-use crate::engine::cluster::Cluster;
-use crate::engine::entry::Engine;
-use crate::engine::metrics::Metrics;
-use crate::engine::trust::Trust;
+use crate::services::Services;
+use d7y_peer_engine::cluster::Cluster;
+use d7y_peer_engine::metrics::Metrics;
+use d7y_peer_engine::trust::Trust;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -84,16 +84,16 @@ struct Sources {
 }
 
 /// The views that the peer serves beside its metrics.
-pub(crate) fn views(config: &Config, peer_id: &Arc<str>, engine: &Engine) -> Views {
+pub(crate) fn views(config: &Config, peer_id: &Arc<str>, services: &Services) -> Views {
     let sources = Sources {
         peer_id: peer_id.clone(),
         role: config.role,
         standalone: config.standalone,
         store_directory: config.store.directory.display().to_string(),
-        cluster: engine.cluster.clone(),
-        store: engine.store.clone(),
-        metrics: engine.metrics.clone(),
-        trust: engine.origin_reads.trust.clone(),
+        cluster: services.cluster.clone(),
+        store: services.store.clone(),
+        metrics: services.metrics.clone(),
+        trust: services.trust.clone(),
     };
     Views::default().with("/status", move || status(&sources))
 }

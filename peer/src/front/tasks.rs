@@ -13,9 +13,9 @@ use d7y_proto::local::{
 use d7y_store::{Layer, Page, Store, Summary};
 use d7y_types::{Content, FileRef};
 
-use crate::engine::entry::Engine;
-use crate::engine::failure::chain;
 use crate::front::get::{refuse, resolve};
+use crate::services::Services;
+use d7y_peer_engine::failure::chain;
 
 /// With these all tasks that are not at rest in segments fit into one answer.
 const MAX_NAME_BYTES: usize = 512;
@@ -24,12 +24,12 @@ const MAX_APPLICATION_BYTES: usize = 48;
 /// Small files in one answer, and the rest of a segment.
 const PAGE_TASKS: usize = 4096;
 
-pub async fn list(engine: &Engine, from: u64) -> Answer {
-    let store = engine.store.clone();
+pub async fn list(services: &Services, from: u64) -> Answer {
+    let store = services.store.clone();
     let read = move || if from == 0 { first_page(&store) } else { store.page(from, PAGE_TASKS) };
     match tokio::task::spawn_blocking(read).await {
         Ok(page) => Answer::of(response::Kind::Tasks(Tasks {
-            tasks: page.tasks.iter().map(|task| describe(engine, task)).collect(),
+            tasks: page.tasks.iter().map(|task| describe(services, task)).collect(),
             next: page.next.unwrap_or_default(),
         })),
         Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
@@ -42,28 +42,28 @@ fn first_page(store: &Store) -> Page {
     Page { tasks: all.iter().map(|task| task.summary()).collect(), next: Some(u64::MAX) }
 }
 
-pub async fn import(engine: &Arc<Engine>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
+pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
     let (Ok(digest), Some(from)) = (digest_from_wire(&wanted.digest), descriptor) else {
         return Answer::failure(Reason::Invalid, "ImportFile came without a digest or without a descriptor");
     };
     let mut file = FileRef::imported(digest);
     (file.title, file.version.bytes) = (clip(&wanted.title, MAX_NAME_BYTES), Some(wanted.bytes));
-    if let Err(failure) = engine.import(file.clone(), from.into()).await {
+    if let Err(failure) = services.engine.import(file.clone(), from.into()).await {
         return refuse(&failure);
     }
-    let seeds = engine.replicate(&file.into(), wanted.replicas as usize).await;
+    let seeds = services.engine.replicate(&file.into(), wanted.replicas as usize).await;
     Answer::of(response::Kind::FileImported(FileImported { seeds }))
 }
 
-pub async fn locate(engine: &Engine, wanted: LocateTask) -> Answer {
-    if !engine.cluster.is_connected() {
+pub async fn locate(services: &Services, wanted: LocateTask) -> Answer {
+    if !services.cluster.is_connected() {
         return Answer::failure(Reason::Unavailable, "this peer has no scheduler");
     }
     let task = match wanted.name {
         Some(Name::Id(id)) => id.parse().ok(),
         Some(Name::Url(url)) => {
             let wanted = GetFile { file: Some(File { url, ..File::default() }), ..GetFile::default() };
-            match resolve(engine, wanted).await {
+            match resolve(services, wanted).await {
                 Ok(resolved) => Some(resolved.file.task()),
                 Err(failure) => return refuse(&failure),
             }
@@ -71,7 +71,7 @@ pub async fn locate(engine: &Engine, wanted: LocateTask) -> Answer {
         None => None,
     };
     let Some(task) = task else { return Answer::failure(Reason::Invalid, "the task's id is malformed") };
-    match engine.cluster.holders(task).await.and_then(|told| told.whereabouts) {
+    match services.cluster.holders(task).await.and_then(|told| told.whereabouts) {
         Some(whereabouts) => Answer::of(response::Kind::Whereabouts(whereabouts)),
         None => {
             Answer::failure(Reason::Unavailable, "the scheduler does not answer, or is older than this peer")
@@ -80,16 +80,16 @@ pub async fn locate(engine: &Engine, wanted: LocateTask) -> Answer {
 }
 
 /// The task with this id, or the refusal.
-pub async fn stored(engine: &Engine, id: &str) -> Result<Arc<Layer>, Answer> {
+pub async fn stored(services: &Services, id: &str) -> Result<Arc<Layer>, Answer> {
     let found = match id.parse() {
-        Ok(id) => engine.stored(id).await,
+        Ok(id) => services.engine.stored(id).await,
         Err(_) => None,
     };
     found.ok_or_else(|| Answer::failure(Reason::NotFound, "this node does not have the task any more"))
 }
 
-pub async fn change(engine: &Engine, wanted: ChangeTask) -> Answer {
-    let task = match stored(engine, &wanted.id).await {
+pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
+    let task = match stored(services, &wanted.id).await {
         Ok(task) => task,
         Err(refusal) => return refusal,
     };
@@ -99,7 +99,7 @@ pub async fn change(engine: &Engine, wanted: ChangeTask) -> Answer {
             "a layer stays and goes with its images: pull or remove those",
         );
     }
-    let store = engine.store.clone();
+    let store = services.store.clone();
     let changing = match wanted.change() {
         Change::Remove => tokio::task::spawn_blocking(move || store.drop_damaged(&task).map(drop)),
         Change::Pin => tokio::task::spawn_blocking(move || task.retain()),
@@ -113,7 +113,7 @@ pub async fn change(engine: &Engine, wanted: ChangeTask) -> Answer {
     }
 }
 
-fn describe(engine: &Engine, task: &Summary) -> Task {
+fn describe(services: &Services, task: &Summary) -> Task {
     let (name, version) = match &task.reference {
         Content::Layer(layer) => (format!("{}/{}", layer.registry, layer.repository), String::new()),
         Content::File(file) => (
@@ -121,7 +121,7 @@ fn describe(engine: &Engine, task: &Summary) -> Task {
             format!("{} {}", file.version.entity_tag, file.version.modified),
         ),
     };
-    let received = engine.metrics.tally.of(task.task);
+    let received = services.metrics.tally.of(task.task);
     Task {
         id: task.task.to_string(),
         is_layer: matches!(task.reference, Content::Layer(_)),

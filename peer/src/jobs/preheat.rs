@@ -24,10 +24,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Order;
 use crate::config::Role;
-use crate::engine::clock;
-use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, chain};
-use crate::engine::openings::{Asker, Open, Outcome, Progress};
+use crate::services::Services;
+use d7y_peer_engine::clock;
+use d7y_peer_engine::failure::{OpenFailure, chain};
+use d7y_peer_engine::openings::{Asker, Open, Outcome, Progress};
 
 /// Jobs at once; the scheduler has as many for the whole cluster.
 const MAX_JOBS: usize = 1024;
@@ -46,7 +46,7 @@ const NOT_HTTP: &str = "file://, hdfs:// and ftp:// are not preheated; run `d7y 
 /// The runner of this peer's preheat jobs.
 pub struct Preheater {
     role: Role,
-    engine: Arc<Engine>,
+    services: Arc<Services>,
     tasks: Tasks,
     jobs: Mutex<HashMap<String, Arc<Job>>>,
 }
@@ -75,9 +75,9 @@ impl Missing {
 }
 
 impl Preheater {
-    pub fn new(role: Role, engine: &Arc<Engine>) -> Self {
-        let engine = engine.clone();
-        Self { role, tasks: engine.tasks.clone(), engine, jobs: Mutex::default() }
+    pub fn new(role: Role, services: &Arc<Services>) -> Self {
+        let services = services.clone();
+        Self { role, tasks: services.tasks.clone(), services, jobs: Mutex::default() }
     }
 
     /// Takes orders for as long as the peer runs.
@@ -108,7 +108,7 @@ impl Preheater {
             tracing::warn!(registry = grant.registry, "a malformed token for preheating is dropped");
             return;
         };
-        self.engine.origin_reads.origin.grant(&grant.registry, &grant.repository, token);
+        self.services.origin.grant(&grant.registry, &grant.repository, token);
     }
 
     fn begin(self: &Arc<Self>, order: Preheat) {
@@ -124,7 +124,7 @@ impl Preheater {
         let mut jobs = self.jobs.lock();
         if let Some(job) = jobs.get(&order.job) {
             *job.ordered.lock() = clock::now();
-            return job.tell_again(&self.engine);
+            return job.tell_again(&self.services);
         }
         if jobs.len() >= MAX_JOBS {
             tracing::warn!(job = order.job, "too many preheats are under way; the scheduler asks again");
@@ -139,7 +139,7 @@ impl Preheater {
         drop(jobs);
         tracing::info!(job = &*job.name, layers = layers.len(), "preheating");
         // Who waits for an index alone has nothing new to tell until then.
-        job.tell_again(&self.engine);
+        job.tell_again(&self.services);
         let (this, stopping) = (self.clone(), self.tasks.shutdown().stopping());
         self.tasks.spawn("preheat", OnEnd::Expected, async move {
             let all = this.fetch_all(&job, layers);
@@ -155,7 +155,7 @@ impl Preheater {
 
     /// A layer is done when all are: one that is fetched may evict one that was.
     async fn fetch_all(&self, job: &Job, layers: Vec<Content>) {
-        let teller = |number| Teller { job, number, engine: &self.engine };
+        let teller = |number| Teller { job, number, services: &self.services };
         let mut wanted: Vec<(u32, Content)> = (0..).zip(layers).collect();
         let mut fetched: HashMap<u32, (Content, u64)> = HashMap::new();
         for _ in 0..PREHEAT_ROUNDS {
@@ -176,7 +176,7 @@ impl Preheater {
                 break;
             }
             // Perhaps what no container uses can go: who keeps it mounted hears of it, and has a moment.
-            self.engine.store.lacks_room();
+            self.services.store.lacks_room();
             tokio::time::sleep(ROOM_COMES).await;
         }
         for (number, (layer, total)) in fetched {
@@ -188,9 +188,9 @@ impl Preheater {
     }
 
     fn is_here(&self, layer: &Content) -> bool {
-        match self.engine.store.layer(layer.task()) {
+        match self.services.store.layer(layer.task()) {
             Some(layer) => (0..layer.chunk_count()).all(|number| self.has(&layer, number)),
-            None => self.engine.store.is_in_segment(layer.task()),
+            None => self.services.store.is_in_segment(layer.task()),
         }
     }
 
@@ -202,7 +202,7 @@ impl Preheater {
             return None;
         }
         let mut attempts = Attempts::new(teller.job.login);
-        self.engine.fetcher.tell(layer.task(), TaskEvent::Renewed).await;
+        self.services.engine.tell(layer.task(), TaskEvent::Renewed).await;
         loop {
             let Missing { lack, why } = match self.attempt(layer, teller).await {
                 Ok(total) => return Some(total),
@@ -221,14 +221,14 @@ impl Preheater {
 
     /// Opens the layer and waits for all of it; returns how many bytes that are.
     async fn attempt(&self, layer: &Content, teller: &Teller<'_>) -> Result<u64, Missing> {
-        self.engine.blocklist.admit(layer)?;
-        let ready = match self.engine.open(layer, Asker::Local).await.map_err(Missing::from)? {
+        self.services.engine.blocklist().admit(layer)?;
+        let ready = match self.services.engine.open(layer, Asker::Local).await.map_err(Missing::from)? {
             Open::Ready(ready) => ready,
             Open::Following(progress) => follow(progress, teller).await?,
         };
         // While the job's token lasts: the node may have no login of its own.
         if self.role == Role::Node
-            && let Err(failure) = self.engine.admit_layer(&ready, layer).await
+            && let Err(failure) = self.services.engine.admit_layer(&ready, layer).await
         {
             tracing::warn!(layer = %layer.task(), error = failure.message, "a preheated layer is not for its image");
         }
@@ -237,26 +237,26 @@ impl Preheater {
 
     /// Wants what is missing, and waits for it.
     async fn complete(&self, layer: &Arc<Layer>, teller: &Teller<'_>) -> Result<u64, Missing> {
-        let mut arrivals = self.engine.haves.follow(layer.pack());
+        let mut arrivals = self.services.engine.arrivals(layer.pack());
         self.recover(layer).await;
-        self.engine.dedup.look_and_take(layer).await;
-        self.engine.fetcher.complete(layer.clone(), self.missing(layer)).await;
-        let patience = self.engine.config.origin_fallback_after;
-        let full_before = self.engine.metrics.store_full.get();
+        self.services.engine.take_duplicates(layer).await;
+        self.services.engine.complete(layer.clone(), self.missing(layer)).await;
+        let patience = self.services.engine.origin_fallback_after();
+        let full_before = self.services.metrics.store_full.get();
         let asked = clock::now();
         let mut stands = Standstill::new(0, asked);
         loop {
             let (done, total) = self.bytes(layer)?;
             teller.tell(PreheatState::Fetching, done, total, "");
             // What is being fetched is in use: others are evicted first.
-            let held = self.engine.store.layer(layer.digest());
+            let held = self.services.store.layer(layer.digest());
             if !held.is_some_and(|held| Arc::ptr_eq(&held, layer)) {
                 return Err(Missing::yet("the layer was evicted from this peer's store"));
             }
             if done == total {
                 return Ok(total);
             }
-            let failure = self.engine.fetcher.origin_failure(layer.digest(), asked).await;
+            let failure = self.services.engine.origin_failure(layer.digest(), asked).await;
             if let Some(failure) = failure.clone().filter(|failure| failure.code != FailureCode::Changed) {
                 return Err(failure.into());
             }
@@ -264,9 +264,9 @@ impl Preheater {
                 Duration::ZERO => {}
                 lasts if lasts >= patience => return Err(self.stalled(full_before, failure)),
                 // What a reader wanted besides and gave up waiting for stands behind all else by now.
-                _ => self.engine.fetcher.complete(layer.clone(), self.missing(layer)).await,
+                _ => self.services.engine.complete(layer.clone(), self.missing(layer)).await,
             }
-            self.engine.fetcher.tell(layer.digest(), TaskEvent::Awaited(asked)).await;
+            self.services.engine.tell(layer.digest(), TaskEvent::Awaited(asked)).await;
             // Whatever arrives, a look now and then is enough.
             let _ = tokio::time::timeout(patience.min(LOOK_EVERY), arrivals.recv()).await;
             tokio::time::sleep(TELL_EVERY).await;
@@ -278,7 +278,7 @@ impl Preheater {
     /// not come to it yet, or has found other chunks there: then only who held the layer could help, and nobody has come back.
     fn stalled(&self, full_before: u64, failure: Option<OpenFailure>) -> Missing {
         let why = match failure {
-            _ if self.engine.metrics.store_full.get() > full_before => NO_ROOM.to_owned(),
+            _ if self.services.metrics.store_full.get() > full_before => NO_ROOM.to_owned(),
             Some(failure) => failure.message,
             None => return Missing::yet("no peer gives what is missing"),
         };
@@ -287,7 +287,7 @@ impl Preheater {
 
     /// Recovers chunks that are here as frames, or from an earlier boot: they need no network.
     async fn recover(&self, layer: &Arc<Layer>) {
-        let (role, layer, store) = (self.role, layer.clone(), self.engine.store.clone());
+        let (role, layer, store) = (self.role, layer.clone(), self.services.store.clone());
         let recover = move || {
             let here = (0..layer.chunk_count()).filter(|number| layer.may_be_here(*number));
             for number in here {
@@ -359,7 +359,7 @@ fn staged_bytes(staging: &Staging) -> u64 {
 struct Teller<'a> {
     job: &'a Job,
     number: u32,
-    engine: &'a Engine,
+    services: &'a Services,
 }
 
 impl Teller<'_> {
@@ -376,7 +376,7 @@ impl Teller<'_> {
         };
         *before = now.clone();
         drop(told);
-        self.job.say(self.engine, now);
+        self.job.say(self.services, now);
     }
 
     fn bytes(&self) -> (u64, u64) {
@@ -386,13 +386,13 @@ impl Teller<'_> {
 }
 
 impl Job {
-    fn tell_again(&self, engine: &Engine) {
+    fn tell_again(&self, services: &Services) {
         let told = self.told.lock().clone();
-        told.into_iter().for_each(|progress| self.say(engine, progress));
+        told.into_iter().for_each(|progress| self.say(services, progress));
     }
 
-    fn say(&self, engine: &Engine, progress: LayerProgress) {
-        engine.cluster.preheat_progress(&self.name, progress);
+    fn say(&self, services: &Services, progress: LayerProgress) {
+        services.cluster.preheat_progress(&self.name, progress);
     }
 }
 

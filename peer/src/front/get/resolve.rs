@@ -7,8 +7,8 @@ use d7y_proto::local::{File, GetFile};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion};
 
-use crate::engine::entry::Engine;
-use crate::engine::failure::{OpenFailure, of_origin};
+use crate::services::Services;
+use d7y_peer_engine::failure::{OpenFailure, of_origin};
 
 /// Ends the tag that a client is told to send next if its file is the same without its headers. The origin is then not asked again
 /// at each poll. It is no part of the task's name.
@@ -25,11 +25,11 @@ pub struct Resolved {
     asked: File,
 }
 
-pub async fn resolve(engine: &Engine, wanted: GetFile) -> Result<Resolved, OpenFailure> {
+pub async fn resolve(services: &Services, wanted: GetFile) -> Result<Resolved, OpenFailure> {
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
     let asked = wanted.file.unwrap_or_default();
     let file = file_from_wire(asked.clone()).map_err(|error| invalid(error.to_string()))?;
-    engine.blocklist.admit(&Content::File(file.clone()))?;
+    services.engine.blocklist().admit(&Content::File(file.clone()))?;
     let mut it = Resolved { file, access: FileAccess::default(), is_stale: false, notice: None, asked };
     if !it.file.has_origin() {
         return Ok(it);
@@ -38,7 +38,7 @@ pub async fn resolve(engine: &Engine, wanted: GetFile) -> Result<Resolved, OpenF
         if let Some(login) =
             wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
         {
-            engine.origin_reads.origin.lend(&blob.registry, &blob.repository, &login.value);
+            services.origin.lend(&blob.registry, &blob.repository, &login.value);
         }
         return Ok(it);
     }
@@ -54,14 +54,14 @@ pub async fn resolve(engine: &Engine, wanted: GetFile) -> Result<Resolved, OpenF
         it.access = access.map_err(|error| invalid(error.to_string()))?;
     }
     if it.asked.version.is_none() {
-        it.find_version(engine, wanted.fresh).await?;
+        it.find_version(services, wanted.fresh).await?;
     }
     if it.is_http() && !is_resumable(&it.file.version, it.file.digest) {
         it.file.version.step.get_or_insert_with(rand::random);
     }
     it.file.is_private = it.access.has_headers();
     if it.file.is_private && it.is_http() {
-        engine.origin_reads.keep_private(&mut it.file, &it.access);
+        services.engine.keep_private(&mut it.file, &it.access);
     }
     Ok(it)
 }
@@ -81,8 +81,8 @@ impl Resolved {
         self.file.has_origin() && TreeProtocol::of(&self.file.url).is_none()
     }
 
-    async fn find_version(&mut self, engine: &Engine, fresh: bool) -> Result<(), OpenFailure> {
-        let error = match engine.origin_reads.origin.identify_file(&self.file.url, &self.access).await {
+    async fn find_version(&mut self, services: &Services, fresh: bool) -> Result<(), OpenFailure> {
+        let error = match services.origin.identify_file(&self.file.url, &self.access).await {
             Ok(identity) => {
                 self.adopt(identity);
                 if fresh {
@@ -99,7 +99,7 @@ impl Resolved {
         if !is_away || !self.is_http() || self.access.has_headers() || fresh {
             return Err(failure);
         }
-        self.file.version = last_version(engine, &self.file).await.ok_or_else(|| failure.clone())?;
+        self.file.version = last_version(services, &self.file).await.ok_or_else(|| failure.clone())?;
         self.is_stale = true;
         tracing::warn!(url = self.file.without_query(), error = failure.message, "the last version is given");
         Ok(())
@@ -130,8 +130,8 @@ impl Resolved {
 }
 
 /// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
-async fn last_version(engine: &Engine, wanted: &FileRef) -> Option<FileVersion> {
-    let (store, wanted) = (engine.store.clone(), wanted.clone());
+async fn last_version(services: &Services, wanted: &FileRef) -> Option<FileVersion> {
+    let (store, wanted) = (services.store.clone(), wanted.clone());
     let find = move || {
         let mut tasks = store.layers();
         tasks.sort_by_cached_key(|task| Reverse(task.last_use()));

@@ -11,9 +11,9 @@ use d7y_types::{FailureCode, TaskId};
 use tokio::sync::watch;
 
 use super::{failed, unavailable};
-use crate::engine::entry::Engine;
-use crate::engine::failure::OpenFailure;
-use crate::engine::openings::{self, Progress, Provenance, WORKING_EVERY};
+use crate::services::Services;
+use d7y_peer_engine::failure::OpenFailure;
+use d7y_peer_engine::openings::{self, Progress, Provenance, WORKING_EVERY};
 
 /// An asker's right to the task that it opens. A refusal is the last word to it.
 pub(super) enum Pass {
@@ -23,7 +23,7 @@ pub(super) enum Pass {
 }
 
 pub(super) struct Check {
-    engine: Arc<Engine>,
+    services: Arc<Services>,
     task: TaskId,
     ticket: Option<Ticket>,
     channel: Channel,
@@ -34,21 +34,21 @@ pub(super) struct Check {
 }
 
 impl Pass {
-    pub fn new(engine: &Arc<Engine>, open: &Open, channel: Channel) -> Self {
-        if !engine.access.asks_for_tickets {
+    pub fn new(services: &Arc<Services>, open: &Open, channel: Channel) -> Self {
+        if !services.engine.access().asks_for_tickets {
             return Self::Member;
         }
-        let (engine, task, ticket) = (engine.clone(), open.content.task(), open.ticket);
-        Self::Checked(Check { engine, task, ticket, channel, admitted: None, is_left_to_index: false })
+        let (services, task, ticket) = (services.clone(), open.content.task(), open.ticket);
+        Self::Checked(Check { services, task, ticket, channel, admitted: None, is_left_to_index: false })
     }
 
     /// Ok when the asker may have the index and the pieces of a task that is here.
     pub async fn check_task(&self, layer: &Arc<Layer>, send: &Feeder) -> Result<(), Opening> {
         let Self::Checked(check) = self else { return Ok(()) };
-        let access = &check.engine.access;
+        let access = &check.services.engine.access();
         // A task is in the store a moment before it is marked.
         if !access.is_known_public(layer)
-            && let Some(progress) = check.engine.openings.running(check.task)
+            && let Some(progress) = check.services.engine.opening(check.task)
         {
             let _ = tokio::time::timeout(WORKING_EVERY, openings::outcome(progress)).await;
         }
@@ -70,7 +70,7 @@ impl Pass {
         if let Provenance::Registry(name) | Provenance::Unknown(name) = &**pieces
             && !check.admitted.as_ref().is_some_and(|admitted| Arc::ptr_eq(admitted, pieces))
         {
-            let access = &check.engine.access;
+            let access = &check.services.engine.access();
             let admitting = check.admit(access.key_by(name), access.are_public(pieces), send);
             // The index has the key, and may be there before a slow registry has answered.
             let admitted = tokio::select! {
@@ -110,7 +110,7 @@ impl Check {
             return Ok(());
         }
         if self.ticket.is_some() && matches!(refusal, Opening::TicketWanted) {
-            self.engine.metrics.refused_tickets.inc();
+            self.services.metrics.refused_tickets.inc();
         }
         Err(refusal)
     }

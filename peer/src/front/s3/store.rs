@@ -16,8 +16,8 @@ use super::call::{Call, Query, Resource, encoded_path};
 use super::error::{Code, S3Error};
 use super::signature::{ALGORITHM, CONTENT_SHA256, Signed, Signer, UNSIGNED, canonical};
 use crate::config::S3Store;
-use crate::engine::failure::chain;
 use crate::front::web;
+use d7y_peer_engine::failure::chain;
 
 /// The beginnings of the headers that go on. Others may mean something to one make of store that the rights do not know of.
 const PASSED: [&str; 6] = ["x-amz-", "content-", "if-", "range", "cache-control", "expires"];

@@ -6,11 +6,11 @@ use super::sources::Tree;
 
 const CORE: &str = "peer/core/src/";
 const POLICY: &str = "peer/core/src/policy.rs";
-const ENGINE: &str = "peer/src/engine/";
+const ENGINE: &str = "peer/engine/src/";
 /// The one file of the engine that sleeps, between two tries to reach a parent.
-const DIALLING: &str = "peer/src/engine/fetch/links.rs";
+const DIALLING: &str = "peer/engine/src/fetch/links.rs";
 /// The rooms that tell one kind of content from another.
-const KNOW_KINDS: [&str; 3] = ["peer/src/engine/content/", "peer/src/front/", "peer/origin/"];
+const KNOW_KINDS: [&str; 3] = ["peer/engine/src/content/", "peer/src/front/", "peer/origin/"];
 
 /// A check of one line of a file that is no test: the fault, if there is one.
 type Rule = fn(path: &str, line: &str) -> Option<&'static str>;
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn each_rule_finds_its_fault_and_no_other() {
-        let (engine, core) = ("peer/src/engine/a.rs", "peer/core/src/a.rs");
+        let (engine, core) = ("peer/engine/src/a.rs", "peer/core/src/a.rs");
         for (path, text, faults) in [
             (engine, "const CONNECT_TIMEOUT: Duration = X;\n    pub const LOOK_EVERY: Duration = X;", 0),
             (engine, "const MOST: usize = 3; // Duration\nconst fn wait(pause: Duration) {}", 0),

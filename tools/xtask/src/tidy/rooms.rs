@@ -1,16 +1,15 @@
-//! Which part of the peer may use which: the engine knows nobody above it, and those above it do not know each other.
+//! Which module of the peer daemon may use which. They share the engine, and otherwise do not depend on each other.
 
 use super::sources::Tree;
 
 const PEER: &str = "peer/src/";
 /// The parts, each with those that it uses beside itself.
 const ROOMS: &[(&str, &[&str])] = &[
-    ("engine", &[]),
-    ("front", &["engine"]),
-    ("cluster", &["engine"]),
-    ("care", &["engine"]),
+    ("front", &[]),
+    ("cluster", &[]),
+    ("care", &[]),
     // Orders come over the session.
-    ("jobs", &["engine", "cluster"]),
+    ("jobs", &["cluster"]),
 ];
 const TABLE: &str = "ROOMS in tools/xtask/src/tidy/rooms.rs";
 
@@ -38,8 +37,8 @@ mod tests {
 
     #[test]
     fn arrows_go_down() {
-        let use_engine = "use crate::engine::entry::Layers;\nuse crate::config::Config;\n";
-        assert!(upward("front/local.rs", use_engine).is_empty() && upward("start.rs", use_engine).is_empty());
-        assert_eq!(upward("engine/entry.rs", "use crate::front::local;\ncrate::engine::x").len(), 1);
+        let shared = "use crate::services::Services;\nuse crate::config::Config;\n";
+        assert!(upward("front/local.rs", shared).is_empty() && upward("start.rs", shared).is_empty());
+        assert_eq!(upward("care/load.rs", "use crate::front::local;\ncrate::care::x").len(), 1);
     }
 }

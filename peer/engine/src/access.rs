@@ -1,0 +1,157 @@
+//! Access to private blobs: their keys, and the tasks that need none (`docs/adr/0023`).
+//!
+//! A task counts as private until it is known that anybody may have it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_origin::Origin;
+use d7y_store::{Layer, Store, Visibility};
+use d7y_transfer::AccessKey;
+use d7y_types::{Content, Moment, PackId, TaskId};
+use lru::LruCache;
+use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::answers::{Answers, MAX_REMEMBERED, id_of};
+use crate::clock;
+use crate::content::{blob_of, key};
+use crate::failure::{OpenFailure, chain};
+use crate::progress::Provenance;
+
+/// A registry that has not said whether a blob is public is asked again this often, however many want it.
+const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
+/// For the answer to a request without a login; after it the asker is asked for a ticket.
+const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct Access {
+    origin: Arc<Origin>,
+    store: Arc<Store>,
+    /// False where all members of the cluster are given everything.
+    pub asks_for_tickets: bool,
+    /// By name, and never by task: anybody can name a task at a registry of his own.
+    probed: Answers<AccessKey>,
+    /// Or the time at which the registry gave none.
+    public: Answers<Result<Visibility, Moment>>,
+    /// By table.
+    indexed: Answers<Option<AccessKey>>,
+    /// The probes for proofs of access that are under way.
+    pub(super) probing: Answers<Result<(), OpenFailure>>,
+    /// By repository: the last request without a login for a layer that had just arrived, with its time and its answer.
+    pub(super) repositories: Answers<(Moment, TaskId, Option<Visibility>)>,
+    /// Small blobs, which lose their mark whenever they are at rest.
+    small_public: Mutex<LruCache<PackId, ()>>,
+}
+
+/// The peers that are given private content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PrivateContent {
+    #[default]
+    Proven,
+    Members,
+}
+
+impl Access {
+    pub fn new(origin: Arc<Origin>, store: Arc<Store>, private_content: PrivateContent) -> Self {
+        let (probed, public, indexed, probing, repositories) = Default::default();
+        let (asks_for_tickets, small_public) =
+            (private_content == PrivateContent::Proven, LruCache::new(MAX_REMEMBERED).into());
+        Self { origin, store, asks_for_tickets, probed, public, indexed, probing, repositories, small_public }
+    }
+
+    /// The key that the registry of this name gives this peer. Many who want it cost one probe.
+    pub async fn key_by(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
+        self.probed.cell(id_of(name)).get_or_try_init(|| key::at_registry(&self.origin, name)).await.copied()
+    }
+
+    /// The same, where the registry has been asked before.
+    pub fn known_key(&self, name: &Content) -> Option<AccessKey> {
+        self.probed.cell(id_of(name)).get().copied()
+    }
+
+    /// The registry may have sent a wrong byte.
+    pub fn forget_key(&self, name: &Content) {
+        self.probed.forget(id_of(name));
+    }
+
+    /// The key of a task that is here. The index of a seekable layer does not have it.
+    pub async fn key_of(&self, layer: &Arc<Layer>) -> Result<AccessKey, OpenFailure> {
+        let read = || async {
+            let layer = layer.clone();
+            let key = tokio::task::spawn_blocking(move || key::in_index(&layer)).await;
+            key.map_err(|panic| OpenFailure::internal(&panic))?.map_err(|error| OpenFailure::internal(&error))
+        };
+        let id = blake3::keyed_hash(&layer.pack().table.0, &layer.digest().0);
+        match self.indexed.cell(id).get_or_try_init(read).await? {
+            Some(key) => Ok(*key),
+            None => self.key_by(layer.reference()).await,
+        }
+    }
+
+    /// True when a task that is here needs no ticket, as far as is known without a request. Files that are no blobs need none.
+    pub fn is_known_public(&self, layer: &Layer) -> bool {
+        !layer.reference().is_blob()
+            || layer.is_public()
+            || (layer.is_small() && self.small_public.lock().get(&layer.pack()).is_some())
+    }
+
+    /// The same; the registry is asked where it is not known.
+    pub async fn is_public(&self, layer: &Arc<Layer>) -> bool {
+        if self.is_known_public(layer) {
+            return true;
+        }
+        let is_public = self.is_given_to_anybody(layer.reference()).await;
+        if is_public {
+            self.mark_public(layer).await;
+        }
+        is_public
+    }
+
+    /// The same for staged pieces.
+    pub async fn are_public(&self, pieces: &Provenance) -> bool {
+        match pieces {
+            Provenance::Free => true,
+            Provenance::Registry(name) => self.was_anonymous(name) || self.is_given_to_anybody(name).await,
+            Provenance::Unknown(name) => self.is_given_to_anybody(name).await,
+        }
+    }
+
+    /// True when this peer has used no login for what it has read under this name.
+    pub fn was_anonymous(&self, name: &Content) -> bool {
+        blob_of(name).is_none_or(|blob| self.origin.was_anonymous(&blob))
+    }
+
+    async fn is_given_to_anybody(&self, name: &Content) -> bool {
+        let id = id_of(name);
+        if let Some(Err(asked)) = self.public.cell(id).get()
+            && clock::now().since(*asked) >= ASK_AGAIN_EVERY
+        {
+            self.public.forget(id);
+        }
+        let ask = || async { self.ask_anonymously(name).await.ok_or_else(clock::now) };
+        *self.public.cell(id).get_or_init(ask).await == Ok(Visibility::Public)
+    }
+
+    /// Requests one byte without a login. `None` when the registry is unreachable, fails or is too slow.
+    pub(super) async fn ask_anonymously(&self, name: &Content) -> Option<Visibility> {
+        let Some(blob) = blob_of(name) else { return Some(Visibility::Public) };
+        let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
+        Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })
+    }
+
+    pub async fn mark_public(&self, layer: &Arc<Layer>) {
+        if self.is_known_public(layer) {
+            return;
+        }
+        if layer.is_small() {
+            self.small_public.lock().put(layer.pack(), ());
+            return;
+        }
+        let (store, marked) = (self.store.clone(), layer.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_public(&marked)).await {
+            tracing::debug!(layer = %layer.digest(), error = chain(&error), "a public layer is not marked on the disk");
+        }
+    }
+}

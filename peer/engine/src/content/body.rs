@@ -1,0 +1,180 @@
+//! The body of an origin's reply, pumped into a blocking reader.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_origin::{BlobStream, FileStream, OriginError};
+use d7y_types::TaskId;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::content::OriginReads;
+use crate::failure::OpenFailure;
+use crate::meter::Meter;
+use crate::metrics::Source;
+
+/// Body parts between the network and the builder: about 16 x 16 KiB.
+const READ_AHEAD: usize = 16;
+
+pub enum Stream {
+    Blob(Box<BlobStream>),
+    File(Box<FileStream>),
+    Peers(Parts),
+}
+
+impl From<BlobStream> for Stream {
+    fn from(blob: BlobStream) -> Self {
+        Self::Blob(Box::new(blob))
+    }
+}
+
+impl From<FileStream> for Stream {
+    fn from(file: FileStream) -> Self {
+        Self::File(Box::new(file))
+    }
+}
+
+/// Without a part and without another sign of life whoever passes a blob on is left.
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A blob that comes through peers.
+pub struct Parts {
+    first: Option<Bytes>,
+    rest: BoxStream<'static, io::Result<Bytes>>,
+    received: u64,
+    expected: u64,
+    is_alive: IsAlive,
+}
+
+/// A check that returns true when the peer that passes a blob on has shown life since the last call.
+pub type IsAlive = Box<dyn FnMut() -> bool + Send>;
+
+impl Parts {
+    /// Nothing when none of so many bytes comes.
+    pub async fn begin(
+        rest: BoxStream<'static, io::Result<Bytes>>,
+        expected: u64,
+        is_alive: IsAlive,
+    ) -> Option<Self> {
+        let mut parts = Self { first: None, rest, received: 0, expected, is_alive };
+        parts.first = Some(parts.receive().await?.ok()?);
+        Some(parts)
+    }
+
+    async fn receive(&mut self) -> Option<io::Result<Bytes>> {
+        loop {
+            match timeout(PART_TIMEOUT, self.rest.next()).await {
+                Ok(part) => return part,
+                Err(_) if (self.is_alive)() => {}
+                Err(_) => return Some(Err(io::ErrorKind::TimedOut.into())),
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
+        let part = match self.first.take() {
+            Some(first) => Some(Ok(first)),
+            None => self.receive().await,
+        };
+        match part {
+            Some(Ok(part)) => {
+                self.received += part.len() as u64;
+                Some(Ok(part))
+            }
+            None if self.received == self.expected => None,
+            // It says nothing of what has come.
+            _ => {
+                let (received, expected) = (self.received, self.expected);
+                Some(Err(OriginError::Truncated { host: "a peer".into(), received, expected, source: None }))
+            }
+        }
+    }
+}
+
+impl Stream {
+    pub fn parts(self) -> BoxStream<'static, io::Result<Bytes>> {
+        let next = async |mut stream: Self| Some((stream.next().await?.map_err(io::Error::other), stream));
+        futures_util::stream::unfold(self, next).boxed()
+    }
+
+    async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
+        match self {
+            Self::Blob(blob) => blob.next().await,
+            Self::File(file) => file.next().await,
+            Self::Peers(parts) => parts.next().await,
+        }
+    }
+}
+
+/// The content as a blocking reader. Ends where the content ends; where whoever pumps it ends before that, it fails.
+pub struct Body {
+    /// Nothing is the end.
+    parts: mpsc::Receiver<Option<Result<Bytes, OriginError>>>,
+    rest: Bytes,
+    has_ended: bool,
+    /// The reason why the content ended early, when it was the origin's fault.
+    pub failure: Option<OriginError>,
+}
+
+impl Read for Body {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            if self.has_ended {
+                return Ok(0);
+            }
+            match self.parts.blocking_recv() {
+                None => return Err(io::Error::other("nobody reads the origin any more")),
+                Some(None) => self.has_ended = true,
+                Some(Some(Ok(part))) => self.rest = part,
+                Some(Some(Err(error))) => {
+                    self.failure = Some(error.clone());
+                    return Err(io::Error::other(error));
+                }
+            }
+        }
+        let count = self.rest.len().min(out.len());
+        out[..count].copy_from_slice(&self.rest.split_to(count));
+        Ok(count)
+    }
+}
+
+impl OriginReads {
+    /// Pumps the content into `work` on the blocking pool.
+    pub(super) async fn pump<T: Send + 'static>(
+        &self,
+        task: TaskId,
+        mut stream: Stream,
+        meter: &Meter,
+        work: impl FnOnce(Body) -> Result<T, OpenFailure> + Send + 'static,
+    ) -> Result<T, OpenFailure> {
+        let (parts, received) = mpsc::channel(READ_AHEAD);
+        let body = Body { parts: received, rest: Bytes::new(), has_ended: false, failure: None };
+        let work = meter.spawn_blocking(move || work(body));
+        // What comes through peers is counted and paid for where it is received.
+        let from_peers = matches!(stream, Stream::Peers(_));
+        loop {
+            let part = meter.waiting(stream.next()).await;
+            if let Some(Ok(bytes)) = &part
+                && from_peers
+            {
+                self.metrics.tally.received(task, Source::node, bytes.len() as u64);
+            } else if let Some(Ok(bytes)) = &part {
+                meter.received(bytes.len() as u64);
+                self.metrics.received(Source::origin, bytes.len() as u64);
+                self.metrics.tally.received(task, Source::origin, bytes.len() as u64);
+                self.rates.back_to_source.pay(bytes.len()).await;
+                self.rates.pay(task, bytes.len() as u64).await;
+            }
+            let is_last = !matches!(part, Some(Ok(_)));
+            // The builder gave up: its error says why.
+            if parts.send(part).await.is_err() || is_last {
+                break;
+            }
+        }
+        drop(parts);
+        work.await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+    }
+}

@@ -1,0 +1,391 @@
+//! Files: pieces of one length, as they are.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use d7y_image::{Chunk, Codec, LayerIndex};
+use d7y_origin::{FileAccess, is_resumable};
+use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
+use d7y_store::{Layer, Shortage, Staging, StoreError};
+use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion, Sha256Digest};
+use ring::digest::{Context, SHA256};
+
+use crate::content::body::{Body, Stream};
+use crate::content::key::key_piece_hash;
+use crate::content::{Missing, OriginReads, stage};
+use crate::failure::{self, OpenFailure};
+use crate::fetch::Fetcher;
+use crate::meter::Meter;
+use crate::openings::Reporter;
+use crate::progress::Provenance;
+
+/// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
+const PIECES: u64 = 256;
+const LEAST_BYTES: u64 = 64 << 10;
+const MOST_BYTES: u64 = 1 << 20;
+/// Of a file whose length nobody knows yet.
+const USUAL_BYTES: u64 = 256 << 10;
+/// This part of the pieces that are there comes between two seals. Programs on other nodes are so far behind, and who follows loses no more
+/// when this peer ends.
+const SEAL_PART: u32 = 64;
+
+pub(super) fn piece_bytes(version: &FileVersion) -> u64 {
+    let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(LEAST_BYTES, MOST_BYTES);
+    version.bytes.map_or(USUAL_BYTES, shared)
+}
+
+impl OriginReads {
+    /// Goes on where an earlier read of the same version has ended.
+    pub(super) async fn read_file(
+        &self,
+        file: &FileRef,
+        access: &FileAccess,
+        reporter: &Reporter,
+        replies: u32,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        if !file.has_origin() {
+            return Err(failure::not_held());
+        }
+        let content = Content::File(file.clone());
+        // It would push all else out first.
+        if file.version.bytes > Some(self.store.usage().limit_bytes) {
+            return Err(kept_not(StoreError::Full(Shortage::Limit)));
+        }
+        for reply in 1.. {
+            let staging = stage(&self.store, &content).await?;
+            if !is_resumable(&file.version, file.digest) {
+                staging.truncate(0).map_err(|error| OpenFailure::internal(&error))?;
+            }
+            let begun = staging.clone();
+            let resumed = reporter.meter.spawn_blocking(move || FileRead::resume(begun)).await;
+            let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
+            reporter.staging(&staging);
+            if pieces.bytes > 0 {
+                tracing::info!(url = file.without_query(), from = pieces.bytes, "a file is gone on with");
+            }
+            reporter.meter.received(pieces.bytes);
+            let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes)).await?;
+            let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
+            let read = self.pump(content.task(), stream, &reporter.meter, move |body| {
+                this.read_pieces(&mut pieces, &reference, body, &reports)?;
+                if pieces.overlap.is_some() { Ok(None) } else { this.finish(pieces, &reference) }
+            });
+            let failure = match read.await {
+                Ok(Some(ready)) => return Ok(ready),
+                Err(failure) => return Err(failure),
+                Ok(None) if file.digest.is_none() => "its origin has other bytes than were received before",
+                Ok(None) => "its bytes have another digest than was asked for",
+            };
+            // Pieces of an earlier read may be what is wrong.
+            staging.truncate(0).map_err(|error| OpenFailure::internal(&error))?;
+            self.metrics.bad_replies.inc();
+            if reply >= replies {
+                let is_proven = reply >= REPLIES;
+                let code = if is_proven { FailureCode::Misnamed } else { FailureCode::BadReply };
+                return Err(OpenFailure::new(code, failure));
+            }
+            tracing::warn!(url = file.without_query(), reply, "{failure}; reading the file again");
+            reporter.meter.bad_reply();
+        }
+        unreachable!("the last reply ends it")
+    }
+
+    /// Takes in a file of this machine that is said to be `file`. Blocks; ends early once it is given up, and leaves nothing behind then.
+    pub fn import(
+        &self,
+        file: &FileRef,
+        from: &File,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        if file.version.bytes > Some(self.store.usage().limit_bytes) {
+            return Err(kept_not(StoreError::Full(Shortage::Limit)));
+        }
+        let staging = self.store.stage(file.clone()).map_err(kept_not)?;
+        staging.truncate(0).map_err(kept_not)?;
+        let imported =
+            FileRead::resume(staging.clone()).and_then(|pieces| self.take_in(pieces, file, from, reporter));
+        imported.inspect_err(|_| drop(staging.truncate(0)))
+    }
+
+    fn take_in(
+        &self,
+        mut pieces: FileRead,
+        file: &FileRef,
+        from: &File,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let changed = || {
+            let problem = "the file has changed while it was read; import it when nobody writes to it";
+            OpenFailure::new(FailureCode::Misnamed, problem)
+        };
+        let bytes = file.version.bytes.unwrap_or_default();
+        let mut buffer = vec![0; piece_bytes(&file.version) as usize];
+        while pieces.bytes < bytes {
+            if reporter.given_up.is_cancelled() {
+                return Err(OpenFailure::new(FailureCode::Unavailable, "the import was broken off"));
+            }
+            let length = (bytes - pieces.bytes).min(buffer.len() as u64) as usize;
+            from.read_exact_at(&mut buffer[..length], pieces.bytes).map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => changed(),
+                _ => OpenFailure::internal(&error),
+            })?;
+            pieces.push(&self.store, &mut buffer, length).map_err(kept_not)?;
+            reporter.working();
+        }
+        if from.read_at(&mut [0], bytes).map_err(|error| OpenFailure::internal(&error))? > 0 {
+            return Err(changed());
+        }
+        let task = self.finish(pieces, file)?.ok_or_else(changed)?;
+        // Pieces give way to an index.
+        if !task.readable().is_full() {
+            self.store.drop_damaged(&task).map_err(kept_not)?;
+            return Err(kept_not(StoreError::Full(Shortage::Limit)));
+        }
+        Ok(task)
+    }
+
+    /// From this byte on; a blob of a registry as layers are read.
+    async fn open_file(&self, file: &FileRef, access: &FileAccess, from: u64) -> Result<Stream, OpenFailure> {
+        if !file.has_origin() {
+            return Err(failure::not_held());
+        }
+        let stream = match file.blob() {
+            Some(blob) => self.origin.open_blob(&blob, from).await.map(Stream::from),
+            None => self.origin.open_file(file, access, from).map(Stream::from),
+        };
+        stream.map_err(|error| failure::of_origin(&error))
+    }
+
+    /// Takes pieces in until the content ends, or turns out not to continue what was there.
+    fn read_pieces(
+        &self,
+        pieces: &mut FileRead,
+        file: &FileRef,
+        mut body: Body,
+        reporter: &Reporter,
+    ) -> Result<(), OpenFailure> {
+        let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
+        let mut buffer = vec![0; length];
+        loop {
+            let filled = fill(&mut body, &mut buffer).map_err(|error| match body.failure.take() {
+                Some(origin) => failure::of_origin(&origin),
+                None => OpenFailure::internal(&error),
+            })?;
+            if !pieces.fits(&buffer[..filled]) {
+                return Ok(());
+            }
+            if filled > 0 {
+                reporter.supplied();
+                // Not before: what was there is given under this name only once its registry has sent something.
+                reporter.came(|| Provenance::Registry(file.clone().into()));
+                let count = pieces.push(&self.store, &mut buffer[..], filled).map_err(kept_not)?;
+                reporter.staged(count);
+                self.seal(pieces, reporter);
+            }
+            if filled < length {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Signs now and then what is there, for those who follow.
+    fn seal(&self, pieces: &mut FileRead, reporter: &Reporter) {
+        let count = pieces.staging.len();
+        let is_due = pieces.sealed_at.is_none_or(|last| last.elapsed() >= SEAL_AFTER);
+        if is_due || count >= pieces.sealed + count / SEAL_PART {
+            let task = pieces.staging.reference().task();
+            reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.hash_of_records(count)));
+            (pieces.sealed, pieces.sealed_at) = (count, Some(Instant::now()));
+        }
+    }
+
+    /// Nothing when the content is not what was asked for.
+    fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
+        let FileRead { staging, hash, bytes, .. } = pieces;
+        let mut digest = Sha256Digest([0; 32]);
+        digest.0.copy_from_slice(hash.finish().as_ref());
+        if file.digest.is_some_and(|wanted| wanted != digest) {
+            return Ok(None);
+        }
+        let chunks = (0..staging.len()).filter_map(|number| Some(staging.chunk(number)?.0)).collect();
+        let padding = (bytes.next_multiple_of(BLOCK_BYTES) - bytes) as u32;
+        let index =
+            LayerIndex { padding, ..LayerIndex::new(staging.reference().task(), digest, chunks, Vec::new()) };
+        let sealed = self.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
+        let ready = self.store.commit(&staging, &index, &sealed);
+        ready.map(Some).map_err(|error| OpenFailure::internal(&error))
+    }
+
+    /// Reads what is missing here, and no more of the file than lies between: first what is wanted, then what comes before it.
+    pub(super) async fn read_file_again(
+        &self,
+        task: &Arc<Layer>,
+        file: &FileRef,
+        access: &FileAccess,
+        missing: Missing<'_>,
+    ) -> Result<(), OpenFailure> {
+        let Missing { fetcher, first: wanted } = missing;
+        let is_missing = |number: &u32| !task.readable().get(*number);
+        for Range { start: mut next, end } in [wanted.clone(), 0..wanted.start] {
+            while let Some(first) = (next..end).find(is_missing) {
+                let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
+                let from = chunks[first as usize].device_range().offset;
+                let stream = self.open_file(file, access, from).await?;
+                let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
+                let fill = move |body| this.fill_pieces(&to, first..end, body, &fetcher);
+                next = self.pump(task.digest(), stream, &Meter::default(), fill).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps these missing pieces; returns the next that is here already.
+    fn fill_pieces(
+        &self,
+        task: &Arc<Layer>,
+        missing: Range<u32>,
+        mut body: Body,
+        fetcher: &Fetcher,
+    ) -> Result<u32, OpenFailure> {
+        let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
+        for (number, chunk) in missing.clone().zip(&chunks[missing.start as usize..]) {
+            if task.readable().get(number) {
+                return Ok(number);
+            }
+            let mut data = vec![0; chunk.bytes() as usize];
+            fill(&mut body, &mut data).map_err(|error| match body.failure.take() {
+                Some(origin) => failure::of_origin(&origin),
+                None => OpenFailure::internal(&error),
+            })?;
+            if blake3::hash(&data).as_bytes() != &chunk.hash.0 {
+                let problem = "the file's origin has other bytes than the ones that are known";
+                return Err(OpenFailure::new(FailureCode::Changed, problem));
+            }
+            let uncached = match self.store.keep(task, number, &data, &data) {
+                Ok(()) => None,
+                Err(StoreError::Full(_)) => Some(Bytes::from(data)),
+                Err(error) => return Err(OpenFailure::internal(&error)),
+            };
+            fetcher.settled_from_origin(task, number, uncached);
+        }
+        Ok(missing.end)
+    }
+}
+
+/// A file that is being read, from its beginning on.
+struct FileRead {
+    staging: Arc<Staging>,
+    /// Of all content so far.
+    hash: Context,
+    bytes: u64,
+    /// The length of those that were there.
+    piece_bytes: Option<u64>,
+    /// The hash of the piece that a resumed read begins with, until the origin has sent the same. An older peer may have signed
+    /// pieces of another response.
+    overlap: Option<ChunkHash>,
+    sealed: u32,
+    sealed_at: Option<Instant>,
+}
+
+impl FileRead {
+    /// Takes over what an earlier read has left and the disk has kept.
+    fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
+        let failed = |error: StoreError| OpenFailure::internal(&error);
+        staging.keep_proven().map_err(failed)?;
+        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+        let last = last.map(|(chunk, _)| (chunk.device_range().offset, chunk.hash));
+        // Whether the last one was whole nobody knows.
+        staging.truncate(staging.len().saturating_sub(1)).map_err(failed)?;
+        let mut this = Self {
+            hash: Context::new(&SHA256),
+            bytes: 0,
+            piece_bytes: None,
+            overlap: None,
+            sealed: 0,
+            sealed_at: None,
+            staging,
+        };
+        while let Some((chunk, place)) = this.staging.chunk(this.count()) {
+            let mut data = vec![0; chunk.bytes() as usize];
+            let is_read =
+                chunk.codec == Codec::Zero || place.file.read_exact_at(&mut data, place.offset).is_ok();
+            let is_right = chunk.codec == Codec::Zero || blake3::hash(&data).as_bytes() == &chunk.hash.0;
+            if !is_read || !is_right {
+                this.staging.truncate(this.count()).map_err(failed)?;
+                break;
+            }
+            this.hash.update(&data);
+            this.bytes += data.len() as u64;
+            this.piece_bytes = Some(data.len() as u64);
+        }
+        this.overlap = last.filter(|(offset, _)| *offset == this.bytes && *offset > 0).map(|(_, hash)| hash);
+        Ok(this)
+    }
+
+    /// False when this first piece of a resumed read differs from the one that was there.
+    fn fits(&mut self, piece: &[u8]) -> bool {
+        self.overlap.take_if(|known| *known == key_piece_hash(piece.to_vec()));
+        self.overlap.is_none()
+    }
+
+    fn count(&self) -> u32 {
+        self.piece_bytes.map_or(0, |length| (self.bytes / length) as u32)
+    }
+
+    /// Adds the first bytes of a buffer as a piece, padded to whole blocks; returns how many there are.
+    fn push(
+        &mut self,
+        store: &d7y_store::Store,
+        buffer: &mut [u8],
+        filled: usize,
+    ) -> Result<u32, StoreError> {
+        self.hash.update(&buffer[..filled]);
+        let padded = filled.next_multiple_of(BLOCK_BYTES as usize);
+        buffer[filled..padded].fill(0);
+        let data = &buffer[..padded];
+        let last = self.staging.len().checked_sub(1).and_then(|last| self.staging.chunk(last));
+        let (device_block, pack_offset) = last.map_or((0, 0), |(last, _)| {
+            (last.device_block + last.blocks, last.pack_offset + u64::from(last.frame_bytes))
+        });
+        let is_zero = data.iter().all(|byte| *byte == 0);
+        let (codec, hash) = match is_zero {
+            true => (Codec::Zero, ChunkHash([0; 32])),
+            false => (Codec::Raw, ChunkHash(*blake3::hash(data).as_bytes())),
+        };
+        let frame = if is_zero { &[][..] } else { data };
+        let (blocks, frame_bytes) = ((padded as u64 / BLOCK_BYTES) as u32, frame.len() as u32);
+        let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
+        let count = store.push(&self.staging, chunk, frame, frame)? + 1;
+        // This peer has read it itself.
+        self.staging.prove(count)?;
+        self.bytes += filled as u64;
+        Ok(count)
+    }
+}
+
+/// As many bytes as there are, up to the buffer's length.
+fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match body.read(&mut buffer[filled..])? {
+            0 => break,
+            bytes => filled += bytes,
+        }
+    }
+    Ok(filled)
+}
+
+fn kept_not(error: StoreError) -> OpenFailure {
+    match error {
+        StoreError::Full(_) => {
+            let problem = "this peer's store has no room for the file; raise store.limit";
+            OpenFailure::new(FailureCode::Unavailable, problem)
+        }
+        other => OpenFailure::internal(&other),
+    }
+}

@@ -1,0 +1,102 @@
+//! The key of a blob, made of the digests of two parts of it (`docs/adr/0023`). Who has the index has those digests; all others ask the
+//! registry for the parts, with their own login.
+
+use d7y_image::{LayerIndex, Samples};
+use d7y_origin::Origin;
+use d7y_store::{Layer, StoreError};
+use d7y_transfer::AccessKey;
+use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef};
+use futures_util::future::try_join_all;
+
+use crate::content::blob_of;
+use crate::content::file::piece_bytes;
+use crate::failure::{self, OpenFailure};
+
+/// Fewer bytes than these could be guessed.
+const FEW_BYTES: u64 = 32;
+
+pub async fn at_registry(origin: &Origin, name: &Content) -> Result<AccessKey, OpenFailure> {
+    // Whatever else is wrong there, this peer finds out when it reads the origin itself.
+    let denied = |why: &str| {
+        OpenFailure::new(
+            FailureCode::Unauthorized,
+            format!("peers give it only to who can read it at its registry: {why}"),
+        )
+    };
+    let blob = blob_of(name).filter(|blob| blob.size > 0).ok_or_else(|| denied("none is named"))?;
+    let parts = match name {
+        Content::Layer(_) => Samples::key_parts(blob.size),
+        Content::File(file) => key_pieces(file),
+    };
+    let parts = try_join_all(parts.into_iter().map(|part| origin.read_sized_part(&blob, part))).await;
+    let parts = parts.map_err(|error| match failure::of_origin(&error) {
+        failure if failure.code == FailureCode::Unavailable => failure,
+        failure => denied(&failure.message),
+    })?;
+    let hashes = parts.into_iter().map(|part| match name {
+        Content::Layer(_) => ChunkHash(blake3::hash(&part).into()),
+        Content::File(_) => key_piece_hash(part),
+    });
+    key_from(&hashes.collect::<Vec<_>>()).ok_or_else(|| denied("the parts that would prove it are zeros"))
+}
+
+/// Nothing of a seekable layer, and of an index from before 2026-12-19.
+pub fn in_index(layer: &Layer) -> Result<Option<AccessKey>, StoreError> {
+    let hashes = match layer.reference().is_verbatim() {
+        true => {
+            let chunks = layer.chunks()?;
+            let numbers = key_numbers(layer.reference().bytes().unwrap_or_default(), chunks.len() as u64);
+            numbers.into_iter().map(|number| chunks[number as usize].hash).collect()
+        }
+        false => LayerIndex::samples_in(&layer.shared_index()?).key_hashes(),
+    };
+    Ok(key_from(&hashes))
+}
+
+/// Nothing where all parts are zeros, which anybody knows.
+fn key_from(parts: &[ChunkHash]) -> Option<AccessKey> {
+    let zeros = [[0; 32], blake3::hash(&vec![0; Samples::BYTES as usize]).into()];
+    let hashes: Vec<u8> = parts.iter().flat_map(|hash| hash.0).collect();
+    let is_secret = parts.iter().any(|hash| !zeros.contains(&hash.0));
+    is_secret.then(|| AccessKey(blake3::derive_key("d7y 2026-12-26 key of a blob", &hashes)))
+}
+
+/// The pieces of a blob that its access key is made of.
+fn key_pieces(blob: &FileRef) -> Vec<ByteRange> {
+    let (bytes, length) = (blob.version.bytes.unwrap_or_default(), piece_bytes(&blob.version));
+    let piece = |number: u64| ByteRange::new(number * length, length.min(bytes - number * length));
+    key_numbers(bytes, bytes.div_ceil(length)).into_iter().map(piece).collect()
+}
+
+/// The piece in the middle and the last one, and the one before that where the last may be a few bytes. Pieces are whole blocks.
+fn key_numbers(bytes: u64, pieces: u64) -> Vec<u64> {
+    let Some(last) = pieces.checked_sub(1) else { return Vec::new() };
+    let may_be_short = (1..FEW_BYTES).contains(&(bytes % BLOCK_BYTES));
+    let mut numbers = vec![last / 2, last.saturating_sub(may_be_short.into()), last];
+    numbers.dedup();
+    numbers
+}
+
+/// The digest that a piece has in its table.
+pub(super) fn key_piece_hash(mut piece: Vec<u8>) -> ChunkHash {
+    piece.resize(piece.len().next_multiple_of(BLOCK_BYTES as usize), 0);
+    ChunkHash(if piece.iter().all(|byte| *byte == 0) { [0; 32] } else { blake3::hash(&piece).into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_key_is_made_of_what_anybody_could_guess() {
+        let (piece, sample) =
+            (key_piece_hash(vec![0; 5]), ChunkHash(blake3::hash(&vec![0; 64 << 10]).into()));
+        assert!([&[][..], &[piece, piece], &[sample, sample]].iter().all(|parts| key_from(parts).is_none()));
+        assert!(key_from(&[piece, key_piece_hash(vec![1])]).is_some());
+        for (bytes, pieces, expected) in
+            [(0, 0, &[][..]), (1, 1, &[0]), (9 << 16, 9, &[4, 8]), ((8 << 16) + 1, 9, &[4, 7, 8])]
+        {
+            assert_eq!(key_numbers(bytes, pieces), expected);
+        }
+    }
+}

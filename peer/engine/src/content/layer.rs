@@ -1,0 +1,324 @@
+//! Reading a layer from its origin: once, front to back, while chunks flow on.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_image::{
+    BuildError, BuildOptions, Checkpoint, Chunk, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
+    rebuild_layer,
+};
+use d7y_origin::BlobStream;
+use d7y_peer_core::policy::REPLIES;
+use d7y_store::{Bitmap, Layer, Staging, Store, StoreError};
+use d7y_types::{FailureCode, Format, LayerRef};
+use futures_util::future::BoxFuture;
+
+use crate::content::body::{Body, Parts, Stream};
+use crate::content::{OriginReads, stage};
+use crate::failure::{self, OpenFailure};
+use crate::fetch::Fetcher;
+use crate::meter::Meter;
+use crate::openings::Reporter;
+use crate::progress::Provenance;
+
+/// A build that came to its end: its error is the layer's or the reply's, not the origin's.
+pub(super) type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
+
+impl OriginReads {
+    /// Builds index and pack of a layer that nobody in reach has, from one of at most `replies` replies of its origin.
+    pub(super) async fn read_layer(
+        &self,
+        layer: &LayerRef,
+        reporter: &Reporter,
+        replies: u32,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let (mut reply, mut wrong_digests) = (1, 0);
+        loop {
+            // What the origin itself found to be bad it has asked for again by now.
+            let opening = Box::pin(async { self.open_reply(layer, reply).await.map(Stream::from) });
+            let error = match self.read_reply(layer, reporter, opening).await? {
+                Ok(ready) => return Ok(ready),
+                Err(error) => error,
+            };
+            wrong_digests += u32::from(matches!(error, BuildError::DigestMismatch { .. }));
+            let failure = failure::of_build(&error);
+            if failure.code != FailureCode::BadReply {
+                return Err(failure);
+            }
+            self.metrics.bad_replies.inc();
+            if reply >= replies {
+                let is_proven = wrong_digests == REPLIES;
+                let code = if is_proven { FailureCode::Misnamed } else { failure.code };
+                return Err(OpenFailure { code, ..failure });
+            }
+            let error = failure.message;
+            tracing::warn!(layer = %layer.digest, error, reply, "a bad reply; reading the layer again");
+            reporter.meter.bad_reply();
+            reply += 1;
+        }
+    }
+
+    /// Builds them from what peers pass on of the blob. What is wrong with that is not the layer's fault.
+    pub async fn read_from_peers(
+        &self,
+        layer: &LayerRef,
+        reporter: &Reporter,
+        parts: Parts,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let built = self.read_reply(layer, reporter, Box::pin(async { Ok(Stream::Peers(parts)) })).await?;
+        built.map_err(|error| failure::of_build(&error))
+    }
+
+    async fn read_reply(
+        &self,
+        layer: &LayerRef,
+        reporter: &Reporter,
+        opening: BoxFuture<'_, Result<Stream, OpenFailure>>,
+    ) -> Built<Arc<Layer>> {
+        let staging = stage(&self.store, &layer.into()).await?;
+        reporter.staging(&staging);
+        let mut sink =
+            StagingSink { store: self.store.clone(), staging: staging.clone(), reporter: reporter.clone() };
+        let (this, reference) = (self.clone(), layer.clone());
+        let stream = reporter.meter.waiting(opening).await?;
+        reporter.supplied();
+        if !matches!(stream, Stream::Peers(_)) {
+            reporter.came(|| Provenance::Registry(layer.into()));
+        }
+        self.pump(layer.task(), stream, &reporter.meter, move |body| {
+            let index = match this.build(&reference, body, &mut sink)? {
+                Ok(index) => index,
+                Err(error) => return Ok(Err(error)),
+            };
+            let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
+            let layer = this.store.commit(&staging, &index, &sealed);
+            layer.map(Ok).map_err(|error| OpenFailure::internal(&error))
+        })
+        .await
+    }
+
+    pub(super) async fn read_layer_again(
+        &self,
+        layer: &Arc<Layer>,
+        name: &LayerRef,
+        fetcher: &Fetcher,
+        wanted: Range<u32>,
+    ) -> Result<(), OpenFailure> {
+        let mut end = wanted.end;
+        if let Some(checkpoint) = checkpoint_before(layer, wanted.start).await? {
+            let (from, chunk) = (checkpoint.blob_offset(), checkpoint.chunk());
+            match self.read_end_again(self.missing_sink(layer, fetcher, end)?, name, checkpoint).await {
+                Ok(()) => end = chunk,
+                Err(failure) => {
+                    let error = failure.message;
+                    tracing::warn!(layer = %layer.digest(), from, error, "a part of a layer does not come alone; reading it whole");
+                }
+            }
+        }
+        for reply in 1.. {
+            let Some(sink) = self.missing_sink(layer, fetcher, end)? else { break };
+            let ReadAgain { built, other_chunks, is_done } = self.read_reply_again(sink, name, reply).await?;
+            let failure = match built {
+                _ if is_done || self.wanted(layer).is_full() => break,
+                // The digest was right: whoever made the index cut the same layer up differently.
+                Ok(_) if other_chunks => return Err(changed()),
+                Ok(_) => break,
+                Err(error) => failure::of_build(&error),
+            };
+            // One byte that is wrong in one reply is no other layer.
+            if reply >= REPLIES {
+                return Err(if other_chunks { changed() } else { failure });
+            }
+            if failure.code != FailureCode::BadReply && !other_chunks {
+                return Err(failure);
+            }
+            self.metrics.bad_replies.inc();
+            let error = failure.message;
+            tracing::warn!(layer = %layer.digest(), error, reply, "a bad reply; reading the layer again");
+        }
+        Ok(())
+    }
+
+    /// Reads the end of a layer, for who would wait long for all that comes before.
+    async fn read_end_again(
+        &self,
+        sink: Option<MissingSink>,
+        name: &LayerRef,
+        checkpoint: Checkpoint,
+    ) -> Result<(), OpenFailure> {
+        let Some(sink) = sink else { return Ok(()) };
+        let mut sink = MissingSink { is_part: true, ..sink };
+        let blob = self.origin.open_blob(name, checkpoint.blob_offset()).await;
+        let blob = blob.map_err(|error| failure::of_origin(&error))?;
+        let options = self.options();
+        let work = move |mut body: Body| {
+            let chunks = sink.chunks.clone();
+            let built = rebuild_layer(&checkpoint, &chunks, &mut body, &mut sink, &options);
+            match (body.failure.take(), built) {
+                (_, Err(_)) if sink.is_done => Ok(()),
+                (Some(origin), Err(_)) => Err(failure::of_origin(&origin)),
+                (_, built) => built.map_err(|error| failure::of_build(&error)),
+            }
+        };
+        self.pump(name.task(), blob.into(), &Meter::default(), work).await
+    }
+
+    /// For what is missing before this chunk; nothing where nothing is.
+    fn missing_sink(
+        &self,
+        layer: &Arc<Layer>,
+        fetcher: &Fetcher,
+        end: u32,
+    ) -> Result<Option<MissingSink>, OpenFailure> {
+        let here = self.wanted(layer);
+        let Some(last) = (0..end).rfind(|number| !here.get(*number)) else { return Ok(None) };
+        Ok(Some(MissingSink {
+            last,
+            layer: layer.clone(),
+            chunks: layer.chunks().map_err(|error| OpenFailure::internal(&error))?,
+            store: self.store.clone(),
+            fetcher: fetcher.clone(),
+            devices: self.devices,
+            is_part: false,
+            other_chunks: false,
+            is_done: false,
+        }))
+    }
+
+    async fn read_reply_again(
+        &self,
+        mut sink: MissingSink,
+        name: &LayerRef,
+        reply: u32,
+    ) -> Result<ReadAgain, OpenFailure> {
+        let (this, reference) = (self.clone(), name.clone());
+        let blob = self.open_reply(name, reply).await?;
+        let work = move |body| {
+            let built = this.build(&reference, body, &mut sink)?;
+            Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
+        };
+        self.pump(name.task(), blob.into(), &Meter::default(), work).await
+    }
+
+    /// The bitmap of the form in which this peer keeps layers: seeds pass frames on, nodes mount the unpacked data.
+    fn wanted<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
+        if self.devices { layer.readable() } else { layer.shareable() }
+    }
+
+    /// After a bad reply the registry itself is asked, past its mirrors.
+    async fn open_reply(&self, layer: &LayerRef, reply: u32) -> Result<BlobStream, OpenFailure> {
+        let blob = match reply {
+            1 => self.origin.open_blob(layer, 0).await,
+            _ => self.origin.open_blob_at_registry(layer).await,
+        };
+        blob.map_err(|error| failure::of_origin(&error))
+    }
+
+    pub(super) fn options(&self) -> BuildOptions {
+        BuildOptions { zstd_level: self.zstd_level, ..BuildOptions::default() }
+    }
+
+    fn build(&self, layer: &LayerRef, mut body: Body, sink: &mut impl ChunkSink) -> Built<LayerIndex> {
+        let built = match layer.format {
+            Format::Erofs => self
+                .store
+                .scratch(layer.task())
+                .map_err(BuildError::Sink)
+                .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, &self.options())),
+            _ => build_layer(layer, &mut body, sink, &self.options()),
+        };
+        match (body.failure.take(), built) {
+            (Some(origin), Err(_)) => Err(failure::of_origin(&origin)),
+            (_, built) => Ok(built),
+        }
+    }
+}
+
+/// From where the layer is read for this chunk, if that is not its beginning.
+async fn checkpoint_before(layer: &Arc<Layer>, chunk: u32) -> Result<Option<Checkpoint>, OpenFailure> {
+    let layer = layer.clone();
+    let find = move || {
+        let sealed = layer.sealed_index()?;
+        Ok(LayerIndex::checkpoints_in(&sealed).before(chunk).cloned())
+    };
+    let found = tokio::task::spawn_blocking(find).await.map_err(|panic| OpenFailure::internal(&panic))?;
+    found.map_err(|error: StoreError| OpenFailure::internal(&error))
+}
+
+struct StagingSink {
+    store: Arc<Store>,
+    staging: Arc<Staging>,
+    reporter: Reporter,
+}
+
+impl ChunkSink for StagingSink {
+    fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
+        self.store.push_needed(&self.staging, *chunk, frame, data).map_err(io::Error::other)?;
+        self.reporter.staged(number + 1);
+        Ok(())
+    }
+}
+
+/// The result of one origin reply for a layer whose index is known.
+struct ReadAgain {
+    built: Result<LayerIndex, BuildError>,
+    /// It had chunks that the index does not have.
+    other_chunks: bool,
+    /// All that was missing has come.
+    is_done: bool,
+}
+
+fn changed() -> OpenFailure {
+    let problem = "the layer no longer yields the chunks in its index: the registry has changed it, or the index was built by \
+                   another version; push the image anew, or, once the registry has the right one, restart this peer";
+    OpenFailure::new(FailureCode::Changed, problem)
+}
+
+/// Keeps what is missing, up to the last of it, and reads on past what is something else: only the whole reply shows whose
+/// fault that is.
+struct MissingSink {
+    layer: Arc<Layer>,
+    chunks: Arc<[Chunk]>,
+    store: Arc<Store>,
+    fetcher: Fetcher,
+    devices: bool,
+    /// The last chunk that was missing at first.
+    last: u32,
+    /// Ends at the first chunk that is something else.
+    is_part: bool,
+    other_chunks: bool,
+    is_done: bool,
+}
+
+impl ChunkSink for MissingSink {
+    fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
+        let known = self.chunks.get(number as usize);
+        let Some(known) = known.filter(|known| known.hash == chunk.hash && known.blocks == chunk.blocks)
+        else {
+            self.other_chunks = true;
+            return if self.is_part { Err(io::Error::other("it has another chunk here")) } else { Ok(()) };
+        };
+        if number > self.last && !self.other_chunks {
+            self.is_done = true;
+            return Err(io::Error::other("nothing is missing any more"));
+        }
+        let here = if self.devices { self.layer.readable() } else { self.layer.shareable() };
+        if here.get(number) {
+            return Ok(());
+        }
+        // The frame may differ in its compression; then only the uncompressed form is of use.
+        let kept = match known == chunk {
+            true => self.store.keep(&self.layer, number, frame, data),
+            false => self.store.keep_data(&self.layer, number, data),
+        };
+        let uncached = match kept {
+            Ok(()) => None,
+            Err(StoreError::Full(_)) => Some(Bytes::copy_from_slice(data)),
+            Err(error) => return Err(io::Error::other(error)),
+        };
+        self.fetcher.settled_from_origin(&self.layer, number, uncached);
+        Ok(())
+    }
+}

@@ -1,0 +1,31 @@
+//! Files that stay on the caller's node: those that depend on the caller's headers, and those that no validator identifies
+//! (`docs/explanation/file-identity.md`).
+//!
+//! No other peer is asked for such a file, and none is given it.
+
+use d7y_origin::{FileAccess, TreeProtocol};
+use d7y_types::{Content, FileRef};
+
+use crate::content::OriginReads;
+
+/// In a file's tag, precedes the fingerprint of the request headers. No HTTP header can hold it, so no client of the proxy can send it.
+const FINGERPRINT: &str = "\nheaders ";
+
+/// True for a file that is neither requested from other peers nor given to them. That includes what older peers request or have
+/// stored under a `step` or as private without a fingerprint, because another caller's copy could be other content.
+pub fn is_local(content: &Content) -> bool {
+    let Content::File(file) = content else { return false };
+    let is_private = file.is_private && TreeProtocol::of(&file.url).is_none();
+    file.tag.contains(FINGERPRINT) || (file.digest.is_none() && (is_private || file.version.step.is_some()))
+}
+
+impl OriginReads {
+    /// Makes `file` a task that only requests with the same headers on this node find. The fingerprint is keyed with a secret of this
+    /// peer, so that a password cannot be guessed from it.
+    pub fn keep_private(&self, file: &mut FileRef, access: &FileAccess) {
+        let key = blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.trust.sealing_key);
+        let fingerprint = blake3::keyed_hash(&key, &access.digest().0);
+        file.tag = format!("{}{FINGERPRINT}{}", file.tag, fingerprint.to_hex());
+        file.is_private = true;
+    }
+}

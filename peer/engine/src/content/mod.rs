@@ -1,0 +1,178 @@
+//! Origin reads for each kind of content: the only modules that know what a layer or a file is.
+
+mod body;
+mod file;
+pub mod key;
+mod layer;
+mod local;
+mod published;
+pub mod ranges;
+mod seekable;
+mod shared_blob;
+
+pub use body::{IsAlive, Parts};
+pub use local::is_local;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use d7y_image::LayerIndex;
+use d7y_origin::Origin;
+use d7y_store::{Layer, Staging, Store, StoreError};
+use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
+
+use crate::content::ranges::Ranges;
+use crate::failure::{self, OpenFailure};
+use crate::fetch::Fetcher;
+use crate::metrics::Metrics;
+use crate::names::Name;
+use crate::openings::Reporter;
+use crate::rates::Rates;
+use crate::trust::Trust;
+
+/// The services and settings that origin reads need.
+#[derive(Clone)]
+pub struct OriginReads {
+    pub origin: Arc<Origin>,
+    pub store: Arc<Store>,
+    pub trust: Arc<Trust>,
+    pub metrics: Arc<Metrics>,
+    pub rates: Arc<Rates>,
+    pub ranges: Ranges,
+    pub zstd_level: i32,
+    /// True when this peer's layers are mounted, rather than only passed on.
+    pub devices: bool,
+}
+
+/// The pieces that are read again first, and the loop that hears of each.
+struct Missing<'a> {
+    first: Range<u32>,
+    fetcher: &'a Fetcher,
+}
+
+impl OriginReads {
+    /// Makes the index of a task that nobody in reach has, and all its pieces, from one of at most `replies` replies.
+    pub async fn read(
+        &self,
+        name: &Name,
+        reporter: &Reporter,
+        replies: u32,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        match &name.content {
+            Content::Layer(layer) if layer.format.is_seekable() => {
+                self.read_seekable(layer, reporter, replies).await
+            }
+            Content::Layer(layer) => match self.read_published(layer).await {
+                Some(ready) => Ok(ready),
+                None => self.read_layer(layer, reporter, replies).await,
+            },
+            Content::File(file) => self.read_file(file, &name.access, reporter, replies).await,
+        }
+    }
+
+    /// True when another registry proves that it has this content, by showing two parts of it. False when no part is known to ask for.
+    pub async fn look_at(
+        &self,
+        known: &Arc<Layer>,
+        there: &Content,
+        choice: u64,
+    ) -> Result<bool, OpenFailure> {
+        let Some(blob) = blob_of(there) else { return Ok(true) };
+        let (known, is_file) = (known.clone(), matches!(there, Content::File(_)));
+        let parts = tokio::task::spawn_blocking(move || {
+            if is_file { pieces(&known, choice) } else { samples(&known, choice) }
+        });
+        let parts = parts.await.map_err(|panic| OpenFailure::internal(&panic))?;
+        let parts = parts.map_err(|error| OpenFailure::internal(&error))?;
+        self.shows(&blob, &parts).await.map(|()| !parts.is_empty())
+    }
+
+    async fn shows(&self, there: &LayerRef, parts: &[(ByteRange, ChunkHash)]) -> Result<(), OpenFailure> {
+        // The asker's own credentials may open it, or it finds out the same.
+        let denied = |why: String| {
+            let problem = format!("{} has not shown that it has the blob: {why}", there.registry);
+            OpenFailure::new(FailureCode::Unauthorized, problem)
+        };
+        for (range, hash) in parts {
+            let range =
+                ByteRange::new(range.offset, range.length.min(there.size.saturating_sub(range.offset)));
+            let mut part = self.origin.read_part(there, range).await.map_err(|error| {
+                let failure = failure::of_origin(&error);
+                match failure.code {
+                    FailureCode::Unavailable => failure,
+                    _ => denied(failure.message),
+                }
+            })?;
+            if hash.0 == [0; 32] {
+                part.retain(|byte| *byte != 0);
+                if part.is_empty() {
+                    continue;
+                }
+            }
+            // The last piece of a file is padded.
+            let padded = part.len().next_multiple_of(BLOCK_BYTES as usize);
+            let is_whole = blake3::hash(&part).as_bytes() == &hash.0;
+            part.resize(padded, 0);
+            if !is_whole && blake3::hash(&part).as_bytes() != &hash.0 {
+                return Err(denied("it sent something else".to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a task again whose index is known, under one of its names, because no parent holds what is missing here: the first of
+    /// these chunks as soon as can be, then the others and what is missing before them.
+    pub async fn read_again(
+        &self,
+        task: &Arc<Layer>,
+        name: &Name,
+        fetcher: &Fetcher,
+        wanted: Range<u32>,
+    ) -> Result<(), OpenFailure> {
+        self.metrics.origin_refills.inc();
+        match &name.content {
+            Content::Layer(layer) => self.read_layer_again(task, layer, fetcher, wanted).await,
+            Content::File(file) => {
+                self.read_file_again(task, file, &name.access, Missing { fetcher, first: wanted }).await
+            }
+        }
+    }
+}
+
+fn samples(layer: &Layer, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
+    Ok(LayerIndex::samples_in(&layer.sealed_index()?).choose(choice))
+}
+
+/// A piece of a file, and the last one.
+fn pieces(file: &Layer, choice: u64) -> Result<Vec<(ByteRange, ChunkHash)>, StoreError> {
+    let chunks = file.chunks()?;
+    let chosen = choice.checked_rem(chunks.len() as u64).and_then(|number| chunks.get(number as usize));
+    let parts = chosen.into_iter().chain(chunks.last());
+    Ok(parts.map(|chunk| (chunk.device_range(), chunk.hash)).collect())
+}
+
+/// The registry blob that the content is, if it is one.
+pub fn blob_of(content: &Content) -> Option<LayerRef> {
+    match content {
+        Content::Layer(layer) => Some(layer.clone()),
+        Content::File(file) => file.blob(),
+    }
+}
+
+/// True when the content's digest in its index is a diff id that was checked.
+pub fn is_named_by_diff_id(content: &Content) -> bool {
+    matches!(content, Content::Layer(layer) if layer.format.is_tar())
+}
+
+/// Makes the task's directory, for which the disk may take its time.
+pub async fn stage(store: &Arc<Store>, content: &Content) -> Result<Arc<Staging>, OpenFailure> {
+    let (store, content) = (store.clone(), content.clone());
+    let begin = move || {
+        let staging = store.stage(content)?;
+        staging.keep_sound()?;
+        Ok::<_, StoreError>(staging)
+    };
+    let staged = tokio::task::spawn_blocking(begin).await;
+    let staged = staged.map_err(|panic| OpenFailure::internal(&panic))?;
+    staged.map_err(|error| OpenFailure::internal(&error))
+}

@@ -1,0 +1,50 @@
+//! The index of a plain layer that `d7y image index` has put beside it in its registry.
+
+use std::sync::Arc;
+
+use d7y_image::{LayerIndex, MAX_INDEX_BYTES};
+use d7y_store::Layer;
+use d7y_types::{FailureCode, LayerRef};
+
+use crate::content::{OriginReads, stage};
+use crate::failure::{self, OpenFailure};
+use crate::metrics::{Source, opened};
+
+impl OriginReads {
+    /// Nothing where there is none that is believed: the layer is read as ever.
+    pub(super) async fn read_published(&self, layer: &LayerRef) -> Option<Arc<Layer>> {
+        if !self.trust.looks_for_index_at(&layer.registry) {
+            return None;
+        }
+        self.take_published(layer).await.unwrap_or_else(|failure| {
+            tracing::warn!(layer = %layer.digest, error = failure.message, "a layer is read whole, without a published index");
+            None
+        })
+    }
+
+    async fn take_published(&self, layer: &LayerRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
+        let found = self.origin.published_index(layer, MAX_INDEX_BYTES as u64).await;
+        let Some(sealed) = found.map_err(|error| failure::of_origin(&error))? else { return Ok(None) };
+        self.metrics.received(Source::origin, sealed.len() as u64);
+        let (trust, store) = (self.trust.clone(), self.store.clone());
+        let (index, sealed) = blocking(move || trust.adopt(&sealed)).await?;
+        if (index.layer, index.diff_id) != (layer.task(), layer.content_digest())
+            || !LayerIndex::has_spans(&sealed)
+        {
+            return Err(OpenFailure::new(FailureCode::Misnamed, "the index is that of another layer"));
+        }
+        // Whoever has come by the index of a private layer has not got the layer by that.
+        self.shows(layer, &index.samples.choose(rand::random())).await?;
+        let staging = stage(&store, &layer.into()).await?;
+        let ready = blocking(move || store.commit(&staging, &index, &sealed)).await?;
+        self.metrics.opened(opened::PUBLISHED);
+        Ok(Some(ready))
+    }
+}
+
+async fn blocking<T: Send + 'static, E: std::error::Error + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, OpenFailure> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(|panic| OpenFailure::internal(&panic))?;
+    done.map_err(|error| OpenFailure::internal(&error))
+}

@@ -1,0 +1,134 @@
+//! Ranges of the blobs of a seekable layer, from its registry.
+
+use std::io;
+use std::sync::Arc;
+
+use d7y_image::{BuildError, BuildOptions, LayerIndex, index_of_ztoc, read_index};
+use d7y_origin::{Origin, OriginError, ProtocolFault};
+use d7y_types::{ByteRange, Content, FailureCode, Format, LayerRef, Sha256Digest};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::answers::{Answers, id_of};
+use crate::failure::{self, OpenFailure};
+use crate::metrics::{Metrics, Source};
+use crate::names::Names;
+use crate::rates::Rates;
+use crate::shown;
+
+#[derive(Clone)]
+pub struct Ranges {
+    pub origin: Arc<Origin>,
+    pub names: Arc<Names>,
+    pub metrics: Arc<Metrics>,
+    pub rates: Arc<Rates>,
+    /// The names under which a layer's metadata was found.
+    pub with_metadata: Arc<Answers<()>>,
+}
+
+impl Ranges {
+    /// Unverified; counted, and paid for.
+    pub async fn read(
+        &self,
+        layer: &LayerRef,
+        blob: Sha256Digest,
+        range: ByteRange,
+    ) -> Result<Vec<u8>, OriginError> {
+        let bytes = self.origin.read_part(&LayerRef { digest: blob, ..layer.clone() }, range).await?;
+        self.count(layer, &bytes).await;
+        Ok(bytes)
+    }
+
+    async fn count(&self, layer: &LayerRef, bytes: &[u8]) {
+        self.metrics.received(Source::origin, bytes.len() as u64);
+        self.metrics.tally.received(layer.task(), Source::origin, bytes.len() as u64);
+        self.rates.back_to_source.pay(bytes.len()).await;
+    }
+
+    /// The same from the first repository of its registry that gives it, of those that the task was asked for in.
+    pub async fn read_anywhere(
+        &self,
+        task: &Content,
+        blob: Sha256Digest,
+        range: ByteRange,
+    ) -> Result<Vec<u8>, OpenFailure> {
+        let mut refused = None;
+        for name in self.names.of(task).into_iter().filter(|name| shown::is_same(&name.content, task)) {
+            let Content::Layer(layer) = &name.content else { continue };
+            let read = async {
+                let bytes =
+                    self.read(layer, blob, range).await.map_err(|error| failure::of_origin(&error))?;
+                self.check_place(layer).await.map(|()| bytes)
+            };
+            match read.await {
+                Ok(bytes) => {
+                    // The next read begins with this one.
+                    self.names.note(&name.content, None);
+                    return Ok(bytes);
+                }
+                Err(failure) => refused = refused.or(Some(failure)),
+            }
+        }
+        Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
+    }
+
+    /// Ok when the layer's metadata is where a login has opened its data. Anybody can name any repository, and can write metadata whose spans
+    /// lie in another's blob: peers would pass those on to him.
+    async fn check_place(&self, layer: &LayerRef) -> Result<(), OpenFailure> {
+        if !layer.format.is_seekable() || self.origin.was_anonymous(layer) {
+            return Ok(());
+        }
+        let check = || async {
+            // A table of contents has no digest that its registry knows.
+            if !layer.format.has_toc() {
+                return self.origin.probe(layer).await.map_err(|error| failure::of_origin(&error));
+            }
+            let index = self.read_metadata(layer, BuildOptions::default()).await?;
+            index.map(drop).map_err(|error| failure::of_build(&error))
+        };
+        self.with_metadata.cell(id_of(&layer.into())).get_or_try_init(check).await.copied()
+    }
+
+    /// The index of a layer. The parser runs on the blocking pool, and asks for one range after the other.
+    pub(super) async fn read_metadata(
+        &self,
+        layer: &LayerRef,
+        options: BuildOptions,
+    ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
+        if let Format::Soci { index } = layer.format {
+            return self.read_ztoc(layer, index, options).await;
+        }
+        let ((ask, mut asked), spec) = (mpsc::channel(1), layer.clone());
+        let mut read = move |blob, range| {
+            let (reply, answer) = oneshot::channel();
+            let _ = ask.blocking_send((blob, range, reply));
+            answer.blocking_recv().map_err(io::Error::other)
+        };
+        let parser = tokio::task::spawn_blocking(move || read_index(&spec, &mut read, &options));
+        while let Some((blob, range, reply)) = asked.recv().await {
+            match self.read(layer, blob, range).await {
+                Ok(bytes) => drop(reply.send(bytes)),
+                Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
+                    return Ok(Err(BuildError::Metadata("its registry does not give ranges of blobs")));
+                }
+                Err(error) => return Err(failure::of_origin(&error)),
+            }
+        }
+        parser.await.map_err(|panic| OpenFailure::internal(&panic))
+    }
+
+    async fn read_ztoc(
+        &self,
+        layer: &LayerRef,
+        index: Sha256Digest,
+        options: BuildOptions,
+    ) -> Result<Result<LayerIndex, BuildError>, OpenFailure> {
+        let ztoc = match self.origin.ztoc(layer, index).await.map_err(|error| failure::of_origin(&error))? {
+            Ok(ztoc) => ztoc,
+            Err(why) => return Ok(Err(BuildError::Metadata(why))),
+        };
+        self.count(layer, &ztoc).await;
+        let spec = layer.clone();
+        let parser = tokio::task::spawn_blocking(move || index_of_ztoc(&spec, &ztoc, &options));
+        parser.await.map_err(|panic| OpenFailure::internal(&panic))
+    }
+}

@@ -1,0 +1,48 @@
+//! The index of a layer whose image has it in its own metadata.
+
+use std::sync::Arc;
+
+use d7y_image::Fault;
+use d7y_store::Layer;
+use d7y_types::LayerRef;
+
+use crate::answers::id_of;
+use crate::content::{OriginReads, stage};
+use crate::failure::{self, OpenFailure};
+use crate::metrics::opened;
+use crate::openings::Reporter;
+
+impl OriginReads {
+    /// A tar whose table of contents is of no use is read as any other.
+    pub(super) async fn read_seekable(
+        &self,
+        layer: &LayerRef,
+        reporter: &Reporter,
+        replies: u32,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let mut reply = 1;
+        let index = loop {
+            match self.ranges.read_metadata(layer, self.options()).await? {
+                Ok(index) => break index,
+                Err(error) if layer.format.has_toc() => {
+                    let (format, why) = (layer.format, error.clause());
+                    tracing::warn!(layer = %layer.digest, %format, why, "a layer is read whole, without its table of contents");
+                    self.metrics.opened(opened::WITHOUT_TOC);
+                    return self.read_layer(layer, reporter, replies).await;
+                }
+                Err(error) if error.fault() == Fault::Reply && reply < replies => {
+                    self.metrics.bad_replies.inc();
+                    reply += 1;
+                }
+                Err(error) => return Err(failure::of_build(&error)),
+            }
+        };
+        let _ = self.ranges.with_metadata.cell(id_of(&layer.into())).set(());
+        let (this, staging) = (self.clone(), stage(&self.store, &layer.into()).await?);
+        let commit = move || {
+            let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
+            this.store.commit(&staging, &index, &sealed).map_err(|error| OpenFailure::internal(&error))
+        };
+        tokio::task::spawn_blocking(commit).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+    }
+}

@@ -1,0 +1,88 @@
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use d7y_identity::Identity;
+use d7y_peer_core::{Policy, Stock};
+use d7y_proto::scheduler::inventory::State;
+use d7y_store::{Layer, Store};
+use d7y_transfer::Throttle;
+use d7y_types::{Role, Sha256Digest};
+use parking_lot::Mutex;
+
+use crate::cluster::Cluster;
+use crate::content::ranges::Ranges;
+use crate::haves::Haves;
+use crate::metrics::Metrics;
+
+/// The services and settings of the fetch loop.
+pub struct FetchContext {
+    pub identity: Identity,
+    pub store: Arc<Store>,
+    pub metrics: Arc<Metrics>,
+    pub haves: Arc<Haves>,
+    pub cluster: Arc<Cluster>,
+    pub download: Throttle,
+    pub ranges: Ranges,
+    pub policy: Policy,
+    pub engaged: Arc<Engaged>,
+    pub role: Role,
+}
+
+/// Tasks that the loop has been told to be about to be read, until it lets go of them. It alone writes this.
+#[derive(Default)]
+pub struct Engaged(Mutex<HashMap<Sha256Digest, Weak<Layer>>>);
+
+impl Engaged {
+    pub fn has(&self, layer: &Arc<Layer>) -> bool {
+        self.0.lock().get(&layer.digest()).is_some_and(|known| is_same(known, layer))
+    }
+
+    pub(super) fn add(&self, layer: &Arc<Layer>) {
+        self.0.lock().insert(layer.digest(), Arc::downgrade(layer));
+    }
+
+    /// Another one of that name stays.
+    pub(super) fn remove(&self, layer: &Arc<Layer>) {
+        let mut engaged = self.0.lock();
+        if engaged.get(&layer.digest()).is_some_and(|known| is_same(known, layer)) {
+            engaged.remove(&layer.digest());
+        }
+    }
+}
+
+fn is_same(known: &Weak<Layer>, layer: &Arc<Layer>) -> bool {
+    std::ptr::eq(known.as_ptr(), Arc::as_ptr(layer))
+}
+
+impl FetchContext {
+    /// True when a piece need not be fetched, as far as is known. A node counts what can be mounted, a seed what can be passed on.
+    pub fn counts_on(&self, layer: &Layer, number: u32) -> bool {
+        match self.role {
+            Role::Node => layer.counts_on(number),
+            Role::Seed => layer.may_be_here(number),
+        }
+    }
+
+    pub fn stock(&self, layer: &Layer) -> Stock {
+        stock(layer, self.role)
+    }
+}
+
+/// The store's account of a task, for a peer of this role.
+pub fn stock(layer: &Layer, role: Role) -> Stock {
+    let has_all_frames = layer.shareable().is_full();
+    Stock {
+        count: layer.readable().count() + layer.shareable().count(),
+        is_whole: if role == Role::Seed { has_all_frames } else { layer.readable().is_full() },
+        has_all_frames,
+        has_unchecked: !layer.claimed().is_empty() || !layer.with_duplicates().is_empty(),
+    }
+}
+
+/// The cluster's view of a task that is here.
+pub fn inventory_state(layer: &Layer) -> State {
+    match layer.shareable().is_full() {
+        true => State::Complete,
+        false => State::Partial,
+    }
+}

@@ -1,0 +1,321 @@
+//! The way to the loop, and the jobs that it hands out.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_image::Spans;
+use d7y_peer_core::{Errand, Event, Order, Parent, ParentId, SpanRead, TaskEvent};
+use d7y_store::{Layer, StoreError};
+use d7y_transfer::Client;
+use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::failure::chain;
+use crate::slots::Slot;
+
+/// Commands that may wait for the loop; a full queue slows whoever sends.
+const MAX_COMMANDS: usize = 4096;
+/// Orders that may wait for an opening: the core gives five at most before it needs an answer.
+const MAX_ORDERS: usize = 8;
+/// A read whose deadline has passed waits this long to hear why.
+const CAUSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Chunks that could not be kept, for the one who asked.
+pub type Uncached = Vec<(u32, Bytes)>;
+
+/// The result of a wait for chunks.
+#[derive(Debug, Default)]
+pub struct Brought {
+    pub uncached: Uncached,
+    /// The source of the chunk that was waited for longest; nothing when none was waited for.
+    pub last_from: Option<Giver>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Giver {
+    /// Another layer on this node holds the same chunk.
+    OtherLayer,
+    Origin,
+    Peer(Parent),
+}
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum FetchError {
+    #[error("the peer is stopping")]
+    Stopping,
+    #[error("the data did not arrive within its deadline")]
+    Deadline,
+    /// Of a layer that was not used for a while.
+    #[error("the layer's index cannot be read on this node's disk: {0}")]
+    Index(String),
+    /// No peer holds it, and its origin says that it will not give it.
+    #[error("{0}")]
+    Refused(OpenFailure),
+}
+
+pub fn unreadable(error: StoreError) -> FetchError {
+    FetchError::Index(chain(&error))
+}
+
+/// Work that the core wants done for a task, and that takes time.
+pub struct Job {
+    pub layer: Arc<Layer>,
+    pub work: Work,
+}
+
+pub enum Work {
+    Errand(Errand),
+    /// Reads the origin again, these pieces first.
+    Read {
+        slot: Slot,
+        pieces: Range<u32>,
+    },
+}
+
+pub(super) enum Command {
+    Event(Event),
+    Open {
+        task: TaskId,
+        has_room: bool,
+        orders: mpsc::Sender<Order>,
+    },
+    Inquire {
+        task: TaskId,
+        reply: oneshot::Sender<Vec<Parent>>,
+    },
+    Add(Arc<Layer>, Interest),
+    Ensure {
+        layer: Arc<Layer>,
+        wanted: Wanted,
+        reply: oneshot::Sender<Result<Brought, FetchError>>,
+    },
+    Prefetch(Vec<(TaskId, u32)>),
+    AskedToRead {
+        layer: Arc<Layer>,
+        asker: Arc<str>,
+        first: Option<u32>,
+        reply: oneshot::Sender<Result<(), OpenFailure>>,
+    },
+    /// The end of a job.
+    Ended(Arc<Layer>, TaskEvent),
+    Slot {
+        layer: Arc<Layer>,
+        slot: Slot,
+        has_waited: bool,
+    },
+    Spans(Arc<Layer>, SpanCommand),
+    Settled {
+        from: Option<ParentId>,
+        layer: Arc<Layer>,
+        number: u32,
+        outcome: Settled,
+    },
+    Dialled {
+        link: ParentId,
+        client: Option<Client>,
+    },
+    Said {
+        link: ParentId,
+        said: d7y_transfer::Event,
+    },
+    OriginFailure {
+        task: TaskId,
+        since: Moment,
+        reply: oneshot::Sender<Option<OpenFailure>>,
+    },
+}
+
+/// The reason for which a task is brought to the loop. `background`: all that is missing is fetched, behind everything else.
+pub(super) enum Interest {
+    Engage { background: bool },
+    Recount { background: bool },
+    Complete(Lane, Vec<u32>),
+    Refetch(Vec<u32>),
+    Another(Lane, Vec<u32>),
+    ReadAlone,
+}
+
+/// A command about a seekable layer.
+pub(super) enum SpanCommand {
+    Table(Spans),
+    Ended { read: SpanRead, failed: Vec<u32>, outcome: Result<(), OpenFailure> },
+}
+
+/// The pieces that a read needs, and the read's name.
+pub(super) struct Wanted {
+    pub pieces: Vec<u32>,
+    pub kind: ReadKind,
+    pub caller: Option<Caller>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum ReadKind {
+    /// These pieces and no others, before all else.
+    Pieces,
+    /// These pieces, on the disk: the first that it refuses ends the wait, for all of them may not fit into memory.
+    Stored(Lane),
+    /// All pieces behind them follow, in their order.
+    Download(Lane),
+}
+
+/// The fate of a frame.
+pub(super) enum Settled {
+    Kept,
+    Uncached(Bytes),
+    Rejected,
+}
+
+/// The way to the loop. Nothing is heard any more once the peer stops.
+#[derive(Clone)]
+pub struct Fetcher(mpsc::Sender<Command>);
+
+impl Fetcher {
+    pub(super) fn new() -> (Self, mpsc::Receiver<Command>) {
+        let (send, commands) = mpsc::channel(MAX_COMMANDS);
+        (Self(send), commands)
+    }
+
+    pub(super) fn commands(&self) -> mpsc::Sender<Command> {
+        self.0.clone()
+    }
+
+    pub async fn feed(&self, event: Event) {
+        self.send(Command::Event(event)).await;
+    }
+
+    pub async fn tell(&self, task: TaskId, event: TaskEvent) {
+        self.feed(Event::Task(task, event)).await;
+    }
+
+    /// Begins the opening of a task, which gets its orders until it says that it has ended.
+    pub async fn open(&self, task: TaskId, has_room: bool) -> mpsc::Receiver<Order> {
+        let (orders, ordered) = mpsc::channel(MAX_ORDERS);
+        self.send(Command::Open { task, has_room, orders }).await;
+        ordered
+    }
+
+    /// The peers that may have a task, best first. Waits a moment for the scheduler.
+    pub async fn holders(&self, task: TaskId) -> Vec<Parent> {
+        self.ask(|reply| Command::Inquire { task, reply }).await.unwrap_or_default()
+    }
+
+    /// The task is about to be read; with `background` all of it is fetched.
+    pub async fn engage(&self, layer: Arc<Layer>, background: bool) {
+        self.send(Command::Add(layer, Interest::Engage { background })).await;
+    }
+
+    /// The disk may hold less of the task than was thought.
+    pub async fn recount(&self, layer: Arc<Layer>, background: bool) {
+        self.send(Command::Add(layer, Interest::Recount { background })).await;
+    }
+
+    /// All that is missing of a task, behind everything that somebody waits for.
+    pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
+        self.complete_in(Lane::Preheat, layer, missing).await;
+    }
+
+    /// The same in any lane.
+    pub async fn complete_in(&self, lane: Lane, layer: Arc<Layer>, missing: Vec<u32>) {
+        self.send(Command::Add(layer, Interest::Complete(lane, missing))).await;
+    }
+
+    /// Frames that were here: fetched behind everything else, also where only what can be mounted counts.
+    pub async fn refetch(&self, layer: Arc<Layer>, lost: Vec<u32>) {
+        self.send(Command::Add(layer, Interest::Refetch(lost))).await;
+    }
+
+    /// Pieces in the order in which a container will touch them.
+    pub async fn prefetch(&self, pieces: Vec<(TaskId, u32)>) {
+        self.send(Command::Prefetch(pieces)).await;
+    }
+
+    /// Waits until pieces are on this node. A caller that drops it has given up: nothing is owed any more.
+    pub async fn ensure(
+        &self,
+        layer: &Arc<Layer>,
+        pieces: Vec<u32>,
+        caller: Option<Caller>,
+    ) -> Result<Brought, FetchError> {
+        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces, caller }).await
+    }
+
+    /// The same for a caller that wants all of a task and not one piece before the others. Ends with the first piece that is uncached.
+    pub async fn ensure_all(
+        &self,
+        layer: &Arc<Layer>,
+        pieces: Vec<u32>,
+        lane: Lane,
+    ) -> Result<Brought, FetchError> {
+        self.want(layer, Wanted { pieces, kind: ReadKind::Stored(lane), caller: None }).await
+    }
+
+    /// The same for a caller that will take all pieces behind these, in their order.
+    pub async fn ensure_next(
+        &self,
+        layer: &Arc<Layer>,
+        pieces: Vec<u32>,
+        lane: Lane,
+    ) -> Result<Brought, FetchError> {
+        self.want(layer, Wanted { pieces, kind: ReadKind::Download(lane), caller: None }).await
+    }
+
+    /// Another peer wants pieces of a seekable layer. Dropped when the loop is busy: it says so again.
+    pub fn want_for_another(&self, layer: Arc<Layer>, lane: Lane, pieces: Vec<u32>) {
+        let _ = self.0.try_send(Command::Add(layer, Interest::Another(lane, pieces)));
+    }
+
+    /// Has this peer read a seekable layer's origin, whoever is to.
+    pub async fn read_alone(&self, layer: Arc<Layer>) {
+        self.send(Command::Add(layer, Interest::ReadAlone)).await;
+    }
+
+    /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
+    pub async fn asked_to_read(
+        &self,
+        layer: Arc<Layer>,
+        asker: Arc<str>,
+        first: Option<u32>,
+    ) -> Result<(), OpenFailure> {
+        let stopping = || Err(OpenFailure::new(FailureCode::Unavailable, "this peer is stopping"));
+        self.ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await.unwrap_or_else(stopping)
+    }
+
+    /// The end of a job.
+    pub async fn ended(&self, layer: Arc<Layer>, event: TaskEvent) {
+        self.send(Command::Ended(layer, event)).await;
+    }
+
+    /// The end of [`Errand::TakeSlot`].
+    pub async fn has_slot(&self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
+        self.send(Command::Slot { layer, slot, has_waited }).await;
+    }
+
+    /// A piece that came from the origin was kept, or could not be. Blocks.
+    pub fn settled_from_origin(&self, layer: &Arc<Layer>, number: u32, uncached: Option<Bytes>) {
+        let (layer, outcome) = (layer.clone(), uncached.map_or(Settled::Kept, Settled::Uncached));
+        let _ = self.0.blocking_send(Command::Settled { from: None, layer, number, outcome });
+    }
+
+    /// The reason why nobody who has read the task's origin again since then has filled it.
+    pub async fn origin_failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
+        let asking = self.ask(|reply| Command::OriginFailure { task, since, reply });
+        tokio::time::timeout(CAUSE_TIMEOUT, asking).await.ok()??
+    }
+
+    async fn want(&self, layer: &Arc<Layer>, wanted: Wanted) -> Result<Brought, FetchError> {
+        let answer = self.ask(|reply| Command::Ensure { layer: layer.clone(), wanted, reply }).await;
+        answer.unwrap_or(Err(FetchError::Stopping))
+    }
+
+    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
+        let (reply, answer) = oneshot::channel();
+        self.send(command(reply)).await;
+        answer.await.ok()
+    }
+
+    async fn send(&self, command: Command) {
+        let _ = self.0.send(command).await;
+    }
+}

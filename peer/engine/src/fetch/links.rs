@@ -1,0 +1,121 @@
+//! The sockets of the links that the core has numbered.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_identity::Identity;
+use d7y_peer_core::policy::REDIALS;
+use d7y_peer_core::{Event, LinkEvent, Parent, ParentId};
+use d7y_transfer::{Client, Connection, Throttle};
+use d7y_types::PackId;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::context::FetchContext;
+use super::handle::Command;
+use crate::failure::chain;
+use crate::metrics::Metrics;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Links {
+    me: Identity,
+    download: Throttle,
+    metrics: Arc<Metrics>,
+    dialling: HashMap<ParentId, Parent>,
+    connected: HashMap<ParentId, Link>,
+    /// One task per link; they end with the loop.
+    tasks: JoinSet<()>,
+    commands: mpsc::Sender<Command>,
+}
+
+pub(super) struct Link {
+    pub parent: Parent,
+    pub client: Client,
+}
+
+impl Links {
+    pub fn new(context: &FetchContext, commands: mpsc::Sender<Command>) -> Self {
+        let (dialling, connected, tasks) = Default::default();
+        let (me, download, metrics) =
+            (context.identity.clone(), context.download.clone(), context.metrics.clone());
+        Self { me, download, metrics, dialling, connected, tasks, commands }
+    }
+
+    pub fn get(&self, link: ParentId) -> Option<&Link> {
+        self.connected.get(&link)
+    }
+
+    pub fn unbind(&self, pack: PackId) {
+        self.connected.values().for_each(|link| link.client.unbind(pack));
+    }
+
+    pub fn dial(&mut self, link: ParentId, parent: Parent) {
+        let (me, commands) = (self.me.clone(), self.commands.clone());
+        self.tasks.spawn(attend(link, parent.address.clone(), me, self.download.clone(), commands));
+        self.dialling.insert(link, parent);
+    }
+
+    /// Takes in the end of dialling; gives the id of the peer that has answered.
+    pub fn dialled(&mut self, link: ParentId, client: Option<Client>) -> Option<Arc<str>> {
+        let (parent, client) = self.dialling.remove(&link).zip(client)?;
+        let peer = client.peer_id().into();
+        self.connected.insert(link, Link { parent, client });
+        self.count();
+        Some(peer)
+    }
+
+    pub fn remove(&mut self, link: ParentId) {
+        if let Some(gone) = self.connected.remove(&link) {
+            tracing::debug!(address = %gone.parent.address, "lost the connection to a parent");
+            self.count();
+        }
+    }
+
+    /// Takes in the tasks that have ended.
+    pub fn reap(&mut self) {
+        while let Some(ended) = self.tasks.try_join_next() {
+            if let Err(panic) = ended {
+                tracing::error!(error = chain(&panic), "a parent's connection was lost");
+            }
+        }
+    }
+
+    fn count(&self) {
+        self.metrics.connected_parents.set(self.connected.len() as i64);
+        self.metrics.tally.set_parents(self.connected.values().map(|link| link.parent.clone()));
+    }
+}
+
+/// Several times, if need be.
+async fn dial(address: &str, me: &Identity) -> Option<(Client, Connection)> {
+    let mut pauses = REDIALS.iter();
+    loop {
+        match Client::connect(address, me, CONNECT_TIMEOUT).await {
+            Ok(connected) => return Some(connected),
+            Err(error) => {
+                tracing::debug!(%address, error = chain(&error), "cannot connect to a parent");
+            }
+        }
+        tokio::time::sleep(*pauses.next()?).await;
+    }
+}
+
+/// Connects to a parent and passes on what it says until the connection ends, or the loop drops the client.
+async fn attend(
+    link: ParentId,
+    address: Arc<str>,
+    me: Identity,
+    download: Throttle,
+    commands: mpsc::Sender<Command>,
+) {
+    let (client, connection) = dial(&address, &me).await.unzip();
+    let _ = commands.send(Command::Dialled { link, client }).await;
+    let Some(connection) = connection else { return };
+    if let Err(error) = connection.within(download).run(&commands, |said| Command::Said { link, said }).await
+    {
+        tracing::debug!(%address, error = chain(&error), "the connection to a parent ended");
+    }
+    let _ = commands.send(Command::Event(Event::Link(link, LinkEvent::Lost))).await;
+}

@@ -1,0 +1,105 @@
+//! The words of parents as events, and the way of a piece from its frame to its readers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_peer_core::{Arrival, Bits, Event, LinkEvent, ParentId, TaskEvent};
+use d7y_store::Layer;
+use d7y_transfer::{Client, Event as Said};
+use d7y_types::PackId;
+
+use super::handle::{Command, Giver, ReadKind, Settled};
+use super::{Entry, FetchLoop, verify};
+use crate::metrics::Source;
+
+impl FetchLoop {
+    pub(super) fn dialled(&mut self, link: ParentId, client: Option<Client>) {
+        let event = self.links.dialled(link, client).map_or(LinkEvent::Unreachable, LinkEvent::Connected);
+        self.feed(Event::Link(link, event));
+    }
+
+    pub(super) fn said(&mut self, link: ParentId, said: Said) {
+        let event = match said {
+            Said::Frame { pack, number, frame } => {
+                self.verify(link, pack, number, frame);
+                LinkEvent::Heard
+            }
+            Said::Missing { pack, number } if self.entry_of(pack).is_some() => {
+                LinkEvent::Missing(pack.layer, number)
+            }
+            Said::Have { pack, numbers } if self.entry_of(pack).is_some() => {
+                LinkEvent::Have(pack.layer, numbers)
+            }
+            Said::Holding { pack, bits } => {
+                let Some(entry) = self.entry_of(pack) else { return };
+                LinkEvent::Holds(pack.layer, Bits::from_bytes(bits, entry.layer.chunk_count()))
+            }
+            Said::Have { .. } => return,
+            // Asked before the task went, or came with another table.
+            Said::Missing { .. } | Said::TakenBack => LinkEvent::Heard,
+        };
+        self.feed(Event::Link(link, event));
+    }
+
+    pub(super) fn settled(&mut self, from: Option<ParentId>, layer: &Layer, piece: u32, outcome: Settled) {
+        let (arrival, uncached) = match outcome {
+            Settled::Rejected => (Arrival::Rejected, None),
+            Settled::Uncached(data) => (Arrival::Uncached, Some(data)),
+            // A seed may have kept its frame alone.
+            Settled::Kept if layer.has_spans() && !layer.readable().get(piece) => (Arrival::Frame, None),
+            Settled::Kept => (Arrival::Kept, None),
+        };
+        match arrival {
+            Arrival::Kept | Arrival::Frame => self.context.haves.announce(layer.pack(), piece),
+            Arrival::Uncached => drop(self.context.metrics.store_full.inc()),
+            Arrival::Rejected => {}
+        }
+        let mut refused = Vec::new();
+        for reader in self.core.readers_of(layer.digest(), piece) {
+            let Some(waiter) = self.waiters.get_mut(reader) else { continue };
+            waiter.brought.uncached.extend(uncached.clone().map(|data| (piece, data)));
+            waiter.brought.last_from = match from {
+                None => Some(Giver::Origin),
+                Some(link) => self.links.get(link).map(|link| Giver::Peer(link.parent.clone())),
+            };
+            if uncached.is_some() && matches!(waiter.kind, ReadKind::Stored(_)) {
+                refused.push(*reader);
+            }
+        }
+        self.tell(layer.digest(), TaskEvent::Arrived { piece, from, arrival });
+        if !refused.is_empty() {
+            refused.iter().for_each(|reader| self.release(*reader));
+            self.feed(Event::Left(refused));
+        }
+    }
+
+    fn entry_of(&self, pack: PackId) -> Option<&Entry> {
+        self.entries.get(&pack.layer).filter(|entry| entry.layer.pack() == pack)
+    }
+
+    /// Verifies and keeps a frame on the blocking pool; nobody sees it before.
+    fn verify(&self, link: ParentId, pack: PackId, number: u32, frame: Bytes) {
+        let (Some(entry), Some(from)) = (self.entry_of(pack), self.links.get(link)) else { return };
+        let Some(chunk) = entry.chunks.get(number as usize).copied() else { return };
+        if self.core.is_present(pack.layer, number) {
+            return;
+        }
+        // One of another length is refused in its turn, and takes no memory until then.
+        let frame = if frame.len() == chunk.frame_bytes as usize { frame } else { Bytes::new() };
+        let source = if from.parent.seed { Source::seed } else { Source::node };
+        let (layer, store, metrics) =
+            (Arc::clone(&entry.layer), self.context.store.clone(), self.context.metrics.clone());
+        let commands = self.commands.clone();
+        self.turns.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
+            let outcome = verify::settle(&store, &layer, number, &chunk, &frame);
+            match outcome {
+                Settled::Rejected => metrics.rejected(source),
+                _ => {
+                    metrics.received_chunk(source, frame.len() as u64);
+                    metrics.tally.received(layer.digest(), source, frame.len() as u64);
+                }
+            }
+            let _ = commands.blocking_send(Command::Settled { from: Some(link), layer, number, outcome });
+        });
+    }
+}

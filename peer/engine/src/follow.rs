@@ -1,0 +1,420 @@
+//! Opening a layer at another peer: chunks while it is still being read there, then its signed index.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_identity::Identity;
+use d7y_image::{IndexError, TrustError};
+use d7y_peer_core::policy::{self, LONGEST_CHAIN, SILENT_READER};
+use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
+use d7y_store::{Layer, Staging, Store};
+use d7y_transfer::{AccessKey, ClientError, Grant, Open, OpenStream, Opened};
+use d7y_types::{Content, FailureCode, Moment, TaskId};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::Access;
+use crate::clock;
+use crate::decoding::Decoding;
+use crate::failure::{OpenFailure, chain};
+use crate::fetch::Fetcher;
+use crate::metrics::{Metrics, Source};
+use crate::openings::{Reporter, WORKING_EVERY};
+use crate::progress::Provenance;
+use crate::rates::Rates;
+use crate::seeds::SeedBook;
+use crate::staged::Staged;
+use crate::trust::Trust;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A parent that is at work says so; one that hangs, or follows a peer that does, is given up.
+const IDLE_TIMEOUT: Duration = WORKING_EVERY.saturating_mul(5);
+
+/// Of many pieces in a row the core hears this often.
+const SIGN_EVERY: Duration = Duration::from_millis(100);
+
+/// The opening of a task at a parent.
+struct Following<'a> {
+    task: TaskId,
+    reporter: &'a Reporter,
+    /// The way to say who has the pieces; gone once that was said.
+    relay: Option<oneshot::Sender<String>>,
+    /// The last sign of life that the core was told.
+    told: Option<(Sign, Moment)>,
+    is_seed: bool,
+}
+
+#[derive(Clone)]
+pub struct Upstream {
+    pub identity: Identity,
+    pub store: Arc<Store>,
+    pub trust: Arc<Trust>,
+    pub seeds: Arc<SeedBook>,
+    pub metrics: Arc<Metrics>,
+    pub rates: Arc<Rates>,
+    /// True when all of a task is fetched, not only the parts that are read.
+    pub background: bool,
+    pub decoding: Decoding,
+    pub fetcher: Fetcher,
+    pub access: Arc<Access>,
+}
+
+/// The proofs with which a task is opened at a parent.
+#[derive(Clone)]
+pub struct Rights {
+    pub key: Option<AccessKey>,
+    pub grant: Option<Grant>,
+}
+
+/// The end of an opening at a parent that has not given the task.
+#[derive(Debug)]
+pub enum NotReceived {
+    TicketWanted,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for NotReceived {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// The reason why a peer that was asked does not go back to source for a layer.
+#[derive(Debug, thiserror::Error)]
+pub enum NoConsent {
+    #[error("{0}")]
+    Refused(String),
+    /// It was not reached, or gave no answer.
+    #[error("the peer does not answer")]
+    Unanswered(#[from] ClientError),
+}
+
+fn unreachable(error: ClientError) -> OpenFailure {
+    OpenFailure::new(FailureCode::Unavailable, chain(&error))
+}
+
+pub fn gives_up(why: &str) -> Refusal {
+    Refusal::Failed(OpenFailure::new(FailureCode::Unavailable, why))
+}
+
+impl Upstream {
+    /// Follows the opening of a task at a parent until its index is here.
+    pub async fn receive(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        Rights { key, grant }: Rights,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, NotReceived> {
+        // Of a file some pieces may be here.
+        let begun = match content.is_verbatim() {
+            true => Some(self.stage(parent, content, reporter).await?),
+            false => None,
+        };
+        let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
+        let relay = self.relay(content);
+        // What has come of a file is of use before the rest.
+        let index_only = relay.is_none() && !content.is_verbatim();
+        let open = Open { from, grant, relay, index_only, ..Open::new(content) };
+        let connected =
+            OpenStream::connect_with(&*parent.address, &self.identity, &open, key, CONNECT_TIMEOUT).await;
+        let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
+        self.tell(content.task(), Headway::Reached).await;
+        let id = stream.peer_id().clone();
+        self.seeds.heard(&parent.address, &id);
+        if id == *self.identity.name() {
+            return Err(gives_up("it is this very peer under another address").into());
+        }
+        reporter.follows([id.to_string()]);
+        let mut staged = match begun {
+            Some(staged) => staged,
+            None => self.stage(parent, content, reporter).await?,
+        };
+        let (from_relay, staging) = (staged.of_relay(), staged.staging.clone());
+        // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
+        let is_free = key.is_none() && stream.asks_for_tickets();
+        reporter.came(|| match key {
+            _ if is_free && staging.is_empty() => Provenance::Free,
+            Some(_) if stream.asks_for_tickets() => Provenance::Registry(content.clone()),
+            _ => Provenance::Unknown(content.clone()),
+        });
+        let (name, named) = oneshot::channel();
+        let enough = CancellationToken::new();
+        let followed = async {
+            let following = Following {
+                task: content.task(),
+                reporter,
+                relay: Some(name),
+                told: None,
+                is_seed: parent.seed,
+            };
+            let sealed = self.follow(following, &mut stream, &mut staged).await;
+            enough.cancel();
+            sealed
+        };
+        let (sealed, ()) = tokio::join!(followed, self.take_pieces(named, from_relay, key, &enough));
+        let sealed = sealed?;
+        let ready = self.take(parent, content, staging, sealed.clone()).await?;
+        if is_free && content.is_blob() {
+            self.note_free(&ready, sealed).await;
+        }
+        Ok(ready)
+    }
+
+    /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
+    async fn note_free(&self, ready: &Arc<Layer>, sealed: Bytes) {
+        let layer = ready.clone();
+        let is_same = tokio::task::spawn_blocking(move || layer.has_index(&sealed));
+        if is_same.await.unwrap_or(false) {
+            self.access.mark_public(ready).await;
+        }
+    }
+
+    /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked: it is rate-limited,
+    /// fetches only what is read, or may have most of them from another version of the image.
+    fn relay(&self, content: &Content) -> Option<String> {
+        let is_of_image = |known: &Content| {
+            !known.is_verbatim()
+                && (known.host(), known.repository()) == (content.host(), content.repository())
+        };
+        let may_have_most = || {
+            let layers = self.store.layers();
+            let of_image = layers.iter().map(|known| known.reference()).filter(|known| is_of_image(known));
+            policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
+        };
+        let wants_all = content.is_verbatim() || (self.background && !may_have_most());
+        let takes_all = wants_all && self.rates.portion(content.task()).is_none();
+        takes_all.then(|| self.seeds.own_address().to_owned())
+    }
+
+    /// Listens to a parent until it sends the index.
+    async fn follow(
+        &self,
+        mut following: Following<'_>,
+        stream: &mut OpenStream,
+        staged: &mut Staged,
+    ) -> Result<Bytes, NotReceived> {
+        let Following { task, reporter, relay, told, is_seed } = &mut following;
+        let (id, mut is_reader) = (stream.peer_id().clone(), *is_seed);
+        loop {
+            let said = stream.next(IDLE_TIMEOUT).await;
+            let said = said.map_err(|error| Refusal::Broken(unreachable(error)))?;
+            if let Opened::Following(chain) = &said {
+                is_reader = *is_seed && chain.is_empty();
+            }
+            // Between two parents it follows nobody either, and says nothing.
+            let is_at_work = is_reader && !matches!(said, Opened::Following(_));
+            stream.limit_silence(if is_at_work { SILENT_READER } else { IDLE_TIMEOUT });
+            match said {
+                Opened::Staged { .. } if relay.is_none() => {
+                    return Err(gives_up("it sends pieces that another peer was to send").into());
+                }
+                Opened::Staged { number, record, frame } => {
+                    self.rates.download.pay(frame.len()).await;
+                    self.rates.pay(staged.staging.reference().task(), frame.len() as u64).await;
+                    let sign = staged.push(number, &record, frame).await?;
+                    let is_told =
+                        |(last, at): (Sign, Moment)| last == sign && clock::now().since(at) < SIGN_EVERY;
+                    if !told.is_some_and(is_told) {
+                        *told = Some((sign, clock::now()));
+                        self.tell(*task, Headway::Sign(sign)).await;
+                    }
+                }
+                Opened::Working => {
+                    self.tell(*task, Headway::Sign(Sign::Working)).await;
+                    reporter.working();
+                }
+                Opened::Supplied => {
+                    self.tell(*task, Headway::Sign(Sign::Supplied)).await;
+                    reporter.parent_supplied();
+                }
+                Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
+                    return Err(gives_up("too many peers wait for each other one behind the other").into());
+                }
+                Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
+                Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal).await,
+                Opened::Index(sealed) => return Ok(sealed),
+                // Another peer's pieces begin with the first.
+                Opened::PiecesAt(_) if !staged.staging.is_empty() => {
+                    return Err(gives_up("it names another peer for pieces of which it has sent some").into());
+                }
+                Opened::PiecesAt(address) => {
+                    // Whoever takes them has ended when it does not listen any more.
+                    let _ = relay.take().map(|relay| relay.send(address));
+                }
+                Opened::Elsewhere(address) => {
+                    return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
+                }
+                Opened::Failed { code, message } => {
+                    self.tell(*task, Headway::Declined(message.clone())).await;
+                    return Err(Refusal::Failed(OpenFailure::new(code, message)).into());
+                }
+                Opened::TicketWanted => return Err(NotReceived::TicketWanted),
+            }
+        }
+    }
+
+    /// Tells the core how the opening of a task goes.
+    pub async fn tell(&self, task: TaskId, headway: Headway) {
+        self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
+    }
+
+    /// Takes a layer's pieces from the peer that is named, until there are enough or it has no more. What is wrong with it costs nothing
+    /// but them.
+    async fn take_pieces(
+        &self,
+        named: oneshot::Receiver<String>,
+        mut staged: Staged,
+        key: Option<AccessKey>,
+        enough: &CancellationToken,
+    ) {
+        let Some(Ok(relay)) = enough.run_until_cancelled(named).await else { return };
+        let open = Open::new(staged.staging.reference());
+        let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, CONNECT_TIMEOUT);
+        let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
+        while let Some(Ok(said)) = enough.run_until_cancelled(stream.next(IDLE_TIMEOUT)).await {
+            let goes_on = match said {
+                Opened::Staged { number, record, frame } => {
+                    self.rates.download.pay(frame.len()).await;
+                    staged.push(number, &record, frame).await.is_ok() && !staged.is_full()
+                }
+                Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
+                    false
+                }
+                _ => true,
+            };
+            if !goes_on {
+                return;
+            }
+        }
+    }
+
+    /// Takes a task's index from a parent, and with it what has been staged.
+    async fn take(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        staging: Arc<Staging>,
+        sealed: Bytes,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let committed = self.commit(content, staging, sealed.clone()).await;
+        match &committed {
+            // Files are believed whoever has signed them.
+            Ok(_) if parent.seed && !content.is_verbatim() => {
+                self.trust.believes_seed(&parent.address);
+            }
+            Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
+                self.trust.doubts_seed(&parent.address, &sealed);
+            }
+            _ => {}
+        }
+        committed
+    }
+
+    async fn stage(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        reporter: &Reporter,
+    ) -> Result<Staged, Refusal> {
+        let source = if parent.seed { Source::seed } else { Source::node };
+        Staged::begin(self, content, reporter, source).await.map_err(Refusal::Unkept)
+    }
+
+    /// Asks a peer to read a layer again of which no peer holds what this one wants, this chunk first. Ok when it sees to it.
+    pub async fn ask_to_read(
+        &self,
+        at: &str,
+        content: &Content,
+        first: Option<u32>,
+        grant: Option<Grant>,
+    ) -> Result<(), NoConsent> {
+        let open = Open { grant, ..Open::back_to_source(content, first) };
+        let stream = OpenStream::connect(at, &self.identity, &open, CONNECT_TIMEOUT);
+        match stream.await?.next(IDLE_TIMEOUT).await? {
+            Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Has a seed open a task, of which it then fetches all by itself. False where it does not.
+    pub async fn have_opened(&self, seed: &str, content: &Content) -> bool {
+        let open = Open { index_only: true, ..Open::new(content) };
+        let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, CONNECT_TIMEOUT).await else {
+            return false;
+        };
+        loop {
+            match stream.next(IDLE_TIMEOUT).await {
+                Ok(Opened::Index(_)) => return true,
+                Ok(Opened::Failed { .. } | Opened::TicketWanted) | Err(_) => return false,
+                Ok(_) => {}
+            }
+        }
+    }
+
+    /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
+    /// damaged.
+    pub async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
+        let open = Open::new(layer.reference());
+        let ask = async |key| {
+            let stream = OpenStream::connect_with(from, &self.identity, &open, key, CONNECT_TIMEOUT);
+            stream.await.map_err(unreachable)?.next(IDLE_TIMEOUT).await.map_err(unreachable)
+        };
+        let answer = match ask(None).await? {
+            Opened::TicketWanted => ask(Some(self.access.key_by(layer.reference()).await?)).await?,
+            answer => answer,
+        };
+        let sealed = match answer {
+            Opened::Index(sealed) => sealed,
+            Opened::Failed { code, message } => return Err(OpenFailure::new(code, message)),
+            _ => {
+                return Err(OpenFailure::new(
+                    FailureCode::Unavailable,
+                    "it is only opening the layer itself",
+                ));
+            }
+        };
+        let room = self.decoding.room_for(&sealed).await;
+        let (this, layer) = (self.clone(), layer.clone());
+        let mend = move || {
+            let index = this.trust.open(layer.reference(), &sealed, &room);
+            index.map_err(|error| OpenFailure::internal(&error))?;
+            this.store.mend_index(&layer, &sealed).map_err(|error| OpenFailure::internal(&error))
+        };
+        let done = tokio::task::spawn_blocking(mend).await;
+        done.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+    }
+
+    async fn commit(
+        &self,
+        content: &Content,
+        staging: Arc<Staging>,
+        sealed: Bytes,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let room = self.decoding.room_for(&sealed).await;
+        let (this, content) = (self.clone(), content.clone());
+        let commit = move || {
+            let index = this.trust.open(&content, &sealed, &room).map_err(|error| match error {
+                TrustError::UnknownKey => {
+                    Refusal::Failed(OpenFailure::new(FailureCode::Untrusted, chain(&error)))
+                }
+                TrustError::Index(IndexError::Magic | IndexError::Limit(_)) => {
+                    Refusal::Unfit(OpenFailure::internal(&error))
+                }
+                _ => Refusal::Lied(OpenFailure::internal(&error)),
+            })?;
+            let is_file = content.is_verbatim();
+            if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
+            {
+                let problem =
+                    "the index that a parent sent is of other content, or the image's config is wrong";
+                return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
+            }
+            let committed = this.store.commit(&staging, &index, &sealed);
+            committed.map_err(|error| Refusal::Unkept(OpenFailure::internal(&error)))
+        };
+        let done = tokio::task::spawn_blocking(commit).await;
+        done.unwrap_or_else(|panic| Err(Refusal::Broken(OpenFailure::internal(&panic))))
+    }
+}

@@ -1,0 +1,113 @@
+//! Files that no origin has: they are put into one peer, and found through the scheduler.
+//!
+//! An import is an opening that this peer leads without the core, so that nothing else stages the same task meanwhile. It is all or
+//! nothing: a task that is whole, pinned and on the disk, or none.
+
+use std::convert::Infallible;
+use std::fs::File;
+use std::sync::Arc;
+
+use d7y_chassis::tasks::OnEnd;
+use d7y_store::{Layer, StoreError};
+use d7y_types::{Content, FileRef, TaskId};
+
+use crate::entry::Engine;
+use crate::failure::OpenFailure;
+use crate::fetch::inventory_state;
+use crate::openings::{self, Asker, Join, Open, Outcome, Reporter};
+use crate::reader::digest_of;
+
+impl Engine {
+    /// Reads `from`, which has to have the digest and the length of `file`. Dropped, it is broken off.
+    pub async fn import(self: &Arc<Self>, file: FileRef, from: File) -> Result<(), OpenFailure> {
+        let (task, content) = (file.task(), Content::from(file.clone()));
+        let (progress, reporter) = loop {
+            match self.openings.join(&content, Asker::Command)? {
+                Join::Lead(progress, reporter) => break (progress, reporter),
+                Join::Follow(progress) => drop(openings::outcome(progress).await),
+            }
+        };
+        let (_ends_with_caller, this) = (reporter.given_up.clone().drop_guard(), self.clone());
+        self.tasks.spawn("import a file", OnEnd::Expected, async move {
+            let (engine, reports) = (this.clone(), reporter.clone());
+            let kept = tokio::task::spawn_blocking(move || engine.keep_import(&file, &from, &reports)).await;
+            let kept = kept.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)));
+            if let Ok(ready) = &kept {
+                tracing::info!(%task, bytes = ready.content_bytes(), "a file is imported");
+                this.cluster.announce(task, inventory_state(ready));
+                this.haves.announce_all(ready);
+            }
+            this.openings.end(task, &reporter, kept.map_or_else(Outcome::Failed, Outcome::Ready));
+            Ok::<_, Infallible>(())
+        });
+        Open::Following(progress).ready().await.map(drop)
+    }
+
+    fn keep_import(
+        &self,
+        file: &FileRef,
+        from: &File,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let internal = |error: StoreError| OpenFailure::internal(&error);
+        let task = match self.store.layer(file.task()) {
+            Some(known) if is_sound(&known) => known,
+            known => {
+                known.map(|known| self.store.drop_damaged(&known)).transpose().map_err(internal)?;
+                self.origin_reads.import(file, from, reporter)?
+            }
+        };
+        task.retain().and_then(|()| task.sync()).map_err(internal)?;
+        Ok(task)
+    }
+
+    /// Has so many seeds begin to fetch a file that is here; returns the ids of those that do.
+    pub async fn replicate(&self, file: &Content, replicas: usize) -> Vec<String> {
+        let seeds = self.cluster.holders(file.task()).await.map(|told| told.seeds).unwrap_or_default();
+        let mut begun = Vec::new();
+        for seed in seeds.into_iter().filter(|seed| *seed.peer_id != **self.upstream.identity.name()) {
+            // A plain opening would be refused: the seed takes the index from the very peer that asks for it.
+            if begun.len() < replicas
+                && self.upstream.ask_to_read(&seed.address, file, None, None).await.is_ok()
+            {
+                begun.push(seed.peer_id);
+            }
+        }
+        begun
+    }
+
+    /// Hashes a seed's copy of an import once it is whole, and drops it if it has another digest. Any member may sign the index of an
+    /// import, and a wrong copy on a seed would fail every export.
+    pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
+        let (mut arrivals, replica) = (self.haves.follow(replica.pack()), Arc::downgrade(replica));
+        let (store, patience) = (self.store.clone(), self.config.origin_fallback_after);
+        let verify = async move {
+            while replica.upgrade().is_some_and(|task| !task.readable().is_full()) {
+                // An eviction is not announced.
+                let _ = tokio::time::timeout(patience, arrivals.recv()).await;
+            }
+            let check = move || {
+                let wrong = replica.upgrade().filter(|task| !is_sound(task))?;
+                tracing::warn!(task = %wrong.digest(), "the copy of an imported file has another digest, and is dropped");
+                store.drop_damaged(&wrong).ok()
+            };
+            let _ = tokio::task::spawn_blocking(check).await;
+        };
+        let stopping = self.tasks.shutdown().stopping();
+        self.tasks.spawn("verify the copy of an import", OnEnd::Expected, async move {
+            stopping.run_until_cancelled(verify).await;
+            Ok::<_, Infallible>(())
+        });
+    }
+
+    /// True when the scheduler is sure that no peer has anything of a task. One that has all says "a part" after a reboot, until it is asked.
+    pub async fn is_held_by_nobody(&self, task: TaskId) -> bool {
+        let told = self.cluster.holders(task).await.filter(|told| !told.settling);
+        told.and_then(|told| told.whereabouts).is_some_and(|found| found.holders.is_empty())
+    }
+}
+
+/// A copy that is here may be another peer's word, or have been changed by the disk.
+fn is_sound(task: &Layer) -> bool {
+    task.readable().is_full() && digest_of(task).is_ok_and(|found| task.reference().accepts(found))
+}

@@ -1,0 +1,57 @@
+//! The engine, which brings content to this node: from origins, from other peers, and from its own disk.
+//!
+//! [`entry`] is the one way in. [`fetch`] is the loop around the core, which takes every decision. The rest carries them out: `content`
+//! reads an origin, `follow` another peer that does, `back_to_source` runs the errands for pieces that nobody holds, `dedup` and
+//! `recheck` find those that are here, and `cluster` has the words for the scheduler.
+
+mod access;
+mod answers;
+mod back_to_source;
+pub mod blocklist;
+pub mod bring;
+pub mod clock;
+pub mod cluster;
+mod content;
+mod decoding;
+mod dedup;
+pub mod deliver;
+pub mod entry;
+pub mod failure;
+pub mod fetch;
+pub mod follow;
+mod grants;
+pub mod haves;
+pub mod images;
+mod import;
+mod inventory;
+pub mod logins;
+pub mod meter;
+pub mod metrics;
+mod names;
+mod obtain;
+pub mod openings;
+pub mod priorities;
+mod progress;
+pub mod proofs;
+pub mod rates;
+pub mod reader;
+mod recheck;
+mod reporter;
+mod requests;
+mod reread;
+pub mod seeds;
+mod shown;
+mod slots;
+mod small;
+mod staged;
+pub mod starts;
+pub mod tally;
+pub mod traces;
+pub mod trust;
+mod visibility;
+
+#[cfg(test)]
+mod testing;
+
+pub use access::{Access, PrivateContent};
+pub use content::{is_local, is_named_by_diff_id};

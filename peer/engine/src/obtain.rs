@@ -1,0 +1,231 @@
+//! The core's orders to one opening, carried out: parents are asked and the origin is read until the task's table is here.
+
+use std::sync::Arc;
+
+use d7y_chassis::tasks::OnEnd;
+use d7y_peer_core::policy::{INTAKE_EVERY, REPLIES, ROOM_LOOK_BYTES};
+use d7y_peer_core::{Headway, Order, Parent, Refusal};
+use d7y_proto::scheduler::inventory::State;
+use d7y_store::Layer;
+use d7y_types::{Content, FailureCode};
+use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
+
+use crate::content::is_local;
+use crate::entry::Engine;
+use crate::failure::OpenFailure;
+use crate::follow::{NotReceived, Rights, gives_up};
+use crate::metrics::opened;
+use crate::openings::Reporter;
+use crate::shown;
+
+impl Engine {
+    /// Carries out the core's orders until the task's table is here.
+    pub(super) async fn obtain(
+        self: &Arc<Self>,
+        content: &Content,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        if is_local(content) {
+            // Boxed, so that this future does not hold a second one of that size.
+            return Box::pin(self.read_origin(content, reporter, REPLIES, false)).await;
+        }
+        let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
+        let mut order = next_order(&mut orders, reporter).await;
+        loop {
+            let headway = match order {
+                Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
+                    Ok(ready) => return Ok(ready),
+                    Err(refusal) => Some(Headway::Refused(refusal)),
+                },
+                Order::Read { replies, is_shared } => tokio::select! {
+                    biased;
+                    read = self.read_origin(content, reporter, replies, is_shared) => match read {
+                        Ok(ready) => return Ok(ready),
+                        Err(failure) => Some(Headway::ReadFailed(failure)),
+                    },
+                    next = next_order(&mut orders, reporter) => {
+                        order = next;
+                        continue;
+                    }
+                },
+                Order::HandOver => {
+                    self.hand_over(content, reporter).await;
+                    None
+                }
+                Order::RideOut => {
+                    order = reporter.while_working(next_order(&mut orders, reporter)).await;
+                    continue;
+                }
+                Order::GiveUp(failure) => return Err(failure),
+                // Of a parent that is asked no more.
+                Order::Leave | Order::Supplied | Order::Declined(_) => None,
+            };
+            if let Some(headway) = headway {
+                self.upstream.tell(content.task(), headway).await;
+            }
+            order = next_order(&mut orders, reporter).await;
+        }
+    }
+
+    async fn ask(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        reporter: &Reporter,
+        orders: &mut mpsc::Receiver<Order>,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let received = tokio::select! {
+            received = self.receive_with_rights(parent, content, reporter) => received,
+            // While a parent is asked there is no other order than to leave it.
+            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the layer gets nowhere")),
+        };
+        reporter.follows([]);
+        match &received {
+            Ok(_) => self.metrics.opened(opened::RECEIVED),
+            Err(refusal) => {
+                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "it does not give the layer");
+            }
+        }
+        received
+    }
+
+    /// Asks a parent once more with a ticket when it wants one, and with a token when it lacks a login.
+    async fn receive_with_rights(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let mut rights = Rights { key: self.access.known_key(content), grant: None };
+        loop {
+            match self.upstream.receive(parent, content, rights.clone(), reporter).await {
+                Ok(ready) => return Ok(ready),
+                Err(NotReceived::TicketWanted) if rights.key.is_none() => {
+                    let key = reporter.while_working(self.access.key_by(content)).await;
+                    rights.key = Some(key.map_err(Refusal::Failed)?);
+                }
+                Err(NotReceived::TicketWanted) => {
+                    self.access.forget_key(content);
+                    let problem = "the parent has another blob than this peer's registry";
+                    return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
+                }
+                Err(NotReceived::Refused(
+                    refusal @ Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. }),
+                )) if rights.grant.is_none() => {
+                    rights.grant = Some(self.grant_for(parent, content).await.ok_or(refusal)?);
+                }
+                Err(NotReceived::Refused(refusal)) => return Err(refusal),
+            }
+        }
+    }
+
+    /// Notes that a task which was read from its origin is public, where it is. A seed asks now: the registry may be away when a node comes.
+    async fn note_access(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
+        if self.access.was_anonymous(name) {
+            self.access.mark_public(ready).await;
+        } else if self.config.seed && self.access.asks_for_tickets {
+            let (access, ready) = (self.access.clone(), ready.clone());
+            self.tasks.spawn("ask whether a layer is public", OnEnd::Expected, async move {
+                access.is_public(&ready).await;
+                Ok::<_, std::convert::Infallible>(())
+            });
+        }
+    }
+
+    async fn read_origin(
+        self: &Arc<Self>,
+        content: &Content,
+        reporter: &Reporter,
+        replies: u32,
+        is_shared: bool,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        // Before the slot: whoever waits for one has taken the lease all the same.
+        // Who only makes a table for himself leaves it where it is.
+        if !(is_shared && content.is_seekable()) {
+            self.cluster.announce(content.task(), State::Ingesting);
+        }
+        let mut refused = None;
+        // What somebody else's image is called is no way to it, though this peer may be logged in there.
+        for name in self.names.of(content).into_iter().filter(|name| shown::is_same(&name.content, content)) {
+            if is_shared && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
+                self.metrics.opened(opened::RECEIVED);
+                return Ok(ready);
+            }
+            let work = async {
+                let _slot = self.slots.opening(&name.content).await;
+                let _under_way = self.under_way();
+                reporter.meter.reset();
+                tokio::select! {
+                    read = self.origin_reads.read(&name, reporter, replies) => read,
+                    never = self.report_intake(content, reporter) => match never {},
+                }
+            };
+            match reporter.while_working(work).await {
+                Ok(ready) => {
+                    self.metrics.opened(opened::INGESTED);
+                    self.note_access(&ready, &name.content).await;
+                    // Whoever was to read its metadata may not be able to read its data either.
+                    if ready.has_spans() && !is_shared {
+                        self.dedup.look(&ready).await;
+                        self.fetcher.read_alone(ready.clone()).await;
+                    }
+                    return Ok(ready);
+                }
+                // Under whatever name.
+                Err(failure) if failure.code == FailureCode::NotTaken => return Err(failure),
+                Err(failure) => drop(refused.get_or_insert(failure)),
+            }
+        }
+        Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
+    }
+
+    /// Tells the core how a read of the origin goes, for as long as it is polled.
+    async fn report_intake(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
+        let mut every = tokio::time::interval(INTAKE_EVERY);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let headway = tokio::select! {
+                _ = every.tick() => {
+                    let mut intake = reporter.meter.intake(content);
+                    intake.waits_for_origin &= !self.origin_reads.origin.budgets().holds_back();
+                    Headway::Intake(intake)
+                }
+                () = reporter.meter.next_bad_reply() => Headway::BadReply,
+            };
+            self.upstream.tell(content.task(), headway).await;
+        }
+    }
+
+    /// False when this seed could not keep all of a task. The disk may take its time to say so.
+    async fn has_room_for(&self, content: &Content) -> bool {
+        let Some(bytes) = content.bytes().filter(|bytes| self.config.seed && *bytes >= ROOM_LOOK_BYTES)
+        else {
+            return true;
+        };
+        let store = self.store.clone();
+        tokio::task::spawn_blocking(move || store.could_keep(bytes)).await.unwrap_or(true)
+    }
+
+    async fn hand_over(&self, content: &Content, reporter: &Reporter) {
+        let (task, origin) = (content.task(), content.host());
+        tracing::warn!(layer = %task, origin, "too little of use comes from the origin; another peer reads it instead");
+        self.metrics.lease_handovers.inc();
+        self.cluster.announce(task, State::None);
+        reporter.meter.settle().await;
+        reporter.let_go().await;
+    }
+}
+
+/// The next order that is more than a word for those who wait.
+async fn next_order(orders: &mut mpsc::Receiver<Order>, reporter: &Reporter) -> Order {
+    loop {
+        match orders.recv().await {
+            Some(Order::Supplied) => reporter.supplied(),
+            Some(Order::Declined(words)) => reporter.refused(&words),
+            Some(order) => return order,
+            // The loop has ended with the peer, and so will this opening: nobody is to take that for a failure of the task.
+            None => std::future::pending().await,
+        }
+    }
+}

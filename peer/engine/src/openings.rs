@@ -1,0 +1,468 @@
+//! Layers on their way to an index.
+//!
+//! At most one opening of a layer runs at a time, whoever asks for it: the snapshotter of this node, or other peers.
+//! All of them watch its progress; peers are also given the chunks that are staged meanwhile (cut-through). A failed
+//! opening is remembered for a moment, so that a crowd of askers costs the origin one refusal and not one each.
+//!
+//! An opening that another peer has begun counts against that peer's address and certified name until it ends, also while nobody follows it any more.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use d7y_chassis::quotas::{Party, Quota, Quotas};
+use d7y_peer_core::{Signs, Word, policy};
+use d7y_types::FailureCode;
+use d7y_types::{Content, Sha256Digest};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::OpenFailure;
+pub use crate::progress::{Outcome, Progress, Provenance, Supply, Taken, WORKING_EVERY};
+pub use crate::reporter::Reporter;
+use crate::shown;
+
+/// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
+const MAX_OPENINGS: usize = 4096;
+/// Failures that are remembered at once: of more, each costs the origin one more refusal.
+const MAX_FAILURES: usize = 4096;
+
+/// The asker of a task, which decides whether this peer may go to the origin for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Asker {
+    /// This node's own snapshotter.
+    Local,
+    /// A person's command on this node: wanted for as long as it waits.
+    Command,
+    /// Another peer; only seeds read origins for others.
+    Peer,
+}
+
+struct Registered {
+    /// As it was asked for first: a forged config must not stand between others and their layer.
+    content: Content,
+    progress: watch::Receiver<Progress>,
+    given_up: CancellationToken,
+    /// This node's snapshotter or a preheat wants it: they come back to ask.
+    wanted_here: Arc<AtomicBool>,
+    /// Until when its failure stands.
+    failed_until: Option<Instant>,
+    /// Of the host that asked for it first, while it runs.
+    share: Option<Quota>,
+}
+
+impl Registered {
+    /// True when its failure says anything of this layer. What another registry refused, this one may have; only the layer's
+    /// own bytes are the same everywhere.
+    fn speaks_for(&self, content: &Content) -> bool {
+        let of_bytes = matches!(
+            &self.progress.borrow().outcome,
+            Some(Outcome::Failed(OpenFailure { code: FailureCode::NotTaken, .. }))
+        );
+        self.content.is_same_as(content)
+            && self.content.is_at_same_place(content)
+            && (source(&self.content) == source(content) || of_bytes)
+    }
+
+    fn is_supplied(&self) -> bool {
+        let progress = self.progress.borrow();
+        progress.supplied && progress.outcome.is_none()
+    }
+}
+
+/// Registry and repository, or the host of a file.
+fn source(content: &Content) -> (&str, &str) {
+    (content.host(), content.repository())
+}
+
+pub struct Openings {
+    table: Mutex<Table>,
+    shares: Quotas,
+}
+
+impl Default for Openings {
+    fn default() -> Self {
+        let each = MAX_OPENINGS / (policy::FREE_FOR_EACH_HELD + 1);
+        Self { table: Mutex::default(), shares: Quotas::new(each).of_all(MAX_OPENINGS) }
+    }
+}
+
+#[derive(Default)]
+struct Table {
+    by_task: HashMap<Sha256Digest, Registered>,
+    /// Those of them that have failed, by the end of their failure.
+    failures: BTreeSet<(Instant, Sha256Digest)>,
+}
+
+impl Table {
+    fn get(&self, task: &Sha256Digest) -> Option<&Registered> {
+        self.by_task.get(task)
+    }
+
+    fn running(&self) -> usize {
+        self.by_task.len() - self.failures.len()
+    }
+
+    fn remove(&mut self, task: Sha256Digest) {
+        if let Some(until) = self.by_task.remove(&task).and_then(|opening| opening.failed_until) {
+            self.failures.remove(&(until, task));
+        }
+    }
+
+    fn fail(&mut self, task: Sha256Digest, until: Instant) {
+        let Some(opening) = self.by_task.get_mut(&task) else { return };
+        opening.share = None;
+        if let Some(before) = opening.failed_until.replace(until) {
+            self.failures.remove(&(before, task));
+        }
+        self.failures.insert((until, task));
+    }
+
+    fn forget_failures(&mut self, now: Instant) {
+        while let Some(&(until, task)) = self.failures.first()
+            && until <= now
+        {
+            self.remove(task);
+        }
+    }
+}
+
+/// The caller's part in an opening: it does the work, or follows.
+pub enum Join {
+    Follow(watch::Receiver<Progress>),
+    Lead(watch::Receiver<Progress>, Reporter),
+}
+
+impl Openings {
+    /// Joins the opening of a layer, or makes the caller its leader.
+    pub fn join(&self, content: &Content, asker: Asker) -> Result<Join, OpenFailure> {
+        let (mut openings, task) = (self.table.lock(), content.task());
+        openings.forget_failures(Instant::now());
+        if openings.get(&task).is_some_and(|known| known.failed_until.is_some() && !known.speaks_for(content))
+        {
+            openings.remove(task);
+        }
+        if let Some(opening) = openings.get(&task) {
+            if !opening.content.is_at_same_place(content) {
+                return Err(OpenFailure {
+                    passing: true,
+                    ..OpenFailure::new(
+                        FailureCode::Unavailable,
+                        "it is being read under another name; ask again",
+                    )
+                });
+            }
+            opening.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
+            return Ok(Join::Follow(opening.progress.clone()));
+        }
+        if openings.running() >= MAX_OPENINGS {
+            let problem = "this peer opens too many layers already; try again";
+            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+        }
+        let (progress, reporter) = Reporter::new(asker == Asker::Local);
+        let opening = Registered {
+            content: content.clone(),
+            progress: progress.clone(),
+            given_up: reporter.given_up.clone(),
+            wanted_here: reporter.wanted_here.clone(),
+            failed_until: None,
+            share: None,
+        };
+        openings.by_task.insert(task, opening);
+        Ok(Join::Lead(progress, reporter))
+    }
+
+    /// The right to begin one more opening; nothing when the host has begun its share.
+    pub fn share_of(&self, party: &Party) -> Option<Quota> {
+        self.shares.take(party, 1)
+    }
+
+    /// Keeps the share until the opening ends. It is free again at once where none runs, or another peer has paid for it.
+    pub fn charge(&self, task: Sha256Digest, share: Quota) {
+        let mut openings = self.table.lock();
+        if let Some(opening) =
+            openings.by_task.get_mut(&task).filter(|opening| opening.failed_until.is_none())
+        {
+            opening.share.get_or_insert(share);
+        }
+    }
+
+    /// True from the beginning of an opening to its outcome.
+    pub fn is_running(&self, task: Sha256Digest) -> bool {
+        self.table.lock().get(&task).is_some_and(|opening| opening.failed_until.is_none())
+    }
+
+    /// Waits until it shows whether somebody can give the layer; without that the opening is given up.
+    pub async fn supply(&self, content: &Content, within: Duration) -> Supply {
+        let Some(mut progress) = self.running(content.task()) else { return Supply::Shown };
+        let (began, mut before) = (tokio::time::Instant::now(), Duration::ZERO);
+        let refused = loop {
+            let now = progress.borrow_and_update().clone();
+            if let Some(Outcome::Failed(failure)) = now.outcome {
+                return Supply::Failed(failure);
+            }
+            let signs = Signs { supplied: now.supplied || now.outcome.is_some(), refusals: now.refused.0 };
+            let waited = began.elapsed();
+            let told = std::mem::replace(&mut before, waited);
+            match signs.word(told, waited, within, || self.is_read(content)) {
+                Word::Yes => return Supply::Shown,
+                Word::No => break now.refused.1,
+                Word::Later(pause) => {
+                    let changed = tokio::time::timeout(pause, progress.changed()).await;
+                    if matches!(changed, Ok(Err(_))) {
+                        return Supply::Shown;
+                    }
+                }
+            }
+        };
+        if let Some(opening) = self.table.lock().get(&content.task()) {
+            opening.given_up.cancel();
+        }
+        Supply::NotShown(match refused.is_empty() {
+            true => "neither the registry nor a peer has sent anything of the layer".into(),
+            false => refused,
+        })
+    }
+
+    /// True when any layer of the same repository is on its way.
+    fn is_read(&self, content: &Content) -> bool {
+        let same = |opening: &&Registered| source(&opening.content) == source(content);
+        self.table.lock().by_task.values().filter(same).any(Registered::is_supplied)
+    }
+
+    /// True when the layer was refused to somebody who asked for it elsewhere: then it is worth opening.
+    pub fn failed_elsewhere(&self, content: &Content) -> bool {
+        let openings = self.table.lock();
+        openings
+            .get(&content.task())
+            .is_some_and(|opening| opening.failed_until.is_some() && !opening.speaks_for(content))
+    }
+
+    /// The opening that runs now, if one does.
+    pub fn running(&self, layer: Sha256Digest) -> Option<watch::Receiver<Progress>> {
+        self.table.lock().get(&layer).map(|opening| opening.progress.clone())
+    }
+
+    /// Somebody has brought what opens the layer.
+    pub fn forget_denial(&self, layer: Sha256Digest) {
+        let mut openings = self.table.lock();
+        let is_denied = |opening: &Registered| {
+            let progress = opening.progress.borrow();
+            let code = |outcome: &Outcome| match outcome {
+                Outcome::Failed(failure) => Some(failure.code),
+                Outcome::Ready(_) => None,
+            };
+            progress.outcome.as_ref().and_then(code) == Some(FailureCode::Unauthorized)
+        };
+        if openings.get(&layer).is_some_and(is_denied) {
+            openings.remove(layer);
+        }
+    }
+
+    /// True when the layer is on its way from another registry than the one that is named.
+    pub fn is_read_elsewhere(&self, content: &Content) -> bool {
+        let openings = self.table.lock();
+        let running = openings.get(&content.task()).filter(|opening| opening.failed_until.is_none());
+        running.is_some_and(|opening| !shown::is_same(&opening.content, content))
+    }
+
+    pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
+        let mut openings = self.table.lock();
+        // There is no origin to be spared, and the file may be imported the next moment.
+        let has_origin = openings.get(&layer).is_none_or(|opening| opening.content.has_origin());
+        match &outcome {
+            // From now on the store has the layer.
+            Outcome::Ready(_) => openings.remove(layer),
+            Outcome::Failed(_) if !has_origin || openings.failures.len() >= MAX_FAILURES => {
+                openings.remove(layer)
+            }
+            Outcome::Failed(failure) => openings.fail(layer, Instant::now() + policy::stands_for(failure)),
+        }
+        drop(openings);
+        reporter.end(outcome);
+    }
+}
+
+/// Waits for the outcome of an opening.
+pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Outcome {
+    let lost = || OpenFailure::new(FailureCode::Unavailable, "the peer is stopping; try again");
+    let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
+    ended.ok().and_then(|progress| progress.outcome.clone()).unwrap_or_else(|| Outcome::Failed(lost()))
+}
+
+/// A task that is here, or its opening.
+pub enum Open {
+    Ready(Arc<d7y_store::Layer>),
+    Following(watch::Receiver<Progress>),
+}
+
+impl Open {
+    /// Waits for the task's table.
+    pub async fn ready(self) -> Result<Arc<d7y_store::Layer>, OpenFailure> {
+        match self {
+            Self::Ready(task) => Ok(task),
+            Self::Following(progress) => match outcome(progress).await {
+                Outcome::Ready(task) => Ok(task),
+                Outcome::Failed(failure) => Err(failure),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use d7y_types::{Compression, LayerRef};
+
+    use super::*;
+
+    const WITHIN: Duration = Duration::from_secs(15);
+
+    fn layer(number: u8, repository: &str) -> Content {
+        layer_at("r.example", number, repository).into()
+    }
+
+    fn layer_at(registry: &str, number: u8, repository: &str) -> LayerRef {
+        LayerRef {
+            registry: registry.into(),
+            repository: repository.into(),
+            digest: Sha256Digest([number; 32]),
+            diff_id: Sha256Digest([number; 32]),
+            size: 1,
+            compression: Compression::Gzip,
+            format: d7y_types::Format::Tar,
+        }
+    }
+
+    fn lead(openings: &Openings, layer: &Content) -> Reporter {
+        match openings.join(layer, Asker::Peer).unwrap() {
+            Join::Lead(_, reporter) => reporter,
+            Join::Follow(_) => panic!("somebody leads already"),
+        }
+    }
+
+    #[test]
+    fn a_failure_stands_for_who_asks_for_the_same_and_not_for_a_forged_config() {
+        let openings = Openings::default();
+        let good = layer(1, "a");
+        let forged =
+            Content::from(LayerRef { diff_id: Sha256Digest([9; 32]), ..layer_at("r.example", 1, "a") });
+        let reporter = lead(&openings, &forged);
+        let failure = OpenFailure::new(FailureCode::Misnamed, "the image's config says another");
+        openings.end(forged.task(), &reporter, Outcome::Failed(failure));
+        assert!(matches!(openings.join(&forged, Asker::Peer), Ok(Join::Follow(_))));
+        lead(&openings, &good);
+    }
+
+    #[test]
+    fn a_share_is_held_once_until_its_opening_ends_and_a_failure_until_its_time() {
+        let openings = Openings { shares: Quotas::new(1), ..Openings::default() };
+        let [first, second] = &[1, 2].map(|host| Party::from(std::net::IpAddr::from([10, 0, 0, host])));
+        let one = layer(1, "a");
+        let reporter = lead(&openings, &one);
+        for address in [first, second] {
+            openings.charge(one.task(), openings.share_of(address).unwrap());
+        }
+        assert!(openings.share_of(first).is_none() && openings.share_of(second).is_some());
+        openings.end(one.task(), &reporter, Outcome::Failed(OpenFailure::new(FailureCode::NotFound, "no")));
+        assert!(openings.share_of(first).is_some() && !openings.is_running(one.task()));
+        let mut table = openings.table.lock();
+        assert_eq!((table.running(), table.failures.len()), (0, 1));
+        table.forget_failures(Instant::now() + Duration::from_secs(600));
+        assert!(table.by_task.is_empty() && table.failures.is_empty());
+    }
+
+    #[test]
+    fn a_registrys_refusal_stands_for_it_alone_and_proof_for_all() {
+        for (code, stands) in [(FailureCode::Unauthorized, false), (FailureCode::NotTaken, true)] {
+            let openings = Openings::default();
+            let (here, there) = (layer(1, "a"), Content::from(layer_at("other.example", 1, "a")));
+            let reporter = lead(&openings, &here);
+            let follows = |layer| matches!(openings.join(layer, Asker::Peer), Ok(Join::Follow(_)));
+            assert!(follows(&there), "one opening at a time");
+            openings.end(here.task(), &reporter, Outcome::Failed(OpenFailure::new(code, "no")));
+            assert_eq!(openings.failed_elsewhere(&there), !stands);
+            assert!(follows(&here));
+            assert_eq!(follows(&there), stands, "{code:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_nobody_gives_is_given_up_in_time() {
+        let openings = Openings::default();
+        let one = layer(1, "a");
+        let reporter = lead(&openings, &one);
+        let began = tokio::time::Instant::now();
+        let working = async { reporter.while_working(std::future::pending::<()>()).await };
+        let supply = tokio::select! {
+            supply = openings.supply(&one, WITHIN) => supply,
+            () = working => unreachable!(),
+        };
+        assert!(matches!(supply, Supply::NotShown(_)), "being at work shows nothing: {supply:?}");
+        assert_eq!(began.elapsed(), WITHIN);
+        reporter.given_up().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_shows_that_a_layer_can_be_had_and_that_it_cannot() {
+        let openings = Openings::default();
+        let (one, two, other) = (layer(1, "a"), layer(2, "a"), layer(3, "b"));
+        assert!(matches!(openings.supply(&one, WITHIN).await, Supply::Shown), "it is in the store by now");
+        let [first, _second, third] = [&one, &two, &other].map(|layer| lead(&openings, layer));
+        first.refused("busy");
+        let soon = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            first.supplied();
+        };
+        let (supply, ()) = tokio::join!(openings.supply(&one, WITHIN), soon);
+        assert!(matches!(supply, Supply::Shown), "one refusal is none: {supply:?}");
+        let supply = openings.supply(&two, Duration::ZERO).await;
+        assert!(matches!(supply, Supply::Shown), "it waits behind the first: {supply:?}");
+        third.refused("gone");
+        third.refused("cannot be reached");
+        let began = tokio::time::Instant::now();
+        match openings.supply(&other, WITHIN).await {
+            Supply::NotShown(why) => assert_eq!(&*why, "cannot be reached"),
+            supply => panic!("another repository: {supply:?}"),
+        }
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        openings.end(one.task(), &first, Outcome::Failed(OpenFailure::new(FailureCode::Unavailable, "no")));
+        assert!(matches!(openings.supply(&one, WITHIN).await, Supply::Failed(_)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_layer_that_is_refused_itself_is_not_spoken_for_by_others() {
+        let openings = Openings::default();
+        let [base, upper, failed] = [1, 2, 3].map(|number| layer(number, "a"));
+        let [read, refused, ended] = [&base, &upper, &failed].map(|layer| lead(&openings, layer));
+        read.supplied();
+        let soon = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            refused.refused("not found");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            refused.refused("not found");
+        };
+        let (supply, ()) = tokio::join!(openings.supply(&upper, WITHIN), soon);
+        assert!(matches!(supply, Supply::NotShown(_)), "{supply:?}");
+        let failure = OpenFailure::new(FailureCode::NotFound, "no");
+        openings.end(failed.task(), &ended, Outcome::Failed(failure));
+        let supply = openings.supply(&failed, WITHIN).await;
+        assert!(matches!(supply, Supply::Failed(_)), "{supply:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_opening_ends_with_its_last_asker_unless_this_node_wants_it() {
+        let openings = Openings::default();
+        let [strangers, ours] = [1, 2].map(|number| layer(number, "a"));
+        let of_strangers = lead(&openings, &strangers);
+        let of_ours = lead(&openings, &ours);
+        assert!(matches!(openings.join(&ours, Asker::Local), Ok(Join::Follow(_))));
+        let follower = openings.running(strangers.task());
+        let long = policy::LOOK_FOR_FOLLOWERS * 10;
+        assert!(tokio::time::timeout(long, of_strangers.deserted()).await.is_err(), "somebody follows");
+        drop(follower);
+        assert!(tokio::time::timeout(long, of_strangers.deserted()).await.is_ok());
+        assert!(tokio::time::timeout(long, of_ours.deserted()).await.is_err());
+    }
+}

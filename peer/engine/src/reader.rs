@@ -1,0 +1,404 @@
+//! The bytes of a file in order, as soon as they are here: for who cannot wait until it is whole.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use d7y_image::Chunk;
+use d7y_origin::FileAccess;
+use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
+use d7y_store::{Layer, Staging};
+use d7y_types::{ByteRange, Content, FailureCode, Priority, Sha256Digest};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use sha2::{Digest, Sha256};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::entry::Engine;
+use crate::failure::OpenFailure;
+use crate::fetch::{FetchError, Uncached};
+use crate::openings::{Open, Outcome, Progress};
+use crate::priorities::{lane, unattended_lane};
+
+/// Made readable at once: whole pieces, of whatever length.
+const WINDOW_BYTES: u64 = 1 << 20;
+/// Read from the disk at once. A client that takes nothing holds two of them.
+const PART_BYTES: u64 = 256 << 10;
+/// Buffers that are used in turn: a new one of this size costs a page fault for every page.
+const BUFFERS: usize = 3;
+/// So many readers of this process take a window at once, with a quarter of the changes of thread. Stalled, they hold 24 MiB.
+static WIDE: Semaphore = Semaphore::const_new(8);
+
+#[derive(Debug)]
+pub enum Part {
+    /// From this byte on.
+    Bytes(u64, Bytes),
+    /// The file is being read from its beginning on, and that is far from what is wanted. Said once at most, before any bytes.
+    FarAhead,
+    /// The store is full: nothing more comes until the file is whole elsewhere. Said once at most.
+    NoRoom,
+}
+
+/// A range of a file. Nothing is read from the disk before it is asked for. A file that is not whole anywhere yet comes as far as
+/// the reader of its origin has signed it; the digest of all is for the caller to check. Ends after a failure.
+pub fn read(
+    engine: Arc<Engine>,
+    file: Content,
+    access: FileAccess,
+    range: ByteRange,
+    priority: Priority,
+) -> BoxStream<'static, Result<Part, OpenFailure>> {
+    let mut reader = Reader { priority, ..Reader::new(engine, file, access, range) };
+    reader.is_download = range.length > WINDOW_BYTES && reader.file.bytes() == Some(range.end());
+    // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
+    let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
+        let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
+        AbortOnDropHandle::new(step).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+    });
+    parts.boxed()
+}
+
+/// The same of a file that is read without headers, for who waits however long it takes.
+pub fn bytes(engine: Arc<Engine>, file: Content, range: ByteRange) -> BoxStream<'static, io::Result<Bytes>> {
+    let bytes =
+        read(engine, file, FileAccess::default(), range, Priority::Normal).filter_map(
+            async |part| match part {
+                Ok(Part::Bytes(_, bytes)) => Some(Ok(bytes)),
+                Ok(Part::FarAhead | Part::NoRoom) => None,
+                Err(failure) => Some(Err(io::Error::other(failure.message))),
+            },
+        );
+    bytes.boxed()
+}
+
+/// The answer to [`find`].
+pub enum Found {
+    /// At its own offset.
+    In(Arc<File>),
+    Bytes(Vec<u8>),
+    FarAhead,
+    NoRoom,
+}
+
+/// All of a short range, for who can read it from the disk himself: that saves five copies.
+pub async fn find(
+    engine: Arc<Engine>,
+    file: Content,
+    access: FileAccess,
+    range: ByteRange,
+    far: Far,
+) -> Result<Found, OpenFailure> {
+    let mut reader = Reader::new(engine, file, access, range);
+    reader.may_be_far = far == Far::Say;
+    loop {
+        match reader.state.clone() {
+            State::Closed => reader.open().await?,
+            State::Known { task, .. } => {
+                let uncached = reader.bring(&task, range).await?;
+                let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+                if pieces.all(|number| task.readable().get(number)) {
+                    return Ok(Found::In(task.device_file().clone()));
+                }
+                return assemble(task, range, uncached)
+                    .await
+                    .map(Found::Bytes)
+                    .map_err(|error| OpenFailure::internal(&error));
+            }
+            State::Following(progress) => {
+                // Pieces are proven in their order.
+                reader.rest.start = range.end() - 1;
+                let last = reader.follow(progress.clone()).await?;
+                let staged =
+                    progress.borrow().staging.as_ref().and_then(|staging| staging.proven_at(range.end() - 1));
+                match (last, staged) {
+                    (Some(Part::FarAhead), _) => return Ok(Found::FarAhead),
+                    (Some(Part::NoRoom), _) => return Ok(Found::NoRoom),
+                    (Some(_), Some((_, place))) if place.length > 0 => return Ok(Found::In(place.file)),
+                    // Of zeros nothing is written, so the file may end before them.
+                    (Some(_), Some(_)) => return reader.gather(range).await.map(Found::Bytes),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+/// The answer to a range that is [`Part::FarAhead`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Far {
+    Say,
+    Wait,
+}
+
+struct Reader {
+    engine: Arc<Engine>,
+    file: Content,
+    access: FileAccess,
+    rest: Range<u64>,
+    /// The last parts that were given.
+    buffers: VecDeque<Bytes>,
+    state: State,
+    failures: u32,
+    may_be_far: bool,
+    /// It is long and goes on to the file's end, which matters more than its next part.
+    is_download: bool,
+    priority: Priority,
+    has_room: bool,
+    wide: Option<SemaphorePermit<'static>>,
+}
+
+#[derive(Clone)]
+enum State {
+    Closed,
+    Following(watch::Receiver<Progress>),
+    /// The table stays in memory, however slowly the client takes the bytes.
+    Known {
+        task: Arc<Layer>,
+        _table: Arc<[Chunk]>,
+    },
+}
+
+impl Reader {
+    fn new(engine: Arc<Engine>, file: Content, access: FileAccess, range: ByteRange) -> Self {
+        let (rest, buffers) = (range.offset..range.end(), VecDeque::new());
+        Self {
+            engine,
+            file,
+            access,
+            rest,
+            buffers,
+            state: State::Closed,
+            failures: 0,
+            may_be_far: true,
+            is_download: false,
+            priority: Priority::Normal,
+            has_room: true,
+            wide: (range.length > WINDOW_BYTES).then(|| WIDE.try_acquire().ok()).flatten(),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Part>, OpenFailure> {
+        while !self.rest.is_empty() {
+            let part = match self.state.clone() {
+                State::Closed => self.open().await.map(|()| None)?,
+                State::Following(progress) => self.follow(progress).await?,
+                State::Known { task, .. } => Some(Part::Bytes(self.rest.start, self.read_known(task).await?)),
+            };
+            let Some(part) = part else { continue };
+            if let Part::Bytes(_, bytes) = &part {
+                self.rest.start += bytes.len() as u64;
+            }
+            self.may_be_far = false;
+            return Ok(Some(part));
+        }
+        Ok(None)
+    }
+
+    async fn gather(mut self, range: ByteRange) -> Result<Vec<u8>, OpenFailure> {
+        self.rest = range.offset..range.end();
+        let mut all = Vec::with_capacity(range.length as usize);
+        while let Some(part) = self.next().await? {
+            if let Part::Bytes(_, bytes) = part {
+                all.extend_from_slice(&bytes);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn open(&mut self) -> Result<(), OpenFailure> {
+        let task = match self.engine.open_file(&self.file, self.access.clone()).await? {
+            Open::Ready(task) => task,
+            Open::Following(progress) => {
+                self.state = State::Following(progress);
+                return Ok(());
+            }
+        };
+        if self.file.bytes() != Some(task.content_bytes()) {
+            return Err(OpenFailure::new(
+                FailureCode::Changed,
+                "the file has another length than its origin says",
+            ));
+        }
+        let table = self.engine.wake(&task).await.map_err(unavailable)?;
+        let wanted = task.chunks_in(self.up_to(u64::MAX)).map_err(|error| OpenFailure::internal(&error))?;
+        let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
+        // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
+        let has_rate = || self.engine.rates.of_application(task.digest()).is_some();
+        if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES && !has_rate() {
+            self.engine.engage(&task).await;
+            self.engine.fetcher.complete_in(unattended_lane(self.priority), task.clone(), missing).await;
+        }
+        self.state = State::Known { task, _table: table };
+        Ok(())
+    }
+
+    /// Nothing once the opening has ended.
+    async fn follow(&mut self, mut progress: watch::Receiver<Progress>) -> Result<Option<Part>, OpenFailure> {
+        let outcome = loop {
+            let now = progress.borrow_and_update().clone();
+            if let Some(outcome) = now.outcome {
+                break outcome;
+            }
+            if let Some(staging) = now.staging
+                && let Some(part) = self.read_staged(&staging).await?
+            {
+                return Ok(Some(part));
+            }
+            if now.is_full && std::mem::take(&mut self.has_room) {
+                return Ok(Some(Part::NoRoom));
+            }
+            if progress.changed().await.is_err() {
+                return Err(OpenFailure::new(FailureCode::Unavailable, "the peer is stopping"));
+            }
+        };
+        match outcome {
+            Outcome::Ready(_) => {}
+            // Somebody else's read stood in the way, or the origin has had a bad moment.
+            Outcome::Failed(failure) if failure.passing && self.failures < REOPENINGS => self.failures += 1,
+            Outcome::Failed(failure) => return Err(failure),
+        }
+        self.state = State::Closed;
+        Ok(None)
+    }
+
+    async fn read_staged(&mut self, staging: &Staging) -> Result<Option<Part>, OpenFailure> {
+        let Some((piece, place)) = staging.proven_at(self.rest.start) else {
+            let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+            let is_far =
+                last.is_some_and(|(last, _)| self.rest.start > last.device_range().end() + FAR_AHEAD_BYTES);
+            return Ok((is_far && self.may_be_far).then_some(Part::FarAhead));
+        };
+        let part = self.up_to(PART_BYTES.min(piece.device_range().end() - self.rest.start));
+        let bytes = self.fill(part, move |buffer| {
+            // Of zeros nothing is written.
+            if place.length == 0 {
+                buffer.fill(0);
+                return Ok(());
+            }
+            place.file.read_exact_at(buffer, part.offset)
+        });
+        Ok(Some(Part::Bytes(part.offset, bytes.await?)))
+    }
+
+    async fn read_known(&mut self, task: Arc<Layer>) -> Result<Bytes, OpenFailure> {
+        // In use: others are evicted first.
+        self.engine.store.layer(task.digest());
+        let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
+        let uncached = self.bring(&task, window).await?;
+        let part = if uncached.is_empty() && self.wide.is_none() {
+            self.up_to(PART_BYTES.min(window.length))
+        } else {
+            window
+        };
+        self.fill(part, move |buffer| assemble_into(&task, part.offset, &uncached, buffer)).await
+    }
+
+    /// Makes a range readable, no faster than the file's application may receive.
+    async fn bring(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
+        if self.engine.rates.of_application(task.digest()).is_some() {
+            let table = self.engine.wake(task).await.map_err(unavailable)?;
+            let numbers = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+            let mut unpaid: Vec<u32> = numbers.filter(|number| !task.readable().get(*number)).collect();
+            while !unpaid.is_empty() {
+                let count = self.engine.rates.pay_ahead(task.digest(), &unpaid, &table).await;
+                unpaid.drain(..count);
+            }
+        } else if self.is_download {
+            let brought = self.engine.make_next_readable(task, range, lane(self.priority)).await;
+            return Ok(brought.map_err(unavailable)?.uncached);
+        }
+        Ok(self.engine.make_readable(task, range, None).await.map_err(unavailable)?.uncached)
+    }
+
+    /// The next bytes, so many at most.
+    fn up_to(&self, bytes: u64) -> ByteRange {
+        ByteRange::new(self.rest.start, bytes.min(self.rest.end - self.rest.start))
+    }
+
+    async fn fill(
+        &mut self,
+        part: ByteRange,
+        read: impl FnOnce(&mut [u8]) -> io::Result<()> + Send + 'static,
+    ) -> Result<Bytes, OpenFailure> {
+        let is_full = self.buffers.len() >= BUFFERS;
+        let oldest = self.buffers.pop_front_if(|oldest| is_full || oldest.is_unique());
+        let mut buffer: BytesMut = oldest.and_then(|oldest| oldest.try_into_mut().ok()).unwrap_or_default();
+        let filled = tokio::task::spawn_blocking(move || {
+            buffer.resize(part.length as usize, 0);
+            read(&mut buffer).map(|()| buffer.freeze())
+        });
+        let filled = filled.await.map_err(|panic| OpenFailure::internal(&panic))?;
+        let filled = filled.map_err(|error| OpenFailure::internal(&error))?;
+        self.buffers.push_back(filled.clone());
+        Ok(filled)
+    }
+}
+
+/// The sha256 of a whole file as it lies on the disk. Blocks.
+pub fn digest_of(task: &Layer) -> Result<Sha256Digest, OpenFailure> {
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; WINDOW_BYTES as usize]);
+    for at in (0..task.content_bytes()).step_by(buffer.len()) {
+        let part = &mut buffer[..(task.content_bytes() - at).min(WINDOW_BYTES) as usize];
+        task.read_device(part, at).map_err(|error| OpenFailure::internal(&error))?;
+        hash.update(part);
+    }
+    Ok(Sha256Digest(hash.finalize().into()))
+}
+
+/// The bytes of a range of which some chunks are only in memory.
+pub async fn assemble(layer: Arc<Layer>, range: ByteRange, uncached: Uncached) -> io::Result<Vec<u8>> {
+    let read = move || {
+        let mut out = vec![0; range.length as usize];
+        assemble_into(&layer, range.offset, &uncached, &mut out).map(|()| out)
+    };
+    tokio::task::spawn_blocking(read).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
+}
+
+fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]) -> io::Result<()> {
+    let range = ByteRange::new(offset, out.len() as u64);
+    let (numbers, chunks) = (layer.chunks_in(range), layer.chunks());
+    let chunks = chunks.map_err(io::Error::other)?;
+    for number in numbers.map_err(io::Error::other)? {
+        let chunk = chunks[number as usize].device_range();
+        let start = chunk.offset.max(range.offset);
+        let end = chunk.end().min(range.end());
+        let into = &mut out[(start - range.offset) as usize..(end - range.offset) as usize];
+        let held: Option<&Bytes> = uncached.iter().find(|(n, _)| *n == number).map(|(_, data)| data);
+        match held {
+            Some(data) => {
+                into.copy_from_slice(&data[(start - chunk.offset) as usize..(end - chunk.offset) as usize]);
+            }
+            None if layer.readable().get(number) => layer.read_device(into, start)?,
+            // Evicted and opened again while this read waited: a hole, not data.
+            None => return Err(io::Error::other("a chunk went while the read waited; read again")),
+        }
+    }
+    Ok(())
+}
+
+fn unavailable(error: FetchError) -> OpenFailure {
+    OpenFailure::new(FailureCode::Unavailable, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{CHUNK_BYTES, TestStore};
+
+    #[tokio::test]
+    async fn a_chunk_that_is_neither_on_disk_nor_at_hand_is_no_zeros() {
+        let store = TestStore::new();
+        let layer = store.commit(1);
+        let range = ByteRange::new(0, 2 * CHUNK_BYTES as u64);
+        let uncached = vec![(1, Bytes::from(store.data(1)))];
+        assert!(assemble(layer.clone(), range, uncached.clone()).await.is_err(), "chunk 0 is a hole");
+        store.keep(&layer, 0);
+        let read = assemble(layer, range, uncached).await.unwrap();
+        assert!(read == [store.data(0), store.data(1)].concat());
+    }
+}

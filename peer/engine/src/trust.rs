@@ -1,0 +1,260 @@
+//! The peer's signing key and the keys that it believes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use d7y_chassis::durable::{self, Readers};
+use d7y_identity::Identity;
+use d7y_image::{
+    IndexError, IndexSigner, LayerIndex, Seal, TrustError, TrustedKeys, is_signed, open_unchanged, signer_of,
+};
+use d7y_store::{Layer, StoreError};
+use d7y_types::{Content, TaskId, registry_host};
+use parking_lot::Mutex;
+use rand::RngExt;
+
+use crate::decoding::Room;
+
+/// Keys that are named; whoever signs with ever new ones is not listened to for long.
+const MAX_DOUBTED: usize = 64;
+
+pub struct Trust {
+    signer: IndexSigner,
+    /// The public half of the key that this peer has made for itself, in hex.
+    former_key: String,
+    /// This peer's own, and those that its configuration lists.
+    keys: TrustedKeys,
+    /// Knows those of the cluster.
+    identity: Identity,
+    /// True when the index of a file is trusted regardless of its signer.
+    files_of_anybody: bool,
+    /// Registries.
+    published: Vec<String>,
+    /// By the key, which this peer does not believe.
+    doubted: Mutex<BTreeMap<String, Doubted>>,
+    /// For what only this peer is to read on its disk.
+    pub sealing_key: [u8; 32],
+}
+
+/// The configured signing key and trusted signers.
+pub struct TrustConfig<'a> {
+    /// Empty for the one in the file.
+    pub signing_key: &'a str,
+    /// Without it the peer makes a key of its own.
+    pub signing_key_file: &'a Path,
+    pub public_keys: &'a [String],
+    pub files_of_anybody: bool,
+    pub published: &'a [String],
+}
+
+/// A seed that gives indexes signed with a key that is not believed.
+struct Doubted {
+    address: String,
+    /// It has given none that is believed since.
+    stands: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TrustSetupError {
+    #[error("cannot read or keep the signing key in {0}")]
+    File(String, #[source] io::Error),
+    #[error("the signing key or a public key under indexTrust is malformed")]
+    Key(#[from] TrustError),
+    #[error(
+        "{} (configuration key indexTrust.signingKeyFile) is not a key of 64 hex digits; copy it again from the host where `d7y cluster init` \
+         made it",
+        .0.display()
+    )]
+    KeyFile(PathBuf),
+}
+
+impl Trust {
+    /// Signs with the configured key, with the cluster's where this host has it, or with one that is made once and kept in `directory`.
+    pub fn set_up(
+        config: &TrustConfig<'_>,
+        identity: Identity,
+        directory: &Path,
+    ) -> Result<Self, TrustSetupError> {
+        let given = match config.signing_key {
+            "" => key_in(config.signing_key_file)?,
+            configured => Some(configured.to_owned()),
+        };
+        let own = kept_key(&directory.join("signing.key"))?;
+        // Never the cluster's, which others have.
+        let secret = if config.signing_key.is_empty() { own.as_str() } else { config.signing_key };
+        let sealing_key =
+            blake3::derive_key("d7y-peer 2026-12-19 sealing of secrets", secret.trim().as_bytes());
+        let former_key = hex::encode(IndexSigner::from_hex(&own)?.public_key());
+        let signer = IndexSigner::from_hex(given.as_ref().unwrap_or(&own))?;
+        let mut keys = TrustedKeys::from_hex(config.public_keys.iter().map(String::as_str))?;
+        keys.add(signer.public_key());
+        let files_of_anybody = config.files_of_anybody;
+        Ok(Self {
+            signer,
+            former_key,
+            keys,
+            identity,
+            files_of_anybody,
+            doubted: Mutex::default(),
+            published: config.published.to_vec(),
+            sealing_key,
+        })
+    }
+
+    /// All whose word is taken now: the cluster's file may change.
+    fn believed(&self) -> TrustedKeys {
+        let mut keys = self.keys.clone();
+        self.identity.index_keys().into_iter().for_each(|key| keys.add(key));
+        keys
+    }
+
+    pub fn seal(&self, index: &LayerIndex) -> Result<Vec<u8>, IndexError> {
+        self.signer.seal(index)
+    }
+
+    /// Signs that a task's first pieces, by their records, are what its origin has.
+    pub fn seal_pieces(&self, task: TaskId, records: &blake3::Hasher) -> Seal {
+        self.signer.sign(&statement(task, records))
+    }
+
+    /// True when a trusted signer has signed these records of the task.
+    pub fn proves(&self, task: TaskId, records: &blake3::Hasher, seal: &Seal) -> bool {
+        let statement = statement(task, records);
+        if self.files_of_anybody {
+            is_signed(&statement, seal)
+        } else {
+            self.believed().verify(&statement, seal)
+        }
+    }
+
+    /// Opens an index that another peer has sent, in the room that it takes.
+    pub fn open(&self, content: &Content, sealed: &[u8], _: &Room) -> Result<LayerIndex, TrustError> {
+        // No seed has read an imported file, and it is given out only once all of it has its digest.
+        match !content.has_origin() || (content.is_verbatim() && self.files_of_anybody) {
+            true => open_unchanged(sealed),
+            false => self.believed().open(sealed),
+        }
+    }
+
+    pub fn looks_for_index_at(&self, registry: &str) -> bool {
+        self.published.iter().any(|named| registry_host(named).eq_ignore_ascii_case(registry_host(registry)))
+    }
+
+    /// Opens a published index and signs it as this peer's word: only seeds need to know the publisher's key.
+    pub fn adopt(&self, sealed: &[u8]) -> Result<(LayerIndex, Vec<u8>), TrustError> {
+        let (index, own) = (self.believed().open(sealed)?, self.signer.public_key());
+        // A key that a node has made for itself is known to fewer.
+        let is_better = self.identity.index_keys().contains(&own);
+        Ok((index, if is_better { self.signer.sign_again(sealed)? } else { sealed.to_vec() }))
+    }
+
+    /// True when a trusted signer has signed this index, which the store has found unchanged.
+    pub fn is_vouched_for(&self, sealed: &[u8]) -> bool {
+        self.believed().know_signer_of(sealed)
+    }
+
+    /// The same of a task that is here. Blocks.
+    pub fn vouches_for(&self, task: &Layer) -> Result<bool, StoreError> {
+        // The index of a layer is taken from nobody else.
+        Ok(!task.reference().is_verbatim() || self.is_vouched_for(&task.sealed_index()?))
+    }
+
+    /// An index as others are to have it. What this seed has signed with the key that it made for itself, before it was given the cluster's, is
+    /// signed anew. Nothing else is: what it took from others stays their word.
+    pub fn vouch(&self, sealed: Bytes) -> Bytes {
+        let is_own = signer_of(&sealed).is_some_and(|signer| signer == self.former_key);
+        let is_known = || self.identity.index_keys().contains(&self.signer.public_key());
+        match is_own && self.former_key != self.public_key_hex() && is_known() {
+            true => self.signer.sign_again(&sealed).map_or(sealed, Bytes::from),
+            false => sealed,
+        }
+    }
+
+    /// Says once of each key that a seed gives indexes signed with it, its own or another's, and that they are of no use here.
+    pub fn doubts_seed(&self, seed: &str, sealed: &[u8]) {
+        let Some(public_key) = signer_of(sealed) else { return };
+        let mut doubted = self.doubted.lock();
+        if doubted.len() >= MAX_DOUBTED && !doubted.contains_key(&public_key) {
+            return;
+        }
+        let now = Doubted { address: seed.to_owned(), stands: true };
+        let is_new = doubted.insert(public_key.clone(), now).is_none();
+        drop(doubted);
+        if is_new {
+            tracing::warn!(
+                seed,
+                public_key,
+                "a seed gives indexes signed with a key that this node does not know, so it takes each layer's blob apart itself: give the seed \
+                 the cluster's index.key, which `d7y cluster init` made; or list the key under indexTrust.publicKeys, if it is one that a seed \
+                 logs at its start as its own"
+            );
+        }
+    }
+
+    /// A seed has given an index that is believed.
+    pub fn believes_seed(&self, seed: &str) {
+        let mut doubted = self.doubted.lock();
+        doubted
+            .values_mut()
+            .filter(|doubted| doubted.address == seed)
+            .for_each(|doubted| doubted.stands = false);
+    }
+
+    /// The public keys of seeds whose word this node has not taken, each with the seed's address.
+    pub fn doubted_seeds(&self) -> BTreeMap<String, String> {
+        let doubted = self.doubted.lock();
+        let standing = doubted.iter().filter(|(_, doubted)| doubted.stands);
+        standing.map(|(key, doubted)| (key.clone(), doubted.address.clone())).collect()
+    }
+
+    pub fn public_key_hex(&self) -> String {
+        hex::encode(self.signer.public_key())
+    }
+}
+
+fn statement(task: TaskId, records: &blake3::Hasher) -> Vec<u8> {
+    let length = records.count().to_le_bytes();
+    [&b"d7y pieces 1"[..], &task.0, &length, records.finalize().as_bytes()].concat()
+}
+
+/// The cluster's key, where somebody has put it on this host.
+pub fn key_in(path: &Path) -> Result<Option<String>, TrustSetupError> {
+    let found =
+        durable::read(path).map_err(|error| TrustSetupError::File(path.display().to_string(), error))?;
+    let Some(found) = found else { return Ok(None) };
+    let key = String::from_utf8_lossy(&found).trim().to_owned();
+    match IndexSigner::from_hex(&key) {
+        Ok(_) => Ok(Some(key)),
+        Err(_) => Err(TrustSetupError::KeyFile(path.to_owned())),
+    }
+}
+
+/// The key that was made here; a new one where it is missing, and where a power cut or a disk has left no key in its file.
+/// Nobody trusts a new key but this peer, until a person names it to the others: it opens nothing that was closed.
+fn kept_key(path: &Path) -> Result<String, TrustSetupError> {
+    let failed = |error| TrustSetupError::File(path.display().to_string(), error);
+    let found = durable::read(path).map_err(failed)?;
+    let lost = path.exists();
+    if let Some(found) = found {
+        let key = String::from_utf8_lossy(&found).trim().to_owned();
+        if IndexSigner::from_hex(&key).is_ok() {
+            return Ok(key);
+        }
+        durable::set_aside(path).map_err(failed)?;
+    }
+    let seed: [u8; 32] = rand::rng().random();
+    let key = hex::encode(seed);
+    durable::replace(path, key.as_bytes(), Readers::None).map_err(failed)?;
+    if lost {
+        let public_key = hex::encode(IndexSigner::from_hex(&key)?.public_key());
+        tracing::warn!(
+            path = %path.display(),
+            public_key,
+            "the signing key was lost and is made anew; where peers have this one's public key in indexTrust.publicKeys, \
+             put the new one there: until then they do not take the indexes that it makes from now on"
+        );
+    }
+    Ok(key)
+}
