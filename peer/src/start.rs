@@ -34,12 +34,11 @@ use crate::front::status;
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
 use crate::services::Services;
-use d7y_peer_engine::entry::{Engine, EngineConfig, EngineParts};
+use d7y_peer_engine::entry::{EngineConfig, EngineParts};
 use d7y_peer_engine::failure::chain;
 use d7y_peer_engine::images::Images;
 use d7y_peer_engine::logins::Logins;
 use d7y_peer_engine::metrics::Metrics;
-use d7y_peer_engine::rates::Rates;
 use d7y_peer_engine::seeds::SeedBook;
 use d7y_peer_engine::traces::Traces;
 use d7y_peer_engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
@@ -114,27 +113,16 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     tracing::info!(peer = %peer_id, transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
-    let rates = Arc::<Rates>::default();
-    let (engine, fetch_loop) = Engine::new(EngineParts {
+    let (services, fetch_loop) = Services::new(EngineParts {
         config: engine_config(&config),
         identity: identity.clone(),
         store: store.clone(),
-        trust: trust.clone(),
+        trust,
         origin: origin.clone(),
         cluster: cluster.clone(),
         seeds: control.seeds.clone(),
         metrics: peer_metrics.clone(),
-        rates: rates.clone(),
-        tasks: tasks.clone(),
-    });
-    let services = Arc::new(Services {
-        engine,
-        store: store.clone(),
-        origin: origin.clone(),
-        trust,
-        cluster: cluster.clone(),
-        metrics: peer_metrics.clone(),
-        rates,
+        rates: Arc::default(),
         tasks: tasks.clone(),
     });
     let reloadable = Reloadable::new(&services, &config);
