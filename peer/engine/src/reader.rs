@@ -1,13 +1,13 @@
 //! The bytes of a file in order, as soon as they are here: for who cannot wait until it is whole.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_image::Chunk;
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
@@ -29,8 +29,6 @@ use crate::priorities::{lane, unattended_lane};
 const WINDOW_BYTES: u64 = 1 << 20;
 /// Read from the disk at once. A client that takes nothing holds two of them.
 const PART_BYTES: u64 = 256 << 10;
-/// Buffers that are used in turn: a new one of this size costs a page fault for every page.
-const BUFFERS: usize = 3;
 /// So many readers of this process take a window at once, with a quarter of the changes of thread. Stalled, they hold 24 MiB.
 static WIDE: Semaphore = Semaphore::const_new(8);
 
@@ -141,7 +139,6 @@ struct Reader {
     access: FileAccess,
     rest: Range<u64>,
     /// The last parts that were given.
-    buffers: VecDeque<Bytes>,
     state: State,
     failures: u32,
     may_be_far: bool,
@@ -165,13 +162,12 @@ enum State {
 
 impl Reader {
     fn new(engine: Arc<Engine>, file: Content, access: FileAccess, range: ByteRange) -> Self {
-        let (rest, buffers) = (range.offset..range.end(), VecDeque::new());
+        let rest = range.offset..range.end();
         Self {
             engine,
             file,
             access,
             rest,
-            buffers,
             state: State::Closed,
             failures: 0,
             may_be_far: true,
@@ -274,7 +270,7 @@ impl Reader {
             return Ok((is_far && self.may_be_far).then_some(Part::FarAhead));
         };
         let part = self.up_to(PART_BYTES.min(piece.device_range().end() - self.rest.start));
-        let bytes = self.fill(part, move |buffer| {
+        let bytes = Self::fill(part, move |buffer| {
             // Of zeros nothing is written.
             if place.length == 0 {
                 buffer.fill(0);
@@ -295,7 +291,7 @@ impl Reader {
         } else {
             window
         };
-        self.fill(part, move |buffer| assemble_into(&task, part.offset, &uncached, buffer)).await
+        Self::fill(part, move |buffer| assemble_into(&task, part.offset, &uncached, buffer)).await
     }
 
     /// Makes a range readable, no faster than the file's application may receive.
@@ -321,21 +317,15 @@ impl Reader {
     }
 
     async fn fill(
-        &mut self,
         part: ByteRange,
         read: impl FnOnce(&mut [u8]) -> io::Result<()> + Send + 'static,
     ) -> Result<Bytes, OpenFailure> {
-        let is_full = self.buffers.len() >= BUFFERS;
-        let oldest = self.buffers.pop_front_if(|oldest| is_full || oldest.is_unique());
-        let mut buffer: BytesMut = oldest.and_then(|oldest| oldest.try_into_mut().ok()).unwrap_or_default();
         let filled = tokio::task::spawn_blocking(move || {
-            buffer.resize(part.length as usize, 0);
+            let mut buffer = Buffer::new(part.length as usize);
             read(&mut buffer).map(|()| buffer.freeze())
         });
         let filled = filled.await.map_err(|panic| OpenFailure::internal(&panic))?;
-        let filled = filled.map_err(|error| OpenFailure::internal(&error))?;
-        self.buffers.push_back(filled.clone());
-        Ok(filled)
+        filled.map_err(|error| OpenFailure::internal(&error))
     }
 }
 

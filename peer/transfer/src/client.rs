@@ -24,7 +24,9 @@ use crate::wire::{Address, Greeted, Reader, Writer, certified_name, exporter};
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
+/// The read buffer of a plaintext connection. A TLS connection has its buffer below TLS, and needs one only for headers here.
 const READ_BUFFER_BYTES: usize = 128 << 10;
+const HEADER_BUFFER_BYTES: usize = 1 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -305,8 +307,9 @@ async fn greet(
         let wire = |error| ClientError::Wire(text.clone(), error);
         let exporter = exporter(&*dialed).map_err(|error| wire(error.into()))?;
         let certified = certified_name(&*dialed);
+        let capacity = if dialed.tls().is_some() { HEADER_BUFFER_BYTES } else { READ_BUFFER_BYTES };
         let (reader, mut writer) = tokio::io::split(dialed);
-        let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+        let mut reader = BufReader::with_capacity(capacity, reader);
         let began = Instant::now();
         send_hello(&mut writer, me.name(), false).await.map_err(wire)?;
         let hello = read_hello(&mut reader).await.map_err(wire)?;

@@ -1,8 +1,7 @@
 use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_types::{Caller, FailureCode, Lane};
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use crate::buffer::Buffer;
 
 /// The largest frame of a seekable layer fits; a peer that announces more is cut off.
 pub const MAX_PAYLOAD_BYTES: u32 = 17 << 20;

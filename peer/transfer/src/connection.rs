@@ -13,8 +13,9 @@ use crate::codec::{
     Header, Kind, MAX_REQUEST_BYTES, PROTOCOL_VERSION, TICKETS, WireError, frame, read_frame,
 };
 
-/// The send buffer of a server that readers wait for: what a demand has to wait behind. 256 KiB carry 1 Gbit/s at 2 ms.
-const SEND_BUFFER_BYTES: usize = 256 << 10;
+/// The unsent bytes that a server's socket holds, and that a demand has to wait behind. Bytes in flight do not count, so the
+/// kernel can grow the send buffer to fill any link.
+const UNSENT_BYTES: u32 = 128 << 10;
 /// A host that vanished without a word is noticed after this long and [`PROBES`] probes.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
@@ -43,7 +44,7 @@ impl Undecided {
 
     /// Somebody may wait for what comes next. One that opens a file keeps the kernel's buffer, which grows with the way: all of it is wanted.
     pub fn for_readers(self) -> std::io::Result<()> {
-        Ok(sockopt::set_socket_send_buffer_size(self.0, SEND_BUFFER_BYTES)?)
+        socket2::SockRef::from(&self.0).set_tcp_notsent_lowat(UNSENT_BYTES)
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_identity::{Party, Quota, Quotas, Share};
 use d7y_types::Lane;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::buffer::Buffer;
 use crate::cancelled::Cancelled;
 use crate::codec::{HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
 use crate::credit::{Credit, cost};

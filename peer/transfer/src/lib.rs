@@ -45,8 +45,8 @@
 //! Bind without one as that of an unknown layer: no bits, no Have, every chunk Missing. A ticket is the BLAKE3 of task and [`Channel`], keyed with the
 //! key of the blob in an Open and with that of the table in a Bind. So it is of no use on another connection.
 //!
-//! Within a connection a server sends demand before prefetch before preheat before background. A demand waits for what is in the
-//! socket's send buffer and for one batch of about 256 KiB that is being written. Staged chunks go in the background
+//! Within a connection a server sends demand before prefetch before preheat before background. A demand waits for the bytes in
+//! flight, for 128 KiB that the socket has not sent yet, and for one batch of about 256 KiB that is being written. Staged chunks go in the background
 //! lane and the index in the demand lane, so the index overtakes what is still queued; chunks that come after it are
 //! of no use to an opener. Chunk numbers are answered once each time that they are asked for, in the order asked
 //! within a lane.
@@ -66,7 +66,6 @@
 //! it asks another parent for.
 
 mod answers;
-mod buffer;
 mod cancelled;
 mod client;
 mod codec;

@@ -6,6 +6,7 @@
 //! then stop accepting, drain, stop tasks, flush, exit.
 
 mod backoff;
+pub mod buffers;
 pub mod config;
 pub mod daemon;
 mod descriptors;

@@ -22,6 +22,7 @@ use crate::history::History;
 use crate::join::{self, Registrar};
 use crate::keys::{DOOR, IdentityError, Keys, Proof};
 use crate::membership::Membership;
+use crate::socket::Socket;
 use crate::standing::{Revocable, Standing};
 use crate::stream::{Stream, explained, revoked};
 use issued::State;
@@ -280,7 +281,7 @@ impl Identity {
         let socket = dial().await?;
         let Some(keys) = self.0.keys.read().clone() else { return Ok(Stream::Plain(socket)) };
         let name = ServerName::try_from(to.name()).expect("a constant that is a DNS name");
-        match keys.client.connect(name, socket).await {
+        match keys.client.connect(name, Socket::new(socket)).await {
             Ok(stream) => Ok(self.unless_revoked(stream.into())?.0),
             Err(_) if self.0.config.plaintext => dial().await.map(Stream::Plain),
             Err(error) => Err(explained(error)),
@@ -304,6 +305,7 @@ impl Identity {
             Some(keys) if !self.0.config.plaintext || speaks_tls(&socket).await? => keys,
             _ => return Ok(Some((Stream::Plain(socket), Caller::unknown(address)))),
         };
+        let socket = Socket::new(socket);
         let stream = match registrar.zip(address) {
             None => keys.server.accept(socket).await?,
             Some((registrar, address)) => {
@@ -320,7 +322,7 @@ impl Identity {
     }
 
     /// A connection that ends when the other side is revoked, and who that is.
-    fn unless_revoked(&self, stream: TlsStream<TcpStream>) -> io::Result<(Stream, Holder)> {
+    fn unless_revoked(&self, stream: TlsStream<Socket>) -> io::Result<(Stream, Holder)> {
         let chain = stream.get_ref().1.peer_certificates();
         let holder = Holder::of(chain.and_then(<[_]>::first).ok_or(io::ErrorKind::PermissionDenied)?);
         let mut other = holder.key.map(|key| Revocable::new(key, self.0.standing.clone()));

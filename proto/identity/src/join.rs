@@ -24,6 +24,7 @@ use crate::component::Component;
 use crate::host_key::{HostKey, PublicKey, bytes};
 use crate::keys::{DOOR, door_client};
 use crate::membership::Membership;
+use crate::socket::Socket;
 use crate::stream::{Stream, explained};
 
 const EXPORTED_FOR: &[u8] = b"EXPORTER-d7y-join";
@@ -139,7 +140,7 @@ pub(crate) async fn apply(
         let name = ServerName::try_from(Component::Manager.name()).expect("a constant that is a DNS name");
         let socket = TcpStream::connect(manager).await?;
         socket.set_nodelay(true)?;
-        let stream = connector.connect(name, socket).await.map_err(explained)?;
+        let stream = connector.connect(name, Socket::new(socket)).await.map_err(explained)?;
         if stream.get_ref().1.alpn_protocol() != Some(DOOR) {
             return Err(io::Error::other("it gives no certificates: upgrade it"));
         }

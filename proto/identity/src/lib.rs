@@ -28,6 +28,7 @@ mod join;
 mod keys;
 mod membership;
 mod secret;
+mod socket;
 mod standing;
 mod stream;
 mod verifier;

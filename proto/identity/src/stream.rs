@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::component::Holder;
+use crate::socket::Socket;
 use crate::standing::Revocable;
 
 /// A connection to another member. What is written has left only once it is flushed.
@@ -20,12 +21,12 @@ pub enum Stream {
 /// An encrypted connection. Nothing more is read or written once the other side is revoked.
 #[derive(Debug)]
 pub struct Tls {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Socket>,
     other: Option<Revocable>,
 }
 
 impl Stream {
-    pub(crate) fn tls(stream: impl Into<TlsStream<TcpStream>>, other: Option<Revocable>) -> Self {
+    pub(crate) fn tls(stream: impl Into<TlsStream<Socket>>, other: Option<Revocable>) -> Self {
         Self::Tls(Box::new(Tls { stream: stream.into(), other }))
     }
 
@@ -46,7 +47,7 @@ impl Stream {
 }
 
 impl Tls {
-    fn open(&mut self) -> io::Result<Pin<&mut TlsStream<TcpStream>>> {
+    fn open(&mut self) -> io::Result<Pin<&mut TlsStream<Socket>>> {
         match self.other.as_mut().is_some_and(Revocable::is_revoked) {
             true => Err(revoked()),
             false => Ok(Pin::new(&mut self.stream)),

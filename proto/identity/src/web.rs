@@ -15,6 +15,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 use crate::component::Component;
 use crate::identity::{Identity, speaks_tls};
 use crate::keys::{IdentityError, provider, web_acceptor};
+use crate::socket::Socket;
 use crate::stream::Stream;
 
 /// How often the files are looked at.
@@ -75,7 +76,7 @@ impl Web {
             return Ok(Stream::Plain(socket));
         }
         let acceptor = self.acceptor().ok_or(io::ErrorKind::Unsupported)?;
-        let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+        let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), Socket::new(socket)).await?;
         let shown = acceptor.config().cert_resolver.resolve(begun.client_hello());
         let fits = shown
             .is_some_and(|shown| shown.key.choose_scheme(begun.client_hello().signature_schemes()).is_some());
@@ -148,10 +149,10 @@ where
     let connector = TlsConnector::from(Arc::new(config));
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
-    let connected = match connector.connect(name, dial().await?).await {
+    let connected = match connector.connect(name, Socket::new(dial().await?)).await {
         Err(error) if authority.is_some() && is_of_another_name(&error) => {
             let name = ServerName::try_from(component.name()).expect("a constant that is a DNS name");
-            connector.connect(name, dial().await?).await
+            connector.connect(name, Socket::new(dial().await?)).await
         }
         connected => connected,
     };

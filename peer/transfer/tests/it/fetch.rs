@@ -195,8 +195,8 @@ async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said
 
 async fn lanes_overtake_each_other_within_a_bound(over: Over) {
     const PER_LANE: u32 = 150;
-    /// Twice the send buffer (Linux counts its own overhead), a batch and its last frame, the receive buffer.
-    const BOUND_BYTES: usize = (512 << 10) + (256 << 10) + (64 << 10) + (64 << 10);
+    /// The unsent bytes and one more segment, TLS's queue, a batch and its last frame, the receive buffer.
+    const BOUND_BYTES: usize = (192 << 10) + (64 << 10) + (256 << 10) + (64 << 10) + (64 << 10);
     let fake = Fake::new(3 * PER_LANE);
     let server = start(over, &fake, ServerLimits::default()).await;
     let mut socket = raw::greeted(&server.address).await;

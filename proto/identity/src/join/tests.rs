@@ -44,7 +44,7 @@ async fn door(secret: &ClusterSecret, component: Component) -> (String, Arc<Lax>
 async fn knock(address: &str, secret: &ClusterSecret) -> Stream {
     let connector = TlsConnector::from(Arc::new(door_client(&[secret.public()]).unwrap()));
     let (name, socket) = (Component::Manager.name(), TcpStream::connect(address).await.unwrap());
-    Stream::tls(connector.connect(name.try_into().unwrap(), socket).await.unwrap(), None)
+    Stream::tls(connector.connect(name.try_into().unwrap(), Socket::new(socket)).await.unwrap(), None)
 }
 
 #[tokio::test]

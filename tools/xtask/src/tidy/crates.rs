@@ -13,7 +13,7 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/image", &["types"]),
     ("snapshotter/fuse", &["types"]),
     ("peer/core", &["types"]),
-    ("peer/transfer", &["identity", "types"]),
+    ("peer/transfer", &["chassis", "identity", "types"]),
     ("peer/origin", &["types"]),
     ("proto/local-client", &["proto", "types"]),
     ("peer/store", &["chassis", "image", "types"]),
