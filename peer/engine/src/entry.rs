@@ -29,6 +29,7 @@ use crate::haves::Haves;
 use crate::metrics::{Metrics, opened};
 use crate::names::Names;
 use crate::openings::{Asker, Join, Open, Openings, Outcome, Progress, Reporter};
+use crate::pipeline::Workers;
 use crate::priorities::Priorities;
 use crate::rates::Rates;
 use crate::recheck::Rechecker;
@@ -100,8 +101,7 @@ impl Engine {
     pub fn new(parts: EngineParts) -> (Arc<Self>, impl Future<Output = ()> + Send) {
         let EngineParts { config, identity, store, trust, origin, cluster, seeds, metrics, rates, tasks } =
             parts;
-        let (haves, engaged): (Arc<Haves>, Arc<Engaged>) = Default::default();
-        let names = Arc::new(Names::new());
+        let ((haves, engaged), names) = (<(Arc<Haves>, Arc<Engaged>)>::default(), Arc::new(Names::new()));
         let access = Arc::new(Access::new(origin.clone(), store.clone(), config.private_content));
         let ranges = Ranges {
             origin,
@@ -114,6 +114,7 @@ impl Engine {
         let context = FetchContext {
             download: rates.download.clone(),
             ranges: ranges.clone(),
+            workers: Workers::default(),
             policy: config.policy(),
             identity: identity.clone(),
             store: store.clone(),
@@ -123,7 +124,6 @@ impl Engine {
             engaged: engaged.clone(),
             role: config.role(),
         };
-        let origin_reads = origin_reads(&config, ranges, &store, &trust);
         let upstream = Upstream {
             identity,
             store: store.clone(),
@@ -133,6 +133,7 @@ impl Engine {
             rates: rates.clone(),
             background: config.background,
             decoding: Decoding::default(),
+            workers: context.workers.clone(),
             fetcher: fetcher.clone(),
             access: access.clone(),
         };
@@ -146,13 +147,13 @@ impl Engine {
             turn: Arc::new(Semaphore::new(1)),
         };
         let this = Arc::new(Self {
+            origin_reads: origin_reads(&config, ranges, &store, &upstream.trust),
             dedup: Dedup::new(store.clone(), upstream.trust.clone(), config.background),
             config,
             store,
             openings: Openings::default(),
             cluster,
             fetcher,
-            origin_reads,
             upstream,
             rechecker,
             haves,

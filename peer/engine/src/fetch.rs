@@ -16,11 +16,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 pub use self::context::{Engaged, FetchContext, inventory_state, stock};
+pub(crate) use self::handle::Settled;
 pub use self::handle::{Brought, FetchError, Fetcher, Giver, Job, Uncached, Work, unreadable};
 use self::handle::{Command, Interest, ReadKind, Wanted};
 use self::links::Links;
 use self::spans::Seekable;
-use self::verify::Turns;
 use crate::clock;
 use crate::slots::Slot;
 
@@ -41,7 +41,6 @@ pub struct FetchLoop {
     /// An event has been applied since the last tick.
     is_to_tick: bool,
     commands: mpsc::Sender<Command>,
-    turns: Turns,
     /// Requests to origins; they end with the loop.
     span_reads: JoinSet<()>,
     begin: Box<dyn Fn(Job) + Send>,
@@ -84,7 +83,6 @@ impl FetchLoop {
             inquirers: HashMap::new(),
             is_to_tick: false,
             commands: fetcher.commands(),
-            turns: Turns::new(),
             span_reads: JoinSet::new(),
             begin: Box::new(begin),
         }
@@ -327,4 +325,3 @@ mod pieces;
 mod spans;
 #[cfg(test)]
 mod tests;
-mod verify;

@@ -21,10 +21,11 @@ use crate::failure::{OpenFailure, chain};
 use crate::fetch::Fetcher;
 use crate::metrics::{Metrics, Source};
 use crate::openings::{Reporter, WORKING_EVERY};
+use crate::pipeline::Workers;
 use crate::progress::Provenance;
 use crate::rates::Rates;
 use crate::seeds::SeedBook;
-use crate::staged::Staged;
+use crate::staged::{Staged, Step};
 use crate::trust::Trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,6 +57,7 @@ pub struct Upstream {
     /// True when all of a task is fetched, not only the parts that are read.
     pub background: bool,
     pub decoding: Decoding,
+    pub workers: Workers,
     pub fetcher: Fetcher,
     pub access: Arc<Access>,
 }
@@ -150,6 +152,8 @@ impl Upstream {
                 is_seed: parent.seed,
             };
             let sealed = self.follow(following, &mut stream, &mut staged).await;
+            // The next parent continues the same staging files, so no write may still be running.
+            let _ = staged.flush().await;
             enough.cancel();
             sealed
         };
@@ -195,11 +199,10 @@ impl Upstream {
         stream: &mut OpenStream,
         staged: &mut Staged,
     ) -> Result<Bytes, NotReceived> {
-        let Following { task, reporter, relay, told, is_seed } = &mut following;
-        let (id, mut is_reader) = (stream.peer_id().clone(), *is_seed);
+        let (id, mut is_reader) = (stream.peer_id().clone(), following.is_seed);
         loop {
-            let said = stream.next(IDLE_TIMEOUT).await;
-            let said = said.map_err(|error| Refusal::Broken(unreachable(error)))?;
+            let said = self.next_answer(&mut following, stream, staged).await?;
+            let Following { task, reporter, relay, is_seed, .. } = &mut following;
             if let Opened::Following(chain) = &said {
                 is_reader = *is_seed && chain.is_empty();
             }
@@ -213,12 +216,8 @@ impl Upstream {
                 Opened::Staged { number, record, frame } => {
                     self.rates.download.pay(frame.len()).await;
                     self.rates.pay(staged.staging.reference().task(), frame.len() as u64).await;
-                    let sign = staged.push(number, &record, frame).await?;
-                    let is_told =
-                        |(last, at): (Sign, Moment)| last == sign && clock::now().since(at) < SIGN_EVERY;
-                    if !told.is_some_and(is_told) {
-                        *told = Some((sign, clock::now()));
-                        self.tell(*task, Headway::Sign(sign)).await;
+                    if let Err(refusal) = staged.push(number, &record, frame) {
+                        return Err(staged.flush().await.err().unwrap_or(refusal).into());
                     }
                 }
                 Opened::Working => {
@@ -233,7 +232,7 @@ impl Upstream {
                     return Err(gives_up("too many peers wait for each other one behind the other").into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
-                Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal).await,
+                Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal),
                 Opened::Index(sealed) => return Ok(sealed),
                 // Another peer's pieces begin with the first.
                 Opened::PiecesAt(_) if !staged.staging.is_empty() => {
@@ -255,6 +254,36 @@ impl Upstream {
         }
     }
 
+    /// The parent's next answer. Earlier pieces are verified and written meanwhile, and all of them before an answer that is no piece.
+    async fn next_answer(
+        &self,
+        following: &mut Following<'_>,
+        stream: &mut OpenStream,
+        staged: &mut Staged,
+    ) -> Result<Opened, Refusal> {
+        let mut receiving = std::pin::pin!(stream.next(IDLE_TIMEOUT));
+        let answer = loop {
+            match staged.beside(&mut receiving).await? {
+                Step::Received(answer) => break answer,
+                Step::Written(sign) => self.report(following, sign).await,
+            }
+        };
+        if !matches!(answer, Ok(Opened::Staged { .. } | Opened::Seal { .. })) {
+            let sign = staged.flush().await?;
+            self.report(following, sign).await;
+        }
+        answer.map_err(|error| Refusal::Broken(unreachable(error)))
+    }
+
+    /// Reports the progress that a written piece shows, at most once in [`SIGN_EVERY`].
+    async fn report(&self, following: &mut Following<'_>, sign: Option<Sign>) {
+        let Some(sign) = sign else { return };
+        if !following.told.is_some_and(|(last, at)| last == sign && clock::now().since(at) < SIGN_EVERY) {
+            following.told = Some((sign, clock::now()));
+            self.tell(following.task, Headway::Sign(sign)).await;
+        }
+    }
+
     /// Tells the core how the opening of a task goes.
     pub async fn tell(&self, task: TaskId, headway: Headway) {
         self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
@@ -273,21 +302,32 @@ impl Upstream {
         let open = Open::new(staged.staging.reference());
         let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, CONNECT_TIMEOUT);
         let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
-        while let Some(Ok(said)) = enough.run_until_cancelled(stream.next(IDLE_TIMEOUT)).await {
-            let goes_on = match said {
+        enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged)).await;
+        // No piece may be written while the staging files are committed.
+        let _ = staged.flush().await;
+    }
+
+    /// Ends when the relay has no more pieces, fails, or the store is full.
+    async fn receive_pieces(&self, stream: &mut OpenStream, staged: &mut Staged) -> Option<()> {
+        while !staged.is_full() {
+            let mut receiving = std::pin::pin!(stream.next(IDLE_TIMEOUT));
+            let answer = loop {
+                if let Step::Received(answer) = staged.beside(&mut receiving).await.ok()? {
+                    break answer.ok()?;
+                }
+            };
+            match answer {
                 Opened::Staged { number, record, frame } => {
                     self.rates.download.pay(frame.len()).await;
-                    staged.push(number, &record, frame).await.is_ok() && !staged.is_full()
+                    staged.push(number, &record, frame).ok()?;
                 }
                 Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
-                    false
+                    break;
                 }
-                _ => true,
-            };
-            if !goes_on {
-                return;
+                _ => {}
             }
         }
+        Some(())
     }
 
     /// Takes a task's index from a parent, and with it what has been staged.

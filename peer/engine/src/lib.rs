@@ -30,6 +30,7 @@ pub mod metrics;
 mod names;
 mod obtain;
 pub mod openings;
+mod pipeline;
 pub mod priorities;
 mod progress;
 pub mod proofs;

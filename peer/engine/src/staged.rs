@@ -1,6 +1,8 @@
 //! Pieces of a task that come before its index.
 
+use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Limits, MAX_CHUNK_BYTES, Seal};
@@ -14,18 +16,28 @@ use crate::failure::OpenFailure;
 use crate::follow::Upstream;
 use crate::metrics::{Metrics, Source};
 use crate::openings::Reporter;
+use crate::pipeline::{Ordered, Workers};
 use crate::trust::Trust;
 
 /// Chunks taken in advance, in order. A full disk ends the taking; what is missing is fetched later.
 pub struct Staged {
-    store: Arc<Store>,
     pub staging: Arc<Staging>,
+    writer: Arc<Writer>,
+    workers: Workers,
+    /// A piece results in the progress that it shows, and a signature in `None`.
+    steps: Ordered<Option<Sign>, Refusal>,
+    previous: Option<Chunk>,
+    next: u32,
+}
+
+/// The last stage: appends verified pieces to the staging files and reports them.
+struct Writer {
+    store: Arc<Store>,
+    staging: Arc<Staging>,
     reporter: Reporter,
     metrics: Arc<Metrics>,
     source: Source,
-    previous: Option<Chunk>,
-    next: u32,
-    taking: bool,
+    is_full: AtomicBool,
 }
 
 impl Staged {
@@ -41,39 +53,69 @@ impl Staged {
         let previous = last.map(|(chunk, _)| chunk);
         reporter.staging(&staging);
         let (reporter, metrics) = (reporter.clone(), upstream.metrics.clone());
-        let (store, next) = (upstream.store.clone(), staging.len());
-        Ok(Self { store, staging, reporter, metrics, source, previous, next, taking: true })
+        let (store, next, is_full) = (upstream.store.clone(), staging.len(), AtomicBool::new(false));
+        let writer = Writer { store, staging, reporter, metrics, source, is_full };
+        Ok(Self { previous, next, ..Self::new(writer, &upstream.workers) })
     }
 
     /// The same pieces from another peer, which begins with the first.
     pub fn of_relay(&self) -> Self {
-        let (store, staging, reporter) = (self.store.clone(), self.staging.clone(), self.reporter.clone());
-        let (metrics, source) = (self.metrics.clone(), Source::node);
-        Self { store, staging, reporter, metrics, source, previous: None, next: 0, taking: true }
+        let Writer { store, staging, reporter, metrics, .. } = &*self.writer;
+        let (store, staging, reporter) = (store.clone(), staging.clone(), reporter.clone());
+        let (metrics, is_full) = (metrics.clone(), AtomicBool::new(false));
+        Self::new(Writer { store, staging, reporter, metrics, source: Source::node, is_full }, &self.workers)
+    }
+
+    fn new(writer: Writer, workers: &Workers) -> Self {
+        let panicked =
+            || Refusal::Broken(OpenFailure::new(FailureCode::Internal, "failed to process a chunk"));
+        let (staging, steps) = (writer.staging.clone(), Ordered::new(workers, panicked));
+        Self { staging, writer: Arc::new(writer), workers: workers.clone(), steps, previous: None, next: 0 }
     }
 
     /// Nothing more is kept.
     pub fn is_full(&self) -> bool {
-        !self.taking
+        self.writer.is_full.load(Ordering::Relaxed)
     }
 
-    /// Takes the word of whoever reads the origin for the first pieces: they are here for good, should that peer end now.
-    pub async fn prove(&self, trust: &Arc<Trust>, pieces: u32, seal: Seal) {
-        let (trust, staging) = (trust.clone(), self.staging.clone());
-        let proven = tokio::task::spawn_blocking(move || {
-            let is_all = pieces <= staging.len();
-            is_all
-                && trust.proves(staging.reference().task(), &staging.hash_of_records(pieces), &seal)
-                && staging.prove(pieces).is_ok()
-        });
-        if proven.await.unwrap_or(false) {
-            self.reporter.sealed(pieces, seal);
+    /// Waits for `receive`, or for an earlier piece to be written. `receive` is not polled while the byte budget is used up.
+    pub async fn beside<T>(&mut self, receive: impl Future<Output = T>) -> Result<Step<T>, Refusal> {
+        let has_room = self.steps.has_room();
+        tokio::select! {
+            biased;
+            Some(written) = self.steps.next() => written.map(Step::Written),
+            received = receive, if has_room => Ok(Step::Received(received)),
         }
     }
 
-    /// Takes a chunk that is what its record says, and says what that shows: zeros are no pieces, anybody has them.
-    pub async fn push(&mut self, number: u32, record: &[u8; 40], frame: Bytes) -> Result<Sign, Refusal> {
-        let lie = |problem| Refusal::Lied(OpenFailure::new(FailureCode::Internal, problem));
+    /// Waits until all pieces so far are written, and returns the most progress that they show.
+    pub async fn flush(&mut self) -> Result<Option<Sign>, Refusal> {
+        let mut best = None;
+        while let Some(written) = self.steps.next().await {
+            best = best.filter(|best| *best == Sign::Piece).or(written?).or(best);
+        }
+        Ok(best)
+    }
+
+    /// Checks the origin reader's signature of the first `pieces`, once they are written. They are then kept if that peer fails.
+    pub fn prove(&mut self, trust: &Arc<Trust>, pieces: u32, seal: Seal) {
+        let (trust, writer) = (trust.clone(), self.writer.clone());
+        self.steps.submit(0, move || {
+            move || {
+                let Writer { staging, reporter, .. } = &*writer;
+                if pieces <= staging.len()
+                    && trust.proves(staging.reference().task(), &staging.hash_of_records(pieces), &seal)
+                    && staging.prove(pieces).is_ok()
+                {
+                    reporter.sealed(pieces, seal);
+                }
+                Ok(None)
+            }
+        });
+    }
+
+    /// Checks a chunk's record and queues the chunk. [`Self::beside`] or [`Self::flush`] returns the result.
+    pub fn push(&mut self, number: u32, record: &[u8; 40], frame: Bytes) -> Result<(), Refusal> {
         if number > self.next {
             // Its disk has lost one, or another peer left it in the middle of the file.
             return Err(Refusal::Broken(OpenFailure::new(
@@ -98,33 +140,13 @@ impl Staged {
             return Err(Refusal::Unfit(OpenFailure::new(FailureCode::Internal, problem)));
         }
         (self.next, self.previous) = (number + 1, Some(chunk));
-        let (store, staging) = (self.taking.then(|| self.store.clone()), self.staging.clone());
-        let bytes = frame.len() as u64;
-        let kept = tokio::task::spawn_blocking(move || {
-            let data = match chunk.frame_bytes {
-                0 => Default::default(),
-                _ => d7y_store::verified(&chunk, &frame).map_err(|_| None)?,
-            };
-            store.map(|store| store.push(&staging, chunk, &frame, &data)).transpose().map_err(Some)
+        let writer = self.writer.clone();
+        let bytes = frame.len() + chunk.bytes().min(MAX_CHUNK_BYTES) as usize;
+        self.steps.submit(bytes, move || {
+            let data = verify(&chunk, &frame);
+            move || writer.write(chunk, &frame, data.as_deref()).map(Some)
         });
-        match kept.await.unwrap_or(Err(None)) {
-            Ok(staged) => staged.into_iter().for_each(|last| self.reporter.staged(last + 1)),
-            Err(Some(StoreError::Full(_))) => {
-                self.taking = false;
-                self.reporter.lacks_room();
-            }
-            Err(Some(error @ StoreError::Io { .. })) => {
-                return Err(Refusal::Unkept(OpenFailure::internal(&error)));
-            }
-            Err(Some(error)) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
-            Err(None) => {
-                self.metrics.rejected(self.source);
-                return Err(lie("a parent sent a chunk that fails its digest"));
-            }
-        }
-        self.metrics.received_chunk(self.source, bytes);
-        self.metrics.tally.received(self.staging.reference().task(), self.source, bytes);
-        Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
+        Ok(())
     }
 
     /// Pieces that fit their own records prove nothing: a parent could make them up for ever.
@@ -135,4 +157,51 @@ impl Staged {
             false => chunk.pack_offset > most_staged_bytes(bytes),
         })
     }
+}
+
+/// The result of [`Staged::beside`].
+pub enum Step<T> {
+    Received(T),
+    Written(Option<Sign>),
+}
+
+impl Writer {
+    /// Appends a chunk whose `data` is `None` if it failed verification. A chunk of zeros shows no progress: any peer can make one up.
+    fn write(&self, chunk: Chunk, frame: &[u8], data: Option<&[u8]>) -> Result<Sign, Refusal> {
+        let Some(data) = data else {
+            self.metrics.rejected(self.source);
+            return Err(lie("a parent sent a chunk that fails its digest"));
+        };
+        if !self.is_full.load(Ordering::Relaxed) {
+            match self.store.push(&self.staging, chunk, frame, data) {
+                Ok(last) => self.reporter.staged(last + 1),
+                Err(StoreError::Full(_)) => {
+                    self.is_full.store(true, Ordering::Relaxed);
+                    self.reporter.lacks_room();
+                }
+                Err(error @ StoreError::Io { .. }) => {
+                    return Err(Refusal::Unkept(OpenFailure::internal(&error)));
+                }
+                Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
+            }
+        }
+        self.metrics.received_chunk(self.source, frame.len() as u64);
+        self.metrics.tally.received(self.staging.reference().task(), self.source, frame.len() as u64);
+        Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
+    }
+}
+
+/// The decoded bytes of a frame that matches its record.
+fn verify(chunk: &Chunk, frame: &Bytes) -> Option<Bytes> {
+    if chunk.frame_bytes == 0 {
+        return Some(Bytes::new());
+    }
+    Some(match d7y_store::verified(chunk, frame).ok()? {
+        Cow::Borrowed(data) => frame.slice_ref(data),
+        Cow::Owned(data) => data.into(),
+    })
+}
+
+fn lie(problem: &str) -> Refusal {
+    Refusal::Lied(OpenFailure::new(FailureCode::Internal, problem))
 }

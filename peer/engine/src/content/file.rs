@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Codec, LayerIndex};
 use d7y_origin::{FileAccess, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
-use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion, Sha256Digest};
-use ring::digest::{Context, SHA256};
+use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion};
 
 use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
@@ -22,6 +22,7 @@ use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::meter::Meter;
 use crate::openings::Reporter;
+use crate::pipeline::FileDigest;
 use crate::progress::Provenance;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
@@ -124,8 +125,8 @@ impl OriginReads {
             OpenFailure::new(FailureCode::Misnamed, problem)
         };
         let bytes = file.version.bytes.unwrap_or_default();
-        let mut buffer = vec![0; piece_bytes(&file.version) as usize];
         while pieces.bytes < bytes {
+            let mut buffer = Buffer::new(piece_bytes(&file.version) as usize);
             if reporter.given_up.is_cancelled() {
                 return Err(OpenFailure::new(FailureCode::Unavailable, "the import was broken off"));
             }
@@ -134,7 +135,7 @@ impl OriginReads {
                 io::ErrorKind::UnexpectedEof => changed(),
                 _ => OpenFailure::internal(&error),
             })?;
-            pieces.push(&self.store, &mut buffer, length).map_err(kept_not)?;
+            pieces.push(&self.store, buffer, length).map_err(kept_not)?;
             reporter.working();
         }
         if from.read_at(&mut [0], bytes).map_err(|error| OpenFailure::internal(&error))? > 0 {
@@ -170,8 +171,8 @@ impl OriginReads {
         reporter: &Reporter,
     ) -> Result<(), OpenFailure> {
         let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
-        let mut buffer = vec![0; length];
         loop {
+            let mut buffer = Buffer::new(length);
             let filled = fill(&mut body, &mut buffer).map_err(|error| match body.failure.take() {
                 Some(origin) => failure::of_origin(&origin),
                 None => OpenFailure::internal(&error),
@@ -183,7 +184,7 @@ impl OriginReads {
                 reporter.supplied();
                 // Not before: what was there is given under this name only once its registry has sent something.
                 reporter.came(|| Provenance::Registry(file.clone().into()));
-                let count = pieces.push(&self.store, &mut buffer[..], filled).map_err(kept_not)?;
+                let count = pieces.push(&self.store, buffer, filled).map_err(kept_not)?;
                 reporter.staged(count);
                 self.seal(pieces, reporter);
             }
@@ -207,8 +208,7 @@ impl OriginReads {
     /// Nothing when the content is not what was asked for.
     fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
         let FileRead { staging, hash, bytes, .. } = pieces;
-        let mut digest = Sha256Digest([0; 32]);
-        digest.0.copy_from_slice(hash.finish().as_ref());
+        let digest = hash.finish();
         if file.digest.is_some_and(|wanted| wanted != digest) {
             return Ok(None);
         }
@@ -281,7 +281,7 @@ impl OriginReads {
 struct FileRead {
     staging: Arc<Staging>,
     /// Of all content so far.
-    hash: Context,
+    hash: FileDigest,
     bytes: u64,
     /// The length of those that were there.
     piece_bytes: Option<u64>,
@@ -302,7 +302,7 @@ impl FileRead {
         // Whether the last one was whole nobody knows.
         staging.truncate(staging.len().saturating_sub(1)).map_err(failed)?;
         let mut this = Self {
-            hash: Context::new(&SHA256),
+            hash: FileDigest::new(),
             bytes: 0,
             piece_bytes: None,
             overlap: None,
@@ -319,9 +319,9 @@ impl FileRead {
                 this.staging.truncate(this.count()).map_err(failed)?;
                 break;
             }
-            this.hash.update(&data);
             this.bytes += data.len() as u64;
             this.piece_bytes = Some(data.len() as u64);
+            this.hash.update(data.into());
         }
         this.overlap = last.filter(|(offset, _)| *offset == this.bytes && *offset > 0).map(|(_, hash)| hash);
         Ok(this)
@@ -341,12 +341,13 @@ impl FileRead {
     fn push(
         &mut self,
         store: &d7y_store::Store,
-        buffer: &mut [u8],
+        mut buffer: Buffer,
         filled: usize,
     ) -> Result<u32, StoreError> {
-        self.hash.update(&buffer[..filled]);
         let padded = filled.next_multiple_of(BLOCK_BYTES as usize);
         buffer[filled..padded].fill(0);
+        let buffer = buffer.freeze();
+        self.hash.update(buffer.slice(..filled));
         let data = &buffer[..padded];
         let last = self.staging.len().checked_sub(1).and_then(|last| self.staging.chunk(last));
         let (device_block, pack_offset) = last.map_or((0, 0), |(last, _)| {

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
 use crate::haves::Haves;
 use crate::metrics::Metrics;
+use crate::pipeline::Workers;
 
 /// The services and settings of the fetch loop.
 pub struct FetchContext {
@@ -23,6 +24,7 @@ pub struct FetchContext {
     pub cluster: Arc<Cluster>,
     pub download: Throttle,
     pub ranges: Ranges,
+    pub workers: Workers,
     pub policy: Policy,
     pub engaged: Arc<Engaged>,
     pub role: Role,

@@ -161,7 +161,7 @@ pub(super) enum ReadKind {
 }
 
 /// The fate of a frame.
-pub(super) enum Settled {
+pub(crate) enum Settled {
     Kept,
     Uncached(Bytes),
     Rejected,

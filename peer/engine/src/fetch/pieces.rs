@@ -9,8 +9,9 @@ use d7y_transfer::{Client, Event as Said};
 use d7y_types::PackId;
 
 use super::handle::{Command, Giver, ReadKind, Settled};
-use super::{Entry, FetchLoop, verify};
+use super::{Entry, FetchLoop};
 use crate::metrics::Source;
+use crate::pipeline;
 
 impl FetchLoop {
     pub(super) fn dialled(&mut self, link: ParentId, client: Option<Client>) {
@@ -90,8 +91,8 @@ impl FetchLoop {
         let (layer, store, metrics) =
             (Arc::clone(&entry.layer), self.context.store.clone(), self.context.metrics.clone());
         let commands = self.commands.clone();
-        self.turns.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
-            let outcome = verify::settle(&store, &layer, number, &chunk, &frame);
+        self.context.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
+            let outcome = pipeline::keep(&store, &layer, number, &chunk, &frame);
             match outcome {
                 Settled::Rejected => metrics.rejected(source),
                 _ => {

@@ -9,9 +9,10 @@ use d7y_types::{FailureCode, Lane, OpenFailure, Role, TaskId};
 use tokio::sync::mpsc;
 
 use super::handle::{Command, Settled, SpanCommand};
-use super::{Entry, FetchLoop, verify};
+use super::{Entry, FetchLoop};
 use crate::failure::chain;
 use crate::metrics::{Metrics, Source};
+use crate::pipeline;
 
 /// The loop's knowledge of a seekable layer.
 #[derive(Default)]
@@ -24,7 +25,7 @@ pub(super) struct Seekable {
 impl FetchLoop {
     pub(super) fn load_spans(&self, layer: &Arc<Layer>) {
         let (layer, commands) = (layer.clone(), self.commands.clone());
-        self.turns.take(true, move || match layer.spans() {
+        self.context.workers.take(true, move || match layer.spans() {
             Ok(table) => drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table(table)))),
             Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer can come from peers only"),
         });
@@ -55,7 +56,7 @@ impl FetchLoop {
     pub(super) fn read_span(&mut self, read: SpanRead) {
         let Some(entry) = self.entries.get(&read.task) else { return };
         let Some(table) = entry.seekable.table.clone() else { return };
-        let (ranges, turns) = (self.context.ranges.clone(), self.turns.clone());
+        let (ranges, workers) = (self.context.ranges.clone(), self.context.workers.clone());
         let reply = Reply {
             layer: entry.layer.clone(),
             chunks: entry.chunks.clone(),
@@ -67,7 +68,7 @@ impl FetchLoop {
         self.span_reads.spawn(async move {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
             let bytes = ranges.read_anywhere(reply.layer.reference(), blob, read.span.range).await;
-            turns.take(read.lane == Lane::Demand, move || reply.settle(read, bytes));
+            workers.take(read.lane == Lane::Demand, move || reply.settle(read, bytes));
         });
     }
 }
@@ -99,7 +100,7 @@ impl Reply {
     /// False for bytes that are not the chunk's.
     fn settle_chunk(&self, number: u32, offset: u64, bytes: &[u8]) -> bool {
         let frame = self.table.frame(number, offset, bytes).unwrap_or_default();
-        let outcome = verify::settle(&self.store, &self.layer, number, &self.chunks[number as usize], &frame);
+        let outcome = pipeline::keep(&self.store, &self.layer, number, &self.chunks[number as usize], &frame);
         if matches!(outcome, Settled::Rejected) {
             self.metrics.rejected(Source::origin);
             return false;

@@ -1,21 +1,33 @@
-//! The verification of a frame before anybody sees it. Runs on the blocking pool.
+//! The threads that decode, verify and write pieces, and the budget for the bytes that wait for them.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::available_parallelism;
 
-use d7y_image::Chunk;
-use d7y_store::{Layer, Store, StoreError};
 use parking_lot::Mutex;
 
-use super::handle::Settled;
-use crate::failure::chain;
+/// The budget for each thread: two of the longest pieces of a file.
+const BYTES_PER_THREAD: usize = 2 << 20;
 
-/// Frames that wait for their turn. One thread looks at one after the other: each that decodes has tables and free memory of its own,
-/// and waking it costs as much as a small chunk.
+/// A queue of work for the blocking pool. A thread takes one job after the other, because each thread that decodes has its own
+/// tables, and waking one costs as much as a small chunk.
 #[derive(Clone)]
-pub(super) struct Turns(Arc<Mutex<Queue>>);
+pub struct Workers {
+    queue: Arc<Mutex<Queue>>,
+    charged_bytes: Arc<AtomicUsize>,
+    budget_bytes: usize,
+}
+
+/// Bytes that count against the budget until this is dropped.
+pub struct Charge(Arc<AtomicUsize>, usize);
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
 
 type Work = Box<dyn FnOnce() + Send>;
 
@@ -27,20 +39,33 @@ struct Queue {
     most: usize,
 }
 
-impl Turns {
-    pub fn new() -> Self {
-        // Two more than there are cores: the disk holds some up.
-        Self::of(available_parallelism().map_or(1, usize::from) + 2)
+impl Default for Workers {
+    fn default() -> Self {
+        // The count respects the cgroup's limit. Two more threads keep the cores busy while others wait for the disk.
+        let threads = available_parallelism().map_or(1, usize::from) + 2;
+        Self::of(threads, threads * BYTES_PER_THREAD)
+    }
+}
+
+impl Workers {
+    pub(super) fn of(most: usize, budget_bytes: usize) -> Self {
+        let (awaited, others, charged_bytes) = Default::default();
+        let queue = Arc::new(Mutex::new(Queue { awaited, others, threads: 0, most }));
+        Self { queue, charged_bytes, budget_bytes }
     }
 
-    fn of(most: usize) -> Self {
-        let (awaited, others) = Default::default();
-        Self(Arc::new(Mutex::new(Queue { awaited, others, threads: 0, most })))
+    pub(super) fn has_room(&self) -> bool {
+        self.charged_bytes.load(Ordering::Relaxed) < self.budget_bytes
+    }
+
+    pub(super) fn charge(&self, bytes: usize) -> Charge {
+        self.charged_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Charge(self.charged_bytes.clone(), bytes)
     }
 
     /// Runs it on the blocking pool; what a reader waits for comes first.
     pub fn take(&self, is_awaited: bool, work: impl FnOnce() + Send + 'static) {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         let line = if is_awaited { &mut queue.awaited } else { &mut queue.others };
         line.push_back(Box::new(work));
         if queue.threads < queue.most {
@@ -58,25 +83,12 @@ impl Turns {
     }
 
     fn next(&self) -> Option<Work> {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         let next = queue.awaited.pop_front().or_else(|| queue.others.pop_front());
         if next.is_none() {
             queue.threads -= 1;
         }
         next
-    }
-}
-
-/// Decodes, hashes and keeps a frame.
-pub(super) fn settle(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, frame: &[u8]) -> Settled {
-    let Ok(data) = d7y_store::verified(chunk, frame) else { return Settled::Rejected };
-    match store.keep(layer, number, frame, &data) {
-        Ok(()) => Settled::Kept,
-        Err(StoreError::Full(_)) => Settled::Uncached(data.into_owned().into()),
-        Err(error) => {
-            tracing::error!(error = chain(&error), "a chunk could not be written and is served uncached");
-            Settled::Uncached(data.into_owned().into())
-        }
     }
 }
 
@@ -88,7 +100,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_readers_wait_for_comes_first_and_a_panic_holds_nobody_up() {
-        let (turns, (done, order), (open, gate)) = (Turns::of(1), mpsc::channel(), mpsc::channel::<()>());
+        let (turns, (done, order), (open, gate)) =
+            (Workers::of(1, 0), mpsc::channel(), mpsc::channel::<()>());
         turns.take(false, move || gate.recv().unwrap());
         for (name, is_awaited) in [("a", false), ("b", true), ("panics", true), ("c", true), ("d", false)] {
             let done = done.clone();

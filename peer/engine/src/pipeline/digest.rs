@@ -1,0 +1,77 @@
+//! The SHA-256 of a whole file. It is the slowest stage and cannot be split, so a large file has a thread for it.
+
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
+
+use bytes::Bytes;
+use d7y_types::Sha256Digest;
+use ring::digest::{Context, SHA256};
+
+/// The caller hashes this many bytes itself: a small file is not worth a thread.
+const INLINE_BYTES: usize = 4 << 20;
+/// Pieces that wait for the thread. A piece has at most 1 MiB.
+const QUEUED_PIECES: usize = 4;
+
+pub struct FileDigest {
+    /// The state until the thread takes over.
+    hash: Context,
+    inline_bytes: usize,
+    thread: Option<(SyncSender<Bytes>, JoinHandle<Context>)>,
+}
+
+impl FileDigest {
+    pub fn new() -> Self {
+        Self { hash: Context::new(&SHA256), inline_bytes: 0, thread: None }
+    }
+
+    /// Adds the next piece. Blocks while the queue is full.
+    pub fn update(&mut self, piece: Bytes) {
+        if self.thread.is_none() && self.inline_bytes >= INLINE_BYTES {
+            self.thread = self.spawn();
+        }
+        match &self.thread {
+            Some((pieces, _)) => pieces.send(piece).expect("the thread runs until its sender is dropped"),
+            None => {
+                self.inline_bytes = self.inline_bytes.saturating_add(piece.len());
+                self.hash.update(&piece);
+            }
+        }
+    }
+
+    /// Blocks until all pieces are hashed.
+    pub fn finish(self) -> Sha256Digest {
+        let hash = self.thread.map_or(self.hash, |(pieces, thread)| {
+            drop(pieces);
+            thread.join().expect("hashing does not panic")
+        });
+        let mut digest = Sha256Digest([0; 32]);
+        digest.0.copy_from_slice(hash.finish().as_ref());
+        digest
+    }
+
+    /// `None` if the process can have no more threads.
+    fn spawn(&self) -> Option<(SyncSender<Bytes>, JoinHandle<Context>)> {
+        let ((pieces, queue), mut hash) = (sync_channel::<Bytes>(QUEUED_PIECES), self.hash.clone());
+        let thread = std::thread::Builder::new().name("file digest".into()).spawn(move || {
+            queue.iter().for_each(|piece| hash.update(&piece));
+            hash
+        });
+        Some((pieces, thread.ok()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_is_the_same_with_and_without_the_thread() {
+        for len in [0, 1, INLINE_BYTES, INLINE_BYTES + 700_001] {
+            let content: Bytes = (0..len).map(|n| (n % 253) as u8).collect();
+            let mut digest = FileDigest::new();
+            content.chunks(64 << 10).for_each(|piece| digest.update(content.slice_ref(piece)));
+            assert_eq!(digest.thread.is_some(), len > INLINE_BYTES);
+            assert_eq!(digest.finish().0, ring::digest::digest(&SHA256, &content).as_ref());
+        }
+    }
+}
