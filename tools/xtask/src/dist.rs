@@ -8,6 +8,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::{console, run, sbom};
 
+/// Its programs are built in `target/shipped`.
+const PROFILE: &str = "shipped";
 const SBOM: &str = "d7y.cdx.json";
 const CHECKSUMS: &str = "SHA256SUMS";
 
@@ -19,7 +21,7 @@ pub fn run(options: &[String]) -> Result<()> {
     let made = match options {
         [] => {
             run::step("build the console", console::build)?;
-            run::step("build the programs (release)", build)?;
+            run::step("build the programs", build)?;
             let stripped = tempfile::tempdir_in(&dist)?;
             run::step("strip the programs", || strip(stripped.path()))?;
             pack(stripped.path(), &dist, &sbom::make()?)?
@@ -35,13 +37,13 @@ pub fn run(options: &[String]) -> Result<()> {
 
 fn build() -> Result<()> {
     let packages = sbom::PROGRAMS.iter().flat_map(|(package, _)| ["-p", package]);
-    run::to_end(run::cargo().args(["build", "--release", "--locked", "--bins"]).args(packages))
+    run::to_end(run::cargo().args(["build", "--profile", PROFILE, "--locked", "--bins"]).args(packages))
 }
 
-/// Copies the programs without their symbols, which `target/release` keeps for profilers, and prints their sizes.
+/// Copies the programs without their symbols, which `target/shipped` keeps for profilers, and prints their sizes.
 fn strip(into: &Path) -> Result<()> {
     for (_, program) in sbom::PROGRAMS {
-        let (built, shipped) = (run::target_dir().join("release").join(program), into.join(program));
+        let (built, shipped) = (run::target_dir().join(PROFILE).join(program), into.join(program));
         run::to_end(Command::new("strip").arg(built).arg("-o").arg(&shipped))?;
         eprintln!("{:>8.1} MB  {program}", fs::metadata(shipped)?.len() as f64 / 1e6);
     }
