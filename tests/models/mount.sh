@@ -10,7 +10,9 @@ file.add_tensor("a", tensors["007"])
 file.write_header_to_file(), file.write_kv_data_to_file(), file.write_tensors_to_file()
 END
 bytes=$(size www/signed/weights) && touch www/small/empty
-echo '{"sha": "0123abc", "siblings": [{"rfilename": "sub/model.gguf"}, {"rfilename": "empty"}, {"rfilename": "model.safetensors", "size": '"$bytes}]}" >www/info.json
+echo '{"sha": "0123abc", "siblings": []}' >www/info.json
+echo '[{"path": "sub/model.gguf", "size": '"$(size www/small/sub/model.gguf)"'}, {"path": "empty", "size": 0}]' >www/tree.json
+echo '[{"path": "model.safetensors", "size": '"$bytes"', "lfs": {"oid": "'"$(sha256 www/signed/weights)"'"}}]' >www/tree2.json
 tensors() {
     python - "$@" <<'END'
 import sys, safetensors
@@ -41,7 +43,7 @@ refused "not empty" at one mount hf://org/model www
 refused Read-only touch a/new
 
 # A hub that lies about a size.
-sed -i "s/$bytes/$((bytes - 1))/" www/info.json
+sed -i "s/ $bytes,/ $((bytes - 1)),/" www/tree2.json
 refused "not what was listed" at one mount hf://org/model c
 
 # Once mounted, neither the hub nor the peer's configuration is needed, not by the next server either.

@@ -43,7 +43,9 @@ is "$(received one seed) $(received one origin)" = "$before"
 
 random www/signed/weights 3000001; random www/small/config.json 9
 for n in $(seq 257); do random "www/many/$n" 9; done
-echo '{"sha": "0123abc", "siblings": [{"rfilename": "config.json"}, {"rfilename": "model.safetensors", "size": 3000001}]}' >www/info.json
+echo '{"sha": "0123abc", "siblings": []}' >www/info.json
+echo '[{"path": "config.json", "size": 9}]' >www/tree.json
+echo '[{"path": "model.safetensors", "size": 3000001}]' >www/tree2.json
 echo '{"Data": {"Files": [{"Path": "w", "Size": 3000001, "Sha256": "'"$(sha256 www/signed/weights)"'"}]}}' >www/files.json
 web
 refused "needs HF_TOKEN" at one preheat hf://org/model

@@ -3,30 +3,40 @@
 //! The hub says who may have a file, and where its bytes are: for a large one at a signed URL that opens nothing else. Only that
 //! URL goes to other peers; the user's token goes to the hub alone.
 
-use std::sync::Arc;
+mod retry;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{AUTHORIZATION, ETAG, RANGE};
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, RANGE, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use url::Url;
 
-use crate::error::{OriginError, RedirectFault};
+use self::retry::Pause;
+use crate::error::{OriginError, RedirectFault, Wait};
 use crate::fetch::{is_redirect, location};
 use crate::file::{FileAccess, marks_of};
 use crate::forward::Forwarder;
-use crate::transport::host_and_port;
+use crate::transport::{AGENT, host_and_port};
 
 /// The hub that is meant where nobody names another.
 pub const HUGGING_FACE: &str = "https://huggingface.co";
 pub const MODELSCOPE: &str = "https://modelscope.cn";
 /// A renamed repository leads to its new name, that to the hub's cache.
 const MAX_REDIRECTS: usize = 5;
+const LFS_TIMEOUT: Duration = Duration::from_secs(30);
+const LFS_JSON: &str = "application/vnd.git-lfs+json";
 
 #[derive(Debug, Clone)]
 pub struct Hub {
     endpoint: Url,
     forwarder: Arc<Forwarder>,
+    /// `None` where the response goes to a client that retries by itself.
+    pause: Option<Arc<Pause>>,
 }
 
 /// A file of a repository at one commit.
@@ -55,7 +65,13 @@ impl Hub {
     /// # Errors
     /// The endpoint is no http or https URL, or has a login or a query.
     pub fn new(endpoint: &str, forwarder: Arc<Forwarder>) -> Result<Self, OriginError> {
-        Ok(Self { endpoint: Self::parse(endpoint)?, forwarder })
+        Ok(Self { endpoint: Self::parse(endpoint)?, forwarder, pause: None })
+    }
+
+    /// The same hub, with requests repeated after a rate limit or a server error. `report` is called when a wait begins.
+    #[must_use]
+    pub fn retrying(self, report: fn(StatusCode, Duration)) -> Self {
+        Self { pause: Some(Arc::new(Pause::new(report))), ..self }
     }
 
     /// # Errors
@@ -91,17 +107,85 @@ impl Hub {
     pub async fn ask(
         &self,
         method: Method,
-        mut url: Url,
+        url: Url,
         authorization: Option<&HeaderValue>,
     ) -> Result<(Url, Response<Incoming>), OriginError> {
+        self.follow(method, url, &headers(authorization), None).await
+    }
+
+    /// Sends a request of the Git LFS API, as [`Self::ask`] does.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn post_lfs(
+        &self,
+        url: Url,
+        authorization: Option<&HeaderValue>,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, OriginError> {
+        let mut headers = headers(authorization);
+        for (name, value) in [(ACCEPT, LFS_JSON), (CONTENT_TYPE, LFS_JSON), (USER_AGENT, AGENT)] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        Ok(self.follow(Method::POST, url, &headers, Some(&body)).await?.1)
+    }
+
+    async fn follow(
+        &self,
+        method: Method,
+        mut url: Url,
+        headers: &HeaderMap,
+        body: Option<&Bytes>,
+    ) -> Result<(Url, Response<Incoming>), OriginError> {
         for _ in 0..=MAX_REDIRECTS {
-            let answer = self.forwarder.ask(method.clone(), url.as_str(), headers(authorization)).await?;
+            let answer = self.send(&method, url.as_str(), headers, body).await?;
             match location(&url, answer.headers()) {
                 Ok(next) if is_redirect(answer.status()) && self.path_of(&next).is_some() => url = next,
                 _ => return Ok((url, answer)),
             }
         }
         Err(OriginError::Redirect { host: host_and_port(&url), fault: RedirectFault::TooMany })
+    }
+
+    async fn send(
+        &self,
+        method: &Method,
+        url: &str,
+        headers: &HeaderMap,
+        body: Option<&Bytes>,
+    ) -> Result<Response<Incoming>, OriginError> {
+        let mut retries = 0;
+        loop {
+            if let Some(pause) = &self.pause {
+                pause.wait().await;
+            }
+            let answer = match body {
+                None => self.forwarder.ask(method.clone(), url, headers.clone()).await?,
+                Some(body) => self.post(url, headers.clone(), body.clone()).await?,
+            };
+            if !self
+                .pause
+                .as_ref()
+                .is_some_and(|pause| pause.begin(answer.status(), answer.headers(), retries))
+            {
+                return Ok(answer);
+            }
+            retries += 1;
+        }
+    }
+
+    async fn post(
+        &self,
+        url: &str,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, OriginError> {
+        let uri = url.parse().map_err(|_| OriginError::Url("the hub's Git LFS API".into()))?;
+        let mut request = Request::new(Full::new(body).map_err(std::io::Error::other).boxed_unsync());
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, uri, headers);
+        let answer = tokio::time::timeout(LFS_TIMEOUT, self.forwarder.send(request)).await;
+        answer
+            .map_err(|_| OriginError::Timeout { host: host_and_port(&self.endpoint), wait: Wait::Response })?
     }
 
     /// Finds the file of a URL such as `…/ORG/NAME/resolve/REVISION/PATH`.
@@ -128,7 +212,7 @@ impl Hub {
     /// No answer came.
     pub async fn peek(&self, url: &str, mut headers: HeaderMap) -> Result<Response<Incoming>, OriginError> {
         headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
-        self.forwarder.ask(Method::GET, url, headers).await
+        self.send(&Method::GET, url, &headers, None).await
     }
 
     /// The place outside of the hub to which this answer leads.

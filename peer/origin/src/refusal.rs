@@ -64,7 +64,17 @@ pub(crate) async fn refusal(
 
 /// The time for which the host asks us to stay away.
 pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    delay(headers.get(RETRY_AFTER)?.to_str().ok()?, SystemTime::now())
+    let asked = headers.get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?, SystemTime::now()));
+    let quotas = headers.get_all("ratelimit").into_iter().filter_map(|value| value.to_str().ok());
+    asked.or_else(|| quotas.flat_map(|value| value.split(',')).filter_map(until_reset).max())
+}
+
+/// The time until a used-up quota such as `"resolvers";r=0;t=55` is reset. One second is added because `t` is rounded.
+fn until_reset(quota: &str) -> Option<Duration> {
+    let number =
+        |name: &str| quota.split(';').find_map(|part| part.trim().strip_prefix(name)?.parse::<u64>().ok());
+    let seconds = number("t=").filter(|_| number("r=") == Some(0))?;
+    Some(Duration::from_secs(seconds.saturating_add(1)))
 }
 
 /// Seconds, or a date (RFC 9110, section 10.2.3); one that is over asks for no delay.

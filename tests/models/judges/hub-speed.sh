@@ -33,6 +33,7 @@ http {
             return 200 '[{"type": "file", "path": "model.safetensors", "oid": "$COMMIT", "size": $BYTES,
                 "lfs": {"oid": "$DIGEST", "size": $BYTES, "pointerSize": 135}}]';
         }
+        location ~ /api/models/.*/tree/ { return 200 '[{"type": "file", "oid": "$COMMIT", "path": "model.safetensors", "size": $BYTES}]'; }
         location ~ /api/models/ { return 200 '{"id": "org/model", "sha": "$COMMIT", "siblings": [{"rfilename": "model.safetensors"}]}'; }
         location ~ /resolve/ {
             add_header X-Repo-Commit $COMMIT; add_header X-Linked-Etag '"$DIGEST"'; add_header X-Linked-Size $BYTES;

@@ -78,7 +78,7 @@ async fn d7y_get_brings_a_repository_at_one_commit() {
     assert_eq!(site.sh(None, "d7y get --peer two.yaml hf://org/model@v1/config.json -o -").await, "{}");
     let pinned = site.sh(None, "d7y task pin --peer two.yaml hf://org/model/ 2>&1 | cut -d' ' -f3").await;
     assert_eq!(pinned, "hf://org/model/config.json\nhf://org/model/model.safetensors");
-    site.serve("info.json", r#"{"sha": "a", "siblings": [{"rfilename": "../out"}]}"#.into());
+    site.serve("tree.json", r#"[{"type": "file", "path": "../out"}]"#.into());
     assert!(
         site.sh(None, "! d7y get --peer one.yaml hf://org/model 2>&1")
             .await

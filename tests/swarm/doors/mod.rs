@@ -8,6 +8,7 @@ mod forged;
 mod get;
 mod hostile;
 mod hub;
+mod hub_limits;
 mod identity;
 mod lies;
 mod local;

@@ -73,7 +73,8 @@ impl Site {
         let digest = hex::encode(Sha256::digest(site.serve("signed/weights", content(WEIGHTS))));
         site.serve("small/config.json", "{}".into());
         site.serve("small/sub/empty", Vec::new());
-        let names = ["config.json", "sub/empty", "model.safetensors"].map(|name| json!({"rfilename": name}));
+        // The hub may cut this list short.
+        let names = [json!({"rfilename": "config.json"})];
         let entry = |path, size| json!({"type": "file", "oid": COMMIT, "path": path, "size": size});
         let mut large = entry("model.safetensors", WEIGHTS);
         (large["lfs"], large["xetHash"]) =

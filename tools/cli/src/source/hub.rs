@@ -1,25 +1,29 @@
-//! `hf://[datasets/|spaces/]ORG/NAME[@REVISION][/PATH]`: a repository of Hugging Face's hub, all files at one commit.
+//! `hf://[datasets/|spaces/|kernels/]ORG/NAME[@REVISION][/PATH]`: a repository of Hugging Face's hub, all files at one commit.
 
-use std::path::PathBuf;
+mod batch;
+mod tree;
+
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_origin::{Hub, Resolved};
 use d7y_proto::local::Header;
 use d7y_types::FileVersion;
-use http::{HeaderValue, Method, Response};
+use http::{HeaderValue, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::percent_decode_str;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
 use url::Url;
 
+use self::batch::Batches;
 use super::args::Choice;
 use super::download::Download;
 use super::found::{Found, below};
 
 /// The description of a repository names all its files.
 const MAX_INFO_BYTES: usize = 64 << 20;
-const INFO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
+const INFO_TIMEOUT: Duration = Duration::from_secs(120);
 
 // In place of what the peer's configuration and the environment say.
 #[derive(clap::Args, Debug, Clone)]
@@ -51,6 +55,7 @@ pub struct Repository {
     hub: Hub,
     authorization: Option<HeaderValue>,
     name: Name,
+    batches: Mutex<Batches>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -63,30 +68,23 @@ pub struct Name {
     pub path: String,
 }
 
-#[derive(Deserialize)]
-struct Info {
-    sha: String,
-    siblings: Vec<Sibling>,
-}
-
-#[derive(Deserialize)]
-struct Sibling {
-    rfilename: String,
-    size: Option<u64>,
-}
-
 impl Name {
     /// Empty, or with a slash at its end.
     pub fn directory(&self) -> String {
         if self.path.is_empty() { String::new() } else { format!("{}/", self.path.trim_end_matches('/')) }
     }
 
+    /// The part of a repository's URL before its owner. Models have none.
+    fn prefix(&self) -> Option<&str> {
+        Some(self.kind).filter(|kind| *kind != "models")
+    }
+
     pub fn parse(text: &str, revision: &str) -> Option<Self> {
-        let kinds = ["models", "datasets", "spaces"].into_iter();
+        let kinds = ["models", "datasets", "spaces", "kernels"].into_iter();
         let mut named = kinds.filter_map(|kind| Some((kind, text.strip_prefix(kind)?.strip_prefix('/')?)));
         let (kind, text) = named.next().unwrap_or(("models", text));
         let (owner, rest) = text.split_once('/')?;
-        let (repository, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let (repository, path) = split_path(rest);
         let (repository, revision) = repository.split_once('@').unwrap_or((repository, revision));
         let revision = percent_decode_str(revision).decode_utf8().ok()?;
         let is_whole = [owner, repository, &revision].iter().all(|part| !matches!(*part, "" | "." | ".."));
@@ -95,10 +93,25 @@ impl Name {
     }
 }
 
+/// Splits `NAME[@REVISION][/PATH]` before the path. The revisions `refs/pr/N` and `refs/convert/NAME` keep their slashes.
+fn split_path(text: &str) -> (&str, &str) {
+    let slashes = match text.splitn(4, '/').collect::<Vec<_>>()[..] {
+        [name, "pr", number, ..] if name.ends_with("@refs") && number.parse::<u64>().is_ok() => 2,
+        [name, "convert", format, ..] if name.ends_with("@refs") && !format.is_empty() => 2,
+        _ => 0,
+    };
+    text.match_indices('/').nth(slashes).map_or((text, ""), |(at, _)| (&text[..at], &text[at + 1..]))
+}
+
+/// Tells the user why the command pauses.
+pub fn report_wait(status: StatusCode, delay: Duration) {
+    eprintln!("d7y: the hub answers {status}; retrying in {:.1} s", delay.as_secs_f32());
+}
+
 impl Repository {
     /// `name` is what follows `hf://`.
     pub fn new(hub: Hub, name: &str, args: &Choice) -> Result<Self> {
-        Self::with_token(hub, Name::parse(name, &args.hf_revision), args.hf_token.clone().or_else(kept_token))
+        Self::with_token(hub, Name::parse(name, &args.hf_revision), token(args.hf_token.as_deref()))
     }
 
     /// `name` is what follows `opencsg://`. No token of Hugging Face's goes there.
@@ -110,7 +123,8 @@ impl Repository {
         let name = name.context("write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let token = token.filter(|token| !token.trim().is_empty());
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
-        Ok(Self { hub, authorization: authorization.context("the hub's token is more than one line")?, name })
+        let authorization = authorization.context("the hub's token is more than one line")?;
+        Ok(Self { hub: hub.retrying(report_wait), authorization, name, batches: Mutex::default() })
     }
 
     pub fn hub(&self) -> &Hub {
@@ -124,21 +138,21 @@ impl Repository {
     }
 
     pub async fn list(&self) -> Result<Vec<Found>> {
-        let Name { kind, owner, repository, revision, .. } = &self.name;
-        let mut url = self.url(["api", kind, owner, repository, "revision", revision]);
-        // With the sizes.
-        url.set_query(Some("blobs=true"));
-        let (_, answer) = self.hub.ask(Method::GET, url, self.authorization.as_ref()).await?;
-        self.check(&answer)?;
-        let info: Info = document(answer).await?;
-        eprintln!("{owner}/{repository}: {revision} is commit {}", info.sha.escape_debug());
-        let directory = self.name.directory();
-        let files = info.siblings.iter().filter_map(|Sibling { rfilename, size }| {
-            let path = below(rfilename.strip_prefix(&directory)?);
-            let version = FileVersion { bytes: *size, ..FileVersion::default() };
-            Some(path.map(|path| Found { version, ..Found::new(self.file_url(&info.sha, rfilename), path) }))
-        });
-        files.collect()
+        let Name { owner, repository, revision, .. } = &self.name;
+        let commit = self.commit().await?;
+        eprintln!("{owner}/{repository}: {revision} is commit {}", commit.escape_debug());
+        let (directory, mut files, mut batches) = (self.name.directory(), Vec::new(), Batches::default());
+        for entry in self.tree(&commit).await? {
+            let Some(path) = entry.path.strip_prefix(&directory) else { continue };
+            let (name, digest) = (self.file_url(&commit, &entry.path), entry.digest());
+            if let Some((digest, bytes @ 1..)) = digest.zip(entry.size) {
+                batches.add(name.clone(), digest, bytes);
+            }
+            let version = FileVersion { bytes: entry.size, ..FileVersion::default() };
+            files.push(Found { version, digest, ..Found::new(name, below(path)?) });
+        }
+        *self.batches.lock().await = batches;
+        Ok(files)
     }
 
     /// The URL of a file at the commit that its revision means now.
@@ -152,6 +166,9 @@ impl Repository {
 
     /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.
     pub async fn locate(&self, url: &str) -> Result<Download> {
+        if let Some((url, digest)) = self.signed_in_batch(url).await {
+            return Ok(Download { digest: Some(digest), ..Download::new(url, Vec::new()) });
+        }
         let (url, digest, needs_token) =
             match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
                 Resolved::File(found) => (found.file.url, found.file.digest, found.access.has_headers()),
@@ -171,14 +188,16 @@ impl Repository {
         match status.as_u16() {
             401 | 403 => bail!("{said}; a private or gated repository needs HF_TOKEN"),
             404 => bail!("{said}; check the name, the revision and the path, and end a directory with /"),
+            429 => bail!(
+                "{said}; its rate limit is used up, so try again later or set HF_TOKEN for a higher one"
+            ),
             code => ensure!(code < 400, said),
         }
         Ok(())
     }
 
     fn file_url(&self, revision: &str, path: &str) -> String {
-        let Name { kind, owner, repository, .. } = &self.name;
-        let kind = Some(*kind).filter(|kind| *kind != "models");
+        let (Name { owner, repository, .. }, kind) = (&self.name, self.name.prefix());
         self.url(kind.into_iter().chain([owner, repository, "resolve", revision]).chain(path.split('/')))
             .into()
     }
@@ -202,6 +221,19 @@ pub async fn document<T: DeserializeOwned>(
     serde_json::from_slice(&text.to_bytes()).context("the endpoint does not answer as a hub does")
 }
 
+/// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
+fn token(given: Option<&str>) -> Option<String> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+    let given = given.filter(|token| !token.trim().is_empty()).map(str::to_owned);
+    let is_flag = given.is_some() && given != variable("HF_TOKEN");
+    let is_disabled = variable("HF_HUB_DISABLE_IMPLICIT_TOKEN")
+        .is_some_and(|value| ["1", "on", "yes", "true"].contains(&value.to_ascii_lowercase().as_str()));
+    if is_disabled && !is_flag {
+        return None;
+    }
+    given.or_else(|| variable("HUGGING_FACE_HUB_TOKEN")).or_else(kept_token)
+}
+
 /// As `hf auth login` leaves it.
 fn kept_token() -> Option<String> {
     let places = [
@@ -210,9 +242,11 @@ fn kept_token() -> Option<String> {
         ("XDG_CACHE_HOME", "/huggingface/token"),
         ("HOME", "/.cache/huggingface/token"),
     ];
-    let path = places
-        .iter()
-        .find_map(|(variable, rest)| Some(PathBuf::from(std::env::var(variable).ok()? + rest)))?;
+    let path = places.iter().find_map(|(variable, rest)| Some(std::env::var(variable).ok()? + rest))?;
+    let path = match path.strip_prefix("~/") {
+        Some(rest) => format!("{}/{rest}", std::env::var("HOME").ok()?),
+        None => path,
+    };
     std::fs::read_to_string(path).ok()
 }
 
@@ -226,6 +260,12 @@ mod tests {
             ("org/name", Some("models org name main ")),
             ("datasets/org/name@v1/a/b.parquet", Some("datasets org name v1 a/b.parquet")),
             ("datasets-of-mine/name@refs%2Fpr%2F1/a@b", Some("models datasets-of-mine name refs/pr/1 a@b")),
+            ("org/name@refs/pr/12", Some("models org name refs/pr/12 ")),
+            (
+                "datasets/org/name@refs/convert/parquet/a/b",
+                Some("datasets org name refs/convert/parquet a/b"),
+            ),
+            ("kernels/org/name@refs/pr/a", Some("kernels org name refs pr/a")),
             ("name", None),
             ("org/..", None),
             ("org/name@", None),

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::download::Download;
 use super::found::{Found, below};
-use super::hub::{HubFlags, Name, document};
+use super::hub::{HubFlags, Name, document, report_wait};
 
 /// The hub cuts a longer listing off, and does not say so.
 const MOST_LISTED: usize = 3000;
@@ -59,7 +59,7 @@ impl Model {
             .filter(|name| name.kind == "models")
             .context("write ms://ORG/NAME[@REVISION][/PATH], of a model")?;
         Ok(Self {
-            hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?,
+            hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?.retrying(report_wait),
             forwarder,
             name,
             cookie: token.map(|token| format!("m_session_id={}", token.trim())),

@@ -1,0 +1,110 @@
+//! Requests the signed URLs of many large files at once, by the Git LFS batch API.
+//!
+//! The hub counts each `/resolve/` request against a limit for the user, which a few nodes with many files would exceed.
+//! A file for which a batch gives no usable URL is resolved by itself.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use d7y_types::Sha256Digest;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use url::Url;
+
+use super::{Repository, document};
+
+/// The batch size of git-lfs.
+const BATCH_FILES: usize = 100;
+/// An older URL is not used, so that a download begins with most of the URL's lifetime left.
+const FRESH_FOR: Duration = Duration::from_secs(60);
+
+/// The large files of a listing that have not been located yet.
+#[derive(Default)]
+pub struct Batches {
+    files: Vec<LargeFile>,
+    /// Indexes into `files`, by the file's URL at the hub.
+    waiting: HashMap<String, usize>,
+}
+
+struct LargeFile {
+    name: String,
+    digest: Sha256Digest,
+    bytes: u64,
+    /// The time of the last batch with this file, and the URL in it.
+    signed: Option<(Instant, Option<String>)>,
+}
+
+#[derive(Deserialize)]
+struct Batch {
+    objects: Vec<Value>,
+}
+
+impl Batches {
+    pub fn add(&mut self, name: String, digest: Sha256Digest, bytes: u64) {
+        self.waiting.insert(name.clone(), self.files.len());
+        self.files.push(LargeFile { name, digest, bytes, signed: None });
+    }
+
+    /// This file and the waiting files that follow it in the listing.
+    fn batch_from(&self, first: usize) -> Vec<usize> {
+        let is_due = |file: &LargeFile| self.waiting.contains_key(&file.name) && !file.is_fresh();
+        let others = (first + 1..self.files.len()).chain(0..first).filter(|at| is_due(&self.files[*at]));
+        std::iter::once(first).chain(others).take(BATCH_FILES).collect()
+    }
+}
+
+impl LargeFile {
+    fn is_fresh(&self) -> bool {
+        self.signed.as_ref().is_some_and(|(since, _)| since.elapsed() < FRESH_FOR)
+    }
+}
+
+impl Repository {
+    /// The signed URL and the digest of a listed file. Each file gets one only once: a caller that asks again needs a new URL.
+    pub(super) async fn signed_in_batch(&self, name: &str) -> Option<(String, Sha256Digest)> {
+        // Held during the request, so that parallel downloads share one batch.
+        let mut batches = self.batches.lock().await;
+        let at = batches.waiting.remove(name)?;
+        if !batches.files[at].is_fresh() {
+            let chosen = Some(batches.batch_from(at)).filter(|chosen| chosen.len() > 1)?;
+            let objects = chosen.iter().map(|at| &batches.files[*at]);
+            let objects =
+                objects.map(|file| json!({"oid": file.digest.to_hex(), "size": file.bytes})).collect();
+            let Ok(urls) = self.request_batch(objects).await else {
+                // Mirrors need not have this API, and a refusal is reported when the file is resolved.
+                *batches = Batches::default();
+                return None;
+            };
+            for at in chosen {
+                let file = &mut batches.files[at];
+                file.signed = Some((Instant::now(), urls.get(&file.digest.to_hex()).cloned()));
+            }
+        }
+        let file = &mut batches.files[at];
+        Some((file.signed.take()?.1?, file.digest))
+    }
+
+    /// Signed URLs by the hex digest of their file.
+    async fn request_batch(&self, objects: Vec<Value>) -> Result<HashMap<String, String>> {
+        let git = format!("{}.git", self.name.repository);
+        let path = [self.name.owner.as_str(), &git, "info", "lfs", "objects", "batch"];
+        let url = self.url(self.name.prefix().into_iter().chain(path));
+        let body = json!({"operation": "download", "transfers": ["basic"], "hash_algo": "sha256", "objects": objects});
+        let answer = self.hub.post_lfs(url, self.authorization.as_ref(), body.to_string().into()).await?;
+        ensure!(answer.status().is_success(), "the hub answers {}", answer.status());
+        let batch: Batch = document(answer).await?;
+        Ok(batch.objects.iter().filter_map(|object| self.signed_url(object)).collect())
+    }
+
+    /// Only a URL that works without headers can be given to a seed.
+    fn signed_url(&self, object: &Value) -> Option<(String, String)> {
+        let download = &object["actions"]["download"];
+        let url = Url::parse(download["href"].as_str()?).ok()?;
+        let is_usable = matches!(url.scheme(), "http" | "https")
+            && self.hub.path_of(&url).is_none()
+            && download["header"].as_object().is_none_or(serde_json::Map::is_empty)
+            && download["expires_in"].as_u64().is_none_or(|seconds| seconds > FRESH_FOR.as_secs());
+        Some((object["oid"].as_str().filter(|_| is_usable)?.to_owned(), url.into()))
+    }
+}
