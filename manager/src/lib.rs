@@ -210,6 +210,7 @@ fn open_identity(config: &Config) -> Result<Identity, Obstacle> {
 
 fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
     Origin::guarded(config.origin.clone())
+        .map(Origin::remembering_manifests)
         .map_err(|error| ConfigError::Faults(config::origin_faults(&error.0)))
 }
 

@@ -22,7 +22,7 @@ const MAX_REDIRECTS: usize = 5;
 const MAX_DRAINED_BYTES: usize = 4096;
 
 /// Indexes and manifests that are understood (OCI image specification 1.1; Docker image manifest v2, schema 2).
-const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
+pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.docker.distribution.manifest.v2+json";

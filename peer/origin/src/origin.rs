@@ -42,6 +42,7 @@ pub struct Origin {
     pub(crate) is_for_strangers: bool,
     /// Of blobs, as in `Patience`.
     pub(crate) bulk_expense: Expense,
+    pub(crate) known_manifests: Option<Arc<crate::image::known::KnownManifests>>,
 }
 
 impl Origin {
@@ -108,6 +109,7 @@ impl Origin {
             proxied: Arc::default(),
             is_for_strangers: false,
             bulk_expense: Expense::Download,
+            known_manifests: None,
         })
     }
 

@@ -112,6 +112,12 @@ impl Mirror {
     ) -> Result<WebAnswer, WebAnswer> {
         let client = &asked.client;
         let kept = || self.manifests.find(client, name, &request.method, &request.headers);
+        if request.method == Method::GET
+            && kept().is_some()
+            && let Some(answer) = self.revalidate(asked, name, request).await?
+        {
+            return Ok(answer);
+        }
         let passed = match self.ask(client, &question(asked, request), kept).await? {
             Heard::Answer(passed) => passed,
             Heard::Kept(manifest) => {
@@ -133,6 +139,39 @@ impl Mirror {
         Ok(pass_back(passed, asked, request))
     }
 
+    /// Answers a GET of a kept manifest after a HEAD with the client's login, which Docker Hub does not count as a pull.
+    /// `None` if the GET is needed: the tag has moved, or the registry does not answer a HEAD as it would a GET.
+    async fn revalidate(
+        &self,
+        asked: &MirrorRequest<'_>,
+        name: &str,
+        request: &Parts,
+    ) -> Result<Option<WebAnswer>, WebAnswer> {
+        let client = &asked.client;
+        let kept = || self.manifests.find(client, name, &Method::GET, &request.headers);
+        let head = PassthroughRequest { head: true, ..question(asked, request) };
+        let passed = match self.ask(client, &head, kept).await? {
+            Heard::Answer(passed) => passed,
+            Heard::Kept(manifest) => {
+                manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
+                return Ok(Some(stale(manifest)));
+            }
+        };
+        if matches!(passed.status.as_u16(), 401 | 429 | 502..=504) {
+            return Err(refuse_as(client, "manifest", passed.status, &passed.headers));
+        }
+        let digest =
+            web::text(&passed.headers, CONTENT_DIGEST).and_then(|text| text.parse::<Sha256Digest>().ok());
+        let Some(digest) = digest.filter(|_| passed.status == StatusCode::OK) else { return Ok(None) };
+        self.manifests.keep(client, name, &Method::HEAD, &passed);
+        let Some(body) = kept().filter(|kept| kept.digest == digest).and_then(|kept| kept.body) else {
+            return Ok(None);
+        };
+        self.admit(client);
+        self.admissions.note_sizes(client, &body);
+        Ok(Some(pass_back(PassedOn { body: body.into(), ..passed }, asked, request)))
+    }
+
     /// The login of an admitted client opens the blobs that he is about to ask for. Seeds are brought tokens, and are to have
     /// none that may write: for a password they get one that only reads.
     fn admit(&self, client: &Client) {
@@ -148,7 +187,7 @@ impl Mirror {
         request.method == Method::HEAD && self.takes_pushes(client)
     }
 
-    /// Asks the registry. Where it is away, `kept` stands in for a client that it had admitted. The error is the refusal to send.
+    /// Asks the registry. Where it is away or limits requests, `kept` stands in for a client that it had admitted. The error is the refusal to send.
     async fn ask<T>(
         &self,
         client: &Client,
@@ -166,11 +205,12 @@ impl Mirror {
             let origin = origin.clone().hurried();
             let asking = origin.pass_on(registry, repository, question);
             heard = tokio::time::timeout(offline.after.into(), Box::pin(asking)).await.ok();
-            // A 429 is passed on: the client's own login may have a higher limit.
             let is_gone = match &heard {
                 None => !origin.budgets().holds_requests_back(),
-                Some(Ok(passed)) => passed.status.is_server_error(),
-                Some(Err(error)) => error.is_transient() && !matches!(error, OriginError::RateLimited { .. }),
+                Some(Ok(passed)) => {
+                    passed.status.is_server_error() || passed.status == StatusCode::TOO_MANY_REQUESTS
+                }
+                Some(Err(error)) => error.is_transient(),
             };
             // Looked up again: the registry may have refused the client meanwhile.
             if is_gone && let Some(stand_in) = stand_in() {
@@ -218,10 +258,7 @@ impl Mirror {
                 if status == StatusCode::NOT_FOUND {
                     self.admissions.forget_size(client, digest);
                 }
-                let problem = format!("{} answers {status} for this blob", client.registry);
-                let mut refusal = refuse(status, code_of(status), &problem);
-                refusal.headers_mut().extend(only(&headers, [WWW_AUTHENTICATE, RETRY_AFTER]));
-                Err(refusal)
+                Err(refuse_as(client, "blob", status, &headers))
             }
         }
     }
@@ -310,6 +347,14 @@ fn refuse(status: StatusCode, code: &str, message: &str) -> WebAnswer {
     let text = serde_json::json!({ "errors": [{ "code": code, "message": message }] }).to_string();
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     whole(status, headers, text)
+}
+
+/// Passes on the refusal of a HEAD, which has no body of its own.
+fn refuse_as(client: &Client, object: &str, status: StatusCode, headers: &HeaderMap) -> WebAnswer {
+    let problem = format!("{} answers {status} for this {object}", client.registry);
+    let mut refusal = refuse(status, code_of(status), &problem);
+    refusal.headers_mut().extend(only(headers, [WWW_AUTHENTICATE, RETRY_AFTER]));
+    refusal
 }
 
 fn refuse_for(error: &OriginError) -> WebAnswer {

@@ -162,7 +162,7 @@ async fn what_a_login_has_brought_is_not_for_anybody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_takes_nothing_away_and_a_limit_is_no_absence() {
+async fn a_stranger_takes_nothing_away_and_a_rate_limit_does_not_stop_a_kept_pull() {
     let scene = Scene::new(json!({})).await;
     assert_eq!(scene.pull("private", LOGIN).await, FRESH);
     for status in ["400", "403", "404"] {
@@ -175,7 +175,61 @@ async fn a_stranger_takes_nothing_away_and_a_limit_is_no_absence() {
     *scene.mood.lock() = "503";
     assert_eq!(scene.pull("private", LOGIN).await, KEPT);
     *scene.mood.lock() = "429";
-    assert_eq!(scene.door.ask(&format!("GET /v2/private/manifests/1\n{LOGIN}")).await.outcome(), "429");
+    for (login, expected) in [(LOGIN, "200 offline"), (OTHER_LOGIN, "429")] {
+        assert_eq!(
+            scene.door.ask(&format!("GET /v2/private/manifests/1\n{login}")).await.outcome(),
+            expected
+        );
+    }
+}
+
+/// Docker Hub counts a GET of a manifest as a pull, but not a HEAD.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kept_manifest_costs_only_heads_with_the_callers_login() {
+    let scene = Scene::new(json!({})).await;
+    let registry = scene.registry.as_ref().unwrap();
+    assert_eq!(scene.pull("private", LOGIN).await, FRESH);
+    registry.asked();
+    for name in [digest(&manifest()), "1".to_owned()] {
+        let answer = scene.door.ask(&format!("GET /v2/private/manifests/{name}\n{LOGIN}")).await;
+        assert_eq!((&*answer.outcome(), answer.text()), ("200", manifest()));
+        let methods = registry.methods();
+        assert!(methods.contains("HEAD") && !methods.contains("GET"), "{methods}");
+        for stranger in ["", OTHER_LOGIN] {
+            let answer = scene.door.ask(&format!("GET /v2/private/manifests/{name}\n{stranger}")).await;
+            assert_eq!(
+                (answer.status(), answer.header("www-authenticate")),
+                (401, Some("Basic realm=\"r\""))
+            );
+            assert!(!registry.methods().contains("GET"));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
+    let state = Arc::new(Mutex::new(("old", "200")));
+    let now = state.clone();
+    let registry = Scripted::start(move |request| {
+        let (body, head_status) = *now.lock();
+        let status = if request.method() == "HEAD" { head_status } else { "200" };
+        Message::new(
+            &format!("{status}\nContent-Type: {TYPE}\nDocker-Content-Digest: {}", digest(body)),
+            body,
+        )
+    });
+    let registry = registry.await;
+    let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
+    for (body, head_status, methods) in [
+        ("old", "200", "GET"),
+        ("new", "200", "HEAD GET"),
+        ("old", "200", "HEAD"),
+        ("new", "405", "HEAD GET"),
+    ] {
+        *state.lock() = (body, head_status);
+        let answer = door.ask("GET /v2/app/manifests/1").await;
+        assert_eq!((&*answer.text(), &*registry.methods()), (body, methods));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

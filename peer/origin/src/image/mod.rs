@@ -5,6 +5,7 @@ mod artifact;
 pub(crate) mod documents;
 #[cfg(not(feature = "fuzzing"))]
 mod documents;
+pub(crate) mod known;
 mod name;
 mod published;
 mod resolve;

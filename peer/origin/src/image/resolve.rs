@@ -170,8 +170,11 @@ impl Origin {
     ) -> Result<(Sha256Digest, Document), ImageError> {
         let document = "manifest";
         let (registry, repository) = (name.registry.as_str(), name.repository.as_str());
-        let bytes = match self.manifest(registry, repository, &version.to_string(), MAX_DOCUMENT_BYTES).await
-        {
+        let read = match self.unchanged_manifest(name, version).await {
+            Some(bytes) => Ok(bytes),
+            None => self.manifest(registry, repository, &version.to_string(), MAX_DOCUMENT_BYTES).await,
+        };
+        let bytes = match read {
             Err(OriginError::TooLong { .. }) => {
                 return Err(ImageError::TooLarge { image: name.to_string(), document });
             }
@@ -182,7 +185,9 @@ impl Origin {
             return Err(ImageError::Digest { image: name.to_string(), document });
         }
         let malformed = || ImageError::Malformed { image: name.to_string(), document };
-        Ok((digest, Document::parse(&bytes).ok_or_else(malformed)?))
+        let parsed = Document::parse(&bytes).ok_or_else(malformed)?;
+        self.remember_manifest(name, version, digest, bytes);
+        Ok((digest, parsed))
     }
 
     async fn config(&self, name: &ImageName, config: &Descriptor) -> Result<Vec<u8>, ImageError> {

@@ -189,3 +189,36 @@ async fn a_given_login_opens_a_private_image() {
         assert_eq!(image.layers.len(), 2);
     }
 }
+
+/// Docker Hub counts a GET of a manifest as a pull, and a scheduled preheat resolves the same name on each run.
+#[tokio::test]
+async fn a_remembered_manifest_is_read_again_only_after_it_changed() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use sha2::{Digest, Sha256};
+
+    use crate::scripted::{Reply, Server};
+
+    // The size of the only layer, or 0 if access is refused.
+    let size = Arc::new(AtomicU64::new(0));
+    let now = size.clone();
+    let server = Server::start(move |_| {
+        let size = now.load(Ordering::Relaxed);
+        let blob = serde_json::json!({"mediaType": "a/b", "digest": Sha256Digest([1; 32]).to_string(), "size": size});
+        let body = serde_json::json!({"schemaVersion": 2, "config": blob, "layers": [blob]}).to_string();
+        let digest = Sha256Digest(Sha256::digest(&body).into()).to_string();
+        Reply::new(if size == 0 { 403 } else { 200 }, body).with("docker-content-digest", digest)
+    })
+    .await;
+    let (origin, name) =
+        (origin().remembering_manifests(), format!("{}/app:1", server.host).parse().unwrap());
+    for (published, methods) in [(1, "GET"), (1, "HEAD"), (2, "HEAD GET"), (2, "HEAD"), (0, "HEAD GET")] {
+        size.store(published, Ordering::Relaxed);
+        let before = server.asked().len();
+        let found =
+            origin.artifact(&name, &Platform::own()).await.map_or(0, |(_, layers)| layers[0].blob.size);
+        let asked: Vec<_> = server.asked().into_iter().skip(before).map(|asked| asked.method).collect();
+        assert_eq!((found, &*asked.join(" ")), (published, methods));
+    }
+}

@@ -1,4 +1,4 @@
-//! The manifests that registries have given, and what their tags last stood for: for the time when they are away.
+//! The manifests that registries have given, and what their tags last stood for. They save repeated GETs, and are served while a registry is away.
 //!
 //! Kept in memory, by repository. Who may have them is for `admission` to say.
 
