@@ -129,10 +129,13 @@ pub struct StoreConfig {
     pub directory: PathBuf,
     /// Most bytes to keep on disk, indexes and access traces included; the layers used longest ago go first. With 0 a node keeps what its
     /// images have until they are removed, as any snapshotter does, and of all else (preheated layers, files) half of the file system, 100 GiB
-    /// at most, which goes when less than 15 % of the file system are free: then the kubelet begins to remove images. A seed has no images.
+    /// at most. A seed has no images.
     /// Whatever it is, layers go before less than 256 MiB of the file system are free, and one that a container needs and nobody else has is
     /// kept beyond it when all others are mounted.
     pub limit: ByteSize,
+    /// Percent of the file system that cached files and preheated layers leave free, 0 to 90. Keep it 5 above the kubelet's eviction
+    /// threshold, or set 0 on a disk of its own. Default: 20 on a node, 0 on a seed.
+    pub keep_free_percent: Option<u8>,
     pub scrub: ScrubConfig,
 }
 
@@ -252,6 +255,15 @@ const MOST_BY_DEFAULT: u64 = 100 << 30;
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 
 impl StoreConfig {
+    fn faults(&self) -> impl Iterator<Item = Fault> {
+        let limit = (1..1 << 20).contains(&self.limit.as_u64());
+        let limit =
+            limit.then_some(("store.limit", "must be at least 1MiB, or 0 for a share of the file system"));
+        let floor =
+            (self.keep_free_percent > Some(90)).then_some(("store.keepFreePercent", "must be at most 90"));
+        limit.into_iter().chain(floor).map(|(key, problem)| Fault::new(key, problem))
+    }
+
     /// Whether nodes keep the layers of their images whatever the limit comes to.
     pub fn spares_images(&self) -> bool {
         self.limit.as_u64() == 0
@@ -276,6 +288,7 @@ impl Default for StoreConfig {
         Self {
             directory: "/var/lib/d7y/peer".into(),
             limit: ByteSize::bytes(0),
+            keep_free_percent: None,
             scrub: ScrubConfig::default(),
         }
     }
@@ -424,12 +437,7 @@ impl Validate for Config {
             );
             faults.push(Fault::new("fetch.originFallbackAfter", problem));
         }
-        if (1..1 << 20).contains(&self.store.limit.as_u64()) {
-            faults.push(Fault::new(
-                "store.limit",
-                "must be at least 1MiB, or 0 for a share of the file system",
-            ));
-        }
+        faults.extend(self.store.faults());
         if self.store.scrub.interval.get() < Duration::from_secs(1) {
             faults
                 .push(Fault::new("store.scrub.interval", "must be at least 1s; store.scrub.rate: 0 is off"));

@@ -331,6 +331,9 @@ fn trust_obstacle(error: TrustSetupError) -> anyhow::Error {
     }
 }
 
+/// Five points above the kubelet's default threshold for evicting pods.
+const KEEP_FREE_PERCENT: u8 = 20;
+
 async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<Store>> {
     let (wanted, devices) = (config.store.clone(), config.role == Role::Node);
     let opened = tokio::task::spawn_blocking(move || {
@@ -339,6 +342,7 @@ async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<S
         let options = StoreOptions { directory: wanted.directory, limit_bytes, devices };
         let store = Store::open(options).map_err(store_obstacle)?;
         store.spare_images(spares_images);
+        store.keep_free(wanted.keep_free_percent.unwrap_or(if devices { KEEP_FREE_PERCENT } else { 0 }));
         identity.record_history();
         anyhow::Ok(store)
     });
@@ -402,6 +406,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
 fn remedy(store: &Store) -> String {
     match store.last_shortage() {
         Shortage::Limit => "raise store.limit".to_owned(),
+        Shortage::Floor => "free some disk space, or lower store.keepFreePercent".to_owned(),
         Shortage::Disk => format!(
             "the disk under {} has less than {} MiB free; free some, or give store.directory another disk",
             store.directory().display(),

@@ -11,6 +11,7 @@ pub enum StoreError {
     #[error("the store is full: no layer can be evicted; {}", match .0 {
         Shortage::Limit => "raise store.limit",
         Shortage::Disk => "its disk is short of space: 256 MiB must stay free; free some",
+        Shortage::Floor => "its disk is short of space; free some, or lower store.keepFreePercent",
     })]
     Full(Shortage),
     #[error("cannot use {path}")]

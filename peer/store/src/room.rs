@@ -22,6 +22,8 @@ pub enum Shortage {
     Limit,
     /// The file system has too little left, whoever has filled it.
     Disk,
+    /// The file would take the free space too near to the kubelet's eviction threshold.
+    Floor,
 }
 
 /// The layers that may go, of those that nobody has mounted.
@@ -30,6 +32,8 @@ pub(crate) struct Idle {
     pub unused_for: Duration,
     /// Also those that `OfImages` spares.
     pub of_images: bool,
+    /// Only the cache: no layer that an image has, spared or not.
+    pub only_cache: bool,
     /// Larger ones stay.
     pub most_bytes: u64,
 }
@@ -53,10 +57,9 @@ impl Default for Short {
 
 impl Short {
     pub fn lets_go(&self, shortage: Shortage) -> Idle {
-        match shortage {
-            Shortage::Limit => Idle { unused_for: Duration::ZERO, of_images: false, most_bytes: u64::MAX },
-            Shortage::Disk => Idle { unused_for: *self.spared.lock(), of_images: true, most_bytes: u64::MAX },
-        }
+        let unused_for = if shortage == Shortage::Limit { Duration::ZERO } else { *self.spared.lock() };
+        let (of_images, only_cache) = (shortage == Shortage::Disk, shortage == Shortage::Floor);
+        Idle { unused_for, of_images, only_cache, most_bytes: u64::MAX }
     }
 }
 
@@ -106,6 +109,8 @@ pub(crate) struct OfImages {
     known: Mutex<(HashSet<Sha256Digest>, bool)>,
     /// The bytes of the layers that are spared.
     pub bytes: Arc<AtomicU64>,
+    /// The part of the file system that the cache leaves free, or 0.
+    pub keep_free_percent: AtomicU64,
 }
 
 impl OfImages {
@@ -119,6 +124,10 @@ impl OfImages {
 
     pub fn are_spared(&self) -> bool {
         self.known.lock().1
+    }
+
+    pub fn has(&self, layer: Sha256Digest) -> bool {
+        self.known.lock().0.contains(&layer)
     }
 
     pub fn spares(&self, layer: Sha256Digest) -> bool {
@@ -135,6 +144,7 @@ pub(crate) struct FreeSpace(Mutex<Option<Seen>>);
 struct Seen {
     at: Instant,
     free_bytes: u64,
+    total_bytes: u64,
     written_bytes: u64,
 }
 
@@ -144,8 +154,13 @@ impl FreeSpace {
         let mut seen = self.0.lock();
         let is_stale = |seen: &Seen| seen.written_bytes >= LOOK_BYTES || seen.at.elapsed() >= LOOK_EVERY;
         if seen.as_ref().is_none_or(is_stale) {
-            let look = |free_bytes| Seen { at: Instant::now(), free_bytes, written_bytes: 0 };
-            *seen = free_bytes(directory).map(look);
+            let look = |Space { free_bytes, total_bytes }| Seen {
+                at: Instant::now(),
+                free_bytes,
+                total_bytes,
+                written_bytes: 0,
+            };
+            *seen = Space::of(directory).map(look);
         }
         let Some(seen) = seen.as_mut() else { return false };
         let short = seen.free_bytes < RESERVE_BYTES + seen.written_bytes + bytes;
@@ -155,12 +170,36 @@ impl FreeSpace {
         short
     }
 
+    /// The space as [`Self::is_short`] last found it, less the bytes written since.
+    pub fn estimate(&self) -> Option<Space> {
+        let Seen { free_bytes, total_bytes, written_bytes, .. } = (*self.0.lock())?;
+        Some(Space { free_bytes: free_bytes.saturating_sub(written_bytes), total_bytes })
+    }
+
     /// Counts what was deleted as free until the next look: some file systems free it later, and more must not be deleted
     /// for that.
     pub fn freed(&self, bytes: u64) {
         if let Some(seen) = self.0.lock().as_mut() {
             *seen = Seen { at: Instant::now(), free_bytes: seen.free_bytes + bytes, ..*seen };
         }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Space {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+}
+
+impl Space {
+    pub fn of(directory: &Path) -> Option<Self> {
+        let stat = rustix::fs::statvfs(directory).ok()?;
+        let bytes = |blocks: u64| blocks.checked_mul(stat.f_frsize);
+        Some(Self { free_bytes: bytes(stat.f_bavail)?, total_bytes: bytes(stat.f_blocks)? })
+    }
+
+    pub fn percent(self, percent: u64) -> u64 {
+        self.total_bytes / 100 * percent
     }
 }
 

@@ -215,7 +215,7 @@ impl Store {
             self.make_room(frame.len() as u64, layer.digest())?;
             return self.noted(layer.keep_frame(number, frame));
         }
-        self.make_room(layer.cost(frame, data), layer.digest())?;
+        self.make_room_for(layer.cost(frame, data), layer.reference(), layer.digest())?;
         self.noted(layer.keep(number, frame, data))
     }
 
@@ -224,7 +224,7 @@ impl Store {
         if layer.is_small() {
             return self.keep_small(layer, data);
         }
-        self.make_room(data.len() as u64, layer.digest())?;
+        self.make_room_for(data.len() as u64, layer.reference(), layer.digest())?;
         self.noted(layer.keep_data(number, data))
     }
 

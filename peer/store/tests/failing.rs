@@ -86,33 +86,66 @@ fn what_images_have_stays_while_the_disk_has_room() {
     assert!(!store.holds(&of_image), "a limit that somebody has set holds for all");
 }
 
-/// The kubelet removes images and evicts pods, and can remove neither what was preheated nor files.
+/// The kubelet evicts pods when less than 15 % is free, and can remove neither preheated layers nor files.
 #[test]
-fn what_no_image_has_goes_before_the_kubelet_evicts_pods() {
+fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
     if !nix::unistd::geteuid().is_root() {
         return d7y_skip::test("root");
     }
-    let scratch =
-        fixture::scratch::Scratch::new(&["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"], 4 << 30);
-    let store = open(&scratch.mounted.join("store"), 100 << 30);
-    let [of_image, preheated] = [1, 2].map(|name| commit(&store, &fixture(name), 4));
-    store.set_images([of_image.digest()]);
-    store.spare_images(true);
-    store.spare_for(std::time::Duration::ZERO);
-    let fill = |percent: u64| {
+    for has_limit in [false, true] {
+        let scratch =
+            fixture::scratch::Scratch::new(&["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"], 2 << 30);
+        let store = open(&scratch.mounted.join("store"), 100 << 30);
+        // More than the 10 MiB that are never given up on this disk.
+        let large =
+            |name| commit(&store, &fixture::layer_of(name, vec![vec![name; CHUNK_BYTES]; 200], 1), 200);
+        let [of_image, preheated] = [1, 2].map(large);
+        store.set_images([of_image.digest()]);
+        store.spare_images(!has_limit);
+        store.keep_free(20);
+        store.spare_for(std::time::Duration::ZERO);
+        let leave_free = |percent: u64| {
+            let stat = rustix::fs::statvfs(&scratch.mounted).unwrap();
+            let bytes = (stat.f_bavail - stat.f_blocks * percent / 100) * stat.f_frsize;
+            let filler = fs::File::create(scratch.mounted.join(format!("{percent} percent"))).unwrap();
+            rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+            store.relieve_disk();
+        };
+        assert_eq!(store.floor_bytes(of_image.digest()), RESERVE_BYTES);
+        assert!((380 << 20..410 << 20).contains(&store.floor_bytes(preheated.digest())), "20 % of the disk");
+        leave_free(21);
+        assert!(store.holds(&preheated));
+        leave_free(19);
+        assert!(store.holds(&of_image) && !store.holds(&preheated), "with a limit: {has_limit}");
+
+        drop(preheated);
+        leave_free(18);
+        let version = FileVersion { entity_tag: "\"1\"".into(), ..FileVersion::default() };
+        let staging = store.stage(FileRef::new("http://files.example/model".into(), version)).unwrap();
+        let data = vec![7; CHUNK_BYTES];
+        let (hash, frame_bytes) = (ChunkHash(*blake3::hash(&data).as_bytes()), CHUNK_BYTES as u32);
+        let refused = (0..1000).find_map(|number: u32| {
+            let (device_block, pack_offset) = (number * 16, u64::from(number * frame_bytes));
+            let chunk = Chunk { device_block, blocks: 16, pack_offset, frame_bytes, codec: Codec::Raw, hash };
+            store.push(&staging, chunk, &data, &data).err().map(|error| (number, error))
+        });
+        assert!(matches!(refused, Some((150.., StoreError::Full(Shortage::Floor)))), "{refused:?}");
         let stat = rustix::fs::statvfs(&scratch.mounted).unwrap();
-        let bytes = (stat.f_bavail - stat.f_blocks * (100 - percent) / 100) * stat.f_frsize;
-        let filler = fs::File::create(scratch.mounted.join(format!("{percent} percent"))).unwrap();
-        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
-    };
-    assert_eq!(store.floor_bytes(of_image.digest()), d7y_store::RESERVE_BYTES);
-    assert!((500 << 20..620 << 20).contains(&store.floor_bytes(preheated.digest())), "15 % of the disk");
-    fill(84);
+        assert!(stat.f_bavail * 100 / stat.f_blocks >= 16, "a download stops above the kubelet's threshold");
+        assert!(store.holds(&large(3)), "a container's layer is still stored");
+    }
+}
+
+/// The floor is above the free space of any disk here.
+#[test]
+fn a_small_cache_stays_on_a_disk_that_is_below_the_floor() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), 1 << 30);
+    store.keep_free(100);
+    store.spare_for(std::time::Duration::ZERO);
+    let layers = [1, 2].map(|name| commit(&store, &fixture(name), 4));
     store.relieve_disk();
-    assert!(store.holds(&preheated));
-    fill(86);
-    store.relieve_disk();
-    assert!(store.holds(&of_image) && !store.holds(&preheated));
+    assert!(layers.iter().all(|layer| store.holds(layer)));
 }
 
 /// A disk takes what is written into the page cache, and says half a minute later that it cannot.

@@ -383,6 +383,7 @@ fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<usize> {
 
 fn kept_not(error: StoreError) -> OpenFailure {
     match error {
+        StoreError::Full(Shortage::Floor) => OpenFailure::new(FailureCode::Unavailable, error.to_string()),
         StoreError::Full(_) => {
             let problem = "this peer's store has no room for the file; raise store.limit";
             OpenFailure::new(FailureCode::Unavailable, problem)

@@ -56,7 +56,7 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        self.make_room(staging.cost(frame, data), staging.reference().task())?;
+        self.make_room_for(staging.cost(frame, data), staging.reference(), staging.reference().task())?;
         self.noted(staging.push(chunk, frame, data))
     }
 

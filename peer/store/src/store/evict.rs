@@ -21,10 +21,11 @@ impl Store {
     /// Each task has open files and some memory, however small it is.
     pub(super) fn keep_few(&self, user: Sha256Digest) -> Result<(), StoreError> {
         let _evicting = self.evicting.lock();
-        let any = Idle { unused_for: Duration::ZERO, of_images: true, most_bytes: u64::MAX };
+        let any =
+            Idle { unused_for: Duration::ZERO, of_images: true, only_cache: false, most_bytes: u64::MAX };
         // Not those that somebody is about to read.
         let unused_for = IN_USE.min(*self.short.spared.lock());
-        for which in [Idle { unused_for, of_images: false, most_bytes: SMALL_BYTES }, any] {
+        for which in [Idle { unused_for, of_images: false, most_bytes: SMALL_BYTES, ..any }, any] {
             while self.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
                 && self.evict_one(Some(user), which)?.is_some()
             {}
@@ -201,6 +202,7 @@ impl Store {
         let is_spared = |layer: &Arc<Layer>| self.images.spares(layer.digest());
         idle.filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
             .filter(|layer| which.of_images || !is_spared(layer))
+            .filter(|layer| !(which.only_cache && self.images.has(layer.digest())))
             .min_by_key(|layer| (is_spared(layer), layer.last_use.place()))
             .filter(|layer| !layer.last_use.is_within(which.unused_for))
             .cloned()

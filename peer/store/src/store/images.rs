@@ -2,20 +2,24 @@
 //!
 //! containerd lists such an image as pulled, and whoever starts it may have no registry any more. So where no limit is
 //! set they count towards none, and go only when the disk itself is short, as any other snapshotter would keep them: the kubelet, or
-//! whoever removes the image, makes room. What no image has is a cache. Nobody but this store can make room of it, so it goes before the
-//! kubelet begins to remove images and to evict pods.
+//! whoever removes the image, makes room. Everything else is a cache, which the kubelet cannot remove. By default it evicts pods
+//! when less than 15 % of the disk is free, so the cache is evicted earlier, whatever the limit is.
 
-use std::path::Path;
+use std::sync::atomic::Ordering;
 
-use d7y_types::Sha256Digest;
+use d7y_types::{Content, Sha256Digest};
 
 use super::Store;
-use crate::room::{Idle, RESERVE_BYTES, Shortage, file_system_bytes};
+use crate::error::StoreError;
+use crate::room::{RESERVE_BYTES, Shortage, Space};
 
-/// The kubelet removes images while less than this is free (`imageGCHighThresholdPercent`, 85)...
-const CROWDED_PERCENT: u64 = 15;
-/// ...until this is (`imageGCLowThresholdPercent`, 80).
-const ROOMY_PERCENT: u64 = 20;
+/// A sweep frees this much more than the floor, so that the next one is not due at once.
+const SWEEP_PERCENT: u64 = 2;
+/// This far below the floor, files are no longer cached. The cache that is in use may fill the space in between.
+const REFUSAL_PERCENT: u64 = 3;
+/// A cache of 1/200 of the disk, at most 1 GiB, is never given up for the floor. It lets a peer work on a disk that others have filled.
+const LEAST_CACHE_PART: u64 = 200;
+const LEAST_CACHE_BYTES: u64 = 1 << 30;
 
 impl Store {
     /// The layers that images of this node have. Replaces the earlier set.
@@ -30,47 +34,89 @@ impl Store {
         self.count_anew();
     }
 
+    /// Sets the part of the file system that the cache leaves free. It is 0 until this is called.
+    pub fn keep_free(&self, percent: u8) {
+        self.images.keep_free_percent.store(percent.into(), Ordering::Relaxed);
+    }
+
     /// True for a layer that goes before the kubelet begins to remove images.
     pub fn yields_to_pods(&self, layer: Sha256Digest) -> bool {
-        self.images.are_spared() && !self.images.spares(layer)
+        self.floor_percent() > 0 && !self.images.has(layer)
     }
 
     /// The free bytes of the file system below which a layer goes. Whoever keeps a copy of it there leaves as many.
     pub fn floor_bytes(&self, layer: Sha256Digest) -> u64 {
-        let all = file_system_bytes(&self.options.directory).filter(|_| self.yields_to_pods(layer));
-        (all.unwrap_or(0) / 100 * CROWDED_PERCENT).max(RESERVE_BYTES)
+        let space = self.crowding_space().filter(|_| self.yields_to_pods(layer));
+        space.map_or(0, |space| space.percent(self.floor_percent())).max(RESERVE_BYTES)
     }
 
     /// The bytes of the cache that go at once when that floor is reached.
     pub(super) fn sweep_bytes(&self) -> u64 {
-        let all = file_system_bytes(&self.options.directory).filter(|_| self.images.are_spared());
-        all.unwrap_or(0) / 100 * (ROOMY_PERCENT - CROWDED_PERCENT)
+        self.crowding_space().map_or(0, |space| space.percent(SWEEP_PERCENT))
     }
 
-    /// Gives the kubelet back what it cannot remove itself.
+    /// Evicts idle cache from a disk that is below the floor. Asks the file system.
     pub(super) fn leave_room_for_pods(&self) {
-        if !self.images.are_spared() {
-            return;
-        }
-        let excess = excess_bytes(&self.options.directory);
-        if excess == 0 {
-            return;
-        }
-        let which = Idle { of_images: false, ..self.short.lets_go(Shortage::Disk) };
-        let (mut freed, _evicting) = (0, self.evicting.lock());
-        while freed < excess
-            && let Ok(Some(bytes)) = self.evict_oldest(None, which)
-        {
-            freed += bytes;
+        let Some(space) = self.crowding_space() else { return };
+        let floor = space.percent(self.floor_percent());
+        if space.free_bytes < floor {
+            self.evict_cache(space, floor + space.percent(SWEEP_PERCENT), None);
         }
     }
-}
 
-/// The bytes that are to go from a file system of which too little is free.
-fn excess_bytes(directory: &Path) -> u64 {
-    let Ok(stat) = rustix::fs::statvfs(directory) else { return 0 };
-    let (all, free) = (stat.f_blocks, stat.f_bavail);
-    let is_crowded = free.saturating_mul(100) < all.saturating_mul(CROWDED_PERCENT);
-    let roomy = all / 100 * ROOMY_PERCENT;
-    if is_crowded { roomy.saturating_sub(free).saturating_mul(stat.f_frsize) } else { 0 }
+    /// As [`Self::make_room`], and keeps the floor. A layer is not refused for it, because a container may be waiting.
+    pub(crate) fn make_room_for(
+        &self,
+        bytes: u64,
+        content: &Content,
+        task: Sha256Digest,
+    ) -> Result<(), StoreError> {
+        self.make_room(bytes, task)?;
+        let percent = self.floor_percent();
+        let below = |percent| self.free.estimate().filter(|space| space.free_bytes < space.percent(percent));
+        let Some(space) = below(percent) else { return Ok(()) };
+        self.evict_cache(space, space.percent(percent), Some(task));
+        let is_refused = matches!(content, Content::File(_))
+            && below(percent.saturating_sub(REFUSAL_PERCENT))
+                .is_some_and(|space| self.can_give_up_cache(space));
+        if is_refused {
+            self.lacks_room();
+            *self.short.last.lock() = Shortage::Floor;
+            return Err(StoreError::Full(Shortage::Floor));
+        }
+        Ok(())
+    }
+
+    fn evict_cache(&self, space: Space, wanted_free_bytes: u64, user: Option<Sha256Digest>) {
+        // A writer does not wait for an eviction that is under way, and does not repeat it.
+        let Some(_evicting) = self.evicting.try_lock() else { return };
+        let (mut free_bytes, which) = (space.free_bytes, self.short.lets_go(Shortage::Floor));
+        while free_bytes < wanted_free_bytes
+            && self.can_give_up_cache(space)
+            && let Ok(Some(bytes)) = self.evict_oldest(user, which)
+        {
+            free_bytes += bytes;
+        }
+    }
+
+    /// The file system's space, unless there is no floor or the cache is too small to be given up for it.
+    fn crowding_space(&self) -> Option<Space> {
+        let space = (self.floor_percent() > 0).then(|| Space::of(&self.options.directory)).flatten();
+        space.filter(|space| self.can_give_up_cache(*space))
+    }
+
+    fn can_give_up_cache(&self, space: Space) -> bool {
+        let (kept, least) =
+            (self.kept_bytes(), (space.total_bytes / LEAST_CACHE_PART).min(LEAST_CACHE_BYTES));
+        // Spared layers are not in that count.
+        if kept <= least || self.images.are_spared() {
+            return kept > least;
+        }
+        let of_images = self.layers().into_iter().filter(|layer| self.images.has(layer.digest()));
+        kept.saturating_sub(of_images.map(|layer| layer.kept_bytes()).sum()) > least
+    }
+
+    fn floor_percent(&self) -> u64 {
+        self.images.keep_free_percent.load(Ordering::Relaxed)
+    }
 }
