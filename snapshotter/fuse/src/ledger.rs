@@ -3,19 +3,28 @@
 //! Before Linux 6.9 the kernel sends none of them again when their server has died: whoever waits for one waits for ever. On such a
 //! kernel each is written down before it is handled, and the next server handles what it finds. That costs two writes into memory a
 //! request, and nothing on later kernels.
+//!
+//! The kernel delivers each request into an [`Inbox`], a mapped part of the same file. So a request is in the file from the moment it
+//! is taken, and no kill can fall between taking it and writing it down.
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::ptr::NonNull;
 
 use parking_lot::Mutex;
+
+use crate::protocol::REQUEST_BYTES;
 
 /// Requests at once; the kernel has a few hundred under way at most. Of more, the last are not written down.
 const SLOTS: u32 = 4096;
 /// A length, and a request: a read, or a name.
 const SLOT_BYTES: usize = 512;
 const LENGTH_BYTES: usize = 2;
+/// A request begins with its length in a `u32` (`fuse_in_header`).
+const REQUEST_LENGTH_BYTES: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Ledger {
@@ -27,12 +36,17 @@ pub(crate) struct Ledger {
 #[derive(Debug)]
 pub(crate) struct Slot(u32);
 
+/// The buffer into which one thread takes requests.
+pub(crate) struct Inbox(NonNull<u8>);
+
 /// Requests that were found written down.
 type Found = Vec<(Slot, Vec<u8>)>;
 
 impl Ledger {
     /// An empty one, for a new connection.
     pub fn create(path: &Path) -> io::Result<Self> {
+        // Not truncated in place: a thread of the last session may still have it mapped.
+        let _ = std::fs::remove_file(path);
         let file = options().truncate(true).open(path)?;
         Ok(Self { file, free: Mutex::new((0..SLOTS).rev().collect()) })
     }
@@ -52,7 +66,44 @@ impl Ledger {
                 None => free.push(slot),
             }
         }
-        Ok((Self { file, free: Mutex::new(free) }, found))
+        let ledger = Self { file, free: Mutex::new(free) };
+        ledger.empty_inboxes(&mut found)?;
+        Ok((ledger, found))
+    }
+
+    /// Writes down the requests that the last server had taken and not yet written down.
+    fn empty_inboxes(&self, found: &mut Found) -> io::Result<()> {
+        let mut bytes = [0; SLOT_BYTES];
+        for place in (0..).map(inbox_place) {
+            if self.file.read_exact_at(&mut bytes, place).is_err() {
+                break;
+            }
+            let length = u32::from_ne_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize;
+            let is_new =
+                |request: &&[u8]| !request.is_empty() && found.iter().all(|(_, known)| known != request);
+            if let Some(request) = bytes.get(..length).filter(is_new) {
+                found.extend(self.note(request).map(|slot| (slot, request.to_vec())));
+            }
+            self.file.write_all_at(&[0; REQUEST_LENGTH_BYTES], place)?;
+        }
+        Ok(())
+    }
+
+    /// Maps the inbox of the serving thread with this number. Each number is used by one thread.
+    #[allow(unsafe_code, reason = "mmap has no safe wrapper")]
+    pub fn inbox(&self, number: usize) -> io::Result<Inbox> {
+        // Written first, so that a full file system is an error here and not a SIGBUS later.
+        self.file.write_all_at(&vec![0; REQUEST_BYTES], inbox_place(number))?;
+        let offset = libc::off_t::try_from(inbox_place(number)).map_err(io::Error::other)?;
+        let (access, file) = (libc::PROT_READ | libc::PROT_WRITE, self.file.as_raw_fd());
+        // SAFETY: the kernel chooses the address, so no memory of this process is replaced.
+        let start = unsafe {
+            libc::mmap(std::ptr::null_mut(), REQUEST_BYTES, access, libc::MAP_SHARED, file, offset)
+        };
+        NonNull::new(start.cast())
+            .filter(|_| start != libc::MAP_FAILED)
+            .map(Inbox)
+            .ok_or_else(io::Error::last_os_error)
     }
 
     /// Nothing when it cannot be written down: then it is handled all the same.
@@ -80,6 +131,36 @@ impl Ledger {
     }
 }
 
+#[allow(unsafe_code, reason = "the inbox is a mapping")]
+impl Inbox {
+    pub fn buffer(&mut self) -> &mut [u8] {
+        // SAFETY: the mapping has this length and lives as long as `self`. The file is never shortened, and only the next
+        // server, which starts after this one has stopped taking requests, writes to this part of it.
+        unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr(), REQUEST_BYTES) }
+    }
+
+    /// Copies the request out and writes it down, and only then marks the inbox as empty.
+    pub fn transfer(&mut self, ledger: &Ledger, request: &mut [u8]) -> Option<Slot> {
+        request.copy_from_slice(&self.buffer()[..request.len()]);
+        let slot = ledger.note(request);
+        self.buffer()[..REQUEST_LENGTH_BYTES].fill(0);
+        slot
+    }
+}
+
+#[allow(unsafe_code, reason = "munmap has no safe wrapper")]
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        // SAFETY: this is the mapping that `Ledger::inbox` made, and no borrow of it outlives `self`.
+        unsafe { libc::munmap(self.0.as_ptr().cast(), REQUEST_BYTES) };
+    }
+}
+
+/// Inboxes follow the slots, aligned for pages of up to 64 KiB.
+fn inbox_place(number: usize) -> u64 {
+    place(SLOTS) + (number * REQUEST_BYTES) as u64
+}
+
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).mode(0o600);
@@ -93,6 +174,28 @@ fn place(slot: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_is_found_once_wherever_the_server_was_killed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("requests");
+        let ledger = Ledger::create(&path).unwrap();
+        let request = |name: u8| [&80_u32.to_ne_bytes()[..], &[name; 76]].concat();
+        let [_taken, _noted, mut transferred, mut answered] = [0, 1, 2, 3].map(|name| {
+            let mut inbox = ledger.inbox(name.into()).unwrap();
+            inbox.buffer()[..80].copy_from_slice(&request(name));
+            inbox
+        });
+        ledger.note(&request(1)).unwrap();
+        transferred.transfer(&ledger, &mut [0; 80]).unwrap();
+        ledger.strike(answered.transfer(&ledger, &mut [0; 80]).unwrap());
+        for _ in 0..2 {
+            let mut found: Vec<_> =
+                Ledger::open(&path).unwrap().1.into_iter().map(|(_, bytes)| bytes).collect();
+            found.sort();
+            assert_eq!(found, [0, 1, 2].map(request));
+        }
+    }
 
     #[test]
     fn what_was_not_struck_is_found_by_the_next() {

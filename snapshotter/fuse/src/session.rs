@@ -20,7 +20,7 @@ use crate::channel::Channel;
 use crate::device::FuseDevice;
 use crate::dispatch::Dispatcher;
 use crate::filesystem::{Errno, Filesystem, NodeId};
-use crate::ledger::Ledger;
+use crate::ledger::{Inbox, Ledger, Slot};
 use crate::{mounts, process, protocol};
 
 /// Reply buffers beyond one per serving thread, for replies that come from elsewhere.
@@ -235,7 +235,7 @@ impl Session {
         let handle = std::thread::Builder::new()
             .name(format!("d7y-fuse-{number}"))
             .spawn(move || {
-                let end = worker.serve();
+                let end = worker.serve(number);
                 running.end(end);
             })
             .map_err(SessionError::SetUp)?;
@@ -325,19 +325,27 @@ struct Worker {
 }
 
 impl Worker {
-    fn serve(&self) -> SessionEnd {
+    fn serve(&self, number: usize) -> SessionEnd {
         process::protect_thread();
         let channel = &self.dispatcher.channel;
         let mut request = vec![0; protocol::REQUEST_BYTES];
+        let mut inbox = channel.ledger.get().and_then(|ledger| {
+            let inbox = ledger.inbox(number);
+            inbox.inspect_err(|error| tracing::warn!(%error, "cannot map the FUSE ledger; a kill may leave a read waiting")).ok()
+        });
         let mut failures = 0;
         loop {
             if channel.is_leaving() {
                 return SessionEnd::Stopped;
             }
-            match take(channel, &mut request) {
+            match take(channel, inbox.as_mut().map_or(&mut request[..], Inbox::buffer)) {
                 Taken::Request(bytes) => {
                     failures = 0;
-                    self.handle(&request[..bytes]);
+                    let noted = channel.ledger.get().and_then(|ledger| match &mut inbox {
+                        Some(inbox) => inbox.transfer(ledger, &mut request[..bytes]),
+                        None => ledger.note(&request[..bytes]),
+                    });
+                    self.handle(&request[..bytes], noted);
                 }
                 Taken::Nothing => self.waiter.wait(),
                 Taken::Ended(end) => return end,
@@ -353,8 +361,8 @@ impl Worker {
     }
 
     /// A panic answers EIO (the reply is dropped) and costs nothing else.
-    fn handle(&self, request: &[u8]) {
-        if catch_unwind(AssertUnwindSafe(|| self.dispatcher.handle(request))).is_err() {
+    fn handle(&self, request: &[u8], noted: Option<Slot>) {
+        if catch_unwind(AssertUnwindSafe(|| self.dispatcher.handle_noted(request, noted))).is_err() {
             tracing::error!("a FUSE request panicked");
         }
     }
