@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cold_start, doors, files, flood, idle, image, manager, miss, models, pull, sick, spread, warm, warm_start,
+    cold_start, doors, fast, files, flood, idle, image, manager, miss, models, pull, sick, spread, warm,
+    warm_start,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo, matrix, upgrade};
@@ -17,6 +18,7 @@ enum Command {
     Chaos(chaos::Options),
     ColdStart(cold_start::Options),
     Doors(doors::Options),
+    Fast(fast::Options),
     Files(files::Options),
     Flood(flood::Options),
     Idle(idle::Options),
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
         Command::Chaos(options) => chaos::run(&options),
         Command::ColdStart(options) => cold_start::run(&options),
         Command::Doors(options) => doors::run(&options),
+        Command::Fast(options) => fast::run(&options),
         Command::Files(options) => files::run(&options),
         Command::Flood(options) => flood::run(&options),
         Command::Idle(options) => idle::run(&options),

@@ -2,6 +2,7 @@
 
 pub mod cold_start;
 pub mod doors;
+pub mod fast;
 pub mod files;
 pub mod flood;
 pub mod idle;

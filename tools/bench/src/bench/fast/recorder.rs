@@ -1,0 +1,170 @@
+//! Wall time of a step, and the CPU time that it costs each daemon and the busiest of their threads.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+use crate::bench::median;
+use crate::rig::daemon::Daemon;
+use crate::rig::usage;
+use crate::table::Table;
+
+/// Threads are read this often. A thread that ends loses at most this much of its time.
+const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+/// Daemons that used less CPU time are left out of the table.
+const SHOWN_FROM_SECONDS: f64 = 0.05;
+
+#[derive(Default)]
+pub struct Recorder {
+    samples: Vec<Sample>,
+}
+
+/// One row of the table.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Step {
+    pub name: &'static str,
+    /// The step that this one is compared with.
+    pub baseline: Option<&'static str>,
+    /// The size of the content, before compression of a file and after compression of an image.
+    pub bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Sample {
+    step: Step,
+    seconds: f64,
+    /// By daemon, with its children that have ended.
+    cpu_seconds: BTreeMap<String, f64>,
+    busiest_thread_seconds: f64,
+    /// The highest peak of one of the daemons since its start.
+    peak_memory_bytes: u64,
+}
+
+impl Recorder {
+    /// Runs `work` and records what it costs `daemons`.
+    pub fn time<T>(
+        &mut self,
+        step: Step,
+        daemons: &[&Daemon],
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        nix::unistd::sync();
+        let cpu = || daemons.iter().map(|&daemon| usage::of([daemon]).cpu_seconds).collect::<Vec<_>>();
+        let (before, (stop, stopped)) = (cpu(), mpsc::channel::<()>());
+        let (result, seconds, busiest_thread_seconds) = std::thread::scope(|scope| {
+            let watching = scope.spawn(move || busiest_thread(daemons, &stopped));
+            let began = Instant::now();
+            let (result, seconds) = (work(), began.elapsed().as_secs_f64());
+            drop(stop);
+            (result, seconds, watching.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        });
+        let result = result.context(step.name)?;
+        let spent = cpu().into_iter().zip(before).map(|(after, before)| after - before);
+        let cpu_seconds = daemons.iter().map(|daemon| daemon.name().to_owned()).zip(spent).collect();
+        let peaks = daemons.iter().map(|&daemon| usage::of([daemon]).peak_memory_bytes);
+        let peak_memory_bytes = peaks.max().unwrap_or_default();
+        eprintln!("{}: {seconds:.2} s", step.name);
+        self.samples.push(Sample { step, seconds, cpu_seconds, busiest_thread_seconds, peak_memory_bytes });
+        Ok(result)
+    }
+
+    pub fn samples(&self) -> &[Sample] {
+        &self.samples
+    }
+
+    pub fn table(&self) -> Table {
+        let mut table = Table::new(&[
+            "step",
+            "s",
+            "MB/s",
+            "time / baseline",
+            "CPU s/GB",
+            "busiest thread s/GB",
+            "peak MiB",
+        ]);
+        let is_first = |(at, sample): &(usize, &Sample)| {
+            self.samples[..*at].iter().all(|other| other.step.name != sample.step.name)
+        };
+        self.samples.iter().enumerate().filter(is_first).for_each(|(_, sample)| table.row(self.row(sample)));
+        table
+    }
+
+    fn row(&self, first: &Sample) -> Vec<String> {
+        let Step { name, baseline, bytes } = first.step;
+        let (seconds, gigabytes) = (self.median(name, |sample| sample.seconds), bytes as f64 / 1e9);
+        let cpu = first.cpu_seconds.keys().filter_map(|daemon| {
+            let spent =
+                self.median(name, |sample| sample.cpu_seconds.get(daemon).copied().unwrap_or_default());
+            (spent >= SHOWN_FROM_SECONDS).then(|| format!("{daemon} {:.2}", spent / gigabytes))
+        });
+        let ratio = |baseline| {
+            format!("{:.2} ({baseline})", seconds / self.median(baseline, |sample| sample.seconds))
+        };
+        vec![
+            name.to_owned(),
+            format!("{seconds:.2}"),
+            format!("{:.0}", gigabytes * 1e3 / seconds),
+            baseline.map(ratio).unwrap_or_default(),
+            cpu.collect::<Vec<_>>().join(", "),
+            format!("{:.2}", self.median(name, |sample| sample.busiest_thread_seconds) / gigabytes),
+            format!("{:.0}", self.median(name, |sample| (sample.peak_memory_bytes >> 20) as f64)),
+        ]
+    }
+
+    fn median(&self, step: &str, figure: impl Fn(&Sample) -> f64) -> f64 {
+        median(self.samples.iter().filter(|sample| sample.step.name == step).map(figure))
+    }
+}
+
+/// The most CPU seconds that one thread of these daemons uses until the sender of `stopped` is dropped.
+fn busiest_thread(daemons: &[&Daemon], stopped: &mpsc::Receiver<()>) -> f64 {
+    let before: HashMap<_, _> = thread_times(daemons).collect();
+    let mut most = 0;
+    loop {
+        let is_last = stopped.recv_timeout(SAMPLE_EVERY) != Err(RecvTimeoutError::Timeout);
+        let spent = thread_times(daemons)
+            .map(|(thread, now)| now.saturating_sub(before.get(&thread).copied().unwrap_or(0)));
+        most = spent.fold(most, u64::max);
+        if is_last {
+            return Duration::from_nanos(most).as_secs_f64();
+        }
+    }
+}
+
+/// The nanoseconds that each thread has run.
+fn thread_times(daemons: &[&Daemon]) -> impl Iterator<Item = (PathBuf, u64)> {
+    let directories =
+        daemons.iter().flat_map(|daemon| std::fs::read_dir(format!("/proc/{}/task", daemon.pid())));
+    directories.flatten().flatten().filter_map(|thread| {
+        let statistics = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        Some((thread.path(), statistics.split(' ').next()?.parse().ok()?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_has_medians_and_the_ratio_to_the_baseline() {
+        let sample = |name, baseline, seconds| Sample {
+            step: Step { name, baseline, bytes: 2_000_000_000 },
+            seconds,
+            cpu_seconds: [("peer".to_owned(), seconds), ("idle".to_owned(), 0.0)].into(),
+            busiest_thread_seconds: 1.0,
+            peak_memory_bytes: 3 << 20,
+        };
+        let get = [9.0, 4.0, 3.0].map(|seconds| sample("get", Some("curl"), seconds));
+        let recorder = Recorder { samples: [sample("curl", None, 2.0)].into_iter().chain(get).collect() };
+        assert_eq!(
+            recorder.row(&recorder.samples[1]),
+            ["get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
+        );
+        assert_eq!(recorder.table().to_string().lines().count(), 4);
+    }
+}
