@@ -60,6 +60,8 @@ async fn apt_on_two_nodes_costs_its_mirror_one_copy_of_a_package() {
         apt-get update; apt-get update; apt-get download a; cmp a_1_all.deb ../www/apt/a_1_all.deb"#;
     tokio::join!(site.sh(Some(&one), apt), site.sh(Some(&two), apt));
     assert_eq!(site.sent(".deb").await, package.len());
+    let show = format!("{{ {apt}; }} >&2; apt-cache show a");
+    assert_eq!(site.sh(Some(&one), &show).await, site.sh(None, &show).await, "as without the proxy");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,6 +80,9 @@ async fn pip_on_two_nodes_costs_its_index_one_copy_of_a_wheel_over_https() {
         site.sh(Some(node), &format!("rm -rf .cache; d7y proxy ca --peer {name}.yaml > ca; {pip}")).await;
     }
     assert_eq!(site.sent(".whl").await.to_string(), bytes);
+    let direct =
+        "pip download --disable-pip-version-check --no-cache-dir --cert origin.crt -i $HTTPS -d direct a";
+    site.sh(None, &format!("{direct}; diff -r direct one.out")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
