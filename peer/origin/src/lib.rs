@@ -33,6 +33,7 @@ mod helper;
 mod hub;
 pub mod image;
 mod logged_in;
+mod object_listing;
 mod object_stores;
 mod origin;
 mod pace;
@@ -60,6 +61,7 @@ pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryCo
 pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
 pub use fetch::PassthroughRequest;
+pub use file::LinkTarget;
 pub use file::{
     DATE_SETTLES_AFTER, FileAccess, FileIdentity, FileStream, FtpTls, HDFS_TOKEN, HDFS_USER, HeaderError,
     Listed, ListedKind, Sharing, SshSocket, TreeProtocol, Unshareable, entity_tag_of, file_url, is_resumable,
@@ -69,6 +71,7 @@ pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
+pub use object_listing::{ListedObject, Listing};
 pub use object_stores::{SIGNED_FOR, StoreTransport};
 pub use origin::Origin;
 pub use pace::READ_DEADLINE;

@@ -12,6 +12,7 @@ use object_store::{ClientOptions, RetryConfig};
 
 use crate::error::OriginError;
 use crate::forward::Forwarder;
+use crate::object_listing::{PageRequest, request_page};
 
 /// A file has to be read within this time: a terabyte at 400 Mbit/s.
 pub const SIGNED_FOR: Duration = Duration::from_secs(6 * 3600);
@@ -40,6 +41,15 @@ impl HttpConnector for StoreTransport {
 #[async_trait::async_trait]
 impl HttpService for StoreTransport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        match request.extensions().get::<PageRequest>() {
+            Some(_) => request_page(self, request).await,
+            None => self.send(request).await,
+        }
+    }
+}
+
+impl StoreTransport {
+    pub(crate) async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let exchange = async {
             let answer = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
             let (head, body) = answer.map_err(unanswered)?.into_parts();

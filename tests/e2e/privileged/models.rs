@@ -46,6 +46,16 @@ fn model_packs_and_cache_directories_come_once_per_cluster() {
 }
 
 #[test]
+fn get_gives_the_files_that_wget_curl_sha256sum_and_oras_give() {
+    check("like-wget", &["oras/bin/oras"]);
+}
+
+#[test]
+fn get_gives_the_objects_that_the_aws_cli_gives() {
+    check("like-aws", &[PYTHON]);
+}
+
+#[test]
 fn five_s3_clients_get_the_stores_answers_and_cost_it_one_copy() {
     check("s3", &[PYTHON, "rclone/bin/rclone", "seaweedfs/bin/weed"]);
 }

@@ -254,9 +254,16 @@ const MIRRORS: &str = "registry-mirrors";
 
 /// Docker's file with `first` and then the mirrors other than the peer; as its owner wrote it where that is no change.
 fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
-    let json = if text.trim().is_empty() { "{}" } else { text };
-    let mut settings: Map<String, Value> = serde_json::from_str(json).context("it is no JSON object")?;
-    let before = match settings.remove(MIRRORS) {
+    let json = text.trim_start_matches('\u{feff}');
+    let json = if json.trim().is_empty() { "{}" } else { json };
+    let mut settings: Map<String, Value> =
+        serde_json::from_str(json).context("it is no JSON object (Docker allows no comments)")?;
+    let key = settings
+        .keys()
+        .find(|key| key.eq_ignore_ascii_case(MIRRORS))
+        .cloned()
+        .unwrap_or_else(|| MIRRORS.to_owned());
+    let before = match settings.remove(MIRRORS).or_else(|| settings.remove(&key)) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Array(mirrors)) => mirrors,
         Some(_) => bail!("its {MIRRORS} is no list"),

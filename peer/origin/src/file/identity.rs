@@ -7,7 +7,7 @@
 use std::time::{Duration, SystemTime};
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{CACHE_CONTROL, CONTENT_LENGTH, DATE, ETAG, LAST_MODIFIED, VARY};
+use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY};
 use http::{HeaderMap, HeaderName, StatusCode};
 use url::Url;
 
@@ -64,6 +64,7 @@ pub struct FileHead {
     /// The final path, if there was a redirect. Validators of different resources cannot be compared (RFC 9110, section 8.8.1).
     redirected_to: Option<String>,
     is_signed: bool,
+    answered_by: Option<Url>,
 }
 
 /// Decides who may share the file that a request with the caller's own `headers` found.
@@ -109,7 +110,14 @@ pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
 
 impl FileHead {
     pub(crate) fn new(status: StatusCode, headers: HeaderMap, received: SystemTime) -> Self {
-        Self { status: meant(status, &headers), headers, received, redirected_to: None, is_signed: false }
+        Self {
+            status: meant(status, &headers),
+            headers,
+            received,
+            redirected_to: None,
+            is_signed: false,
+            answered_by: None,
+        }
     }
 
     /// Notes that the request was for `asked`, and that `answered` sent this response.
@@ -117,8 +125,19 @@ impl FileHead {
         Self {
             redirected_to: (asked != answered).then(|| answered.path().to_owned()),
             is_signed: !FileRef::ignorable(answered.as_str(), &[]).is_empty(),
+            answered_by: Some(answered.clone()),
             ..self
         }
+    }
+
+    /// The URL after redirects.
+    pub(crate) fn answered_by(&self) -> Option<&Url> {
+        self.answered_by.as_ref()
+    }
+
+    pub(crate) fn is_html(&self) -> bool {
+        let kind = self.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("text/html"))
     }
 
     /// True when this response may contribute bytes to `wanted`. Not contradicting the version is not enough: a sign-in page does not.

@@ -9,6 +9,7 @@ mod dialogue;
 pub(crate) mod disk;
 mod ftp;
 mod identity;
+mod link;
 mod sftp;
 mod stream;
 mod tree;
@@ -21,6 +22,7 @@ pub use identity::{
     version_of,
 };
 pub(crate) use identity::{FileHead, marks_of};
+pub use link::LinkTarget;
 pub use sftp::SshSocket;
 pub use tree::{Listed, ListedKind};
 pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};

@@ -34,7 +34,7 @@ impl ArtifactLayer {
 }
 
 impl Origin {
-    /// As [`Self::image`]; or the files of an artifact all of whose layers have names.
+    /// As [`Self::image`]; or the layers of an artifact that have file names.
     ///
     /// # Errors
     /// As [`Self::image`].
@@ -45,8 +45,9 @@ impl Origin {
             }
             other => return other,
         };
-        let (manifest, layers) = self.artifact(name, platform).await?;
-        if layers.is_empty() || layers.iter().any(|layer| layer.path().is_none()) {
+        let (manifest, mut layers) = self.artifact(name, platform).await?;
+        layers.retain(|layer| layer.path().is_some());
+        if layers.is_empty() {
             return Err(no_image);
         }
         let files = layers.into_iter().map(|layer| LayerRef { format: Format::File, ..layer.blob });

@@ -19,7 +19,7 @@ pub struct Args {
     /// BUCKET/KEY, hdfs://, ftp://, ftps://, ftpes:// or sftp:// with HOST/PATH, or file:///PATH. A user and a password in it are sent to that host only
     #[arg(value_name = "URL", required_unless_present = "input_file")]
     url: Option<String>,
-    /// Get all that this file lists, `-` for standard input; a line is URL [PATH] [sha256:DIGEST]
+    /// Get all that this file lists, `-` for standard input; a line is URL [PATH] [sha256:DIGEST] [# COMMENT]
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["url", "recursive"])]
     pub input_file: Option<PathBuf>,
     /// Where to put the file, `-` for standard output; without it, under its own name, here. What is there is replaced once

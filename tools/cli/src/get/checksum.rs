@@ -21,11 +21,11 @@ impl FromStr for Checksum {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parsed = match text.split_once(':') {
+        let parsed = match text.to_ascii_lowercase().split_once(':') {
             Some(("sha512", digits))
                 if digits.len() == 128 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) =>
             {
-                Some(Self::Sha512(digits.to_ascii_lowercase()))
+                Some(Self::Sha512(digits.to_owned()))
             }
             Some(("crc32", digits)) => digits.parse().ok().map(Self::Crc32),
             _ => None,

@@ -32,8 +32,9 @@ use self::ahead::Ahead;
 use self::args::Priority;
 use self::checksum::hex;
 use self::output::{Draft, Target};
-use crate::source::found::{Checksums, Found, agreed, name_of};
-use crate::source::{self, Download, Source, listing};
+use crate::source::checksums::Checksums;
+use crate::source::found::{Found, agreed};
+use crate::source::{self, Download, Source};
 use crate::{node_peer, signals};
 
 /// How often the peer says how far it is.
@@ -102,12 +103,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let ended = runtime.block_on(async {
         let config = args.choice.peer.config().inspect_err(|error| eprintln!("d7y: {error:#}; going by the defaults")).unwrap_or_default();
         let source = match &args.input_file {
-Some(list) => Source::List(source::args::read(list)?, headers),
+Some(list) => Source::List(source::typed::read(list)?, headers),
 None => Source::new(args.url(), &args.choice, headers, &config)?,
 };
 let checksums = args.choice.checksums()?;
 let one = source.file().filter(|_| !args.choice.recursive);
-        let target = one.as_ref().map(|_| Target::new(args.output.as_deref(), args.url())).transpose()?;
+        let target = one.as_ref().map(|_| Target::with_own_name(args.output.as_deref(), || source.file_name(args.url()))).transpose()?;
         let getter = Getter::new(args, source, checksums, config);
         let getting = async {
             match one.zip(target.as_ref()) {
@@ -186,7 +187,7 @@ impl<'a> Getter<'a> {
 
     /// One that fails keeps no other.
     async fn get_all(&self) -> Result<()> {
-        let directory = directory(self.args)?;
+        let directory = directory(self.args, &self.source)?;
         ensure!(self.args.checksum.is_none(), "--checksum is of one file; for many there is --checksums");
         let files = self.source.choose(&self.args.choice, &self.config).await?;
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
@@ -195,7 +196,7 @@ impl<'a> Getter<'a> {
         let getting = files.iter().map(async |file| {
             let path = directory.join(&file.path);
             let got = async {
-                let parent = path.parent().unwrap_or(&directory);
+                let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(&directory);
                 std::fs::create_dir_all(parent)
                     .with_context(|| format!("cannot make {}", parent.display()))?;
                 if file.is_archive {
@@ -225,7 +226,7 @@ impl<'a> Getter<'a> {
             .tempdir_in(directory)
             .with_context(|| format!("cannot write into {}", directory.display()))?;
         let (archive, directory) =
-            (aside.path().join(file.path.file_name().unwrap_or_default()), directory.to_owned());
+            (aside.path().join(file.path.file_name().unwrap_or("layer".as_ref())), directory.to_owned());
         self.get(file, &Target::new(Some(&archive), "")?).await?;
         tokio::task::spawn_blocking(move || unpack::unpack(&archive, &directory)).await?
     }
@@ -302,16 +303,14 @@ impl Brought {
 }
 
 /// The place for many files: as the user names it, or under the name of what is asked for.
-fn directory(args: &Args) -> Result<PathBuf> {
+fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
     match &args.output {
         Some(named) if named == Path::new("-") => bail!("a directory needs a place; name it with -o"),
         Some(named) => Ok(named.clone()),
         None if args.input_file.is_some() => Ok(".".into()),
         None => {
-            let name =
-                name_of(args.url().split(['?', '#']).next().unwrap_or_default().trim_end_matches('/')).ok();
-            Ok(listing::file_name(&name.context("the URL names no directory; say where to put it with -o")?)
-                .into())
+            let name = source.directory_name(args.url());
+            Ok(name.context("the URL names no directory; say where to put it with -o")?.into())
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Where a file ends up.
 
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use tempfile::{TempDir, TempPath};
 
-use crate::source::found::name_of;
+use crate::source::found::file_name_of;
 
 /// Copied between two looks at whether somebody has ended the command.
 const STEP_BYTES: u64 = 16 << 20;
@@ -19,7 +20,9 @@ pub enum Target {
     Stream(PathBuf),
     File {
         directory: PathBuf,
-        name: String,
+        name: OsString,
+        /// `name` for messages.
+        shown: String,
     },
 }
 
@@ -33,15 +36,16 @@ pub struct Draft {
 impl Target {
     /// As the user names it; else the URL's last part, in this directory.
     pub fn new(named: Option<&Path>, url: &str) -> Result<Self> {
-        Self::with_own_name(named, || name_of(url))
+        Self::with_own_name(named, || file_name_of(url))
     }
 
     /// The same for a file that has a name and no URL.
     pub fn named(path: &Path, own_name: &str) -> Result<Self> {
-        Self::with_own_name(Some(path), || Ok(own_name.to_owned()))
+        Self::with_own_name(Some(path), || Ok(own_name.into()))
     }
 
-    fn with_own_name(named: Option<&Path>, own_name: impl Fn() -> Result<String>) -> Result<Self> {
+    /// `own_name` is used where the user names no file.
+    pub fn with_own_name(named: Option<&Path>, own_name: impl Fn() -> Result<OsString>) -> Result<Self> {
         let path = match named {
             Some(path) if path == Path::new("-") => return Ok(Self::Standard),
             // As with curl and wget: into a directory, under its own name.
@@ -53,15 +57,16 @@ impl Target {
         };
         // A link stays one, too: what it leads to is replaced.
         let path = fs::canonicalize(&path).unwrap_or(path);
+        ensure!(!path.is_dir(), "{} is a directory; name a file with -o", path.display());
         if fs::metadata(&path).is_ok_and(|there| !there.is_file()) {
             return Ok(Self::Stream(path));
         }
-        let name = path.file_name().context("the output has no name")?.to_string_lossy().into_owned();
+        let name = path.file_name().context("the output has no name")?.to_owned();
         let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         if !directory.is_dir() {
             bail!("{} is no directory; make it first", directory.display());
         }
-        Ok(Self::File { directory: directory.to_owned(), name })
+        Ok(Self::File { directory: directory.to_owned(), shown: name.display().to_string(), name })
     }
 
     /// Nothing for standard output, beside which nothing is to be said.
@@ -69,7 +74,7 @@ impl Target {
         match self {
             Self::Standard => None,
             Self::Stream(path) => path.to_str(),
-            Self::File { name, .. } => Some(name),
+            Self::File { shown, .. } => Some(shown),
         }
     }
 
@@ -87,7 +92,7 @@ impl Target {
 
     /// A file beside the place that it is for, or one without a name for what is passed on: it may be private.
     pub fn begin(&self) -> Result<Draft> {
-        let Self::File { directory, name } = self else {
+        let Self::File { directory, name, .. } = self else {
             let file = tempfile::tempfile().context("cannot make a temporary file")?;
             return Ok(Draft { file, path: None });
         };
@@ -104,8 +109,8 @@ impl Target {
     /// A directory that goes when it is dropped, and a path in it for the file while it is looked at.
     pub fn aside(&self) -> Result<(TempDir, PathBuf)> {
         let (directory, name) = match self {
-            Self::File { directory, name } => (directory.clone(), name.as_str()),
-            Self::Standard | Self::Stream(_) => (std::env::temp_dir(), "-"),
+            Self::File { directory, name, .. } => (directory.clone(), name.as_os_str()),
+            Self::Standard | Self::Stream(_) => (std::env::temp_dir(), "-".as_ref()),
         };
         let mut builder = tempfile::Builder::new();
         let made =
@@ -117,7 +122,7 @@ impl Target {
 
     /// Puts it in its place, in one step.
     pub async fn finish(&self, draft: Draft) -> Result<()> {
-        let (Self::File { directory, name }, Some(whole)) = (self, draft.path) else {
+        let (Self::File { directory, name, .. }, Some(whole)) = (self, draft.path) else {
             let bytes = draft.file.metadata()?.len();
             let mut file = draft.file;
             io::Seek::rewind(&mut file)?;
@@ -180,7 +185,7 @@ mod tests {
             ("h/a", None),
         ];
         for (url, expected) in cases {
-            assert_eq!(name_of(url).ok().as_deref(), expected, "{url}");
+            assert_eq!(file_name_of(url).ok(), expected.map(OsString::from), "{url}");
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Layers of artifacts that are archives. They make files and directories, and no links through which a later file would be written.
+//! Layers of artifacts that are archives. They make files, directories, and symbolic links that stay inside the output directory.
+//! No entry is written through a link.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Component, Path};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -31,7 +32,14 @@ pub fn unpack(archive: &Path, into: &Path) -> Result<()> {
             EntryType::Regular => {
                 write(&mut entry, into, &below(&name)?).with_context(|| format!("cannot write {name:?}"))?
             }
-            other => bail!("{name:?} is of the kind {other:?}; only files and directories are unpacked"),
+            EntryType::Symlink => {
+                let target = entry.link_name()?.unwrap_or_default();
+                link(&target, into, &below(&name)?)
+                    .with_context(|| format!("cannot create the link {name:?}"))?;
+            }
+            other => bail!(
+                "{name:?} is of the kind {other:?}; only files, directories and symbolic links are unpacked"
+            ),
         }
     }
     Ok(())
@@ -71,6 +79,23 @@ fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Resu
     Ok(draft.persist(path).map(drop)?)
 }
 
+/// `..` may only lead the target. After a name, which may be another link, it could leave `top`.
+fn link(target: &Path, top: &Path, path: &Path) -> Result<()> {
+    let parent = path.parent().context("a link has a directory")?;
+    let parts: Vec<_> = target.components().filter(|part| *part != Component::CurDir).collect();
+    let up = parts.iter().take_while(|part| **part == Component::ParentDir).count();
+    ensure!(
+        up <= parent.iter().count() && parts[up..].iter().all(|part| matches!(part, Component::Normal(_))),
+        "its target {target:?} may lie outside the output directory"
+    );
+    let held = enter(top, parent)?;
+    let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
+    let draft = tempfile::Builder::new()
+        .prefix(".d7y-get-")
+        .make_in(&directory, |draft| std::os::unix::fs::symlink(target, draft))?;
+    Ok(draft.into_temp_path().persist(directory.join(path.file_name().context("a link has a name")?))?)
+}
+
 /// Gives only so many bytes.
 struct Rationed<'a>(Box<dyn Read>, &'a std::cell::Cell<u64>);
 
@@ -92,12 +117,41 @@ mod tests {
     use super::*;
 
     #[test]
+    fn links_stay_inside_the_directory_and_are_not_written_through() {
+        let cases: [(&[(&str, &str)], _); 6] = [
+            (&[("a/l", "../w"), ("a/l", "./x"), ("m", "a/l")], None),
+            (&[("l", "../w")], Some("outside")),
+            (&[("l", "/w")], Some("outside")),
+            (&[("a/up", ".."), ("l", "a/up/..")], Some("outside")),
+            (&[("a/up", ".."), ("a/up/l", "../w")], Some("is no directory")),
+            (&[("a/l", "w"), ("a", ".")], Some("cannot create the link")),
+        ];
+        for (links, expected) in cases {
+            let (top, mut archive) = (tempfile::tempdir().unwrap(), tar::Builder::new(Vec::new()));
+            for (name, target) in links {
+                let mut header = tar::Header::new_gnu();
+                header.set_entry_type(EntryType::Symlink);
+                header.set_size(0);
+                archive.append_link(&mut header, name, target).unwrap();
+            }
+            fs::write(top.path().join("tar"), archive.into_inner().unwrap()).unwrap();
+            match (unpack(&top.path().join("tar"), &top.path().join("out")), expected) {
+                (Ok(()), None) => {
+                    assert_eq!(fs::read_link(top.path().join("out/m")).unwrap(), Path::new("a/l"))
+                }
+                (Err(error), Some(words)) if format!("{error:#}").contains(words) => {}
+                other => panic!("{links:?}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
     fn cve_2026_33056_an_archive_makes_nothing_but_whole_files_below_its_directory() {
         for (name, kind, bytes, expected) in [
             ("a/b", EntryType::Regular, 3, None),
             ("../b", EntryType::Regular, 3, Some("below the output directory")),
             ("/b", EntryType::Directory, 0, Some("below the output directory")),
-            ("b", EntryType::Symlink, 0, Some("only files")),
+            ("b", EntryType::Fifo, 0, Some("only files")),
             ("b", EntryType::Regular, 3 << 20, Some("ends within")),
             ("b", EntryType::GNULongName, 1 << 40, Some("more than 1 MiB")),
         ] {

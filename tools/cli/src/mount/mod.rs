@@ -69,7 +69,7 @@ async fn mount(args: &Args) -> Result<()> {
     let plan = Plan::new(&args.url, &args.choice, &config).await.context("cannot mount")?;
     let said = Tree::new(&plan.files)?;
     ensure!(
-        !args.prefetch || said.bytes() <= config.store.limit.as_u64(),
+        !args.prefetch || said.bytes() <= config.store.limit_bytes(),
         "{said}: the last would push the first out; raise store.limit, or leave out --prefetch"
     );
     if let Err(problem) = crate::node_peer::connect(&config.local.socket).await {

@@ -2,13 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use d7y_origin::FileAccess;
 use d7y_proto::local::Header;
 use d7y_types::Sha256Digest;
 use globset::Glob;
+use http::{HeaderName, HeaderValue};
 
-use super::found::Checksums;
+use super::checksums::Checksums;
 use super::hub::HubFlags;
+use super::typed;
 use crate::node_peer::NodePeer;
 
 #[derive(clap::Args, Debug, Clone)]
@@ -99,7 +102,7 @@ pub struct Storage {
 
 impl Choice {
     pub fn checksums(&self) -> Result<Option<Checksums>> {
-        self.checksums.as_deref().map(|path| Checksums::parse(&read(path)?)).transpose()
+        self.checksums.as_deref().map(|path| Checksums::parse(&typed::read(path)?)).transpose()
     }
 }
 
@@ -111,32 +114,37 @@ fn glob(text: &str) -> Result<Glob, globset::Error> {
     Glob::new(text.trim_start_matches("./").trim_end_matches('/'))
 }
 
-/// A file, or standard input for `-`.
-pub fn read(path: &Path) -> Result<String> {
-    let text = if path == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
-    } else {
-        std::fs::read_to_string(path)
-    };
-    text.with_context(|| format!("cannot read {}", path.display()))
-}
-
-/// As curl takes them. What is wrong with one is said without it: it may be a secret.
+/// Parses `-H` as curl does. An error does not repeat the header, which may be a secret.
 pub fn headers(given: &[String]) -> Result<Vec<Header>> {
-    let mut lines = Vec::new();
+    let mut headers = Vec::new();
     for text in given {
-        let text = match text.strip_prefix('@') {
-            None => text.clone(),
-            Some(file) => read(Path::new(file))?,
+        let (text, source) = match text.strip_prefix('@') {
+            None => (text.clone().into_bytes(), "--header"),
+            Some(file) => (typed::read(Path::new(file))?, file),
         };
-        lines.extend(text.lines().map(header));
+        typed::parse_lines(&text, source, |line| {
+            headers.extend(header(typed::utf8(line)?)?);
+            Ok(())
+        })?;
     }
-    lines.into_iter().collect()
+    Ok(headers)
 }
 
-fn header(text: &str) -> Result<Header> {
-    let (name, value) = text.split_once(':').context("a header is a name, a colon and a value")?;
-    Ok(Header { name: name.trim().to_owned(), value: value.trim().to_owned() })
+/// `Name:` sends no header, and `Name;` sends an empty one.
+fn header(text: &str) -> Result<Option<Header>> {
+    let parts = text.split_once(':').or_else(|| text.strip_suffix(';').map(|name| (name, "")));
+    let (name, value) = parts
+        .map(|(name, value)| (name.trim(), value.trim()))
+        .filter(|(name, value)| name.parse::<HeaderName>().is_ok() && HeaderValue::from_str(value).is_ok())
+        .context("a header is a name, a colon and a value")?;
+    if value.is_empty() && text.ends_with(':') {
+        return Ok(None);
+    }
+    ensure!(
+        FileAccess::with_headers([(name, value)]).is_ok(),
+        "d7y controls the {name} header itself; leave it out"
+    );
+    Ok(Some(Header { name: name.to_owned(), value: value.to_owned() }))
 }
 
 #[cfg(test)]
@@ -149,7 +157,7 @@ mod tests {
         for bad in ["", "sha256:00", &"a".repeat(71), &format!("sha256:{}", "zz".repeat(32)), "sha256:é"] {
             assert!(digest(bad).is_err(), "{bad}");
         }
-        let Header { name, value } = header("X: a:b ").unwrap();
+        let Header { name, value } = header("X: a:b ").unwrap().unwrap();
         assert_eq!((name.as_str(), value.as_str()), ("X", "a:b"));
         let refused = headers(&["Bearer s3cret".into()]).unwrap_err();
         assert!(!format!("{refused:?}").contains("s3cret"), "{refused:?}");

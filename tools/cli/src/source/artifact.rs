@@ -1,6 +1,8 @@
 //! `oci://REGISTRY/REPOSITORY[:TAG|@DIGEST]`: the files of an artifact, such as a ModelPack or what `oras push` makes.
 
-use anyhow::{Context, Result};
+use std::path::{Component, Path};
+
+use anyhow::{Result, ensure};
 use d7y_origin::Origin;
 use d7y_origin::image::{ArtifactLayer, ImageName, Platform};
 use d7y_types::FileRef;
@@ -12,20 +14,31 @@ pub const CACHE_LAYER: &str = "application/vnd.d7y.cache.layer.v1.tar+zstd";
 pub async fn list(name: &ImageName, origin: &Origin) -> Result<Vec<Found>> {
     let (digest, layers) = origin.artifact(name, &Platform::own()).await?;
     eprintln!("{name} is {digest}");
-    let found = |layer: &ArtifactLayer| {
-        let path = layer.path().with_context(|| {
-            format!("a layer of {name} has no file name; an image is run, or mounted as an image volume")
-        })?;
+    let named: Vec<_> = layers.iter().filter_map(|layer| Some((layer, layer.path()?))).collect();
+    ensure!(
+        !named.is_empty() || layers.is_empty(),
+        "no layer of {name} has a file name; an image is run, or mounted as an image volume"
+    );
+    if named.len() < layers.len() {
+        eprintln!(
+            "d7y: skipping {} of {} layers, which have no file name",
+            layers.len() - named.len(),
+            layers.len()
+        );
+    }
+    let found = |(layer, path): (&ArtifactLayer, &String)| {
+        // `oras push REFERENCE .` packs the working directory.
+        let is_top = is_archive(layer) && Path::new(path).components().eq([Component::CurDir]);
         let FileRef { url, digest, version, .. } = FileRef::of_blob(&layer.blob);
         Ok(Found {
             digest,
             version,
             is_archive: is_archive(layer),
             is_executable: mode(layer).is_some_and(|mode| mode & 0o100 != 0),
-            ..Found::new(url, below(path)?)
+            ..Found::new(url, if is_top { ".".into() } else { below(path)? })
         })
     };
-    layers.iter().map(found).collect()
+    named.into_iter().map(found).collect()
 }
 
 fn mode(layer: &ArtifactLayer) -> Option<u64> {

@@ -3,29 +3,30 @@
 //! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
 //! from there on it is a file like any other.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport};
+use d7y_origin::{Forwarder, Listing, SIGNED_FOR, StoreTransport};
 use d7y_types::FileVersion;
-use futures_util::TryStreamExt;
 use http::Method;
-use object_store::ObjectStore;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::path::Path;
+use object_store::list::PaginatedListStore;
 use object_store::signer::Signer;
+use tokio::sync::OnceCell;
 
 use super::args::Storage;
 use super::download::Download;
-use super::found::{Found, MOST_ENTRIES, below};
+use super::found::{Found, MOST_ENTRIES};
+use super::s3::{S3, exact_path};
 use super::vendor::Vendor;
 
 pub const SCHEMES: [&str; 8] = ["s3", "gs", "gcs", "abs", "az", "oss", "obs", "cos"];
 
 pub struct Bucket {
-    store: Box<dyn Store>,
+    store: Store,
     /// `s3://BUCKET`.
     pub url: String,
     key: String,
@@ -33,46 +34,61 @@ pub struct Bucket {
     advice: &'static str,
 }
 
-trait Store: ObjectStore + Signer {}
+enum Store {
+    /// `located` is the store in the bucket's own region, which is looked up before the first request.
+    Amazon {
+        configured: Box<S3>,
+        located: OnceCell<Box<S3>>,
+        transport: StoreTransport,
+    },
+    Vendor(Box<S3>),
+    Other(Box<dyn OtherStore>),
+}
 
-impl<S: ObjectStore + Signer> Store for S {}
+trait OtherStore: PaginatedListStore + Signer {}
+
+impl<S: PaginatedListStore + Signer> OtherStore for S {}
 
 impl Bucket {
     /// `name` is what follows one of [`SCHEMES`].
     pub fn new(scheme: &str, name: &str, flags: &Storage, forwarder: Arc<Forwarder>) -> Result<Self> {
         let (bucket, key) = name.split_once('/').unwrap_or((name, ""));
         ensure!(!bucket.is_empty() && !bucket.contains([':', '@']), "write {scheme}://BUCKET/KEY");
-        let retry = StoreTransport::retry();
+        let (retry, transport) = (StoreTransport::retry(), StoreTransport(forwarder));
         // The three builders have the same methods, and no trait.
-        macro_rules! build {
+        macro_rules! configure {
             ($builder:expr, $($key:literal => $flag:ident),*) => {{
-                let builder = $builder.with_http_connector(StoreTransport(forwarder)).with_retry(retry);
+                let builder = $builder.with_http_connector(transport.clone()).with_retry(retry);
                 $(let builder = match &flags.$flag {
                     Some(value) => builder.with_config($key.parse()?, value),
                     None => builder,
                 };)*
-                builder.build().map(|store| Box::new(store) as Box<dyn Store>)
+                builder
             }};
         }
         let (store, advice) = match scheme {
             "s3" => (
-                build!(AmazonS3Builder::from_env().with_bucket_name(bucket),
+                S3::new(configure!(AmazonS3Builder::from_env().with_bucket_name(bucket),
                     "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
-                    "secret_access_key" => access_key_secret, "session_token" => session_token),
+                    "secret_access_key" => access_key_secret, "session_token" => session_token))
+.map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new(), transport }),
                 "S3 is opened by AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or by the machine's or pod's role, and found by AWS_REGION \
                  and AWS_ENDPOINT_URL; `aws configure export-credentials --format env` gives those of a profile",
             ),
             "gs" | "gcs" => (
-                build!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), "service_account" => credential_path),
+                configure!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), "service_account" => credential_path)
+.build().map(|store| Store::Other(Box::new(store))),
                 "Cloud Storage is opened by GOOGLE_APPLICATION_CREDENTIALS, or by a service account of the machine that may sign blobs",
             ),
             "oss" | "obs" | "cos" => {
                 let vendor = Vendor::of(scheme);
-                (build!(vendor.builder(bucket, flags, |name| std::env::var(name).ok())?,), vendor.advice)
+                let builder = configure!(vendor.builder(bucket, flags, |name| std::env::var(name).ok())?,);
+(S3::new(builder).map(|s3| Store::Vendor(Box::new(s3))), vendor.advice)
             }
             _ => (
-                build!(MicrosoftAzureBuilder::from_env().with_container_name(bucket),
-                    "endpoint" => endpoint, "account_name" => access_key_id, "account_key" => access_key_secret),
+                configure!(MicrosoftAzureBuilder::from_env().with_container_name(bucket),
+                    "endpoint" => endpoint, "account_name" => access_key_id, "account_key" => access_key_secret)
+.build().map(|store| Store::Other(Box::new(store))),
                 "Blob Storage is opened by AZURE_STORAGE_ACCOUNT_NAME with AZURE_STORAGE_ACCOUNT_KEY or the machine's or pod's identity",
             ),
         };
@@ -89,44 +105,63 @@ impl Bucket {
         Some(self.key.clone()).filter(|key| !key.is_empty() && !key.ends_with('/'))
     }
 
+    /// The last segment of the key or prefix.
+    pub fn last_name(&self) -> Result<&str> {
+        let name = self.key.rsplit('/').find(|name| !name.is_empty());
+        name.filter(|name| !matches!(*name, "." | ".."))
+            .context("the key names no file; say where to put it with -o")
+    }
+
     pub async fn list(&self) -> Result<Vec<Found>> {
-        let prefix = Path::parse(&self.key)?;
-        let (mut objects, mut listed) = (self.store.list(Some(&prefix)), Vec::new());
-        while let Some(object) = objects.try_next().await.map_err(|error| advised(&error, self.advice))? {
+        let prefix = self.file().map_or_else(|| self.key.clone(), |key| key + "/");
+        let mut listing = match self.ready().await? {
+            Ready::S3(s3) => Listing::new(s3.store(), &prefix),
+            Ready::Other(store) => Listing::new(store, &prefix),
+        };
+        let (mut files, mut entries) = (Vec::new(), 0);
+        while let Some(page) = listing.next_page().await.map_err(|error| advised(&error, self.advice))? {
+            // An empty page counts, so that a store cannot send pages for ever.
+            entries += page.len().max(1);
             ensure!(
-                listed.len() < MOST_ENTRIES,
+                entries <= MOST_ENTRIES,
                 "there are more than {MOST_ENTRIES} objects; get their prefixes one by one"
             );
-            listed.push(object);
-        }
-        let mut files = Vec::new();
-        for object in listed.into_iter().filter(|object| object.location != prefix) {
-            if object.size == 0 && self.is_folder(&object.location).await {
-                continue;
+            for object in page {
+                let path = object
+                    .key
+                    .strip_prefix(&prefix)
+                    .context("the store lists an object outside of the prefix")?;
+                // Consoles make an empty object `a/` for a folder.
+                if object.key.ends_with('/') {
+                    if object.bytes > 0 {
+                        eprintln!("d7y: skipping {:?}: a file name cannot end with a slash", object.key);
+                    }
+                    continue;
+                }
+                let path: PathBuf = path.split('/').filter(|name| !name.is_empty()).collect();
+                let version = FileVersion {
+                    entity_tag: object.entity_tag,
+                    bytes: Some(object.bytes),
+                    ..FileVersion::default()
+                };
+                files.push(Found { version, ..Found::new(object.key, path) });
             }
-            let name = object.location.to_string();
-            let path = name
-                .strip_prefix(prefix.as_ref())
-                .context("the store lists an object outside of the prefix")?;
-            let version = FileVersion {
-                entity_tag: object.e_tag.unwrap_or_default(),
-                bytes: Some(object.size),
-                ..FileVersion::default()
-            };
-            files.push(Found { version, ..Found::new(name.clone(), below(path.trim_start_matches('/'))?) });
         }
         Ok(files)
     }
 
-    /// Consoles make an empty object `a/` for a folder, which is listed here as `a`.
-    async fn is_folder(&self, key: &Path) -> bool {
-        use object_store::ObjectStoreExt;
-        matches!(self.store.head(key).await, Err(object_store::Error::NotFound { .. }))
-    }
-
     pub async fn locate(&self, key: &str) -> Result<Download> {
-        let url = self.store.signed_url(Method::GET, &Path::parse(key)?, SIGNED_FOR).await;
-        let url = url.map_err(|error| advised(&error, self.advice))?;
+        let url = match self.ready().await? {
+            Ready::S3(s3) => s3.signed_url(Method::GET, key, SIGNED_FOR).await,
+            Ready::Other(store) => {
+                let path = exact_path(key).context(
+                    "a name with `//`, `.` or `..` between slashes, a leading slash or a control character cannot be signed for this \
+                     store; download it by a signed URL",
+                )?;
+                store.signed_url(Method::GET, &path, SIGNED_FOR).await.map_err(Into::into)
+            }
+        };
+        let url = url.map_err(|error| self.with_advice(error))?;
         // object_store 0.14 signs such a name as it stands in the URL, and the store then refuses the signature.
         let is_azures = url.query_pairs().any(|(name, _)| name == "sig");
         ensure!(
@@ -139,9 +174,32 @@ impl Bucket {
     pub fn advice(&self) -> &'static str {
         self.advice
     }
+
+    async fn ready(&self) -> Result<Ready<'_>> {
+        Ok(match &self.store {
+            Store::Amazon { configured, located, transport } => {
+                let key = self.file().filter(|key| exact_path(key).is_some()).unwrap_or_default();
+                let locating = || async { configured.in_own_region(&key, transport).await.map(Box::new) };
+                Ready::S3(
+                    located.get_or_try_init(locating).await.map_err(|error| advised(&error, self.advice))?,
+                )
+            }
+            Store::Vendor(s3) => Ready::S3(s3),
+            Store::Other(store) => Ready::Other(store.as_ref()),
+        })
+    }
+
+    fn with_advice(&self, error: anyhow::Error) -> anyhow::Error {
+        if error.is::<object_store::Error>() { advised(&error, self.advice) } else { error }
+    }
+}
+
+enum Ready<'a> {
+    S3(&'a S3),
+    Other(&'a dyn OtherStore),
 }
 
 /// The crate's errors repeat their causes in their own text.
-fn advised(error: &object_store::Error, advice: &str) -> anyhow::Error {
+fn advised(error: &impl std::fmt::Display, advice: &str) -> anyhow::Error {
     anyhow::anyhow!("{error}\n{advice}")
 }

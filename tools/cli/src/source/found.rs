@@ -1,11 +1,14 @@
 //! Files that an origin or a list names, and the choice among them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use d7y_types::{FileVersion, Sha256Digest};
 use globset::{Glob, GlobSet};
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A listing without end ends here.
@@ -65,7 +68,7 @@ fn write_path<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
 }
 
 fn read_path<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
-    std::ffi::OsString::deserialize(from).map(PathBuf::from)
+    OsString::deserialize(from).map(PathBuf::from)
 }
 
 /// What comes last in the path of a URL.
@@ -80,6 +83,23 @@ pub fn name_of(url: &str) -> Result<String> {
         }
         name => Ok(name.to_owned()),
     }
+}
+
+/// The name that wget gives to the file at a URL, without the query.
+pub fn file_name_of(url: &str) -> Result<OsString> {
+    name_of(url).map(|name| file_name(&name))
+}
+
+/// Decodes one segment of a URL's path. Slashes, control characters, `.` and `..` stay escaped.
+pub fn file_name(segment: &str) -> OsString {
+    let mut name = Vec::new();
+    for byte in percent_decode_str(segment) {
+        match byte == b'/' || byte.is_ascii_control() {
+            true => name.extend(percent_encode_byte(byte).bytes()),
+            false => name.push(byte),
+        }
+    }
+    if matches!(&name[..], b"." | b"..") { segment.into() } else { OsString::from_vec(name) }
 }
 
 /// The digest of a file, of which the user, a list and its origin may each have said one.
@@ -108,41 +128,13 @@ pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Resu
     let has = |globs: &GlobSet, file: &Found| file.path.ancestors().any(|path| globs.is_match(path));
     files.retain(|file| (include.is_empty() || has(&include, file)) && !has(&exclude, file));
     ensure!(!files.is_empty(), "--include and --exclude leave none of the {listed} files");
+    // Checked only now, so that --exclude can leave out an object whose key has `..` in it.
+    files.iter().filter(|file| !file.is_archive).try_for_each(|file| below(&file.path).map(drop))?;
     let mut paths = BTreeSet::new();
     match files.iter().find(|file| !paths.insert(&file.path)) {
         Some(twice) => bail!("two files would be {}; give each a path of its own", twice.path.display()),
         None => Ok(files),
     }
-}
-
-/// The digests in a file that `sha256sum` has written.
-pub struct Checksums(HashMap<PathBuf, Sha256Digest>);
-
-impl Checksums {
-    pub fn parse(text: &str) -> Result<Self> {
-        let entry = |line: &str| {
-            let (digits, path) = line.split_once(' ')?;
-            let digest = format!("sha256:{}", digits.to_ascii_lowercase()).parse().ok()?;
-            Some((below(path.strip_prefix([' ', '*']).unwrap_or(path)).ok()?, digest))
-        };
-        let wrong = |number| {
-            format!("line {number} of --checksums is not 64 hex digits, two spaces and a relative path")
-        };
-        lines(text)
-            .map(|(number, line)| entry(line).with_context(|| wrong(number)))
-            .collect::<Result<_>>()
-            .map(Self)
-    }
-
-    pub fn of(&self, path: &Path) -> Result<Sha256Digest> {
-        self.0.get(path).copied().with_context(|| format!("--checksums has no line for {}", path.display()))
-    }
-}
-
-/// With their numbers, without empty ones and comments.
-pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
 #[cfg(test)]
@@ -158,11 +150,16 @@ mod tests {
     }
 
     #[test]
-    fn checksums_are_read_as_unix_and_windows_write_them() {
-        let sums =
-            Checksums::parse(&format!("\u{feff}{0}  ./a b\r\n\r\n# c\n{0} *d/e\n", "0A".repeat(32))).unwrap();
-        let of = |path| sums.of(Path::new(path)).ok().map(|digest| digest.0);
-        assert_eq!(["a b", "d/e", "c"].map(of), [Some([10; 32]), Some([10; 32]), None]);
-        assert!(Checksums::parse("\nd41d8cd9  a").is_err_and(|error| error.to_string().contains("line 2")));
+    fn file_names_are_decoded_once() {
+        let cases: [(_, &[u8]); 5] = [
+            ("1.0%2Bcpu+x", b"1.0+cpu+x"),
+            ("caf%E9%2520", b"caf\xe9%20"),
+            ("a%20b%2fc%0a%00", b"a b%2Fc%0A%00"),
+            ("%2e%2e", b"%2e%2e"),
+            ("100%", b"100%"),
+        ];
+        for (segment, name) in cases {
+            assert_eq!(file_name(segment).into_vec(), name, "{segment}");
+        }
     }
 }

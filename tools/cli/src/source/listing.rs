@@ -1,95 +1,215 @@
-//! What lies below a directory that an origin lists: pages of links, as nginx, Apache and others make them.
+//! Lists the files below an HTTP directory from its index pages, as nginx, Apache and others generate them.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
-use d7y_origin::{FileAccess, Origin};
+use anyhow::{Context, Result, ensure};
+use d7y_origin::{FileAccess, Origin, OriginError};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use globset::GlobSet;
 use html5gum::{Token, Tokenizer};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{CONTROLS, percent_encode};
 use url::Url;
 
 use super::download::Download;
-use super::found::{Found, ListingSize};
+use super::found::{Found, ListingSize, file_name};
 
 const MOST_PAGE_BYTES: usize = 32 << 20;
-/// Each costs two round trips.
-const PAGES_AT_ONCE: usize = 8;
+/// Each costs one or two round trips.
+const LINKS_AT_ONCE: usize = 16;
 
-pub async fn files_below(directory: &Download, origin: &Origin) -> Result<Vec<Found>> {
+/// Does not read the directories that `exclude` matches.
+pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSet) -> Result<Vec<Found>> {
     let (url, access) = directory.request()?;
-    let mut top = Url::parse(&url)?;
-    if !top.path().ends_with('/') {
-        top.set_path(&format!("{}/", top.path()));
-    }
-    let (mut files, mut directories, mut seen) = (Vec::new(), vec![top.clone()], BTreeSet::new());
-    let (mut reading, mut size) = (FuturesOrdered::new(), ListingSize::default());
+    let site = Site { origin, access };
+    let first = site.top_page(&with_slash(Url::parse(&url)?)).await?;
+    let (top, mut page) = (first.directory.clone(), Some(first));
+    let (mut files, mut waiting, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut reading, mut size, mut marks_directories) =
+        (FuturesOrdered::new(), ListingSize::default(), false);
     loop {
-        while reading.len() < PAGES_AT_ONCE
-            && let Some(directory) = directories.pop()
+        if let Some(Page { links, has_slashes, .. }) = page.take() {
+            marks_directories |= has_slashes;
+            for link in links {
+                let Some(path) = path_below(&top, &link) else { continue };
+                if !seen.insert((path.clone(), is_directory(&link))) {
+                    continue;
+                }
+                size.add(link.as_str())?;
+                let is_excluded = path.ancestors().any(|path| exclude.is_match(path));
+                // Asking about every link would double the requests for a data set.
+                let is_plain_file = marks_directories && path.extension().is_some();
+                match is_directory(&link) {
+                    true if is_excluded => {}
+                    false if is_excluded || is_plain_file => files.push(Found::new(link.into(), path)),
+                    _ => waiting.push((link, path)),
+                }
+            }
+        }
+        while reading.len() < LINKS_AT_ONCE
+            && let Some((link, path)) = waiting.pop()
         {
-            reading.push_back(links_at(directory, origin, &access));
+            reading.push_back(site.follow(link, path, &top));
         }
-        let Some(links) = reading.next().await else { break };
-        for link in links? {
-            if !seen.insert(link.to_string()) {
-                continue;
-            }
-            size.add(link.as_str())?;
-            match link.path().ends_with('/') {
-                true => directories.push(link),
-                false => files.push(Found::new(link.to_string(), path_below(&top, &link))),
-            }
+        match reading.next().await.transpose()? {
+            None => return Ok(files),
+            Some(Entry::File(file)) => files.push(file),
+            Some(Entry::Directory(next)) => page = Some(next),
         }
     }
-    Ok(files)
 }
 
-async fn links_at(directory: Url, origin: &Origin, access: &FileAccess) -> Result<Vec<Url>> {
-    let (mut stream, mut page) = (origin.open_url(directory.as_str(), access)?, Vec::new());
-    while let Some(bytes) = stream.next().await {
-        page.extend_from_slice(&bytes?);
-        if page.len() > MOST_PAGE_BYTES {
-            bail!("{directory} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes");
+struct Site<'a> {
+    origin: &'a Origin,
+    access: FileAccess,
+}
+
+enum Entry {
+    File(Found),
+    Directory(Page),
+}
+
+struct Page {
+    directory: Url,
+    /// Only those below `directory`.
+    links: Vec<Url>,
+    /// The page ends links to directories with a slash.
+    has_slashes: bool,
+}
+
+impl Site<'_> {
+    async fn top_page(&self, asked: &Url) -> Result<Page> {
+        let url = self.after_redirects(asked).await?;
+        ensure!(
+            url.origin() == asked.origin() || !self.access.has_headers(),
+            "the directory redirects to {}, and your headers are not sent to another host; give that URL instead",
+            without_query(&url)
+        );
+        self.page(&url).await
+    }
+
+    async fn follow(&self, link: Url, path: PathBuf, top: &Url) -> Result<Entry> {
+        let page = match is_directory(&link) {
+            true => self.subdirectory(&link, top).await.map(Some),
+            false => self.page_if_directory(&link, top).await,
+        };
+        Ok(match page.with_context(|| format!("cannot list {path:?}, which --exclude can leave out"))? {
+            Some(page) => Entry::Directory(page),
+            None => Entry::File(Found::new(link.into(), path)),
+        })
+    }
+
+    async fn subdirectory(&self, link: &Url, top: &Url) -> Result<Page> {
+        let url = self.after_redirects(link).await?;
+        // It may be a sign-in page, and the files would be missing without a word.
+        ensure!(
+            relative(top, &url).is_some(),
+            "it redirects out of the directory, to {}",
+            without_query(&url)
+        );
+        self.page(&url).await
+    }
+
+    /// Some servers link to a directory without a slash. They redirect to the name with a slash, or serve the page at both names.
+    async fn page_if_directory(&self, link: &Url, top: &Url) -> Result<Option<Page>> {
+        let target = match self.origin.follow_link(link.as_str(), &self.access).await {
+            // The download reports it, and the other files are still downloaded.
+            Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. }) => return Ok(None),
+            target => target?,
+        };
+        if is_directory(&target.url) {
+            return self.subdirectory(link, top).await.map(Some);
+        }
+        let is_document = [".html", ".htm"].iter().any(|end| link.path().to_ascii_lowercase().ends_with(end));
+        if !target.is_html || is_document {
+            return Ok(None);
+        }
+        match self.page(&with_slash(link.clone())).await {
+            Err(error) if matches!(error.downcast_ref(), Some(OriginError::NoFile { .. })) => Ok(None),
+            page => Ok(Some(page?).filter(|page| !page.links.is_empty())),
         }
     }
-    // Each repeats the directory's URL, however short it is in the page.
-    let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
-    let new = links(&page, &directory).filter(|link| seen.insert(link.clone()));
-    new.map(|link| size.add(link.as_str()).map(|()| link)).collect()
+
+    async fn after_redirects(&self, url: &Url) -> Result<Url> {
+        match self.origin.follow_link(url.as_str(), &self.access).await {
+            // The server may refuse only HEAD. If it refuses the page too, that request reports it.
+            Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. }) => Ok(url.clone()),
+            target => Ok(target?.url),
+        }
+    }
+
+    async fn page(&self, url: &Url) -> Result<Page> {
+        let (mut stream, mut html) = (self.origin.open_url(url.as_str(), &self.access)?, Vec::new());
+        while let Some(bytes) = stream.next().await {
+            html.extend_from_slice(&bytes?);
+            ensure!(
+                html.len() <= MOST_PAGE_BYTES,
+                "{} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes",
+                without_query(url)
+            );
+        }
+        Page::parse(&html, url)
+    }
 }
 
-/// What a page links to that lies below it.
-fn links(page: &[u8], directory: &Url) -> impl Iterator<Item = Url> {
-    let tags = Tokenizer::new(page).filter_map(|token| match token {
-        Ok(Token::StartTag(tag)) if tag.name.as_slice() == b"a" => Some(tag),
-        _ => None,
-    });
-    tags.filter_map(|tag| {
-        let target = tag.attributes.get(&b"href"[..])?;
-        let mut link = directory.join(str::from_utf8(target).ok()?).ok()?;
-        // Links that sort the page lead to itself.
-        link.set_query(None);
-        link.set_fragment(None);
-        let is_below = link.as_str().len() > directory.as_str().len();
-        (is_below && link.as_str().starts_with(directory.as_str())).then_some(link)
-    })
+impl Page {
+    fn parse(html: &[u8], url: &Url) -> Result<Self> {
+        let is_index = url.path().rsplit('/').next().is_some_and(|name| name.starts_with("index."));
+        let directory = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
+        let (mut page, mut base) = (Self { directory, links: Vec::new(), has_slashes: false }, url.clone());
+        // Each link repeats the directory's URL, however short it is in the page.
+        let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
+        for token in Tokenizer::new(html) {
+            let Ok(Token::StartTag(tag)) = token else { continue };
+            let Some(target) = tag.attributes.get(&b"href"[..]) else { continue };
+            // A page may be in any encoding, and the server expects its own bytes back.
+            let target = percent_encode(target.trim_ascii(), CONTROLS).to_string();
+            // Links that sort the page differ from it only in the query.
+            let Ok(link) = base.join(&target).map(|link| without_query(&link)) else { continue };
+            match tag.name.as_slice() {
+                b"base" => base = link,
+                b"a" if target == "../" => page.has_slashes = true,
+                b"a" if path_below(&page.directory, &link).is_some() && seen.insert(link.clone()) => {
+                    size.add(link.as_str())?;
+                    page.has_slashes |= is_directory(&link);
+                    page.links.push(link);
+                }
+                _ => {}
+            }
+        }
+        Ok(page)
+    }
 }
 
-fn path_below(top: &Url, file: &Url) -> PathBuf {
-    let below = file.path().strip_prefix(top.path()).unwrap_or_default();
-    below.split('/').filter(|part| !part.is_empty()).map(file_name).collect()
+fn path_below(directory: &Url, link: &Url) -> Option<PathBuf> {
+    relative(directory, link).filter(|path| !path.as_os_str().is_empty())
 }
 
-/// As the origin's disk has it, unless that can be no name here.
-pub fn file_name(part: &str) -> OsString {
-    let name: Vec<u8> = percent_decode_str(part).collect();
-    let is_none = name.iter().any(|byte| matches!(byte, b'/' | 0)) || matches!(&name[..], b"." | b"..");
-    if is_none { part.into() } else { OsString::from_vec(name) }
+/// Compares decoded names, because the page and the user may escape different characters.
+fn relative(directory: &Url, link: &Url) -> Option<PathBuf> {
+    let names =
+        |url: &Url| url.path().split('/').filter(|part| !part.is_empty()).map(file_name).collect::<PathBuf>();
+    let path = names(link).strip_prefix(names(directory)).ok()?.to_owned();
+    (link.origin() == directory.origin()).then_some(path)
+}
+
+fn is_directory(url: &Url) -> bool {
+    url.path().ends_with('/')
+}
+
+fn with_slash(mut url: Url) -> Url {
+    if !is_directory(&url) {
+        url.set_path(&format!("{}/", url.path()));
+    }
+    url
+}
+
+fn without_query(url: &Url) -> Url {
+    let mut url = url.clone();
+    url.set_query(None);
+    url.set_fragment(None);
+    url
 }
 
 #[cfg(test)]
@@ -101,9 +221,11 @@ mod tests {
     fn only_what_is_below_is_taken_under_the_name_that_it_has() {
         let top = Url::parse("http://h:1/pub/").unwrap();
         let page = br#"<a href="../">../</a><a href="?C=N;O=D">Name</a><a href='a%20b.bin'>x</a>
-            <A HREF="./sub/">sub</A><a href="/pub/c&amp;d">c</a><a href=/other/e>e</a><a href="http://h:2/pub/f">f</a>
-            <a name="x"><a href="mailto:a@h"><!-- <a href="g"> --><a href="..%2f..%2fetc"><a href="sub/%2e%2e/%2e%2e/x">"#;
-        let found: Vec<_> = links(page, &top).map(|link| path_below(&top, &link)).collect();
-        assert_eq!(found, ["a b.bin", "sub", "c&d", "..%2f..%2fetc"].map(PathBuf::from));
+            <A HREF="./sub/">sub</A><a href="/p%75b/c&amp;d">c</a><a href=/other/e>e</a><a href="http://h:2/pub/f">f</a>
+            <a name="x"><a href="mailto:a@h"><!-- <a href="g"> --><a href="..%2f..%2fetc"><a href="sub/%2e%2e/%2e%2e/x">
+            <a href="/public"><base href="/pub/sub/"><a href="h">"#;
+        let links = Page::parse(page, &top).unwrap().links;
+        let found: Vec<_> = links.iter().filter_map(|link| path_below(&top, link)).collect();
+        assert_eq!(found, ["a b.bin", "sub", "c&d", "..%2F..%2Fetc", "sub/h"].map(PathBuf::from));
     }
 }

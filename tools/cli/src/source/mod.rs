@@ -3,31 +3,37 @@
 pub mod args;
 pub mod artifact;
 mod bucket;
+pub mod checksums;
 mod download;
 pub mod found;
 mod hub;
-pub mod listing;
+mod input_file;
+mod listing;
 mod modelscope;
 pub mod pinned;
+mod s3;
 mod ssh;
 mod tree;
+pub mod typed;
 mod vendor;
 
 pub use download::{Download, pairs};
 pub use ssh::end_ssh;
 
+use std::ffi::OsString;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::image::ImageName;
-use d7y_origin::{Hub, Origin, TreeProtocol, file_url, origin_url};
+use d7y_origin::{Hub, Origin, TreeProtocol, file_url};
 use d7y_peer::Config;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
+use globset::GlobSet;
 
-use self::args::{Choice, digest};
+use self::args::Choice;
 use self::bucket::{Bucket, SCHEMES};
-use self::found::{Found, agreed, below, lines, name_of};
+use self::found::{Found, agreed, file_name, file_name_of, name_of};
 use self::hub::Repository;
 use self::modelscope::Model;
 
@@ -37,9 +43,9 @@ pub enum Source {
     /// The same of a mounted path, of HDFS, FTP or SFTP.
     Tree(Download),
     /// The text of `--input-file`, and the headers for all of it.
-    List(String, Vec<Header>),
+    List(Vec<u8>, Vec<Header>),
     Hub(Box<Repository>),
-    Bucket(Bucket),
+    Bucket(Box<Bucket>),
     ModelScope(Box<Model>),
     Artifact(ImageName),
 }
@@ -75,7 +81,7 @@ impl Source {
             )?)),
             "oci" => Self::Artifact(name.parse()?),
             scheme if SCHEMES.contains(&scheme) => {
-                Self::Bucket(Bucket::new(scheme, name, &args.storage, forwarder()?)?)
+                Self::Bucket(Box::new(Bucket::new(scheme, name, &args.storage, forwarder()?)?))
             }
             _ => bail!(
                 "that is no URL: it begins with http://, https://, hf://, ms://, oci://, s3://, gs://, abs://, oss://, obs://, cos://, \
@@ -96,6 +102,24 @@ impl Source {
         }
     }
 
+    /// The local name of the one file that `url` names. Keys and paths of hubs are not percent-encoded.
+    pub fn file_name(&self, url: &str) -> Result<OsString> {
+        match self {
+            Self::Web(_) | Self::Tree(_) => file_name_of(url),
+            Self::Bucket(bucket) => bucket.last_name().map(OsString::from),
+            _ => name_of(url).map(OsString::from),
+        }
+    }
+
+    /// The local name of the directory that `url` names.
+    pub fn directory_name(&self, url: &str) -> Option<OsString> {
+        if let Self::Bucket(bucket) = self {
+            return bucket.last_name().ok().map(OsString::from);
+        }
+        let name = name_of(url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/'));
+        name.ok().map(|name| file_name(&name))
+    }
+
     /// The file of that name.
     pub async fn find(&self, name: String, url: &str, choice: &Choice) -> Result<Found> {
         ensure!(
@@ -104,7 +128,7 @@ impl Source {
         );
         let found = match self {
             Self::ModelScope(model) => model.find().await?,
-            _ => Found::new(name, name_of(url).unwrap_or_default().into()),
+            _ => Found::new(name, self.file_name(url).unwrap_or_default().into()),
         };
         Ok(Found { digest: agreed([choice.digest, found.digest])?, ..found })
     }
@@ -112,16 +136,15 @@ impl Source {
     /// Those of all files that the flags leave.
     pub async fn choose(&self, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
         ensure!(choice.digest.is_none(), "--digest is of one file; for many there is --checksums");
-        found::choose(self.list(config).await?, &choice.include, &choice.exclude)
+        let files = self.list(config, &GlobSet::new(&choice.exclude)?).await?;
+        found::choose(files, &choice.include, &choice.exclude)
     }
 
-    async fn list(&self, config: &Config) -> Result<Vec<Found>> {
+    async fn list(&self, config: &Config, exclude: &GlobSet) -> Result<Vec<Found>> {
         match self {
-            Self::Web(top) => listing::files_below(top, &origin(config)?).await,
-            Self::Tree(top) => tree::files_below(top, &origin(config)?).await,
-            Self::List(text, _) => lines(text)
-                .map(|(number, line)| listed(line).with_context(|| format!("line {number} of --input-file")))
-                .collect(),
+            Self::Web(top) => listing::files_below(top, &origin(config)?, exclude).await,
+            Self::Tree(top) => tree::files_below(top, &origin(config)?, exclude).await,
+            Self::List(text, _) => input_file::parse(text),
             Self::Hub(repository) => repository.list().await,
             Self::Bucket(bucket) => bucket.list().await,
             Self::ModelScope(model) => model.list().await,
@@ -193,18 +216,4 @@ impl Source {
 
 pub fn origin(config: &Config) -> Result<Origin> {
     Origin::new(config.origins()).context("the peer's configuration is faulty under `origin`")
-}
-
-/// `URL [PATH] [sha256:DIGEST]`.
-fn listed(line: &str) -> Result<Found> {
-    let (line, digest) = match line.rsplit_once(char::is_whitespace) {
-        Some((rest, last)) if last.starts_with("sha256:") => {
-            (rest.trim(), Some(digest(last).map_err(anyhow::Error::msg)?))
-        }
-        _ => (line, None),
-    };
-    let (url, path) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-    ensure!(origin_url(url).is_ok(), "it does not begin with a URL of http, https, hdfs, ftp or file");
-    let path = if path.is_empty() { below(name_of(url)?)? } else { below(path.trim())? };
-    Ok(Found { digest, ..Found::new(url.to_owned(), path) })
 }

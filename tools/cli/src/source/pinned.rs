@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::source::args::Choice;
 use crate::source::found::{self, Found};
-use crate::source::{self, Download, Source, listing};
+use crate::source::{self, Download, Source};
 
 /// Files about which the origin is asked at once.
 const SIDE_BY_SIDE: usize = 16;
@@ -92,9 +92,6 @@ pub async fn admit_all(
 async fn single(source: &Source, file: Found) -> Result<Found> {
     Ok(match source {
         Source::Hub(repository) => Found { name: repository.pin(&file.name).await?, ..file },
-        Source::Web(_) | Source::Tree(_) => {
-            Found { path: listing::file_name(&file.path.to_string_lossy()).into(), ..file }
-        }
         _ => file,
     })
 }

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use d7y_origin::{
     HDFS_TOKEN, HDFS_USER, Listed, ListedKind, Origin, OriginError, TreeFault, TreeProtocol, origin_url,
 };
 use d7y_proto::local::Header;
+use globset::GlobSet;
 use url::form_urlencoded::byte_serialize;
 
 use super::args::Hdfs;
@@ -43,7 +44,7 @@ pub fn is_directory(url: &str) -> bool {
 }
 
 /// With the links that lead to files; all else is left out with a line that says so.
-pub async fn files_below(top: &Download, origin: &Origin) -> Result<Vec<Found>> {
+pub async fn files_below(top: &Download, origin: &Origin, exclude: &GlobSet) -> Result<Vec<Found>> {
     let (url, access) = top.request()?;
     let (mut files, mut directories, mut seen) =
         (Vec::new(), vec![(url, PathBuf::new())], ListingSize::default());
@@ -52,11 +53,17 @@ pub async fn files_below(top: &Download, origin: &Origin) -> Result<Vec<Found>> 
             below.iter().count() <= MOST_DEPTH,
             "directories lie more than {MOST_DEPTH} deep; is there a circle of links?"
         );
-        let entries = origin.list_directory(&directory, &access).await?;
+        let entries = match origin.list_directory(&directory, &access).await {
+            Err(error) if below.iter().next().is_some() => {
+                return Err(error).context(format!("cannot list {below:?}, which --exclude can leave out"));
+            }
+            entries => entries?,
+        };
         for Listed { url, name, kind } in entries {
             seen.add(&url)?;
             let path = below.join(name);
             match kind {
+                ListedKind::Directory if exclude.is_match(&path) => {}
                 ListedKind::Directory => directories.push((url, path)),
                 ListedKind::File => files.push(Found::new(url, path)),
                 ListedKind::Other => match origin.find_file(&url, &access).await {

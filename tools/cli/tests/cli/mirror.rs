@@ -55,6 +55,15 @@ fn what_is_written_can_be_taken_out_again_and_nothing_else_changes() {
 }
 
 #[test]
+fn daemon_json_may_have_a_byte_order_mark() {
+    let etc = tempfile::tempdir().unwrap();
+    fs::create_dir(etc.path().join("docker")).unwrap();
+    fs::write(etc.path().join("docker/daemon.json"), "\u{feff}{\"debug\": true}\r\n").unwrap();
+    let shown = config(etc.path(), &["docker"]);
+    assert!(shown.code == Some(0) && shown.stdout.contains("\"debug\": true"), "{shown:?}");
+}
+
+#[test]
 fn who_installs_it_is_told_that_no_peer_listens_there() {
     let directory = tempfile::tempdir().unwrap();
     // tcpmux(7): nobody has it.

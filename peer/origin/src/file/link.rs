@@ -1,0 +1,26 @@
+//! Finds out where a link in an index page leads.
+
+use url::Url;
+
+use super::FileAccess;
+use crate::error::OriginError;
+use crate::origin::Origin;
+
+#[derive(Debug)]
+pub struct LinkTarget {
+    /// The URL after redirects.
+    pub url: Url,
+    pub is_html: bool,
+}
+
+impl Origin {
+    /// Follows the redirects of an HTTP URL without downloading its content.
+    ///
+    /// # Errors
+    /// As [`Self::find_file`].
+    pub async fn follow_link(&self, url: &str, access: &FileAccess) -> Result<LinkTarget, OriginError> {
+        let client = self.file_client(url, access)?;
+        let head = client.patiently(async |client, patience| client.head(patience).await).await?;
+        Ok(LinkTarget { url: head.answered_by().unwrap_or(&client.url).clone(), is_html: head.is_html() })
+    }
+}

@@ -1,0 +1,54 @@
+# shellcheck shell=bash disable=SC1091,SC2154
+# `d7y get` and `d7y mount` give the same files as wget, curl, sha256sum and oras do for the same input.
+. "$(dirname "$0")/lab.sh"
+random www/pub/1.0+cpu/sub/b 5; random 'www/pub/take #2' 6; random www/pub/lost+found/c 7
+random www/pub/$'caf\xe9' 8; random www/pub/$'caf\xe8' 9; random 'www/pub/back\slash' 10
+touch -d 2020-01-01 www/pub/*
+web; registry; peer seed; STORE=0B peer one
+same() { diff -r --no-dereference expected got && rm -r expected got; }
+
+# A page that escapes other characters than the user, has no slash after directories, and lists one that cannot be read.
+mkdir -p www/a+b/sub && random www/a+b/sub/x 3
+echo '<a href="/a%2Bb/sub">sub</a> <a href="gone/">gone</a>' >www/a+b/index.html
+refused gone at one get -r "$HTTP/a+b/" -o got
+at one get -r "$HTTP/a+b/" -o got --exclude gone
+is "$(find got -type f)" = got/sub/x; cmp got/sub/x www/a+b/sub/x; rm -r got
+
+wget -q -r -np -nH --cut-dirs 1 -R 'index.html*' -e robots=off -P expected "$HTTP/pub/"
+at one get -r "$HTTP/pub" -o got
+same
+printf '%s\r\n' "$HTTP/pub/take%20%232" '' "$HTTP/pub/caf%E9" "$HTTP/pub/caf%E8" >list
+wget -q -P expected -i list
+at one get -i list -o got
+same
+mkdir got
+wget -q -P expected "$HTTP/pub/take%20%232"
+at one get "$HTTP/pub/take%20%232" -o got
+same
+
+printf 'Cookie: a=b\r\n\r\nAuthorization:\r\n' >headers
+is "$(at one get "$HTTP/echo" -H @headers -o - | cut -d' ' -f2)" = "$(curl -s "$HTTP/echo" -H @headers | cut -d' ' -f2)"
+echo 'Accept-Encoding: gzip' >>headers
+refused 'line 4 of headers: d7y controls' at one get "$HTTP/echo" -H @headers
+
+for format in --text --binary --tag; do
+    (cd www/pub && find . -type f -exec sha256sum "$format" {} +) >sums
+    at one get -r "$HTTP/pub/" -o got --checksums sums
+    (cd got && sha256sum --strict --quiet -c ../sums) && rm -r got
+done
+sed -i "s/$(sha256 www/pub/lost+found/c)/$(sha256 list)/" sums
+refused lost+found/c at one get -r "$HTTP/pub/" -o got --checksums sums
+rm -r got
+
+# The directory `.`, a symbolic link, and a layer without a name.
+random model/sub/w 100; ln -s sub/w model/latest
+(cd model && oras push --plain-http "$REGISTRY/model:1" .)
+oras manifest fetch --plain-http "$REGISTRY/model:1" | jq '.layers += [.config | del(.data)]' >manifest.json
+oras manifest push --plain-http "$REGISTRY/model:2" manifest.json
+oras pull --plain-http "$REGISTRY/model:2" -o expected
+at one get "oci://$REGISTRY/model:2" -o got
+is -L got/latest; same
+
+# This peer has the default store.limit.
+at one mount --prefetch "$HTTP/pub/take%20%232" mounted
+cmp 'mounted/take #2' 'www/pub/take #2'
