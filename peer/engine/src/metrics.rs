@@ -10,18 +10,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+pub use crate::tally::Source;
 use crate::tally::Tally;
-
-/// The source of received bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Source {
-    #[expect(non_camel_case_types, reason = "label values are lower case")]
-    origin,
-    #[expect(non_camel_case_types, reason = "label values are lower case")]
-    seed,
-    #[expect(non_camel_case_types, reason = "label values are lower case")]
-    node,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct BySource {

@@ -6,8 +6,18 @@ use std::time::{Duration, Instant};
 use d7y_peer_core::Parent;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
+use prometheus_client::encoding::EncodeLabelValue;
 
-use crate::metrics::Source;
+/// The source of received bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+pub enum Source {
+    #[expect(non_camel_case_types, reason = "label values are lower case")]
+    origin,
+    #[expect(non_camel_case_types, reason = "label values are lower case")]
+    seed,
+    #[expect(non_camel_case_types, reason = "label values are lower case")]
+    node,
+}
 
 /// Layers that are remembered; of more, those that received nothing for longest are forgotten.
 const MAX_LAYERS: usize = 4096;
