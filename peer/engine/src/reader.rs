@@ -351,6 +351,9 @@ pub async fn assemble(layer: Arc<Layer>, range: ByteRange, uncached: Uncached) -
 
 fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]) -> io::Result<()> {
     let range = ByteRange::new(offset, out.len() as u64);
+    // Bytes of `out` that no chunk covers would keep what an earlier user of the buffer left.
+    let covered = layer.device_bytes().saturating_sub(offset).min(range.length);
+    out[covered as usize..].fill(0);
     let (numbers, chunks) = (layer.chunks_in(range), layer.chunks());
     let chunks = chunks.map_err(io::Error::other)?;
     for number in numbers.map_err(io::Error::other)? {

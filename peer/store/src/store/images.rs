@@ -64,7 +64,7 @@ impl Store {
         }
     }
 
-    /// As [`Self::make_room`], and keeps the floor. A layer is not refused for it, because a container may be waiting.
+    /// As [`Self::make_room`], and keeps the floor. A registry's blob is not refused for it, because a container may be waiting.
     pub(crate) fn make_room_for(
         &self,
         bytes: u64,
@@ -76,7 +76,8 @@ impl Store {
         let below = |percent| self.free.estimate().filter(|space| space.free_bytes < space.percent(percent));
         let Some(space) = below(percent) else { return Ok(()) };
         self.evict_cache(space, space.percent(percent), Some(task));
-        let is_refused = matches!(content, Content::File(_))
+        let is_refused = content.is_verbatim()
+            && !content.is_blob()
             && below(percent.saturating_sub(REFUSAL_PERCENT))
                 .is_some_and(|space| self.can_give_up_cache(space));
         if is_refused {

@@ -81,8 +81,11 @@ struct Page {
 impl Site<'_> {
     async fn top_page(&self, asked: &Url) -> Result<Page> {
         let url = self.after_redirects(asked).await?;
+        let is_upgrade = url.scheme() == "https"
+            && url.host() == asked.host()
+            && (url.port(), asked.port()) == (None, None);
         ensure!(
-            url.origin() == asked.origin() || !self.access.has_headers(),
+            url.origin() == asked.origin() || is_upgrade || !self.access.has_headers(),
             "the directory redirects to {}, and your headers are not sent to another host; give that URL instead",
             without_query(&url)
         );
