@@ -11,6 +11,7 @@ mod mount;
 mod tar;
 mod trees;
 mod umoci;
+mod workers;
 
 /// Cargo does not discover the files of this directory, so one that is missing above would silently not run.
 #[test]

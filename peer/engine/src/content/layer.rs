@@ -23,6 +23,12 @@ use crate::meter::Meter;
 use crate::openings::Reporter;
 use crate::progress::Provenance;
 
+/// While more chunks are under way, followers are woken once for this many.
+const REPORT_CHUNKS: u32 = 8;
+/// A layer gets two workers, and one more for each this many bytes of its blob: an image's many small layers are built at
+/// the same time, and each worker has about 2 MiB of tables and buffers.
+const BYTES_PER_WORKER: u64 = 16 << 20;
+
 /// A build that came to its end: its error is the layer's or the reply's, not the origin's.
 pub(super) type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
 
@@ -79,8 +85,13 @@ impl OriginReads {
     ) -> Built<Arc<Layer>> {
         let staging = stage(&self.store, &layer.into()).await?;
         reporter.staging(&staging);
-        let mut sink =
-            StagingSink { store: self.store.clone(), staging: staging.clone(), reporter: reporter.clone() };
+        let mut sink = StagingSink {
+            store: self.store.clone(),
+            staging: staging.clone(),
+            reporter: reporter.clone(),
+            staged: 0,
+            reported: 0,
+        };
         let (this, reference) = (self.clone(), layer.clone());
         let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
@@ -221,13 +232,15 @@ impl OriginReads {
     }
 
     fn build(&self, layer: &LayerRef, mut body: Body, sink: &mut impl ChunkSink) -> Built<LayerIndex> {
+        let mut options = self.options();
+        options.workers = options.workers.min(2 + (layer.size / BYTES_PER_WORKER) as usize);
         let built = match layer.format {
             Format::Erofs => self
                 .store
                 .scratch(layer.task())
                 .map_err(BuildError::Sink)
-                .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, &self.options())),
-            _ => build_layer(layer, &mut body, sink, &self.options()),
+                .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, &options)),
+            _ => build_layer(layer, &mut body, sink, &options),
         };
         match (body.failure.take(), built) {
             (Some(origin), Err(_)) => Err(failure::of_origin(&origin)),
@@ -251,13 +264,25 @@ struct StagingSink {
     store: Arc<Store>,
     staging: Arc<Staging>,
     reporter: Reporter,
+    /// The number of chunks that are staged, and the number that followers know of.
+    staged: u32,
+    reported: u32,
 }
 
 impl ChunkSink for StagingSink {
     fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
         self.store.push_needed(&self.staging, *chunk, frame, data).map_err(io::Error::other)?;
-        self.reporter.staged(number + 1);
+        self.staged = number + 1;
+        if self.reported == 0 || self.staged - self.reported >= REPORT_CHUNKS {
+            self.flush();
+        }
         Ok(())
+    }
+
+    fn flush(&mut self) {
+        if std::mem::replace(&mut self.reported, self.staged) < self.staged {
+            self.reporter.staged(self.staged);
+        }
     }
 }
 

@@ -6,9 +6,9 @@ use std::thread::{self, JoinHandle};
 use d7y_types::Sha256Digest;
 use ring::digest::{Context, SHA256};
 
-/// Bytes that are handed over at once. Shorter streams are hashed where they are read.
-const PART_BYTES: usize = 64 << 10;
-/// Parts that wait to be hashed, and empty ones that come back.
+/// Bytes that are handed over at once; each hand-over wakes a thread. Shorter streams are hashed where they are read.
+const PART_BYTES: usize = 256 << 10;
+/// Parts that wait to be hashed.
 const QUEUE: usize = 2;
 
 /// The digest of a stream. By `ring`, whose code for processors without SHA instructions is faster than others.
@@ -84,12 +84,13 @@ impl Digester {
 impl Aside {
     fn start(mut sha: Context) -> std::io::Result<Self> {
         let (parts, received) = sync_channel::<Vec<u8>>(QUEUE);
-        let (returned, spares) = sync_channel(QUEUE);
+        // Room for all parts: those that wait, the one being hashed and the one being filled.
+        let (returned, spares) = sync_channel(QUEUE + 2);
         let hash = move || {
             for mut part in received {
                 sha.update(&part);
                 part.clear();
-                // With enough of them it is simply freed.
+                // The digester may be gone.
                 let _ = returned.try_send(part);
             }
             sha

@@ -1,67 +1,28 @@
-//! Hashes and compresses chunks on threads of their own, and keeps their order.
+//! Hashes and compresses chunks on several threads, and passes them to the sink in device order.
 //!
-//! Job n goes to worker n mod [`WORKERS`] and its result is awaited from there, so order needs no sorting. Every
-//! channel is bounded: a slow sink stops the reader. Buffers travel in a circle.
+//! Workers take jobs from one queue and finish them in any order. The worker that finishes the oldest chunk also calls
+//! the sink. The number of chunks under way is bounded, so a slow sink stops the reader, and their buffers are reused.
+//! The result does not depend on the number of workers.
 
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use d7y_types::ChunkHash;
+use zstd::bulk::Compressor;
 
 use super::{BuildError, BuildOptions, ChunkSink, Limit};
 use crate::index::{Chunk, Codec};
 
-/// Two, beside the thread that decompresses: a gzip layer keeps them about half busy.
-pub(super) const WORKERS: usize = 2;
-/// Jobs and results waiting at each worker.
-const QUEUE: usize = 4;
-/// Buffers kept for reuse: as many as can be under way.
-const SPARES: usize = 2 * WORKERS * (QUEUE + 1);
+/// Chunks that may be under way, in addition to two for each worker. A reader that reaches the bound sleeps until half
+/// of them are done, so it is woken once for many chunks.
+const QUEUED_CHUNKS: usize = 16;
 
 /// A chunk to encode; without data a run of zeros.
 pub(super) struct Job {
     pub(super) device_block: u32,
     pub(super) blocks: u32,
     pub(super) data: Vec<u8>,
-}
-
-struct Encoded {
-    job: Job,
-    codec: Codec,
-    hash: ChunkHash,
-    /// Empty unless the codec is zstd.
-    frame: Vec<u8>,
-}
-
-/// Where chunks go in.
-pub(super) struct Encoder {
-    jobs: Vec<SyncSender<Job>>,
-    spares: Receiver<Vec<u8>>,
-    submitted: u32,
-    before: Before,
-    limit: u32,
-}
-
-impl Encoder {
-    /// The number of the next chunk.
-    pub(super) fn next(&self) -> u32 {
-        self.before.chunks + self.submitted
-    }
-
-    /// An empty buffer, used before if there is one.
-    pub(super) fn buffer(&self) -> Vec<u8> {
-        self.spares.try_recv().unwrap_or_default()
-    }
-
-    /// Hands a chunk on, and waits while the workers have enough to do.
-    pub(super) fn submit(&mut self, job: Job) -> Result<(), BuildError> {
-        if self.next() >= self.limit {
-            return Err(BuildError::Limit(Limit::Chunks(self.limit)));
-        }
-        let worker = self.submitted as usize % WORKERS;
-        self.submitted += 1;
-        self.jobs[worker].send(job).map_err(|_| stopped())
-    }
 }
 
 /// What comes before the first chunk.
@@ -71,6 +32,13 @@ pub(super) struct Before {
     pub pack_bytes: u64,
 }
 
+/// Where chunks go in. Dropping it lets the workers end once the queue is empty.
+pub(super) struct Encoder {
+    queue: Arc<Queue>,
+    next: u32,
+    limit: u32,
+}
+
 /// Runs `fill` with an encoder; gives its result, and all chunks as the sink has taken them.
 pub(super) fn run<T>(
     sink: &mut impl ChunkSink,
@@ -78,80 +46,227 @@ pub(super) fn run<T>(
     before: Before,
     fill: impl FnOnce(&mut Encoder) -> Result<T, BuildError>,
 ) -> Result<(T, Vec<Chunk>), BuildError> {
-    thread::scope(|scope| {
-        let (spare_sender, spares) = sync_channel(SPARES);
-        let (mut jobs, mut results) = (Vec::new(), Vec::new());
-        for _ in 0..WORKERS {
-            let (job_sender, job_receiver) = sync_channel(QUEUE);
-            let (result_sender, result_receiver) = sync_channel(QUEUE);
-            jobs.push(job_sender);
-            results.push(result_receiver);
-            let work = move || work(options.zstd_level, &job_receiver, &result_sender);
-            thread::Builder::new().spawn_scoped(scope, work).map_err(BuildError::Threads)?;
+    let workers = options.workers.max(1);
+    let queue = Arc::new(Queue { most_chunks: QUEUED_CHUNKS + 2 * workers, ..Queue::default() });
+    let output = Mutex::new(Output { sink, before, chunks: Vec::new() });
+    let filled = thread::scope(|scope| {
+        let mut encoder = Encoder { queue: queue.clone(), next: before.chunks, limit: options.limits.chunks };
+        for _ in 0..workers {
+            let work = || {
+                let _guard = StopOnPanic(&queue);
+                if let Err(error) = queue.work(options.zstd_level, &output) {
+                    queue.stop(error);
+                }
+            };
+            let thread = thread::Builder::new().name("encode".to_owned());
+            thread.spawn_scoped(scope, work).map_err(BuildError::Threads)?;
         }
-        let collect = move || collect(&results, &spare_sender, sink, before);
-        let collector = thread::Builder::new().spawn_scoped(scope, collect).map_err(BuildError::Threads)?;
-        let mut encoder = Encoder { jobs, spares, submitted: 0, before, limit: options.limits.chunks };
-        let filled = fill(&mut encoder);
-        drop(encoder);
-        let collected = collector.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        // A sink that fails makes `fill` fail too; its error is the one to tell.
-        let chunks = collected?;
-        Ok((filled?, chunks))
-    })
+        fill(&mut encoder)
+    });
+    // A worker's failure makes `fill` fail too, but only the worker's error has the cause.
+    if let Some(error) = lock(&queue.state).failure.take() {
+        return Err(error);
+    }
+    Ok((filled?, output.into_inner().unwrap_or_else(PoisonError::into_inner).chunks))
 }
 
-/// What `submit` says when the collector is gone; `run` replaces it by the collector's own error.
-fn stopped() -> BuildError {
-    BuildError::Sink(std::io::Error::other("the sink takes no more chunks"))
+impl Encoder {
+    /// The number of the next chunk.
+    pub(super) fn next(&self) -> u32 {
+        self.next
+    }
+
+    /// An empty buffer, used before if there is one.
+    pub(super) fn buffer(&self) -> Vec<u8> {
+        lock(&self.queue.state).spare_data.pop().unwrap_or_default()
+    }
+
+    /// Queues a chunk, and waits while the workers have enough to do.
+    pub(super) fn submit(&mut self, job: Job) -> Result<(), BuildError> {
+        if self.next >= self.limit {
+            return Err(BuildError::Limit(Limit::Chunks(self.limit)));
+        }
+        self.next += 1;
+        let queue = &*self.queue;
+        let mut state = lock(&queue.state);
+        if state.under_way() >= queue.most_chunks {
+            let is_busy = |state: &mut State| state.failure.is_none() && !queue.is_half_empty(state);
+            state = queue.has_room.wait_while(state, is_busy).unwrap_or_else(PoisonError::into_inner);
+        }
+        if state.failure.is_some() {
+            return Err(stopped());
+        }
+        state.jobs.push_back(job);
+        drop(state);
+        queue.has_jobs.notify_one();
+        Ok(())
+    }
 }
 
-type Outcome = std::io::Result<Encoded>;
+impl Drop for Encoder {
+    fn drop(&mut self) {
+        lock(&self.queue.state).is_closed = true;
+        self.queue.has_jobs.notify_all();
+    }
+}
 
-fn work(zstd_level: i32, jobs: &Receiver<Job>, results: &SyncSender<Outcome>) {
-    let mut compressor = zstd::bulk::Compressor::new(zstd_level);
-    for job in jobs {
-        let outcome = match &mut compressor {
-            Ok(compressor) => encode(job, compressor),
-            Err(error) => Err(std::io::Error::new(error.kind(), error.to_string())),
-        };
-        if results.send(outcome).is_err() {
-            return;
+#[derive(Default)]
+struct Queue {
+    state: Mutex<State>,
+    has_jobs: Condvar,
+    has_room: Condvar,
+    most_chunks: usize,
+}
+
+#[derive(Default)]
+struct State {
+    jobs: VecDeque<Job>,
+    /// One slot for each job that a worker has taken, oldest first. A slot is empty until its job is done.
+    slots: VecDeque<Option<Encoded>>,
+    /// The number of slots that have been removed from the front.
+    delivered: usize,
+    /// True while a worker calls the sink.
+    is_delivering: bool,
+    is_closed: bool,
+    failure: Option<BuildError>,
+    spare_data: Vec<Vec<u8>>,
+    spare_frames: Vec<Vec<u8>>,
+}
+
+struct Encoded {
+    job: Job,
+    codec: Codec,
+    hash: ChunkHash,
+    /// Meaningful only if the codec is zstd.
+    frame: Vec<u8>,
+}
+
+impl State {
+    fn under_way(&self) -> usize {
+        self.jobs.len() + self.slots.len()
+    }
+}
+
+impl Queue {
+    fn is_half_empty(&self, state: &State) -> bool {
+        state.under_way() <= self.most_chunks / 2
+    }
+
+    fn work(&self, zstd_level: i32, output: &Mutex<Output<'_, impl ChunkSink>>) -> Result<(), BuildError> {
+        let mut compressor = Compressor::new(zstd_level).map_err(BuildError::Compress)?;
+        while let Some((place, job, frame)) = self.next_job() {
+            let encoded = encode(job, frame, &mut compressor).map_err(BuildError::Compress)?;
+            let mut state = lock(&self.state);
+            let slot = place - state.delivered;
+            state.slots[slot] = Some(encoded);
+            if !state.is_delivering {
+                self.deliver(state, output).map_err(BuildError::Sink)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a job. Returns its position among all jobs, the job, and a buffer for its frame.
+    fn next_job(&self) -> Option<(usize, Job, Vec<u8>)> {
+        let is_idle = |state: &mut State| state.jobs.is_empty() && !state.is_closed;
+        let mut state =
+            self.has_jobs.wait_while(lock(&self.state), is_idle).unwrap_or_else(PoisonError::into_inner);
+        let job = state.jobs.pop_front()?;
+        let place = state.delivered + state.slots.len();
+        state.slots.push_back(None);
+        Some((place, job, state.spare_frames.pop().unwrap_or_default()))
+    }
+
+    /// Passes finished chunks to the sink, up to the first unfinished one. After an error `is_delivering` stays set,
+    /// so the sink is never called again.
+    fn deliver<'q>(
+        &'q self,
+        mut state: MutexGuard<'q, State>,
+        output: &Mutex<Output<'_, impl ChunkSink>>,
+    ) -> std::io::Result<()> {
+        state.is_delivering = true;
+        while let Some(mut encoded) = state.slots.front_mut().and_then(Option::take) {
+            state.slots.pop_front();
+            state.delivered += 1;
+            let under_way = state.under_way();
+            drop(state);
+            if under_way == self.most_chunks / 2 {
+                self.has_room.notify_one();
+            }
+            lock(output).push(&encoded, under_way)?;
+            state = lock(&self.state);
+            // A run of zeros came without a buffer.
+            if encoded.codec != Codec::Zero {
+                encoded.job.data.clear();
+                state.spare_data.push(encoded.job.data);
+            }
+            state.spare_frames.push(encoded.frame);
+        }
+        state.is_delivering = false;
+        Ok(())
+    }
+
+    fn stop(&self, error: BuildError) {
+        let mut state = lock(&self.state);
+        state.failure.get_or_insert(error);
+        state.jobs.clear();
+        self.has_room.notify_one();
+    }
+}
+
+/// Without it the reader would wait for ever for a worker that has panicked.
+struct StopOnPanic<'q>(&'q Queue);
+
+impl Drop for StopOnPanic<'_> {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.0.stop(stopped());
         }
     }
 }
 
-fn encode(job: Job, compressor: &mut zstd::bulk::Compressor<'_>) -> Outcome {
+struct Output<'s, S> {
+    sink: &'s mut S,
+    before: Before,
+    chunks: Vec<Chunk>,
+}
+
+impl<S: ChunkSink> Output<'_, S> {
+    /// `following` is the number of later chunks that are already under way.
+    fn push(&mut self, encoded: &Encoded, following: usize) -> std::io::Result<()> {
+        let Encoded { job: Job { device_block, blocks, ref data }, codec, hash, ref frame } = *encoded;
+        let frame = if codec == Codec::Zstd { frame } else { data };
+        let frame_bytes = u32::try_from(frame.len()).expect("a frame is no longer than its chunk");
+        let end = |last: &Chunk| last.pack_offset + u64::from(last.frame_bytes);
+        let pack_offset = self.chunks.last().map_or(self.before.pack_bytes, end);
+        let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
+        self.sink.chunk(self.before.chunks + self.chunks.len() as u32, &chunk, frame, data)?;
+        self.chunks.push(chunk);
+        if following == 0 {
+            self.sink.flush();
+        }
+        Ok(())
+    }
+}
+
+fn encode(job: Job, mut frame: Vec<u8>, compressor: &mut Compressor<'_>) -> std::io::Result<Encoded> {
     if job.data.is_empty() {
-        return Ok(Encoded { job, codec: Codec::Zero, hash: ChunkHash([0; 32]), frame: Vec::new() });
+        return Ok(Encoded { job, codec: Codec::Zero, hash: ChunkHash([0; 32]), frame });
     }
     let hash = ChunkHash(*blake3::hash(&job.data).as_bytes());
-    let mut frame = Vec::with_capacity(zstd::zstd_safe::compress_bound(job.data.len()));
+    frame.clear();
+    frame.reserve_exact(zstd::zstd_safe::compress_bound(job.data.len()));
     compressor.compress_to_buffer(&job.data, &mut frame)?;
     let codec = if frame.len() < job.data.len() { Codec::Zstd } else { Codec::Raw };
     Ok(Encoded { job, codec, hash, frame })
 }
 
-fn collect(
-    results: &[Receiver<Outcome>],
-    spares: &SyncSender<Vec<u8>>,
-    sink: &mut impl ChunkSink,
-    before: Before,
-) -> Result<Vec<Chunk>, BuildError> {
-    let (mut chunks, mut pack_offset) = (Vec::new(), before.pack_bytes);
-    while let Ok(outcome) = results[chunks.len() % WORKERS].recv() {
-        let Encoded { job: Job { device_block, blocks, mut data }, codec, hash, frame } =
-            outcome.map_err(BuildError::Compress)?;
-        let frame = if codec == Codec::Raw { &data } else { &frame };
-        let frame_bytes = u32::try_from(frame.len()).expect("a frame is shorter than its chunk");
-        let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
-        let number = before.chunks + chunks.len() as u32;
-        sink.chunk(number, &chunk, frame, &data).map_err(BuildError::Sink)?;
-        pack_offset += u64::from(frame_bytes);
-        chunks.push(chunk);
-        data.clear();
-        // Without a taker, or with enough spares, the buffer is simply freed.
-        let _ = spares.try_send(data);
-    }
-    Ok(chunks)
+/// The error of `submit` after a worker has failed; `run` replaces it with the worker's own.
+fn stopped() -> BuildError {
+    BuildError::Sink(std::io::Error::other("the sink takes no more chunks"))
+}
+
+/// A panic ends the build anyway, when the scope of the workers ends.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
 //! Builds the index of a plain OCI layer while its blob streams past, once.
 //!
-//! The caller's thread reads, decompresses and parses; two threads hash the blob and what is in it; [`encode::WORKERS`] threads hash
-//! and compress chunks; one thread hands finished chunks to the sink, in device order and without waiting for the next read.
+//! The caller's thread reads, decompresses and parses; two threads hash the blob and what is in it; [`BuildOptions::workers`] threads
+//! hash and compress chunks, and hand them to the sink in device order without waiting for the next read.
 
 mod device;
 mod digest;
@@ -36,15 +36,21 @@ pub const LARGE_CHUNK_BYTES: u32 = 128 << 10;
 pub const LARGE_FILE_BYTES: u64 = 4 << 20;
 /// zstd's default: 3 gives gzip's ratio at several times its speed.
 pub const ZSTD_LEVEL: i32 = 3;
+/// The most workers that a build gets by default. One thread that inflates keeps about three busy, one that decodes zstd about five.
+const MOST_WORKERS: usize = 8;
 /// What a stream is read in.
 const READ_BYTES: usize = 64 << 10;
 
-/// Takes the chunks of a layer as they are made. It runs on a thread of its own.
+/// Takes the chunks of a layer as they are made. The builder's workers call it, one at a time.
 pub trait ChunkSink: Send {
     /// Called once for each chunk, in device order. `data` is what belongs on the device (padding included),
     /// `frame` what belongs in the pack at `chunk.pack_offset`; both are empty for a chunk of zeros. An error
     /// stops the build.
     fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> std::io::Result<()>;
+
+    /// Called after a chunk when no later one is under way, as when the source pauses or ends. A sink that announces
+    /// chunks in batches announces the rest here.
+    fn flush(&mut self) {}
 }
 
 #[derive(Debug, Clone)]
@@ -56,6 +62,8 @@ pub struct BuildOptions {
     pub large_chunk_bytes: u32,
     /// Bytes of the tar from one checkpoint to the next.
     pub checkpoint_every: u64,
+    /// Threads that hash and compress chunks. The default is one for each core that the process may use, at most 8.
+    pub workers: usize,
     pub limits: Limits,
 }
 
@@ -105,6 +113,7 @@ impl Default for BuildOptions {
             chunk_bytes: CHUNK_BYTES,
             large_chunk_bytes: LARGE_CHUNK_BYTES,
             checkpoint_every: CHECKPOINT_EVERY,
+            workers: std::thread::available_parallelism().map_or(1, usize::from).min(MOST_WORKERS),
             limits: Limits::default(),
         }
     }
