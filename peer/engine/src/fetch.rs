@@ -16,7 +16,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 pub use self::context::{Engaged, FetchContext, inventory_state, stock};
-pub(crate) use self::handle::Settled;
 pub use self::handle::{Brought, FetchError, Fetcher, Giver, Job, Uncached, Work, unreadable};
 use self::handle::{Command, Interest, ReadKind, Wanted};
 use self::links::Links;

@@ -16,7 +16,10 @@ use std::ptr::NonNull;
 
 use parking_lot::Mutex;
 
-use crate::protocol::REQUEST_BYTES;
+/// The smallest request buffer that leaves room for every request of a read-only mount. The kernel insists on 8 KiB
+/// and on `max_write` plus headers; the longest that a read-only mount really sends is a BATCH_FORGET, which fills
+/// whatever it is given.
+pub(crate) const REQUEST_BYTES: usize = 64 << 10;
 
 /// Requests at once; the kernel has a few hundred under way at most. Of more, the last are not written down.
 const SLOTS: u32 = 4096;

@@ -23,10 +23,6 @@ pub(crate) const STATISTICS_BYTES: usize = 80;
 pub(crate) const INIT_REPLY_BYTES: usize = 64;
 const DIRENT_BYTES: usize = 24;
 
-/// The smallest request buffer that leaves room for every request of a read-only mount. The kernel insists on 8 KiB
-/// and on `max_write` plus headers; the longest that a read-only mount really sends is a BATCH_FORGET, which fills
-/// whatever it is given.
-pub(crate) const REQUEST_BYTES: usize = 64 << 10;
 /// The largest WRITE: never sent on a read-only mount, so as small as the kernel accepts (it decides the size of the
 /// request buffer, not that of reads).
 const MAX_WRITE_BYTES: u32 = 4096;

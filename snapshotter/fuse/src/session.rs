@@ -281,7 +281,7 @@ fn shake_hands(dispatcher: &Dispatcher) -> Result<(), SessionError> {
     if poll(&mut fds, PollTimeout::from(INIT_DEADLINE_MS)).map_err(set_up)? == 0 {
         return Err(SessionError::NoHandshake);
     }
-    let mut request = vec![0; protocol::REQUEST_BYTES];
+    let mut request = vec![0; crate::ledger::REQUEST_BYTES];
     match take(channel, &mut request) {
         Taken::Request(bytes) => dispatcher.handle(&request[..bytes]),
         Taken::Nothing => return Err(SessionError::NoHandshake),
@@ -328,7 +328,7 @@ impl Worker {
     fn serve(&self, number: usize) -> SessionEnd {
         process::protect_thread();
         let channel = &self.dispatcher.channel;
-        let mut request = vec![0; protocol::REQUEST_BYTES];
+        let mut request = vec![0; crate::ledger::REQUEST_BYTES];
         let mut inbox = channel.ledger.get().and_then(|ledger| {
             let inbox = ledger.inbox(number);
             inbox.inspect_err(|error| tracing::warn!(%error, "cannot map the FUSE ledger; a kill may leave a read waiting")).ok()

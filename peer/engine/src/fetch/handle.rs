@@ -13,6 +13,7 @@ use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::failure::chain;
+use crate::pipeline::Settled;
 use crate::slots::Slot;
 
 /// Commands that may wait for the loop; a full queue slows whoever sends.
@@ -158,13 +159,6 @@ pub(super) enum ReadKind {
     Stored(Lane),
     /// All pieces behind them follow, in their order.
     Download(Lane),
-}
-
-/// The fate of a frame.
-pub(crate) enum Settled {
-    Kept,
-    Uncached(Bytes),
-    Rejected,
 }
 
 /// The way to the loop. Nothing is heard any more once the peer stops.

@@ -8,10 +8,10 @@ use d7y_store::Layer;
 use d7y_transfer::{Client, Event as Said};
 use d7y_types::PackId;
 
-use super::handle::{Command, Giver, ReadKind, Settled};
+use super::handle::{Command, Giver, ReadKind};
 use super::{Entry, FetchLoop};
 use crate::metrics::Source;
-use crate::pipeline;
+use crate::pipeline::{self, Settled};
 
 impl FetchLoop {
     pub(super) fn dialled(&mut self, link: ParentId, client: Option<Client>) {

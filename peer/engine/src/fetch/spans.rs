@@ -8,11 +8,11 @@ use d7y_store::{Layer, Store};
 use d7y_types::{FailureCode, Lane, OpenFailure, Role, TaskId};
 use tokio::sync::mpsc;
 
-use super::handle::{Command, Settled, SpanCommand};
+use super::handle::{Command, SpanCommand};
 use super::{Entry, FetchLoop};
 use crate::failure::chain;
 use crate::metrics::{Metrics, Source};
-use crate::pipeline;
+use crate::pipeline::{self, Settled};
 
 /// The loop's knowledge of a seekable layer.
 #[derive(Default)]

@@ -8,6 +8,7 @@ mod digest;
 mod ordered;
 mod workers;
 
+use bytes::Bytes;
 use d7y_image::Chunk;
 use d7y_store::{Layer, Store, StoreError};
 
@@ -15,7 +16,13 @@ pub use self::digest::FileDigest;
 pub use self::ordered::Ordered;
 pub use self::workers::Workers;
 use crate::failure::chain;
-use crate::fetch::Settled;
+
+/// The result of [`keep`].
+pub(crate) enum Settled {
+    Kept,
+    Uncached(Bytes),
+    Rejected,
+}
 
 /// Decodes, verifies and stores a frame.
 pub(crate) fn keep(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, frame: &[u8]) -> Settled {

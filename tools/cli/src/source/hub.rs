@@ -3,20 +3,22 @@
 mod batch;
 mod tree;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_origin::{Hub, Resolved};
 use d7y_proto::local::Header;
-use d7y_types::FileVersion;
+use d7y_types::{FileVersion, Sha256Digest};
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use url::Url;
 
-use self::batch::Batches;
+use self::batch::{Batch, Batches};
 use super::args::Choice;
 use super::download::Download;
 use super::found::{Found, below};
@@ -206,6 +208,25 @@ impl Repository {
         let mut url = self.hub.url("/").expect("the hub's root is in the hub");
         url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(parts);
         url
+    }
+}
+
+impl Repository {
+    async fn signed_in_batch(&self, name: &str) -> Option<(String, Sha256Digest)> {
+        // The lock is held during the request, so that parallel downloads share one batch.
+        self.batches.lock().await.signed(name, |objects| self.request_batch(objects)).await
+    }
+
+    /// Signed URLs by the hex digest of their file.
+    async fn request_batch(&self, objects: Vec<Value>) -> Result<HashMap<String, String>> {
+        let git = format!("{}.git", self.name.repository);
+        let path = [self.name.owner.as_str(), &git, "info", "lfs", "objects", "batch"];
+        let url = self.url(self.name.prefix().into_iter().chain(path));
+        let body = json!({"operation": "download", "transfers": ["basic"], "hash_algo": "sha256", "objects": objects});
+        let answer = self.hub.post_lfs(url, self.authorization.as_ref(), body.to_string().into()).await?;
+        ensure!(answer.status().is_success(), "the hub answers {}", answer.status());
+        let batch: Batch = document(answer).await?;
+        Ok(batch.signed_urls(&self.hub))
     }
 }
 

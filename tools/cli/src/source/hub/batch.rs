@@ -6,13 +6,12 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
+use d7y_origin::Hub;
 use d7y_types::Sha256Digest;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use url::Url;
-
-use super::{Repository, document};
 
 /// The batch size of git-lfs.
 const BATCH_FILES: usize = 100;
@@ -36,7 +35,7 @@ struct LargeFile {
 }
 
 #[derive(Deserialize)]
-struct Batch {
+pub struct Batch {
     objects: Vec<Value>,
 }
 
@@ -60,51 +59,51 @@ impl LargeFile {
     }
 }
 
-impl Repository {
+impl Batches {
     /// The signed URL and the digest of a listed file. Each file gets one only once: a caller that asks again needs a new URL.
-    pub(super) async fn signed_in_batch(&self, name: &str) -> Option<(String, Sha256Digest)> {
-        // Held during the request, so that parallel downloads share one batch.
-        let mut batches = self.batches.lock().await;
-        let at = batches.waiting.remove(name)?;
-        if !batches.files[at].is_fresh() {
-            let chosen = Some(batches.batch_from(at)).filter(|chosen| chosen.len() > 1)?;
-            let objects = chosen.iter().map(|at| &batches.files[*at]);
+    pub async fn signed<F>(
+        &mut self,
+        name: &str,
+        request: impl FnOnce(Vec<Value>) -> F,
+    ) -> Option<(String, Sha256Digest)>
+    where
+        F: Future<Output = Result<HashMap<String, String>>>,
+    {
+        let at = self.waiting.remove(name)?;
+        if !self.files[at].is_fresh() {
+            let chosen = Some(self.batch_from(at)).filter(|chosen| chosen.len() > 1)?;
+            let objects = chosen.iter().map(|at| &self.files[*at]);
             let objects =
                 objects.map(|file| json!({"oid": file.digest.to_hex(), "size": file.bytes})).collect();
-            let Ok(urls) = self.request_batch(objects).await else {
+            let Ok(urls) = request(objects).await else {
                 // Mirrors need not have this API, and a refusal is reported when the file is resolved.
-                *batches = Batches::default();
+                *self = Batches::default();
                 return None;
             };
             for at in chosen {
-                let file = &mut batches.files[at];
+                let file = &mut self.files[at];
                 file.signed = Some((Instant::now(), urls.get(&file.digest.to_hex()).cloned()));
             }
         }
-        let file = &mut batches.files[at];
+        let file = &mut self.files[at];
         Some((file.signed.take()?.1?, file.digest))
     }
+}
 
-    /// Signed URLs by the hex digest of their file.
-    async fn request_batch(&self, objects: Vec<Value>) -> Result<HashMap<String, String>> {
-        let git = format!("{}.git", self.name.repository);
-        let path = [self.name.owner.as_str(), &git, "info", "lfs", "objects", "batch"];
-        let url = self.url(self.name.prefix().into_iter().chain(path));
-        let body = json!({"operation": "download", "transfers": ["basic"], "hash_algo": "sha256", "objects": objects});
-        let answer = self.hub.post_lfs(url, self.authorization.as_ref(), body.to_string().into()).await?;
-        ensure!(answer.status().is_success(), "the hub answers {}", answer.status());
-        let batch: Batch = document(answer).await?;
-        Ok(batch.objects.iter().filter_map(|object| self.signed_url(object)).collect())
+impl Batch {
+    /// The usable URLs, by the hex digest of their file.
+    pub fn signed_urls(&self, hub: &Hub) -> HashMap<String, String> {
+        self.objects.iter().filter_map(|object| signed_url(hub, object)).collect()
     }
+}
 
-    /// Only a URL that works without headers can be given to a seed.
-    fn signed_url(&self, object: &Value) -> Option<(String, String)> {
-        let download = &object["actions"]["download"];
-        let url = Url::parse(download["href"].as_str()?).ok()?;
-        let is_usable = matches!(url.scheme(), "http" | "https")
-            && self.hub.path_of(&url).is_none()
-            && download["header"].as_object().is_none_or(serde_json::Map::is_empty)
-            && download["expires_in"].as_u64().is_none_or(|seconds| seconds > FRESH_FOR.as_secs());
-        Some((object["oid"].as_str().filter(|_| is_usable)?.to_owned(), url.into()))
-    }
+/// Only a URL that works without headers can be given to a seed.
+fn signed_url(hub: &Hub, object: &Value) -> Option<(String, String)> {
+    let download = &object["actions"]["download"];
+    let url = Url::parse(download["href"].as_str()?).ok()?;
+    let is_usable = matches!(url.scheme(), "http" | "https")
+        && hub.path_of(&url).is_none()
+        && download["header"].as_object().is_none_or(serde_json::Map::is_empty)
+        && download["expires_in"].as_u64().is_none_or(|seconds| seconds > FRESH_FOR.as_secs());
+    Some((object["oid"].as_str().filter(|_| is_usable)?.to_owned(), url.into()))
 }
