@@ -87,7 +87,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// The reason that the credentials of a registry are unavailable. Shows neither them nor the output of helpers.
+/// The reason that the credentials of a registry are unavailable. Shows neither them nor the standard output of helpers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
     #[error("{path} cannot be read ({kind}); check its owner and mode")]

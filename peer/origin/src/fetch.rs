@@ -16,8 +16,8 @@ use crate::refusal::refusal;
 use crate::token::{Authorization, Target, Tokens};
 use crate::transport::{Ask, Lane, Reply, Transport, host_and_port};
 
-/// A registry redirects once, to its storage; a storage perhaps once more, to a region.
-const MAX_REDIRECTS: usize = 5;
+/// containerd follows this many, and stops at the tenth.
+const MAX_REDIRECTS: usize = 9;
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
 
@@ -90,15 +90,35 @@ impl Fetcher {
         object: ObjectAsk<'_>,
         patience: &mut Patience,
     ) -> Result<Reply, OriginError> {
+        let reply = self.get_authorized(target, object, patience).await;
+        reply.map_err(|error| self.tokens.explain(target, error))
+    }
+
+    async fn get_authorized(
+        &self,
+        target: Target<'_>,
+        object: ObjectAsk<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        // Whole blobs do not wait for each other: a pull-through cache can take long to answer the first one.
+        let mut permit = match object.want {
+            Want::Part(_) => self.tokens.go_first(target).await,
+            Want::Head | Want::From(_) => None,
+        };
         let known = self.tokens.current(target);
         let (first, speaker) = self.follow(target, object, known.as_ref(), patience).await?;
-        let Some(challenge) = self.way_in(target, &first, speaker, known.is_some()).await? else {
+        let challenge = self.way_in(target, &first, speaker, known.is_some()).await?;
+        if known.is_none() {
+            self.tokens.note_open(target, challenge.is_none());
+        }
+        let Some(challenge) = challenge else {
             return accept(target, first, speaker, object, patience).await;
         };
         first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
         let mut rejected = known;
         loop {
             let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;
+            drop(permit.take());
             let (second, speaker) = self.follow(target, object, Some(&renewed), patience).await?;
             let outcome = accept(target, second, speaker, object, patience).await;
             match &outcome {
@@ -107,7 +127,13 @@ impl Fetcher {
                     rejected = Some(renewed);
                 }
                 Err(error @ OriginError::Unauthorized { .. }) => {
-                    return Err(self.tokens.refuse(target, &renewed, error.clone()));
+                    let had_login = self.tokens.has_own_login(target);
+                    let error = self.tokens.refuse(target, &renewed, error.clone());
+                    // When the refusal has dropped the login of a pull, the configured credentials are next.
+                    if !had_login || self.tokens.has_own_login(target) {
+                        return Err(error);
+                    }
+                    rejected = Some(renewed);
                 }
                 Ok(_) => {
                     self.tokens.taken(target);
@@ -148,8 +174,7 @@ impl Fetcher {
         if !self.tokens.has_login(target).await? {
             return Ok(PullAccess::Own);
         }
-        let ask = ObjectAsk { object, want: Want::Head };
-        let (first, speaker) = self.follow(target, ask, None, patience).await?;
+        let (first, speaker, ask) = self.head_or_get(target, object, None, patience).await?;
         let challenge = match speaker {
             Speaker::Registry if first.status == StatusCode::UNAUTHORIZED => {
                 Challenge::choose(&first.headers)
@@ -160,12 +185,37 @@ impl Fetcher {
             accept(target, first, speaker, ask, patience).await?;
             return Ok(PullAccess::Own);
         };
+        first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
         let access = self.tokens.exchange(target, &challenge, patience).await?;
         if let PullAccess::Token(token) = &access {
-            let (second, speaker) = self.follow(target, ask, Some(token.authorization()), patience).await?;
+            let authorization = Some(token.authorization());
+            let (second, speaker, ask) = self.head_or_get(target, object, authorization, patience).await?;
             accept(target, second, speaker, ask, patience).await?;
         }
         Ok(access)
+    }
+
+    /// Sends HEAD, and GET if the registry rejects that method. Also returns the request that the reply answers.
+    async fn head_or_get<'a>(
+        &self,
+        target: Target<'_>,
+        object: Object<'a>,
+        authorization: Option<&Authorization>,
+        patience: &mut Patience,
+    ) -> Result<(Reply, Speaker, ObjectAsk<'a>), OriginError> {
+        let head = ObjectAsk { object, want: Want::Head };
+        let (reply, speaker) = self.follow(target, head, authorization, patience).await?;
+        if !matches!(reply.status.as_u16(), 403 | 405 | 501) {
+            return Ok((reply, speaker, head));
+        }
+        drop(reply);
+        let want = match object {
+            Object::Blob(_) => Want::Part(ByteRange::new(0, 1)),
+            Object::Manifest(_) | Object::Passed(_) => Want::From(0),
+        };
+        let get = ObjectAsk { object, want };
+        let (reply, speaker) = self.follow(target, get, authorization, patience).await?;
+        Ok((reply, speaker, get))
     }
 
     /// Sends the request to the registry and to wherever it leads. Once it has led away from the registry no further request
@@ -236,7 +286,8 @@ impl ObjectAsk<'_> {
         match (self.object, self.want) {
             (Object::Blob(_), Want::From(_)) => Lane::Bulk,
             (Object::Blob(_), Want::Part(_)) => Lane::Parts,
-            (Object::Blob(_), Want::Head) | (Object::Manifest(_) | Object::Passed(_), _) => Lane::Quick,
+            (Object::Blob(_), Want::Head) => Lane::Quick,
+            (Object::Manifest(_) | Object::Passed(_), _) => Lane::Manifests,
         }
     }
 }

@@ -9,9 +9,13 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::credentials::{Credentials, Secret};
+use crate::error::Detail;
+use crate::refusal::safe_to_print;
 
 /// Cloud tokens take a few KiB.
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
+/// The wait for the rest of a failed helper's standard error. A daemon that the helper has started may keep the pipe open.
+const STDERR_WAIT: Duration = Duration::from_millis(200);
 const ALWAYS_PASSED: [&str; 3] = ["PATH", "HOME", "DOCKER_CONFIG"];
 /// The user name by which helpers mark an identity token (docker-credential-helpers).
 const TOKEN_USER: &str = "<token>";
@@ -30,13 +34,13 @@ impl HelperName {
     }
 }
 
-/// The reason that a credential helper gave nothing. Its output is left out: it may be a secret.
+/// The reason that a credential helper gave nothing. Its standard output is left out: it may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HelperError {
     #[error("docker-credential-{helper} cannot be run ({kind}); install it in the PATH of this daemon")]
     Start { helper: String, kind: io::ErrorKind },
-    #[error("docker-credential-{helper} failed ({status}); run `docker-credential-{helper} get` to see why")]
-    Failed { helper: String, status: ExitStatus },
+    #[error("docker-credential-{helper} failed ({status}){stderr}")]
+    Failed { helper: String, status: ExitStatus, stderr: Detail },
     #[error("docker-credential-{helper} took longer than timeouts.credentialHelper ({limit:?})")]
     Timeout { helper: String, limit: Duration },
     #[error("docker-credential-{helper} answered with something other than credentials")]
@@ -73,13 +77,19 @@ impl Helpers {
         let helper = || name.0.clone();
         let start = |error: io::Error| HelperError::Start { helper: helper(), kind: error.kind() };
         let mut child = self.command(name).spawn().map_err(start)?;
-        let (status, output) = timeout(self.limit, converse(&mut child, server))
+        let mut errors = Vec::new();
+        let (status, output) = timeout(self.limit, converse(&mut child, server, &mut errors))
             .await
             .map_err(|_| HelperError::Timeout { helper: helper(), limit: self.limit })?
             .map_err(start)?;
         if !status.success() {
             let none = String::from_utf8_lossy(&output).contains(NOT_FOUND);
-            return if none { Ok(None) } else { Err(HelperError::Failed { helper: helper(), status }) };
+            let stderr = safe_to_print(&String::from_utf8_lossy(&errors));
+            return if none {
+                Ok(None)
+            } else {
+                Err(HelperError::Failed { helper: helper(), status, stderr })
+            };
         }
         let answer: HelperOutput =
             serde_json::from_slice(&output).map_err(|_| HelperError::Answer { helper: helper() })?;
@@ -93,14 +103,38 @@ impl Helpers {
 
     fn command(&self, name: &HelperName) -> Command {
         let mut command = Command::new(format!("docker-credential-{}", name.0));
-        command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true).env_clear();
         command.envs(self.environment.iter().map(|(key, value)| (key, value)));
         command
     }
 }
 
-async fn converse(child: &mut Child, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
+/// Returns the exit status and the standard output. The start of the standard error goes to `errors`.
+async fn converse(
+    child: &mut Child,
+    server: &str,
+    errors: &mut Vec<u8>,
+) -> io::Result<(ExitStatus, Vec<u8>)> {
+    let stderr = child.stderr.take();
+    let mut reading = std::pin::pin!(async move {
+        let Some(mut stderr) = stderr else { return };
+        let _ = (&mut stderr).take(MAX_OUTPUT_BYTES).read_to_end(errors).await;
+        // A full pipe would block the helper.
+        let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
+    });
+    let mut answering = std::pin::pin!(answer(child, server));
+    let (status, output) = tokio::select! {
+        answered = &mut answering => answered?,
+        () = &mut reading => return answering.await,
+    };
+    if !status.success() {
+        let _ = timeout(STDERR_WAIT, reading).await;
+    }
+    Ok((status, output))
+}
+
+async fn answer(child: &mut Child, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
     if let Some(mut stdin) = child.stdin.take() {
         // A helper that does not read its input may still answer.
         let _ = stdin.write_all(server.as_bytes()).await;

@@ -28,6 +28,8 @@ pub(crate) struct Patience {
     advanced_bytes: u64,
     attempts: u32,
     is_worthwhile: bool,
+    /// The reader has bytes that it would have to download again if the read failed.
+    has_advanced: bool,
     /// Connections that were let go because they dripped; none any more where that would read a blob again.
     drips: Option<u32>,
 }
@@ -43,6 +45,7 @@ impl Patience {
             advanced_bytes: 0,
             attempts: 0,
             is_worthwhile: false,
+            has_advanced: false,
             drips: Some(0),
         }
     }
@@ -80,7 +83,7 @@ impl Patience {
         self.advanced_bytes = self.advanced_bytes.saturating_add(bytes);
         if self.advanced_bytes >= WORTHWHILE_BYTES {
             self.advanced_bytes = 0;
-            (self.attempts, self.is_worthwhile) = (0, true);
+            (self.attempts, self.is_worthwhile, self.has_advanced) = (0, true, true);
         }
     }
 
@@ -102,6 +105,7 @@ impl Patience {
     /// further one. `jitter` is in `0.0..1.0`.
     pub fn next_delay(&self, error: &OriginError, jitter: f64) -> Option<Duration> {
         let attempts = match error.verdict()? {
+            Verdict::Again if matches!(error, OriginError::Connect { .. }) => self.most_attempts(),
             Verdict::Again => self.retry.attempts.get(),
             Verdict::Renew | Verdict::Resolve => self.retry.attempts.get().min(FEW),
             Verdict::NextHost => return None,
@@ -150,7 +154,14 @@ impl Patience {
     }
 
     fn is_spent(&self) -> bool {
-        self.attempts >= self.retry.attempts.get()
+        self.attempts >= self.most_attempts()
+    }
+
+    /// A host that has sent bytes and then refuses connections is probably restarting. More attempts cost it nothing, and a
+    /// failed read would cost it those bytes again.
+    fn most_attempts(&self) -> u32 {
+        let attempts = self.retry.attempts.get();
+        attempts.saturating_add(if self.has_advanced { attempts / 2 } else { 0 })
     }
 }
 
@@ -202,6 +213,21 @@ mod tests {
         .map(|delay| delay.as_millis())
         .collect();
         assert_eq!(delays, [200, 400, 800, 1600, 3200]);
+    }
+
+    #[test]
+    fn a_read_that_has_begun_outlasts_a_restart_of_the_registry() {
+        let source = std::sync::Arc::new(std::io::Error::from(std::io::ErrorKind::ConnectionRefused));
+        let error = OriginError::Connect { host: "registry.example".into(), source };
+        for (received, least_ms) in [(0, 3_100), (1 << 20, 16_300)] {
+            let mut patience = patience();
+            patience.advanced(received);
+            let delays = std::iter::from_fn(|| {
+                patience.begin("registry.example").ok()?;
+                patience.next_delay(&error, 0.0)
+            });
+            assert_eq!(delays.sum::<Duration>().as_millis(), least_ms);
+        }
     }
 
     #[test]

@@ -93,6 +93,11 @@ fn detail(body: &[u8]) -> Detail {
         (code, message) => code.or(message).unwrap_or_default(),
     });
     let text = text.into_iter().find(|text| !text.trim().is_empty()).unwrap_or_default();
+    safe_to_print(&text)
+}
+
+/// The start of another program's text as one line, without control characters and without words that could be secrets.
+pub(crate) fn safe_to_print(text: &str) -> Detail {
     let printable: String = text.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect();
     let words = printable.split_whitespace().map(|word| {
         let hidden = word.chars().count() > MAX_WORD_CHARS || word.contains('?');

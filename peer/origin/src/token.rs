@@ -1,45 +1,36 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use lru::LruCache;
 use parking_lot::Mutex;
-use serde::Deserialize;
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
-use url::{Url, form_urlencoded};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 
 use crate::answer::{Answer, FEW, Speaker};
 use crate::challenge::{Bearer, Challenge};
-use crate::credentials::{CredentialStore, Credentials, Login};
-use crate::error::{Detail, OriginError, ProtocolFault, Wait};
+use crate::credentials::{CredentialError, CredentialStore, Credentials, Login};
+use crate::error::{Detail, OriginError, Wait};
 use crate::grant::{PullAccess, PullToken};
 use crate::logged_in::LoggedIn;
 use crate::patience::Patience;
-use crate::payload::Payload;
-use crate::refusal::refusal;
 use crate::registry::Endpoint;
-use crate::transport::{Ask, Lane, Transport, host_and_port};
+use crate::transport::Transport;
+
+mod service;
+
+use service::{basic, fetch_token, token_request};
 
 /// Repositories whose tokens are kept.
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
-/// The longest token in use (a cloud's, with claims) has some 10 KiB.
-const MAX_TOKEN_ANSWER_BYTES: usize = 64 << 10;
-/// The lifetime of a token when the answer does not state one (distribution specification, token authentication).
-const DEFAULT_LIFE: Duration = Duration::from_secs(60);
 /// Tokens that claim more, and passwords, are renewed after this, so that a withdrawn credential is noticed.
 pub(crate) const MAX_LIFE: Duration = Duration::from_secs(300);
-/// Renewed this long before the end, at most a tenth of the life.
-const MAX_MARGIN: Duration = Duration::from_secs(10);
 /// For how long credentials that were refused are not tried again: the layers of one image must not lock an account.
 const REFUSAL_LIFE: Duration = Duration::from_secs(10);
-const CLIENT_ID: &str = "d7y";
+/// The longest wait for another request to fetch the repository's token. A request that stalls must not hold up the others.
+const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(2);
 
 /// The value of an Authorization header for one repository of one registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +52,12 @@ struct TokenSlot {
     latest: Mutex<Option<Latest>>,
     /// Tokens in a row that were refused though their service had just made them.
     stale: AtomicU32,
+    /// Held by the one request that goes without a token to get the challenge.
+    first: Arc<Semaphore>,
+    /// The registry did not challenge the last request without a token.
+    is_open: AtomicBool,
+    /// The failure of the credential helper, if the last lookup of credentials failed there.
+    helper_failure: Mutex<Option<OriginError>>,
 }
 
 /// The outcome of the last token exchange, with the challenge and the credentials that it used.
@@ -131,6 +128,29 @@ impl Tokens {
         self.slot(target).authorization()
     }
 
+    /// Lets one request at a time go without a token, so that concurrent requests cost one 401 and not one each. The caller holds the
+    /// permit until it has a token. Returns `None` when the caller need not hold up other requests.
+    pub async fn go_first(&self, target: Target<'_>) -> Option<OwnedSemaphorePermit> {
+        let slot = self.slot(target);
+        let needs_token = || slot.authorization().is_none() && !slot.is_open.load(Ordering::Relaxed);
+        if !needs_token() {
+            return None;
+        }
+        let permit = timeout(FIRST_REQUEST_WAIT, slot.first.clone().acquire_owned()).await.ok()?.ok()?;
+        needs_token().then_some(permit)
+    }
+
+    /// Records whether the registry answered a request without a token without a challenge.
+    pub fn note_open(&self, target: Target<'_>, is_open: bool) {
+        self.slot(target).is_open.store(is_open, Ordering::Relaxed);
+    }
+
+    /// Replaces the refusal of an anonymous request with the failure of the credential helper, which is its cause.
+    pub fn explain(&self, target: Target<'_>, error: OriginError) -> OriginError {
+        let failure = self.slot(target).helper_failure.lock().clone();
+        failure.filter(|_| matches!(error, OriginError::Unauthorized { .. })).unwrap_or(error)
+    }
+
     /// A better header than `rejected`, after a 401 with `challenge`.
     pub async fn renew(
         &self,
@@ -151,14 +171,44 @@ impl Tokens {
             slot.keep(challenge, None, &Ok(granted.clone()));
             return Ok(granted);
         }
-        let credentials = self.credentials(target).await?;
-        slot.check(&credentials)?;
-        if credentials.is_some() {
-            self.logged_in.note(target.repository);
+        loop {
+            let credentials = self.credentials(target).await?;
+            let outcome = match slot.check(&credentials) {
+                Ok(()) => {
+                    if credentials.is_some() {
+                        self.logged_in.note(target.repository);
+                    }
+                    let outcome = self.dance(target, challenge, credentials.clone(), patience).await;
+                    slot.keep(challenge, credentials.clone(), &outcome);
+                    outcome
+                }
+                Err(refused) => Err(refused),
+            };
+            if !(outcome.as_ref().is_err_and(refuses_login) && self.drop_login(target, &credentials)) {
+                return outcome;
+            }
         }
-        let outcome = self.dance(target, challenge, credentials.clone(), patience).await;
-        slot.keep(challenge, credentials, &outcome);
-        outcome
+    }
+
+    /// Drops the repository's own login if it is `refused`, so that the configured credentials are tried next. True when it was dropped.
+    fn drop_login(&self, target: Target<'_>, refused: &Option<Credentials>) -> bool {
+        let mut logins = self.logins.lock();
+        let is_it = refused.is_some() && logins.peek(&Key::of(target)) == refused.as_ref();
+        if is_it {
+            let (registry, repository) = (&target.endpoint.name, target.repository);
+            tracing::warn!(
+                registry,
+                repository,
+                "the login of a pull was refused; using this node's own credentials"
+            );
+            logins.pop(&Key::of(target));
+        }
+        is_it
+    }
+
+    /// True when the repository has a login of its own, which comes before the configured credentials.
+    pub fn has_own_login(&self, target: Target<'_>) -> bool {
+        self.logins.lock().contains(&Key::of(target))
     }
 
     /// The challenge that what is refused now once answered, if something else can be sent: a token that is made anew, or
@@ -188,13 +238,7 @@ impl Tokens {
         slot.stale.store(0, Ordering::Relaxed);
         latest_one.outcome =
             Err(CachedRefusal { error: error.clone(), until: Instant::now() + REFUSAL_LIFE });
-        // The next request goes by what is configured.
-        let mut logins = self.logins.lock();
-        if latest_one.credentials.is_some()
-            && logins.peek(&Key::of(target)) == latest_one.credentials.as_ref()
-        {
-            logins.pop(&Key::of(target));
-        }
+        self.drop_login(target, &latest_one.credentials);
         error
     }
 
@@ -256,7 +300,23 @@ impl Tokens {
         challenge: &Challenge,
         patience: &mut Patience,
     ) -> Result<PullAccess, OriginError> {
-        let token = match (challenge, self.credentials(target).await?) {
+        loop {
+            let credentials = self.credentials(target).await?;
+            let access = self.exchange_with(target, challenge, credentials.clone(), patience).await;
+            if !(access.as_ref().is_err_and(refuses_login) && self.drop_login(target, &credentials)) {
+                return access;
+            }
+        }
+    }
+
+    async fn exchange_with(
+        &self,
+        target: Target<'_>,
+        challenge: &Challenge,
+        credentials: Option<Credentials>,
+        patience: &mut Patience,
+    ) -> Result<PullAccess, OriginError> {
+        let token = match (challenge, credentials) {
             (_, None) => return Ok(PullAccess::Own),
             (_, Some(Credentials::Header(header))) => PullToken::new(&header.0, MAX_LIFE),
             (Challenge::Basic, Some(_)) => None,
@@ -274,7 +334,22 @@ impl Tokens {
         if self.are_a_visitors { HeaderMap::new() } else { target.endpoint.headers.clone() }
     }
 
+    /// A credential helper that fails gives no credentials, because public content needs none. See [`Self::explain`].
     async fn credentials(&self, target: Target<'_>) -> Result<Option<Credentials>, OriginError> {
+        let found = self.find_credentials(target).await;
+        let failure = match &found {
+            Err(error @ OriginError::Credentials { registry, source: CredentialError::Helper(cause) }) => {
+                tracing::warn!(registry, error = %cause, "failed to get credentials; trying without a login");
+                Some(error.clone())
+            }
+            _ => None,
+        };
+        let found = if failure.is_some() { Ok(None) } else { found };
+        *self.slot(target).helper_failure.lock() = failure;
+        found
+    }
+
+    async fn find_credentials(&self, target: Target<'_>) -> Result<Option<Credentials>, OriginError> {
         if let Some(login) = self.logins.lock().get(&Key::of(target)) {
             return Ok(Some(login.clone()));
         }
@@ -312,6 +387,9 @@ impl Tokens {
                 turn: Semaphore::new(1),
                 latest: Mutex::default(),
                 stale: AtomicU32::new(0),
+                first: Arc::new(Semaphore::new(1)),
+                is_open: AtomicBool::new(false),
+                helper_failure: Mutex::default(),
             })
         };
         self.slots.lock().get_or_insert(Key::of(target), new).clone()
@@ -375,6 +453,15 @@ fn made_anew(error: OriginError, rejected: &Authorization) -> OriginError {
     }
 }
 
+/// True when a token exchange failed because of its credentials. OAuth2 answers an expired refresh token with 400 (RFC 6749, section 5.2).
+fn refuses_login(error: &OriginError) -> bool {
+    matches!(
+        error,
+        OriginError::Unauthorized { .. }
+            | OriginError::Refused { speaker: Speaker::TokenService, status: StatusCode::BAD_REQUEST, .. }
+    )
+}
+
 fn refused(target: Target<'_>) -> OriginError {
     OriginError::Unauthorized {
         registry: target.endpoint.name.clone(),
@@ -383,102 +470,6 @@ fn refused(target: Target<'_>) -> OriginError {
         detail: Detail::default(),
         answer: Answer::LoginRefused,
     }
-}
-
-struct TokenRequest {
-    method: Method,
-    url: Url,
-    headers: HeaderMap,
-    body: Bytes,
-}
-
-/// GET with the scope and, where there are any, user and password (distribution specification, token authentication),
-/// or POST with an identity token (the same, OAuth2).
-fn token_request(
-    target: Target<'_>,
-    bearer: &Bearer,
-    credentials: Option<Credentials>,
-    mut headers: HeaderMap,
-) -> Result<TokenRequest, OriginError> {
-    let mut url = realm(target.endpoint, &bearer.realm)?;
-    let own_scope = format!("repository:{}:pull", target.repository);
-    let scope = bearer.scope.as_deref().unwrap_or(&own_scope);
-    let service = bearer.service.as_deref();
-    if let Some(Credentials::IdentityToken(token)) = credentials {
-        let mut form = form_urlencoded::Serializer::new(String::new());
-        form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", &token.0);
-        form.append_pair("client_id", CLIENT_ID).append_pair("scope", scope);
-        form.append_pair("service", service.unwrap_or_default());
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-        return Ok(TokenRequest { method: Method::POST, url, headers, body: form.finish().into() });
-    }
-    let mut query = url.query_pairs_mut();
-    query.extend_pairs(service.map(|service| ("service", service)));
-    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
-    drop(query);
-    if let Some(Credentials::Password { user, password }) = credentials {
-        headers.insert(AUTHORIZATION, basic(&user, &password.0));
-    }
-    Ok(TokenRequest { method: Method::GET, url, headers, body: Bytes::new() })
-}
-
-/// The token service sees the user's password: over HTTPS whenever the registry is.
-fn realm(endpoint: &Endpoint, realm: &str) -> Result<Url, OriginError> {
-    let safe = |url: &Url| {
-        let scheme = url.scheme() == "https" || (url.scheme() == "http" && endpoint.base.scheme() == "http");
-        scheme && url.has_host() && url.username().is_empty() && url.password().is_none()
-    };
-    Url::parse(realm)
-        .ok()
-        .filter(safe)
-        .ok_or_else(|| OriginError::Protocol { host: endpoint.name.clone(), fault: ProtocolFault::Realm })
-}
-
-#[derive(Deserialize)]
-struct TokenAnswer {
-    token: Option<String>,
-    access_token: Option<String>,
-    expires_in: Option<i64>,
-}
-
-async fn fetch_token(
-    transport: &Transport,
-    target: Target<'_>,
-    request: TokenRequest,
-    patience: &mut Patience,
-) -> Result<Authorization, OriginError> {
-    let unusable =
-        || OriginError::Protocol { host: host_and_port(&request.url), fault: ProtocolFault::Token };
-    let ask = Ask {
-        if_paused: target.endpoint.if_paused(),
-        lane: Lane::Quick,
-        client: &target.endpoint.client,
-        method: request.method,
-        url: &request.url,
-        headers: request.headers,
-        body: Payload::Held(request.body),
-    };
-    let reply = transport.send(ask, patience).await?;
-    if reply.status != StatusCode::OK {
-        return Err(refusal(target, Speaker::TokenService, reply, patience).await);
-    }
-    let body = reply.body.read_whole(MAX_TOKEN_ANSWER_BYTES, patience).await.ok_or_else(unusable)?;
-    let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
-    let token =
-        answer.token.or(answer.access_token).filter(|token| !token.is_empty()).ok_or_else(unusable)?;
-    let header = sensitive(&format!("Bearer {token}")).ok_or_else(unusable)?;
-    Ok(Authorization { header, expires: Instant::now() + life(answer.expires_in) })
-}
-
-fn life(expires_in: Option<i64>) -> Duration {
-    let claimed = expires_in.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
-    let life = claimed.unwrap_or(DEFAULT_LIFE).min(MAX_LIFE);
-    life - (life / 10).min(MAX_MARGIN)
-}
-
-fn basic(user: &str, password: &str) -> HeaderValue {
-    let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
-    sensitive(&format!("Basic {encoded}")).expect("base64 fits in a header")
 }
 
 pub(crate) fn sensitive(value: &str) -> Option<HeaderValue> {

@@ -92,6 +92,8 @@ pub(crate) enum Lane {
     Bulk,
     Quick,
     Parts,
+    /// Takes a slot of `Quick`. Docker Hub limits manifests per login and does not limit blobs, so a 429 here pauses no other request.
+    Manifests,
 }
 
 pub(crate) struct Ask<'a> {
@@ -121,8 +123,10 @@ impl Transport {
         let response =
             self.head(&host, &ask, patience).await?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();
+        let is_own_limit = ask.lane == Lane::Manifests && head.status == StatusCode::TOO_MANY_REQUESTS;
         if let Some(pause) =
             pause(head.status, &head.headers).filter(|_| ask.if_paused != Paused::WaitAsProbe)
+            && !is_own_limit
         {
             host.pause_until(
                 Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()),
@@ -150,7 +154,7 @@ impl Transport {
     ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
         let heads = match ask.lane {
             Lane::Bulk => &host.bulk_heads,
-            Lane::Quick | Lane::Parts => &host.quick_heads,
+            Lane::Quick | Lane::Parts | Lane::Manifests => &host.quick_heads,
         };
         // A mirror may have to fetch first what it is asked for, and an upload takes its time.
         let heads_known =
@@ -190,7 +194,7 @@ impl Transport {
     ) -> Result<(OwnedSemaphorePermit, Option<BudgetTurn>), OriginError> {
         let slots = match ask.lane {
             Lane::Bulk => &host.bulk,
-            Lane::Quick => &host.quick,
+            Lane::Quick | Lane::Manifests => &host.quick,
             Lane::Parts => &host.parts,
         };
         loop {

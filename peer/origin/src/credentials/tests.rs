@@ -162,7 +162,7 @@ async fn helpers() {
         ("environment", environment.to_owned(), "a", "u GIVEN PATH PWD "),
         ("none", none.to_owned(), "a", "none"),
         ("none-but-file", none.to_owned(), "b", "a b"),
-        ("fails", "echo hunter2; echo hunter2 >&2; exit 3".to_owned(), "a", "Failed"),
+        ("fails", "echo hunter2; echo read-only home >&2; exit 3".to_owned(), "a", "3): read-only home"),
         ("garbage", "echo hunter2".to_owned(), "a", "Answer"),
         ("endless", "yes hunter2".to_owned(), "a", "Failed"),
         ("../up", String::new(), "a", "HelperName"),

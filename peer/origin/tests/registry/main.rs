@@ -11,6 +11,7 @@ mod forward;
 mod grant;
 mod hub;
 mod image;
+mod logins;
 mod proxies;
 mod public;
 mod published;

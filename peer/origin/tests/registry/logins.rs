@@ -1,0 +1,112 @@
+//! Logins that expire, helpers that fail, and odd answers of registries and token services.
+
+use std::time::Duration;
+
+use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
+use d7y_origin::{Login as Given, Origin, OriginConfig, PassthroughRequest, PullAccess};
+use d7y_types::ByteRange;
+use futures_util::future::try_join_all;
+
+use crate::access::docker_config;
+use crate::{config, content, everything, kind, origin, read};
+
+fn private() -> Access {
+    Access::Token { login: Login::Password("robot", "hunter2"), uses: 99 }
+}
+
+fn password(password: &str) -> Given {
+    Given::Password { user: "robot".into(), password: password.into() }
+}
+
+#[tokio::test]
+async fn a_refused_login_of_a_pull_is_dropped_and_the_configured_one_is_used() {
+    for access in [private(), Access::Basic("robot", "hunter2"), Access::Expiring("robot", "hunter2")] {
+        let registry = FakeRegistry::start_with(access.clone(), Ending::Orderly).await;
+        let layer = registry.add_blob("app", content(10));
+        let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
+        origin.log_in(&registry.host(), "app", password("old"));
+        for _ in 0..2 {
+            assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok", "{access:?}");
+            registry.end_tokens();
+        }
+        let old = Some("Basic cm9ib3Q6b2xk".to_owned());
+        assert_eq!(registry.seen().iter().filter(|seen| seen.authorization == old).count(), 1, "{access:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_for_a_seed_comes_from_the_configured_login_when_that_of_a_pull_is_refused() {
+    let registry = FakeRegistry::start_with(private(), Ending::Orderly).await;
+    let layer = registry.add_blob("app", content(10));
+    let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
+    origin.log_in(&registry.host(), "app", password("old"));
+    assert!(matches!(origin.pull_access_to(&layer).await, Ok(PullAccess::Token(_))));
+}
+
+#[tokio::test]
+async fn a_failing_helper_leaves_public_blobs_readable_and_is_blamed_for_private_ones() {
+    let public = Access::Token { login: Login::Anybody, uses: 9 };
+    for (access, expected) in
+        [(public, "ok"), (private(), "credentials"), (Access::Refused(401), "credentials")]
+    {
+        let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
+        let layer = registry.add_blob("app", content(10));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, r#"{"credsStore":"d7y-test-absent"}"#).unwrap();
+        let origin =
+            Origin::new(OriginConfig { docker_config: Some(file.path().into()), ..config() }).unwrap();
+        let outcome = read(&origin, &layer, 0).await.1;
+        assert_eq!(kind(&outcome), expected);
+        assert!(outcome.err().is_none_or(|error| everything(&error).contains("docker-credential-d7y-test")));
+    }
+}
+
+#[tokio::test]
+async fn the_token_field_that_is_not_empty_is_used() {
+    for answer in [r#"{"token":"","access_token":"GOOD"}"#, r#"{"token":"GOOD","access_token":""}"#] {
+        let registry = FakeRegistry::start_with(Access::Refused(403), Ending::Orderly).await;
+        let layer = registry.add_blob("app", content(10));
+        registry.always_tokens(Turn::Status(200, Vec::new(), answer.into()));
+        origin().probe(&layer).await.unwrap_err();
+        assert_eq!(registry.seen().pop().unwrap().authorization.as_deref(), Some("Bearer GOOD"), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_manifest_is_requested_by_get_when_head_is_rejected() {
+    for status in [403, 405] {
+        let registry = FakeRegistry::start_with(private(), Ending::Orderly).await;
+        let manifest = registry.add_image("app", "1", &[]);
+        registry.manifests_then([Turn::status(status)]);
+        let origin = origin().logged_in(&registry.host(), password("hunter2"));
+        let access = origin.pull_access(&registry.host(), "app", manifest).await;
+        assert!(matches!(access, Ok(PullAccess::Token(_))), "{status}: {access:?}");
+        assert_eq!(registry.seen().pop().unwrap().method, "GET");
+    }
+}
+
+#[tokio::test]
+async fn concurrent_ranges_cost_one_challenge() {
+    let registry = FakeRegistry::start_with(private(), Ending::Orderly).await;
+    let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
+    let layers: Vec<_> = (2..12).map(|size| registry.add_blob("app", content(size))).collect();
+    try_join_all(layers.iter().map(|layer| origin.read_part(layer, ByteRange::new(0, 1)))).await.unwrap();
+    assert_eq!(registry.seen().len(), 2 + layers.len(), "one 401, one token, and the ranges");
+}
+
+#[tokio::test]
+async fn a_rate_limit_on_a_manifest_does_not_pause_blobs() {
+    let registry = FakeRegistry::start().await;
+    let layer = registry.add_blob("app", content(10));
+    registry.add_image("app", "1", &[]);
+    registry.manifests_then([Turn::Status(429, vec![("retry-after", "3600".into())], String::new())]);
+    // A pause that is longer than a read may wait fails that read at once.
+    let mut config = config();
+    config.retry.max_retry_after = Duration::from_secs(3600);
+    let origin = Origin::new(config).unwrap();
+    let request =
+        PassthroughRequest { path: "manifests/1".into(), query: None, accept: Vec::new(), head: false };
+    let visitor = origin.for_visitor(&registry.host(), None);
+    assert_eq!(visitor.pass_on(&registry.host(), "app", &request).await.unwrap().status, 429);
+    assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok");
+}
