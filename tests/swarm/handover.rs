@@ -112,5 +112,14 @@ async fn the_only_seed_drips_and_a_node_reads() {
     let site = Site::new(1, |_| ()).await;
     site.registry.then([Turn::Drip(DRIP_BYTES)]);
     assert_eq!(site.read().await, [1.0]);
-    assert!(blob_requests(&site.registry) <= 3, "the seed's, a node's, and the blob for all others");
+    assert!(blob_requests(&site.registry) <= 2, "the seed's, and a node's for all others");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_registry_fails_only_the_seed_and_a_node_reads_one_copy_for_all() {
+    let site = Site::new(1, |config| config.origin.retry.attempts = std::num::NonZeroU32::MIN).await;
+    // The seed reads at once, after 1 s and after 3 s.
+    site.registry.then(vec![Turn::status(503); 3]);
+    assert_eq!(site.read().await, [1.0]);
+    assert_eq!(blob_requests(&site.registry), 4);
 }

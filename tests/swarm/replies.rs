@@ -4,6 +4,7 @@ use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
 use d7y_proto::local::Reason;
 use d7y_types::LayerRef;
+use tokio::io::AsyncReadExt;
 
 use crate::layer::TestLayer;
 use crate::rig::Cluster;
@@ -57,19 +58,24 @@ async fn what_is_bad_in_every_reply_is_given_up_after_three() {
     }
 }
 
-/// What a seed says of a layer is no proof: something on its way to the registry may be broken, or it lies.
+/// The seed's path to the registry may be at fault, so containerd has the last word. Its pull is all that a node adds.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_seed_that_calls_a_layer_bad_is_not_believed() {
+async fn a_layer_that_is_bad_for_the_seed_costs_each_node_one_read() {
     let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 40_000);
+    // Large enough for its blob to be shared.
+    let layer = TestLayer::noise(2, 600_000);
     let reference = layer.push(&registry);
-    registry.then((0..3).map(|_| Turn::Flip(5000)));
+    registry.always(Turn::Flip(5000));
     let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
-    node.assert_reads(&reference, &layer).await;
-    assert_eq!(seed.metric(BAD_REPLIES).await, 3.0);
-    assert_eq!(node.metric(BAD_REPLIES).await, 0.0);
+    for (nodes, name) in (1..).zip(["one", "two"]) {
+        let node = cluster.start(name, Role::Node, &[&seed]).await;
+        assert_eq!(refused(node.client.open_layer(&reference, SOON).await).0, Reason::BadReply);
+        let mut blob = Vec::new();
+        node.client.read_blob(&reference, SOON).await.unwrap().read_to_end(&mut blob).await.unwrap();
+        assert_eq!(blob.len() as u64, reference.size);
+        assert_eq!(blob_requests(&registry), 3 + nodes);
+    }
 }
 
 /// The registry pays once for a layer that every node asks for and leaves to containerd.

@@ -98,6 +98,8 @@ pub enum Order {
     Read {
         replies: u32,
         is_shared: bool,
+        /// This node reads in the place of another peer. Others do not trust its table, so it keeps the origin's bytes for them.
+        is_inherited: bool,
     },
     /// Shows signs of life until the next order: followers are not to read the same sick origin.
     RideOut,

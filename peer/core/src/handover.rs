@@ -6,7 +6,7 @@
 
 use d7y_types::Moment;
 
-use crate::policy::{CRAWL_BYTES_PER_SECOND, OFFER_AFTER, REST_TIMES, WORTH_RESUMING_BYTES};
+use crate::policy::{CRAWL_BYTES_PER_SECOND, DRIP_REPORTS, OFFER_AFTER, REST_TIMES, WORTH_RESUMING_BYTES};
 
 /// The state of a first read of an origin, reported when it has its slot and then every [`INTAKE_EVERY`].
 ///
@@ -27,7 +27,7 @@ impl Intake {
     /// True when an heir would have to read too much again of what this peer could resume.
     pub(crate) fn outweighs(self, offer: Offer) -> bool {
         let is_half = self.total_bytes.is_none_or(|total| self.bytes >= total / 2);
-        self.bytes >= WORTH_RESUMING_BYTES && (offer == Offer::Fruitless || is_half)
+        self.bytes >= WORTH_RESUMING_BYTES && (offer != Offer::Drips || is_half)
     }
 }
 
@@ -38,6 +38,15 @@ pub enum Offer {
     Fruitless,
     /// Bytes come, so slowly that anybody else should try.
     Drips,
+    /// Reads have failed for [`OFFER_AFTER`]. The origin may refuse only this peer, so anybody else should try.
+    Failing,
+}
+
+impl Offer {
+    /// True when a node may inherit the lease if no seed can. The wire calls this `drips`.
+    pub fn admits_nodes(self) -> bool {
+        self != Self::Fruitless
+    }
 }
 
 /// The pace of one read under a lease.
@@ -47,6 +56,8 @@ pub(crate) struct LeasedRead {
     last: Mark,
     /// The last report that showed no crawl.
     at_pace: Mark,
+    /// The reports since then that showed new bytes.
+    drops: u32,
     bytes_came_at: Moment,
     bytes_per_second: u64,
     offered_at: Option<Moment>,
@@ -65,6 +76,7 @@ impl LeasedRead {
             began: now,
             last: mark,
             at_pace: mark,
+            drops: 0,
             bytes_came_at: now,
             bytes_per_second: 0,
             offered_at: None,
@@ -84,10 +96,11 @@ impl LeasedRead {
         self.bytes_per_second = (new_bytes as f64 / now.since(before.at).as_secs_f64().max(1e-3)) as u64;
         if new_bytes > 0 {
             self.bytes_came_at = now;
+            self.drops = self.drops.saturating_add(1);
         }
         let flows = new_bytes > 0 && self.bytes_per_second.saturating_add(beside) >= CRAWL_BYTES_PER_SECOND;
         if flows || !intake.waits_for_origin {
-            self.at_pace = mark;
+            (self.at_pace, self.drops) = (mark, 0);
         }
         let is_due = self.offered_at.is_none_or(|at| now.since(at) >= OFFER_AFTER);
         let offer = self.offer(intake.total_bytes, now).filter(|_| is_due)?;
@@ -105,7 +118,7 @@ impl LeasedRead {
         }
         let rate = self.last.bytes.saturating_sub(self.at_pace.bytes) as f64 / crawled.as_secs_f64();
         let rest = total_bytes?.saturating_sub(self.last.bytes) as f64 / rate;
-        let still_come = now.since(self.bytes_came_at) < OFFER_AFTER / 2;
+        let still_come = self.drops >= DRIP_REPORTS && now.since(self.bytes_came_at) < OFFER_AFTER / 2;
         (still_come && rest > now.since(self.began).as_secs_f64() * REST_TIMES).then_some(Offer::Drips)
     }
 }
@@ -165,6 +178,14 @@ mod tests {
                 "a minute of work is not lost for less",
                 of(&[(60, Some(9 * MB)), (1, Some(0))], 4000),
                 Some((120_000, Fruitless)),
+            ),
+            (
+                "two stalls are no drip",
+                of(
+                    &[(1, Some(200_000)), (2, Some(0)), (1, Some(200_000)), (2, Some(0)), (1, Some(9 * MB))],
+                    40,
+                ),
+                None,
             ),
             ("nor for a pause", of(&[(60, Some(MB)), (50, Some(0)), (1, Some(MB))], 4000), None),
             (

@@ -135,6 +135,9 @@ pub fn stands_for(failure: &OpenFailure) -> Duration {
     }
 }
 
+/// The same for a layer that is read whole, and of which the origin sent only bad replies. containerd pulls it meanwhile, so more reads would only add to that load.
+pub const BAD_LAYER_STANDS: Duration = Duration::from_secs(60);
+
 /// A smaller layer is read from the registry by each node that does not believe another's table of it: a question to peers takes longer.
 pub const SHARED_FROM_BYTES: u64 = 1 << 20;
 /// And so is one that is larger than this part of the store, where its blob would lie beside it.
@@ -215,6 +218,8 @@ pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(2);
 pub(crate) const OFFER_AFTER: Duration = Duration::from_secs(3);
 /// All first reads of a peer together crawl below this, 4 Mbit/s. An offer in vain then costs 1.5 MB.
 pub(crate) const CRAWL_BYTES_PER_SECOND: u64 = 512 << 10;
+/// A crawl is a drip once this many of its reports have shown new bytes. With fewer it is a stall or two, after which the read resumes.
+pub(crate) const DRIP_REPORTS: u32 = 5;
 /// The rest of a read that drips would take so many times as long as it has lasted: beginning anew in vain adds a quarter at most.
 pub(crate) const REST_TIMES: f64 = 3.0;
 /// With this much of a file a holder rides its origin out, and resumes; it leaves only a drip, and only in the first half.

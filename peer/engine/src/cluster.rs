@@ -209,7 +209,7 @@ impl Cluster {
 
     /// This peer would rather not read a task whose lease it holds.
     pub fn offer(&self, task: Sha256Digest, offer: Offer) {
-        self.say(Topic::Offer { task, drips: offer == Offer::Drips });
+        self.say(Topic::Offer { task, drips: offer.admits_nodes() });
     }
 
     /// False when there is no session to say it in.

@@ -23,6 +23,7 @@ mod grants;
 pub mod haves;
 pub mod images;
 mod import;
+mod inherited;
 mod inventory;
 pub mod logins;
 pub mod meter;

@@ -11,7 +11,7 @@ use d7y_types::{Content, FailureCode};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use crate::content::is_local;
+use crate::content::{containerd_can_pull, is_local};
 use crate::entry::Engine;
 use crate::failure::OpenFailure;
 use crate::follow::{NotReceived, Rights, gives_up};
@@ -26,19 +26,32 @@ impl Engine {
         content: &Content,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        if is_local(content) {
+        // The lease of an inherited layer covers its blob, which the seed would fail to read too.
+        if is_local(content) || self.openings.inherited().layer_of(content.task()).is_some() {
             // Boxed, so that this future does not hold a second one of that size.
             return Box::pin(self.read_origin(content, reporter, REPLIES, false)).await;
         }
         let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
+        let mut bad_replies = None;
         loop {
+            let _inheritance = match order {
+                Order::Read { is_inherited: true, .. } => self.inherit(content),
+                _ => None,
+            };
             let headway = match order {
                 Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
                     Ok(ready) => return Ok(ready),
-                    Err(refusal) => Some(Headway::Refused(refusal)),
+                    Err(refusal) => {
+                        bad_replies = self.left_to_containerd(content, &refusal).or(bad_replies);
+                        Some(Headway::Refused(refusal))
+                    }
                 },
-                Order::Read { replies, is_shared } => tokio::select! {
+                // The core orders a short read to check a parent's verdict. containerd's own pull is that check.
+                Order::Read { replies: ..REPLIES, .. } if bad_replies.is_some() => {
+                    bad_replies.take().map(Headway::ReadFailed)
+                }
+                Order::Read { replies, is_shared, .. } => tokio::select! {
                     biased;
                     read = self.read_origin(content, reporter, replies, is_shared) => match read {
                         Ok(ready) => return Ok(ready),
@@ -66,6 +79,14 @@ impl Engine {
             }
             order = next_order(&mut orders, reporter).await;
         }
+    }
+
+    /// The failure to report when a parent got only bad replies for a layer. A read by this node would come on top of containerd's.
+    fn left_to_containerd(&self, content: &Content, refusal: &Refusal) -> Option<OpenFailure> {
+        let Refusal::Failed(failure) = refusal else { return None };
+        let is_left =
+            failure.code == FailureCode::BadReply && !self.config.seed && containerd_can_pull(content);
+        is_left.then(|| failure.clone())
     }
 
     async fn ask(
@@ -146,9 +167,10 @@ impl Engine {
             self.cluster.announce(content.task(), State::Ingesting);
         }
         let mut refused = None;
+        let from_blob = is_shared || self.openings.inherited().has_layer(content.task());
         // What somebody else's image is called is no way to it, though this peer may be logged in there.
         for name in self.names.of(content).into_iter().filter(|name| shown::is_same(&name.content, content)) {
-            if is_shared && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
+            if from_blob && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {
                 self.metrics.opened(opened::RECEIVED);
                 return Ok(ready);
             }
@@ -193,7 +215,8 @@ impl Engine {
                 }
                 () = reporter.meter.next_bad_reply() => Headway::BadReply,
             };
-            self.upstream.tell(content.task(), headway).await;
+            let leased = self.openings.inherited().layer_of(content.task()).unwrap_or(content.task());
+            self.upstream.tell(leased, headway).await;
         }
     }
 

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::OpenFailure;
+use crate::inherited::Inherited;
 pub use crate::progress::{Outcome, Progress, Provenance, Supply, Taken, WORKING_EVERY};
 pub use crate::reporter::Reporter;
 use crate::shown;
@@ -80,12 +81,17 @@ fn source(content: &Content) -> (&str, &str) {
 pub struct Openings {
     table: Mutex<Table>,
     shares: Quotas,
+    inherited: Inherited,
 }
 
 impl Default for Openings {
     fn default() -> Self {
         let each = MAX_OPENINGS / (policy::FREE_FOR_EACH_HELD + 1);
-        Self { table: Mutex::default(), shares: Quotas::new(each).of_all(MAX_OPENINGS) }
+        Self {
+            table: Mutex::default(),
+            shares: Quotas::new(each).of_all(MAX_OPENINGS),
+            inherited: Inherited::default(),
+        }
     }
 }
 
@@ -189,6 +195,19 @@ impl Openings {
         }
     }
 
+    pub(crate) fn inherited(&self) -> &Inherited {
+        &self.inherited
+    }
+
+    /// True while the task's last opening stands as failed because of bad replies.
+    pub fn had_bad_replies(&self, task: Sha256Digest) -> bool {
+        self.table.lock().get(&task).is_some_and(|opening| {
+            let outcome = &opening.progress.borrow().outcome;
+            opening.failed_until > Some(Instant::now())
+                && matches!(outcome, Some(Outcome::Failed(OpenFailure { code: FailureCode::BadReply, .. })))
+        })
+    }
+
     /// True from the beginning of an opening to its outcome.
     pub fn is_running(&self, task: Sha256Digest) -> bool {
         self.table.lock().get(&task).is_some_and(|opening| opening.failed_until.is_none())
@@ -272,11 +291,16 @@ impl Openings {
         let mut openings = self.table.lock();
         // There is no origin to be spared, and the file may be imported the next moment.
         let has_origin = openings.get(&layer).is_none_or(|opening| opening.content.has_origin());
+        let is_whole_layer =
+            openings.get(&layer).is_some_and(|it| !it.content.is_verbatim() && !it.content.is_seekable());
         match &outcome {
             // From now on the store has the layer.
             Outcome::Ready(_) => openings.remove(layer),
             Outcome::Failed(_) if !has_origin || openings.failures.len() >= MAX_FAILURES => {
                 openings.remove(layer)
+            }
+            Outcome::Failed(OpenFailure { code: FailureCode::BadReply, .. }) if is_whole_layer => {
+                openings.fail(layer, Instant::now() + policy::BAD_LAYER_STANDS)
             }
             Outcome::Failed(failure) => openings.fail(layer, Instant::now() + policy::stands_for(failure)),
         }

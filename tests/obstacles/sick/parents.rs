@@ -13,7 +13,7 @@ use super::cluster::{
 use super::liar::{Liar, Lie};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn c4_a_seed_that_calls_a_layer_corrupt_costs_a_node_one_request() {
+async fn c4_a_layer_that_a_seed_calls_corrupt_is_left_to_containerd() {
     const BAD_REPLIES: &str = "d7y_peer_bad_replies_total";
     let (registry, scheduler) = (FakeRegistry::start().await, Scheduler::start());
     let (layer, knows) = (Layer::push(&registry, 5), Knows::Scheduler(&scheduler));
@@ -21,9 +21,10 @@ async fn c4_a_seed_that_calls_a_layer_corrupt_costs_a_node_one_request() {
     let node = Peer::node("node", knows, &[]).await;
     // As many as make the seed sure.
     registry.then(vec![Turn::Flip(5000); 3]);
-    node.pull(&layer).await;
+    let refused = node.client.open_layer(&layer.reference, crate::running::PATIENCE).await.unwrap_err();
+    assert_eq!(refused.reason(), d7y_proto::local::Reason::BadReply);
     assert_eq!((seed.metric(BAD_REPLIES), node.metric(BAD_REPLIES)), (3, 0));
-    assert_eq!((requests(&registry), node.metric(FROM_ORIGIN)), (4, layer.reference.size));
+    assert_eq!((requests(&registry), node.metric(FROM_ORIGIN)), (3, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

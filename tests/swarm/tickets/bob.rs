@@ -92,7 +92,7 @@ impl Provider for Ear {
         self.heard.send_modify(|heard| heard.open = heard.open.or(open.ticket));
         let answer = match open.ticket {
             None => Opening::TicketWanted,
-            Some(_) => Opening::Failed { code: FailureCode::BadReply, message: "thank you".into() },
+            Some(_) => Opening::Failed { code: FailureCode::Misnamed, message: "thank you".into() },
         };
         let (send, feed) = Feed::channel();
         tokio::spawn(async move { send.send(answer).await.is_ok() });

@@ -9,7 +9,7 @@ use crate::event::Headway;
 use crate::handover::{Intake, LeasedRead, Offer};
 use crate::opening::{Opening, Refusal, Sign, Step};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{OFFER_TAKES, RELAY_COUNTS, RIDE_OUT_FIRST};
+use crate::policy::{OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, RIDE_OUT_FIRST};
 
 #[derive(Debug)]
 pub(super) struct Search {
@@ -21,6 +21,8 @@ pub(super) struct Search {
     has_failed_trial: bool,
     /// The last report of a read here that can be resumed.
     resumable: Option<Intake>,
+    /// The start of this peer's first read under the lease.
+    leased_at: Option<Moment>,
 }
 
 #[derive(Debug)]
@@ -42,7 +44,7 @@ enum Reading {
     Leased {
         /// Nothing while it waits for a slot.
         pace: Option<LeasedRead>,
-        /// A node reads in the place of a peer that drips, and may have no way to the origin at all.
+        /// A node reads in the place of a peer that drips or fails, and may have no way to the origin at all.
         is_trial: bool,
     },
 }
@@ -67,7 +69,14 @@ impl Core {
         let stage = Stage::Inquiring(inquiry);
         self.searches.insert(
             id,
-            Search { opening, stage, is_cramped: !has_room, has_failed_trial: false, resumable: None },
+            Search {
+                opening,
+                stage,
+                is_cramped: !has_room,
+                has_failed_trial: false,
+                resumable: None,
+                leased_at: None,
+            },
         );
         self.go_on_searching(id);
     }
@@ -207,6 +216,8 @@ impl Core {
         let Some(search) = self.searches.get_mut(&id) else { return };
         let is_leased = matches!(search.stage, Stage::Reading(Reading::Leased { .. }));
         let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
+        let is_lasting = search.leased_at.is_some_and(|began| self.now.since(began) >= OFFER_AFTER);
+        let offer = if is_lasting && self.role == Role::Seed { Offer::Failing } else { Offer::Fruitless };
         let pause = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
             true => Ok(RIDE_OUT_FIRST),
             false => search.opening.read_failed(failure, self.now),
@@ -216,22 +227,30 @@ impl Core {
             Err(failure) => return self.order(id, Order::GiveUp(failure), Stage::GivenUp),
         };
         if is_leased {
-            self.offer(id, Offer::Fruitless);
+            self.offer(id, offer);
         }
         let until = self.after(id, pause);
         self.order(id, Order::RideOut, Stage::RidingOut(until));
     }
 
-    fn begin_reading(&mut self, id: TaskId, order: Order, plan: &Plan) {
+    fn begin_reading(&mut self, id: TaskId, replies: u32, is_shared: bool, plan: &Plan) {
+        let order = |is_inherited| Order::Read { replies, is_shared, is_inherited };
         if !(plan.leased && plan.ingest) {
-            return self.order(id, order, Stage::Reading(Reading::Unleased));
+            return self.order(id, order(false), Stage::Reading(Reading::Unleased));
         }
         if self.searches.get_mut(&id).is_some_and(|search| std::mem::take(&mut search.is_cramped)) {
             self.actions.push(Action::Offer(id, Offer::Fruitless));
             return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
         }
         let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
-        self.order(id, order, Stage::Reading(Reading::Leased { pace: None, is_trial }));
+        if let Some(search) = self.searches.get_mut(&id) {
+            search.leased_at.get_or_insert(self.now);
+        }
+        self.order(
+            id,
+            order(is_trial && !is_shared),
+            Stage::Reading(Reading::Leased { pace: None, is_trial }),
+        );
     }
 
     fn look_at_parent(&mut self, id: TaskId) {
@@ -256,9 +275,7 @@ impl Core {
                     Asking { parent: parent.clone(), is_supplied: false, is_left: false, look_at: None };
                 self.order(id, Order::Ask(parent), Stage::Asking(asking));
             }
-            Step::Read { replies, is_shared } => {
-                self.begin_reading(id, Order::Read { replies, is_shared }, plan)
-            }
+            Step::Read { replies, is_shared } => self.begin_reading(id, replies, is_shared, plan),
             Step::GiveUp(failure) => self.order(id, Order::GiveUp(failure), Stage::GivenUp),
             Step::Pause(pause) => {
                 let until = self.after(id, pause);

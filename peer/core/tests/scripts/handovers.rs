@@ -178,3 +178,17 @@ fn a_parent_that_is_still_dialled_is_left_when_the_scheduler_passes_it_over() {
     // It may be others alone that do not reach it.
     play(&format!("{follows}\n{moved}\nuntil 9000 ms never leaves its parent"));
 }
+
+#[test]
+fn a_seed_whose_reads_keep_failing_offers_its_lease_to_nodes() {
+    play(
+        "seed
+        0 ms scheduler names reader me
+        0 ms origin answers 503
+        0 ms me opens
+        until 2900 ms never offers the lease as Failing
+        by 3100 ms offers the lease as Failing
+        3110 ms scheduler names reader node-1 after me
+        by 3120 ms stops reading",
+    );
+}

@@ -2,10 +2,10 @@
 //! registry for the parts, with their own login.
 
 use d7y_image::{LayerIndex, Samples};
-use d7y_origin::Origin;
+use d7y_origin::{Origin, OriginError};
 use d7y_store::{Layer, StoreError};
 use d7y_transfer::AccessKey;
-use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef};
+use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef, LayerRef};
 use futures_util::future::try_join_all;
 
 use crate::content::blob_of;
@@ -14,6 +14,8 @@ use crate::failure::{self, OpenFailure};
 
 /// Fewer bytes than these could be guessed.
 const FEW_BYTES: u64 = 32;
+/// Parts within this many bytes are read in one request, because registries limit requests more than bytes.
+const ONE_REQUEST_BYTES: u64 = 256 << 10;
 
 pub async fn at_registry(origin: &Origin, name: &Content) -> Result<AccessKey, OpenFailure> {
     // Whatever else is wrong there, this peer finds out when it reads the origin itself.
@@ -28,16 +30,33 @@ pub async fn at_registry(origin: &Origin, name: &Content) -> Result<AccessKey, O
         Content::Layer(_) => Samples::key_parts(blob.size),
         Content::File(file) => key_pieces(file),
     };
-    let parts = try_join_all(parts.into_iter().map(|part| origin.read_sized_part(&blob, part))).await;
-    let parts = parts.map_err(|error| match failure::of_origin(&error) {
-        failure if failure.code == FailureCode::Unavailable => failure,
-        failure => denied(&failure.message),
-    })?;
+    let parts =
+        read_parts(origin, &blob, &parts).await.map_err(|error| match failure::of_origin(&error) {
+            failure if failure.code == FailureCode::Unavailable => failure,
+            failure => denied(&failure.message),
+        })?;
     let hashes = parts.into_iter().map(|part| match name {
         Content::Layer(_) => ChunkHash(blake3::hash(&part).into()),
         Content::File(_) => key_piece_hash(part),
     });
     key_from(&hashes.collect::<Vec<_>>()).ok_or_else(|| denied("the parts that would prove it are zeros"))
+}
+
+/// Reads ascending ranges of a blob, in one request when they are close together.
+async fn read_parts(
+    origin: &Origin,
+    blob: &LayerRef,
+    parts: &[ByteRange],
+) -> Result<Vec<Vec<u8>>, OriginError> {
+    let first = parts.first().map_or(0, |part| part.offset);
+    let span = ByteRange::new(first, blob.size - first);
+    if span.length > ONE_REQUEST_BYTES {
+        return try_join_all(parts.iter().map(|part| origin.read_sized_part(blob, *part))).await;
+    }
+    let bytes = origin.read_sized_part(blob, span).await?;
+    // A short reply gives a wrong key, which the parent refuses.
+    let cut = |part: &ByteRange| bytes.get((part.offset - first) as usize..(part.end() - first) as usize);
+    Ok(parts.iter().map(|part| cut(part).unwrap_or_default().to_vec()).collect())
 }
 
 /// Nothing of a seekable layer, and of an index from before 2026-12-19.

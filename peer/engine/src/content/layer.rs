@@ -55,7 +55,8 @@ impl OriginReads {
             }
             self.metrics.bad_replies.inc();
             if reply >= replies {
-                let is_proven = wrong_digests == REPLIES;
+                // A seed's path to the registry may be at fault, so its nodes leave the verdict to containerd.
+                let is_proven = wrong_digests == REPLIES && self.devices;
                 let code = if is_proven { FailureCode::Misnamed } else { failure.code };
                 return Err(OpenFailure { code, ..failure });
             }

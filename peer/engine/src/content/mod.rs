@@ -12,6 +12,7 @@ mod shared_blob;
 
 pub use body::{IsAlive, Parts};
 pub use local::is_local;
+pub use shared_blob::containerd_can_pull;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -15,13 +15,25 @@ use crate::content::body::Stream;
 use crate::content::{IsAlive, Parts};
 use crate::entry::Engine;
 use crate::failure::{OpenFailure, of_origin};
+use crate::inherited::Inheritance;
 use crate::metrics::Source;
 use crate::openings::{self, Reporter, WORKING_EVERY};
 use crate::reader;
 
 type BlobParts = BoxStream<'static, io::Result<Bytes>>;
 
+/// True for a layer that is read whole, and that containerd pulls and unpacks itself when d7y fails to open it.
+pub fn containerd_can_pull(content: &Content) -> bool {
+    matches!(content, Content::Layer(layer) if layer.format.is_tar() && !layer.format.is_seekable())
+}
+
 impl Engine {
+    /// Marks a layer as read in the place of a seed, so that this node downloads its blob for all peers.
+    pub(crate) fn inherit(&self, content: &Content) -> Option<Inheritance<'_>> {
+        let Content::Layer(layer) = content else { return None };
+        Some(self.openings.inherited().add(layer.task(), FileRef::of_blob(layer).task()))
+    }
+
     /// Has a layer's blob as a file of the cluster, which one peer reads from the registry for all, and makes the layer's table of it: for those
     /// who do not believe each other's. The layer's digest proves what comes. Nothing where that is not worth it or fails.
     pub async fn read_shared(self: &Arc<Self>, content: &Content, reporter: &Reporter) -> Option<Arc<Layer>> {
@@ -83,7 +95,8 @@ impl Engine {
 
     /// True when a layer's blob may be had as a file of the cluster under this name: a copy may be here, or come, by somebody else's login.
     async fn may_share(self: &Arc<Self>, layer: &LayerRef) -> bool {
-        if !self.is_worth_sharing(layer) {
+        // The seed would get the same bad replies again for the blob.
+        if !self.is_worth_sharing(layer) || self.openings.had_bad_replies(layer.task()) {
             return false;
         }
         // Of other formats the task does not show that anybody has had the blob.

@@ -45,7 +45,7 @@ impl Swarm {
     pub(super) fn offer(&mut self, by: usize, offer: Offer) {
         let peer = &self.peers[by];
         if peer.in_session && peer.is_in_touch() {
-            let (peer, drips) = (peer.info.id.clone(), offer == Offer::Drips);
+            let (peer, drips) = (peer.info.id.clone(), offer.admits_nodes());
             self.tell_scheduler(Event::LeaseOffered { peer, task: TASK, drips });
         }
     }
