@@ -6,6 +6,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use url::Url;
 
 use crate::answer::Speaker;
+use crate::authorization::Authorization;
 use crate::certs::Capability;
 use crate::challenge::Challenge;
 use crate::error::{OriginError, RedirectFault};
@@ -13,7 +14,7 @@ use crate::grant::PullAccess;
 use crate::patience::Patience;
 use crate::payload::Payload;
 use crate::refusal::refusal;
-use crate::token::{Authorization, Target, Tokens};
+use crate::token::{Target, Tokens};
 use crate::transport::{Ask, Lane, Reply, Transport, host_and_port};
 
 /// containerd follows this many, and stops at the tenth.

@@ -4,7 +4,7 @@ use std::time::Duration;
 use http::HeaderValue;
 use tokio::time::Instant;
 
-use crate::token::{Authorization, MAX_LIFE, sensitive};
+use crate::authorization::{Authorization, MAX_LIFE, sensitive};
 
 /// The longest token in use (a cloud's, with claims) has some 10 KiB; with what is around it, it fits in a header.
 const MAX_BYTES: usize = 16 << 10;

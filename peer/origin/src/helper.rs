@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::credentials::{Credentials, Secret};
 use crate::error::Detail;
-use crate::refusal::safe_to_print;
+use crate::printable::safe_to_print;
 
 /// Cloud tokens take a few KiB.
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;

@@ -15,6 +15,7 @@
 
 mod addresses;
 mod answer;
+mod authorization;
 mod blob;
 mod budget;
 mod certs;
@@ -41,6 +42,7 @@ mod passing;
 mod patience;
 mod payload;
 mod ping;
+mod printable;
 mod proxy;
 mod public;
 mod push;

@@ -7,14 +7,12 @@ use serde::Deserialize;
 use crate::answer::{Answer, Speaker};
 use crate::error::{Detail, OriginError, ProtocolFault};
 use crate::patience::Patience;
+use crate::printable::safe_to_print;
 use crate::token::Target;
 use crate::transport::Reply;
 
 /// Registries answer with a few hundred bytes; web servers before them with a page that says nothing.
 const MAX_ERROR_BODY_BYTES: usize = 4096;
-const MAX_DETAIL_CHARS: usize = 200;
-/// Longer than a digest with its algorithm; tokens and signed URLs are longer still.
-const MAX_WORD_CHARS: usize = 72;
 
 /// Distribution specification, "Error codes".
 #[derive(Deserialize)]
@@ -94,22 +92,6 @@ fn detail(body: &[u8]) -> Detail {
     });
     let text = text.into_iter().find(|text| !text.trim().is_empty()).unwrap_or_default();
     safe_to_print(&text)
-}
-
-/// The start of another program's text as one line, without control characters and without words that could be secrets.
-pub(crate) fn safe_to_print(text: &str) -> Detail {
-    let printable: String = text.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect();
-    let words = printable.split_whitespace().map(|word| {
-        let hidden = word.chars().count() > MAX_WORD_CHARS || word.contains('?');
-        if hidden { "[...]" } else { word }
-    });
-    Detail(words.collect::<Vec<_>>().join(" ").chars().take(MAX_DETAIL_CHARS).collect())
-}
-
-/// Also without the marks that change the direction of text, or that nobody sees.
-fn is_printable(c: char) -> bool {
-    !c.is_control()
-        && !matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
 #[cfg(test)]

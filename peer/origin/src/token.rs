@@ -3,13 +3,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, StatusCode};
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use crate::answer::{Answer, FEW, Speaker};
+use crate::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::challenge::{Bearer, Challenge};
 use crate::credentials::{CredentialError, CredentialStore, Credentials, Login};
 use crate::error::{Detail, OriginError, Wait};
@@ -25,19 +26,10 @@ use service::{basic, fetch_token, token_request};
 
 /// Repositories whose tokens are kept.
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
-/// Tokens that claim more, and passwords, are renewed after this, so that a withdrawn credential is noticed.
-pub(crate) const MAX_LIFE: Duration = Duration::from_secs(300);
 /// For how long credentials that were refused are not tried again: the layers of one image must not lock an account.
 const REFUSAL_LIFE: Duration = Duration::from_secs(10);
 /// The longest wait for another request to fetch the repository's token. A request that stalls must not hold up the others.
 const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(2);
-
-/// The value of an Authorization header for one repository of one registry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Authorization {
-    pub header: HeaderValue,
-    pub expires: Instant,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Key {
@@ -470,10 +462,4 @@ fn refused(target: Target<'_>) -> OriginError {
         detail: Detail::default(),
         answer: Answer::LoginRefused,
     }
-}
-
-pub(crate) fn sensitive(value: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::from_str(value).ok()?;
-    value.set_sensitive(true);
-    Some(value)
 }

@@ -11,8 +11,9 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use url::{Url, form_urlencoded};
 
-use super::{Authorization, MAX_LIFE, Target, sensitive};
+use super::Target;
 use crate::answer::Speaker;
+use crate::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::challenge::Bearer;
 use crate::credentials::Credentials;
 use crate::error::{OriginError, ProtocolFault};

@@ -1,0 +1,22 @@
+//! The Authorization header that a token or a password gives.
+
+use std::time::Duration;
+
+use http::HeaderValue;
+use tokio::time::Instant;
+
+/// Tokens that claim more, and passwords, are renewed after this, so that a withdrawn credential is noticed.
+pub(crate) const MAX_LIFE: Duration = Duration::from_secs(300);
+
+/// The value of an Authorization header for one repository of one registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Authorization {
+    pub header: HeaderValue,
+    pub expires: Instant,
+}
+
+pub(crate) fn sensitive(value: &str) -> Option<HeaderValue> {
+    let mut value = HeaderValue::from_str(value).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
