@@ -27,6 +27,7 @@ mod matrix;
 mod mirror;
 mod models;
 mod preheat;
+mod registries;
 mod requests;
 mod secrets;
 mod start;
