@@ -110,7 +110,8 @@ async fn check(speaker: Speaker, answer: Answer, verdict: Verdict, turn: Turn) {
     let site = Site::start(speaker).await;
     site.once(turn.clone());
     let (received, outcome) = read(&origin(None), &site.layer, 0).await;
-    let mends = verdict != Verdict::NextHost;
+    // A single redirect to the same URL is no loop, and is followed.
+    let mends = verdict != Verdict::NextHost || answer == Answer::RedirectLoop;
     assert_eq!(outcome.is_ok(), mends, "{name}, once: {outcome:?}");
     assert!(!mends || received == content(SIZE), "{name}, once");
 

@@ -336,7 +336,7 @@ async fn a_signed_url_that_has_expired_is_asked_for_anew() {
 #[tokio::test]
 async fn redirects_that_are_not_followed() {
     let table: [(Script, &str, usize); 4] = [
-        (|_| Reply::redirect(302, "/file"), "redirect TooMany", 3 * 11),
+        (|_| Reply::redirect(302, "/file"), "redirect TooMany", 11),
         (|_| Reply::status(302), "redirect Location", 1),
         (|_| Reply::redirect(302, "file:///etc/passwd"), "redirect Location", 1),
         (|_| Reply::redirect(302, "http://me:secret@127.0.0.1/"), "redirect Location", 1),
