@@ -25,7 +25,7 @@ use crate::pipeline::Workers;
 use crate::progress::Provenance;
 use crate::rates::Rates;
 use crate::seeds::SeedBook;
-use crate::staged::{Staged, Step};
+use crate::staged::{Destination, Staged, Step};
 use crate::trust::Trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -359,7 +359,8 @@ impl Upstream {
         reporter: &Reporter,
     ) -> Result<Staged, Refusal> {
         let source = if parent.seed { Source::seed } else { Source::node };
-        Staged::begin(self, content, reporter, source).await.map_err(Refusal::Unkept)
+        let to = Destination { store: &self.store, metrics: &self.metrics, workers: &self.workers };
+        Staged::begin(to, content, reporter, source).await.map_err(Refusal::Unkept)
     }
 
     /// Asks a peer to read a layer again of which no peer holds what this one wants, this chunk first. Ok when it sees to it.

@@ -13,7 +13,6 @@ use d7y_types::{BLOCK_BYTES, Content, FailureCode};
 
 use crate::content::stage;
 use crate::failure::OpenFailure;
-use crate::follow::Upstream;
 use crate::metrics::{Metrics, Source};
 use crate::openings::Reporter;
 use crate::pipeline::{Ordered, Workers};
@@ -30,6 +29,13 @@ pub struct Staged {
     next: u32,
 }
 
+/// The parts of the peer that receive the pieces.
+pub struct Destination<'a> {
+    pub store: &'a Arc<Store>,
+    pub metrics: &'a Arc<Metrics>,
+    pub workers: &'a Workers,
+}
+
 /// The last stage: appends verified pieces to the staging files and reports them.
 struct Writer {
     store: Arc<Store>,
@@ -42,20 +48,20 @@ struct Writer {
 
 impl Staged {
     pub async fn begin(
-        upstream: &Upstream,
+        to: Destination<'_>,
         content: &Content,
         reporter: &Reporter,
         source: Source,
     ) -> Result<Self, OpenFailure> {
-        let staging = stage(&upstream.store, content).await?;
+        let staging = stage(to.store, content).await?;
         staging.keep_proven().map_err(|error| OpenFailure::internal(&error))?;
         let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
         let previous = last.map(|(chunk, _)| chunk);
         reporter.staging(&staging);
-        let (reporter, metrics) = (reporter.clone(), upstream.metrics.clone());
-        let (store, next, is_full) = (upstream.store.clone(), staging.len(), AtomicBool::new(false));
+        let (reporter, metrics) = (reporter.clone(), to.metrics.clone());
+        let (store, next, is_full) = (to.store.clone(), staging.len(), AtomicBool::new(false));
         let writer = Writer { store, staging, reporter, metrics, source, is_full };
-        Ok(Self { previous, next, ..Self::new(writer, &upstream.workers) })
+        Ok(Self { previous, next, ..Self::new(writer, to.workers) })
     }
 
     /// The same pieces from another peer, which begins with the first.

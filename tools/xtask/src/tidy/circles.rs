@@ -8,7 +8,7 @@ use super::{ratchet, sources::Tree};
 const LARGEST: &[(&str, usize)] = &[
     ("manager", 2),
     ("peer", 2),
-    ("peer/origin", 8),
+    ("peer/origin", 7),
     ("peer/store", 3),
     ("proto/chassis", 6),
     ("snapshotter", 2),
