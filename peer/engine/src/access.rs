@@ -1,11 +1,11 @@
-//! Access to private blobs: their keys, and the tasks that need none (`docs/adr/0023`).
+//! Access to private blobs and files: their keys, and the tasks that need none (`docs/adr/0023`).
 //!
 //! A task counts as private until it is known that anybody may have it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_origin::Origin;
+use d7y_origin::{Origin, TreeProtocol};
 use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
 use d7y_types::{Content, Moment, PackId, TaskId};
@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::clock;
-use crate::content::{blob_of, key};
+use crate::content::{blob_of, is_guarded, key};
 use crate::failure::{OpenFailure, chain};
+use crate::names::Names;
 use crate::progress::Provenance;
 
 /// A registry that has not said whether a blob is public is asked again this often, however many want it.
@@ -28,6 +29,9 @@ const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Access {
     origin: Arc<Origin>,
     store: Arc<Store>,
+    names: Arc<Names>,
+    /// The names of guarded files whose URL is known to open them.
+    opening_urls: Mutex<LruCache<blake3::Hash, ()>>,
     /// False where all members of the cluster are given everything.
     pub asks_for_tickets: bool,
     /// By name, and never by task: anybody can name a task at a registry of his own.
@@ -54,16 +58,69 @@ pub enum PrivateContent {
 }
 
 impl Access {
-    pub fn new(origin: Arc<Origin>, store: Arc<Store>, private_content: PrivateContent) -> Self {
+    pub(super) fn new(
+        origin: &Arc<Origin>,
+        store: &Arc<Store>,
+        names: &Arc<Names>,
+        private_content: PrivateContent,
+    ) -> Arc<Self> {
+        let (origin, store, names) = (origin.clone(), store.clone(), names.clone());
         let (probed, public, indexed, probing, repositories) = Default::default();
         let (asks_for_tickets, small_public) =
             (private_content == PrivateContent::Proven, LruCache::new(MAX_REMEMBERED).into());
-        Self { origin, store, asks_for_tickets, probed, public, indexed, probing, repositories, small_public }
+        let opening_urls = LruCache::new(MAX_REMEMBERED).into();
+        Arc::new(Self {
+            origin,
+            store,
+            names,
+            opening_urls,
+            asks_for_tickets,
+            probed,
+            public,
+            indexed,
+            probing,
+            repositories,
+            small_public,
+        })
     }
 
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.
     pub async fn key_by(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
-        self.probed.cell(id_of(name)).get_or_try_init(|| key::at_registry(&self.origin, name)).await.copied()
+        let probe = || async {
+            match name {
+                Content::File(file) if !name.is_blob() => {
+                    let own = self.names.of(name).into_iter().find(|known| known.content == *name);
+                    key::at_origin(&self.origin, file, &own.map(|own| own.access).unwrap_or_default()).await
+                }
+                _ => key::at_registry(&self.origin, name).await,
+            }
+        };
+        self.probed.cell(id_of(name)).get_or_try_init(probe).await.copied()
+    }
+
+    /// True when the URL in another peer's request opens the guarded file that this peer holds under the name `held`. A URL that
+    /// this peer has not used or checked before costs the origin one request for one byte.
+    pub async fn is_opened_by(&self, held: &Content, asked: &Content) -> bool {
+        let (Content::File(file), Some(bytes)) = (asked, held.bytes()) else { return false };
+        if !is_guarded(held) || !held.is_at_same_place(asked) {
+            return false;
+        }
+        if self.opening_urls.lock().get(&id_of(asked)).is_some() {
+            return true;
+        }
+        let probe = Box::pin(self.origin.opens_file(file, bytes));
+        let opens = tokio::time::timeout(ANONYMOUS_TIMEOUT, probe).await.unwrap_or(false);
+        if opens {
+            self.note_opening_url(asked);
+        }
+        opens
+    }
+
+    /// Notes that the URL of this name opens its file. Other protocols than HTTP need a login beside the URL.
+    pub fn note_opening_url(&self, name: &Content) {
+        if is_guarded(name) && name.url().and_then(TreeProtocol::of).is_none() {
+            self.opening_urls.lock().put(id_of(name), ());
+        }
     }
 
     /// The same, where the registry has been asked before.
@@ -90,9 +147,9 @@ impl Access {
         }
     }
 
-    /// True when a task that is here needs no ticket, as far as is known without a request. Files that are no blobs need none.
+    /// True when a task that is here needs no ticket, as far as is known without a request. Files that are neither blobs nor guarded need none.
     pub fn is_known_public(&self, layer: &Layer) -> bool {
-        !layer.reference().is_blob()
+        !(layer.reference().is_blob() || is_guarded(layer.reference()))
             || layer.is_public()
             || (layer.is_small() && self.small_public.lock().get(&layer.pack()).is_some())
     }
@@ -120,7 +177,7 @@ impl Access {
 
     /// True when this peer has used no login for what it has read under this name.
     pub fn was_anonymous(&self, name: &Content) -> bool {
-        blob_of(name).is_none_or(|blob| self.origin.was_anonymous(&blob))
+        !is_guarded(name) && blob_of(name).is_none_or(|blob| self.origin.was_anonymous(&blob))
     }
 
     async fn is_given_to_anybody(&self, name: &Content) -> bool {
@@ -136,6 +193,9 @@ impl Access {
 
     /// Requests one byte without a login. `None` when the registry is unreachable, fails or is too slow.
     pub(super) async fn ask_anonymously(&self, name: &Content) -> Option<Visibility> {
+        if is_guarded(name) {
+            return Some(Visibility::Private);
+        }
         let Some(blob) = blob_of(name) else { return Some(Visibility::Public) };
         let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
         Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })

@@ -43,8 +43,8 @@ impl<T> Answers<T> {
     }
 }
 
-/// A task with the registry, repository and length by which it is named.
+/// A task with the registry, repository, URL and length by which it is named.
 pub fn id_of(name: &Content) -> blake3::Hash {
-    let place = (name.host(), name.repository(), name.bytes());
+    let place = (name.host(), name.repository(), name.url(), name.bytes());
     blake3::keyed_hash(&name.task().0, format!("{place:?}").as_bytes())
 }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use d7y_origin::{FileAccess, Forwarder};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
 use d7y_peer_core::{Await, Delivery, Stall};
-use d7y_types::{ByteRange, Content, FileRef, Priority, TaskId};
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, Priority, TaskId};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt};
 use lru::LruCache;
@@ -25,6 +26,9 @@ use crate::reader::{self, Part};
 
 /// Of more faults the oldest are forgotten before their time.
 const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+
+/// Signs a new URL for a file whose URL the origin no longer accepts.
+pub type Renewal = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 pub struct Deliveries {
     engine: Arc<Engine>,
@@ -67,7 +71,7 @@ impl Deliveries {
     pub fn begin(
         self: &Arc<Self>,
         file: FileRef,
-        access: FileAccess,
+        (access, renewal): (FileAccess, Option<Renewal>),
         range: ByteRange,
         priority: Priority,
     ) -> BoxStream<'static, io::Result<Bytes>> {
@@ -89,6 +93,8 @@ impl Deliveries {
             hash: is_checked.then(|| Context::new(&SHA256)),
             file,
             access,
+            renewal,
+            renewed: None,
             priority,
         };
         match self.unshared(&download.file, range) {
@@ -132,6 +138,9 @@ struct Download {
     file: FileRef,
     task: TaskId,
     access: FileAccess,
+    renewal: Option<Renewal>,
+    /// The offset and the time of the last renewal.
+    renewed: Option<(u64, Instant)>,
     priority: Priority,
     delivery: Delivery,
     swarm: BoxStream<'static, Result<Part, OpenFailure>>,
@@ -148,6 +157,16 @@ enum Stir {
     Swarm(Option<Result<Part, OpenFailure>>),
     Stalled,
     Origin(Option<io::Result<(u64, Bytes)>>),
+}
+
+impl Stir {
+    fn is_refusal(&self) -> bool {
+        match self {
+            Self::Swarm(Some(Err(failure))) => failure.code == FailureCode::Unauthorized,
+            Self::Origin(Some(Err(error))) => error.kind() == io::ErrorKind::PermissionDenied,
+            _ => false,
+        }
+    }
 }
 
 impl Download {
@@ -172,6 +191,13 @@ impl Download {
                     }
                 }
             };
+            if event.is_refusal() && self.renew().await {
+                match event {
+                    Stir::Swarm(_) => self.ask_swarm(),
+                    _ => self.origin = None,
+                }
+                continue;
+            }
             if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
                 let rates = &self.all.engine.rates;
                 rates.back_to_source.pay(bytes.len()).await;
@@ -183,6 +209,19 @@ impl Download {
                 return self.check(bytes).await.map(Some);
             }
         }
+    }
+
+    /// Replaces a URL that was refused. False when there is no other, or when the last new one was refused at once.
+    async fn renew(&mut self) -> bool {
+        let offset = self.delivery.rest().offset;
+        if self.renewed.is_some_and(|(at, when)| at == offset && when.elapsed() < DELIVERY_FAULT_STANDS) {
+            return false;
+        }
+        let Some(signing) = self.renewal.as_ref().map(|renew| renew()) else { return false };
+        self.renewed = Some((offset, Instant::now()));
+        let Some(url) = signing.await.filter(|url| *url != self.file.url) else { return false };
+        self.file.url = url;
+        true
     }
 
     fn apply(&mut self, event: Stir) -> Option<Bytes> {

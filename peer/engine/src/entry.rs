@@ -18,8 +18,8 @@ use crate::access::Access;
 use crate::access::PrivateContent;
 use crate::blocklist::Blocklist;
 use crate::cluster::Cluster;
-use crate::content::OriginReads;
 use crate::content::ranges::Ranges;
+use crate::content::{OriginReads, is_guarded};
 use crate::decoding::Decoding;
 use crate::dedup::Dedup;
 use crate::failure::OpenFailure;
@@ -102,7 +102,7 @@ impl Engine {
         let EngineParts { config, identity, store, trust, origin, cluster, seeds, metrics, rates, tasks } =
             parts;
         let ((haves, engaged), names) = (<(Arc<Haves>, Arc<Engaged>)>::default(), Arc::new(Names::new()));
-        let access = Arc::new(Access::new(origin.clone(), store.clone(), config.private_content));
+        let access = Access::new(&origin, &store, &names, config.private_content);
         let ranges = Ranges {
             origin,
             names: names.clone(),
@@ -174,6 +174,7 @@ impl Engine {
     fn fetch_loop(self: Arc<Self>, context: FetchContext) -> FetchLoop {
         let announce = |layer: &Arc<Layer>| self.cluster.announce(layer.digest(), inventory_state(layer));
         self.store.layers().iter().for_each(announce);
+        self.verify_stored_replicas();
         FetchLoop::new(context, &self.fetcher.clone(), move |job| self.begin(job))
     }
 
@@ -199,9 +200,18 @@ impl Engine {
         file: &Content,
         access: FileAccess,
     ) -> Result<Open, OpenFailure> {
-        self.names.note(file, Some(access));
+        if self.names.note(file, Some(access)) {
+            self.forget_expiry(file);
+        }
         self.rates.charge(file.task(), file.application());
         self.open(file, Asker::Command).await
+    }
+
+    /// A signed URL that is new here may open the file that the last one no longer did.
+    fn forget_expiry(&self, content: &Content) {
+        if is_guarded(content) {
+            self.openings.forget_denial(content.task());
+        }
     }
 
     /// Finds the layer here, joins the work on it, or starts that work.
@@ -211,6 +221,9 @@ impl Engine {
         let has_to_show = asker == Asker::Peer || content.claims_digest();
         let is_new_name =
             if asker == Asker::Peer { self.names.hear(content) } else { self.names.note(content, None) };
+        if is_new_name {
+            self.forget_expiry(content);
+        }
         if let Some(known) = self.known(task).await {
             if !is_as_named(&known, content) {
                 let problem = "the image's config gives this layer another diff id than its bytes have";

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::Access;
 use crate::clock;
+use crate::content::is_guarded;
 use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain};
 use crate::fetch::Fetcher;
@@ -137,6 +138,8 @@ impl Upstream {
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
         let is_free = key.is_none() && stream.asks_for_tickets();
         reporter.came(|| match key {
+            // The parent has accepted the URL in place of a ticket.
+            _ if is_free && is_guarded(content) => Provenance::Registry(content.clone()),
             _ if is_free && staging.is_empty() => Provenance::Free,
             Some(_) if stream.asks_for_tickets() => Provenance::Registry(content.clone()),
             _ => Provenance::Unknown(content.clone()),

@@ -17,6 +17,9 @@ use crate::fetch::inventory_state;
 use crate::openings::{self, Asker, Join, Open, Outcome, Reporter};
 use crate::reader::digest_of;
 
+/// The name of the mark that a seed leaves beside a copy that it has hashed. No repository has this name.
+const VERIFIED: &str = "digest of an import";
+
 impl Engine {
     /// Reads `from`, which has to have the digest and the length of `file`. Dropped, it is broken off.
     pub async fn import(self: &Arc<Self>, file: FileRef, from: File) -> Result<(), OpenFailure> {
@@ -76,6 +79,15 @@ impl Engine {
         begun
     }
 
+    /// Resumes the checks that a restart of this seed has interrupted.
+    pub(super) fn verify_stored_replicas(self: &Arc<Self>) {
+        let layers = self.store.layers();
+        let replicas = layers.iter().filter(|task| self.config.seed && !task.reference().has_origin());
+        for replica in replicas.filter(|replica| replica.proven_at(VERIFIED).is_none()) {
+            self.verify_replica(replica);
+        }
+    }
+
     /// Hashes a seed's copy of an import once it is whole, and drops it if it has another digest. Any member may sign the index of an
     /// import, and a wrong copy on a seed would fail every export.
     pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
@@ -87,9 +99,13 @@ impl Engine {
                 let _ = tokio::time::timeout(patience, arrivals.recv()).await;
             }
             let check = move || {
-                let wrong = replica.upgrade().filter(|task| !is_sound(task))?;
-                tracing::warn!(task = %wrong.digest(), "the copy of an imported file has another digest, and is dropped");
-                store.drop_damaged(&wrong).ok()
+                let task = replica.upgrade()?;
+                if is_sound(&task) {
+                    // A mark that is lost costs one more check.
+                    return store.mark_proven(&task, VERIFIED).ok();
+                }
+                tracing::warn!(task = %task.digest(), "the copy of an imported file has another digest, and is dropped");
+                store.drop_damaged(&task).ok().map(drop)
             };
             let _ = tokio::task::spawn_blocking(check).await;
         };

@@ -61,7 +61,7 @@ pub enum OriginError {
         detail: Detail,
     },
     #[error(
-        "{host} ended the blob at byte {received} of {expected}; try again, or check its storage and proxies"
+        "{host} ended the response at byte {received} of {expected}; try again, or check its storage and proxies"
     )]
     Truncated {
         host: String,
@@ -70,25 +70,17 @@ pub enum OriginError {
         #[source]
         source: Option<Cause>,
     },
-    #[error(
-        "{host} sends more than the {expected} bytes that the manifest gives for the blob; push the image again"
-    )]
+    #[error("{host} sends more than the expected {expected} bytes; publish the content again")]
     TooLong { host: String, expected: u64 },
     #[error("{host} kept us waiting too long for {wait}; check its load and the network, or {}", .wait.remedy())]
     Timeout { host: String, wait: Wait },
-    #[error(
-        "{host} cannot be reached; check the name, the network and the registry's port (a port other than the scheme's \
-         or 5000 has to be told to nodes and seeds: `host: name:port` under origin.registries)"
-    )]
+    #[error("{host} cannot be reached; {}", connect_remedy(.source))]
     Connect {
         host: String,
         #[source]
         source: Cause,
     },
-    #[error(
-        "TLS with {host} failed; set origin.registries[].caFile for a private authority, or origin.registries[].scheme to http \
-         for a plain registry"
-    )]
+    #[error("TLS with {host} failed; {}", tls_remedy(.source))]
     Tls {
         host: String,
         #[source]
@@ -96,17 +88,18 @@ pub enum OriginError {
     },
     #[error(
         "{host} leads to {address}, an address of this machine, of its link or of a cloud's metadata, which nobody may have \
-         read for them; if a registry is there, name {host} under origin.registries"
+         read for them; to allow it, name {host} under origin.registries"
     )]
     Address { host: String, address: IpAddr },
-    #[error("{host} redirects {fault}; check the registry's storage and proxy settings")]
+    #[error("{host} redirects {fault}; check its storage and proxy settings")]
     Redirect { host: String, fault: RedirectFault },
-    #[error("{host} does not keep to the registry protocol: {fault}")]
+    #[error("{host} sent an unusable response: {fault}")]
     Protocol { host: String, fault: ProtocolFault },
     #[error("{host} has no such file ({status}); check the URL")]
     NoFile { host: String, status: StatusCode },
     #[error(
-        "{host} does not give the file to everybody ({status}); pass on what it asks for, such as `--header 'Authorization: Bearer ...'`"
+        "{host} does not give the file to everybody ({status}); pass on what it asks for, such as `--header 'Authorization: Bearer ...'`, \
+         or renew the URL if it is signed"
     )]
     NoAccess { host: String, status: StatusCode },
     #[error("the file on {host} is another one by now; ask for it again")]
@@ -125,7 +118,37 @@ pub enum OriginError {
     BeyondEnd { offset: u64, size: u64 },
 }
 
+/// The innermost cause of a failed connection to the origin of a file. It selects the advice for files instead of that for registries.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct FileCause(String);
+
+fn connect_remedy(source: &Cause) -> &'static str {
+    if source.is::<FileCause>() {
+        return "check the URL and the network";
+    }
+    "check the name, the network and the registry's port (a port other than the scheme's \
+     or 5000 has to be told to nodes and seeds: `host: name:port` under origin.registries)"
+}
+
+fn tls_remedy(source: &Cause) -> &'static str {
+    if source.is::<FileCause>() {
+        return "check the URL, or set origin.registries[].caFile for a private authority";
+    }
+    "set origin.registries[].caFile for a private authority, or origin.registries[].scheme to http for a plain registry"
+}
+
 impl OriginError {
+    /// The same error, worded for the origin of a file.
+    pub(crate) fn for_file(mut self) -> Self {
+        if let Self::Connect { source, .. } | Self::Tls { source, .. } = &mut self {
+            let causes = std::iter::successors(Some(&**source as &dyn Error), |&cause| cause.source());
+            let innermost = causes.last().map(ToString::to_string).unwrap_or_default();
+            *source = Arc::new(FileCause(innermost));
+        }
+        self
+    }
+
     /// A short, lasting name of the kind of failure, for metrics and for the reference of errors.
     pub fn code(&self) -> &'static str {
         match self {
@@ -291,7 +314,7 @@ impl fmt::Display for ProtocolFault {
                 "it sent another range than was asked for; check proxies and caches before it"
             }
             Self::ContentEncoding => "it compresses blobs in transit; switch this off for blobs",
-            Self::IgnoresRange => "it ignores ranges, and connections break before the blob is complete",
+            Self::IgnoresRange => "it ignores ranges, and connections break before the download is complete",
             Self::Status(status) => return write!(f, "{status} is no answer to the request"),
         })
     }

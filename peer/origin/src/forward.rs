@@ -25,7 +25,7 @@ use crate::addresses::{Reach, refused};
 use crate::budget::{BudgetTurn, BudgetTurns};
 use crate::config::{ConfigError, ConfigFault, Timeouts};
 use crate::error::{OriginError, Wait};
-use crate::file::{FileAccess, FileHead};
+use crate::file::{FileAccess, FileHead, refuses_access};
 use crate::origin::Origin;
 use crate::proxy::{Proxies, ProxyConnector};
 use crate::tls::Trust;
@@ -175,7 +175,8 @@ impl Forwarder {
         let mut request = Request::new(StreamedBody::default());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
         let answer = tokio::time::timeout(self.timeouts.response, self.send(request)).await;
-        Ok((answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })??, turn))
+        let answer = answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })?;
+        Ok((answer.map_err(OriginError::for_file)?, turn))
     }
 
     /// One answer that holds a range of this version of a file: bytes, each with its place, for an origin may send more.
@@ -199,7 +200,11 @@ impl Forwarder {
             self.ask_in_turn(Method::GET, &file.url, headers, expense).await.map_err(io::Error::other)?;
         let (status, headers) = (answer.status(), answer.headers());
         if !status.is_success() {
-            return Err(io::Error::other(format!("the origin answers {status}")));
+            let kind = match refuses_access(status, &file.url) {
+                true => io::ErrorKind::PermissionDenied,
+                false => io::ErrorKind::Other,
+            };
+            return Err(io::Error::new(kind, format!("the origin answers {status}")));
         }
         let head = FileHead::new(status, headers.clone(), SystemTime::now());
         match head.start() {

@@ -358,7 +358,7 @@ fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<Strea
     if let Some(authorization) = to_proxy {
         headers.insert(PROXY_AUTHORIZATION, authorization);
     }
-    headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+    headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     Ok(request)
 }

@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::front::prefetch::Prefetches;
 use crate::front::web::{self, Visit, WebAnswer};
 use crate::services::Services;
-use d7y_peer_engine::deliver::{Deliveries, Unshared};
+use d7y_peer_engine::deliver::{Deliveries, Renewal, Unshared};
 use d7y_peer_engine::metrics::{ByWay, Way};
 use d7y_peer_engine::priorities::SHED;
 
@@ -64,12 +64,14 @@ pub struct Offer {
     pub priority: Priority,
     /// The client will ask for the other parts too.
     pub is_prefetched: bool,
+    /// For a signed URL, which may expire during the download.
+    pub renewal: Option<Renewal>,
 }
 
 impl Offer {
     /// For a client that can name no priority.
     pub fn new(file: FileRef, access: FileAccess, headers: HeaderMap) -> Self {
-        Self { file, access, headers, priority: Priority::Normal, is_prefetched: false }
+        Self { file, access, headers, priority: Priority::Normal, is_prefetched: false, renewal: None }
     }
 }
 
@@ -99,7 +101,7 @@ impl Gateway {
     /// Answers a GET that has these headers.
     pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<WebAnswer, Bypass> {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
-        let Offer { file, access, mut headers, priority, is_prefetched } = offer;
+        let Offer { file, access, mut headers, priority, is_prefetched, renewal } = offer;
         let priority = self.services.engine.priorities().of(&file, priority);
         if self.services.engine.sheds(&file, priority) {
             let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, SHED);
@@ -121,7 +123,7 @@ impl Gateway {
         };
         let whole =
             (is_prefetched && !is_here && self.has_room_for(&file)).then(|| (file.clone(), access.clone()));
-        let parts = self.deliveries.begin(file, access, range, priority).inspect(move |_| {
+        let parts = self.deliveries.begin(file, (access, renewal), range, priority).inspect(move |_| {
             let _held = &place;
         });
         if let Some((file, access)) = whole {

@@ -148,7 +148,7 @@ async fn export(services: &Services, wanted: &GetFile) -> Answer {
             "a layer lies here unpacked, and not as a file; pull its image",
         );
     };
-    if file.is_private || !services.engine.access().is_public(&task).await {
+    if file.is_private || (file.blob().is_some() && !services.engine.access().is_public(&task).await) {
         let problem = "its origin gives it only with a login; `d7y get` with that login finds it here";
         return Answer::failure(Reason::Unauthorized, problem);
     }

@@ -5,6 +5,7 @@
 //! hash of Xet but with this peer as its server (`xet`). Paths below `/-/` are this peer's own; one of them is `modelscope`.
 
 mod modelscope;
+mod renewal;
 mod xet;
 
 use std::num::NonZeroUsize;
@@ -143,7 +144,8 @@ impl HubEndpoint {
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
         }
         let (file, access) = self.if_public(url, &file).await.unwrap_or((file, access));
-        self.gateway.give(request.headers(), Offer::new(file, access, headers)).await
+        let renewal = renewal::of(&self.hub, url, request.headers().get(AUTHORIZATION), &file);
+        self.gateway.give(request.headers(), Offer { renewal, ..Offer::new(file, access, headers) }).await
     }
 
     /// The shared form of a file that was found with a token, if the hub shows the same version without one.

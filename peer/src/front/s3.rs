@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 use d7y_chassis::tasks::OnEnd;
 use d7y_origin::{FileAccess, StreamedBody, version_of};
 use d7y_types::{Content, FileRef, Lane};
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -41,6 +41,7 @@ use self::store::{Store, of_upload};
 use self::upload::Upload;
 use crate::config::{ANY_BUCKET, S3Config, S3Key};
 use crate::services::Services;
+use d7y_peer_engine::deliver::Renewal;
 use d7y_peer_engine::metrics::Way;
 
 use crate::front::gateway::{Bypass, Gateway, Offer, end_to_end};
@@ -164,7 +165,7 @@ impl S3Gateway {
     }
 
     /// GetObject and HeadObject, as far as they succeed with nothing but the object. The store words every refusal.
-    async fn object(&self, store: &Store, call: &Call) -> Result<WebAnswer, Bypass> {
+    async fn object(self: &Arc<Self>, store: &Store, call: &Call) -> Result<WebAnswer, Bypass> {
         is_plain_read(call)?;
         let range = web::text(&call.headers, RANGE);
         if call.method == Method::HEAD && (range.is_some() || store.config.revalidate_after.get().is_zero()) {
@@ -186,9 +187,18 @@ impl S3Gateway {
             return Ok(web::ranged(&call.headers, offer.headers, size).0);
         }
         self.gateway
-            .give(&call.headers, offer)
+            .give(&call.headers, Offer { renewal: Some(self.renewal(call)), ..offer })
             .await
             .inspect_err(|_| self.heads.lock().forget(&call.resource))
+    }
+
+    /// A presigned URL expires with the session of the credentials that signed it.
+    fn renewal(self: &Arc<Self>, call: &Call) -> Renewal {
+        let asked = (self.clone(), call.resource.clone(), call.query.clone());
+        Box::new(move || {
+            let (s3, resource, query) = asked.clone();
+            async move { s3.store(&resource.bucket).ok()?.presign(resource, query).await.ok() }.boxed()
+        })
     }
 
     async fn offer(&self, store: &Store, asked: heads::HeadKey, query: &Query) -> Result<Offer, Bypass> {

@@ -26,7 +26,7 @@ async fn huggingface_hub_on_two_nodes_costs_the_hub_one_copy_of_a_gated_model() 
         let snapshot = site.sh(None, &format!("{download}; ln -sfn $at out; {SAME}; echo $at")).await;
         assert!(snapshot.ends_with(COMMIT), "{snapshot}");
     }
-    assert_eq!(site.sent("/signed/").await, WEIGHTS);
+    assert_eq!(site.sent("/signed/").await, WEIGHTS + 1, "and a byte for the second node's URL");
     assert_eq!(site.asked("xet").await, [""; 0]);
 }
 
@@ -73,7 +73,11 @@ async fn d7y_get_brings_a_repository_at_one_commit() {
     let chosen = "mkdir -p .cache/huggingface; echo hf_good > .cache/huggingface/token
         d7y get --peer two.yaml hf://org/model --include '*.safetensors'; ls model";
     assert_eq!(site.sh(None, chosen).await, "model.safetensors");
-    assert_eq!(site.sent("/signed/").await, WEIGHTS + 2, "and a byte for each signature");
+    assert_eq!(
+        site.sent("/signed/").await,
+        WEIGHTS + 3,
+        "a byte for each signature, and the seed checks the second"
+    );
     assert!(site.asked("/resolve/").await.iter().all(|line| line.contains(COMMIT)));
     assert_eq!(site.sh(None, "d7y get --peer two.yaml hf://org/model@v1/config.json -o -").await, "{}");
     let pinned = site.sh(None, "d7y task pin --peer two.yaml hf://org/model/ 2>&1 | cut -d' ' -f3").await;

@@ -1,6 +1,7 @@
 //! A caller gets what the origin would have given that caller (`docs/explanation/file-identity.md`).
 
 mod generated;
+mod signed;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

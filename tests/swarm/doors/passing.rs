@@ -166,8 +166,8 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
     for (name, expected) in [
         ("400", "200 stored"),
         ("403", "200 stored"),
-        ("405", "200 stored"),
-        ("501", "200 stored"),
+        ("405", "200 status"),
+        ("501", "200 status"),
         ("dated", "200 stored"),
         ("weak-dated", "200 stored"),
         ("weak", "200 no-version"),

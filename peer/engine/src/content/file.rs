@@ -17,10 +17,11 @@ use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersi
 
 use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
-use crate::content::{Missing, OriginReads, stage};
+use crate::content::{Missing, OriginReads, is_guarded, stage};
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::meter::Meter;
+use crate::names::Name;
 use crate::openings::Reporter;
 use crate::pipeline::FileDigest;
 use crate::progress::Provenance;
@@ -34,6 +35,8 @@ const USUAL_BYTES: u64 = 256 << 10;
 /// This part of the pieces that are there comes between two seals. Programs on other nodes are so far behind, and who follows loses no more
 /// when this peer ends.
 const SEAL_PART: u32 = 64;
+/// The further URLs that one read tries. After them the callers hear of the refusal, and start another read.
+const MAX_RENEWALS: usize = 64;
 
 pub(super) fn piece_bytes(version: &FileVersion) -> u64 {
     let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(LEAST_BYTES, MOST_BYTES);
@@ -41,8 +44,33 @@ pub(super) fn piece_bytes(version: &FileVersion) -> u64 {
 }
 
 impl OriginReads {
-    /// Goes on where an earlier read of the same version has ended.
+    /// Reads a file. When its signed URL expires, the read goes on with the newest one that a caller or another peer has named since.
     pub(super) async fn read_file(
+        &self,
+        file: &FileRef,
+        access: &FileAccess,
+        reporter: &Reporter,
+        replies: u32,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let (content, mut read) =
+            (Content::from(file.clone()), self.resume_file(file, access, reporter, replies).await);
+        let mut refused = vec![content.clone()];
+        while is_guarded(&content)
+            && refused.len() <= MAX_RENEWALS
+            && read.as_ref().is_err_and(|failure| failure.code == FailureCode::Unauthorized)
+        {
+            let mut names = self.ranges.names.of(&content).into_iter();
+            let newest = names
+                .find(|name| content.is_at_same_place(&name.content) && !refused.contains(&name.content));
+            let Some(Name { content: Content::File(file), access, .. }) = newest else { break };
+            read = Box::pin(self.resume_file(&file, &access, reporter, replies)).await;
+            refused.push(file.into());
+        }
+        read
+    }
+
+    /// Goes on where an earlier read of the same version has ended.
+    async fn resume_file(
         &self,
         file: &FileRef,
         access: &FileAccess,

@@ -2,7 +2,7 @@
 //! registry for the parts, with their own login.
 
 use d7y_image::{LayerIndex, Samples};
-use d7y_origin::{Origin, OriginError};
+use d7y_origin::{FileAccess, Origin, OriginError};
 use d7y_store::{Layer, StoreError};
 use d7y_transfer::AccessKey;
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef, LayerRef};
@@ -57,6 +57,27 @@ async fn read_parts(
     // A short reply gives a wrong key, which the parent refuses.
     let cut = |part: &ByteRange| bytes.get((part.offset - first) as usize..(part.end() - first) as usize);
     Ok(parts.iter().map(|part| cut(part).unwrap_or_default().to_vec()).collect())
+}
+
+/// The key of a file that is no blob, read with this peer's own URL and login.
+pub async fn at_origin(
+    origin: &Origin,
+    file: &FileRef,
+    access: &FileAccess,
+) -> Result<AccessKey, OpenFailure> {
+    // On this code a peer reads the file itself, and learns what is wrong at the origin.
+    let denied = |why: &str| {
+        let problem = format!("peers share this file only with peers that can read it at its origin: {why}");
+        OpenFailure::new(FailureCode::Unauthorized, problem)
+    };
+    let mut hashes = Vec::new();
+    // One after the other, because FTP servers limit a user's connections.
+    for piece in key_pieces(file) {
+        let read = Box::pin(origin.read_file_range(file, access, piece)).await;
+        hashes.push(key_piece_hash(read.map_err(|error| denied(&error.to_string()))?));
+    }
+    key_from(&hashes)
+        .ok_or_else(|| denied("its length is unknown, or the parts that would prove it are zeros"))
 }
 
 /// Nothing of a seekable layer, and of an index from before 2026-12-19.

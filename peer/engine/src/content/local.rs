@@ -1,7 +1,7 @@
 //! Files that stay on the caller's node: those that depend on the caller's headers, and those that no validator identifies
 //! (`docs/explanation/file-identity.md`).
 //!
-//! No other peer is asked for such a file, and none is given it.
+//! No other peer is asked for such a file, and none is given it. Other files may be guarded: peers share them after a proof of access.
 
 use d7y_origin::{FileAccess, TreeProtocol};
 use d7y_types::{Content, FileRef};
@@ -17,6 +17,21 @@ pub fn is_local(content: &Content) -> bool {
     let Content::File(file) = content else { return false };
     let is_private = file.is_private && TreeProtocol::of(&file.url).is_none();
     file.tag.contains(FINGERPRINT) || (file.digest.is_none() && (is_private || file.version.step.is_some()))
+}
+
+/// True for a file that peers give only to a peer that can read it at its origin: one that a signature or a login opens. The name
+/// of a file with a digest leaves the query out, so any query may be the secret there.
+pub fn is_guarded(content: &Content) -> bool {
+    let Content::File(file) = content else { return false };
+    if content.is_blob() || !content.has_origin() {
+        return false;
+    }
+    if TreeProtocol::of(&file.url).is_some() {
+        return file.is_private;
+    }
+    // A hub's endpoint is the tag of its files.
+    let may_be_secret = file.url.contains('?') || file.tag.contains("://");
+    !file.ignored_parameters.is_empty() || (file.digest.is_some() && may_be_secret)
 }
 
 impl OriginReads {

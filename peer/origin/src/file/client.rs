@@ -2,16 +2,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use d7y_types::Sha256Digest;
-use http::header::{CONTENT_RANGE, RANGE};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use http::header::{ACCEPT, ACCEPT_LANGUAGE, CONTENT_RANGE, LOCATION, RANGE, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use url::Url;
 
 use crate::answer::Speaker;
 use crate::blob::digits;
 use crate::config::RetryConfig;
-use crate::error::{Detail, OriginError, RedirectFault};
+use crate::error::{Detail, OriginError, RedirectFault, TreeFault};
 use crate::fetch::{is_redirect, location};
 use crate::file::identity::{FileHead, meant};
 use crate::patience::Patience;
@@ -19,8 +20,10 @@ use crate::payload::Payload;
 use crate::refusal::retry_after;
 use crate::transport::{Ask, Body, HttpClient, Lane, Paused, Transport};
 
-/// A download page leads to a mirror, that to a region, that to a signed URL.
-const MAX_REDIRECTS: usize = 10;
+/// As many as wget and browsers follow.
+const MAX_REDIRECTS: usize = 20;
+/// The caller's headers that follow a redirect to another host. Any other one may be a credential.
+const HARMLESS: [HeaderName; 3] = [ACCEPT, ACCEPT_LANGUAGE, USER_AGENT];
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
 
@@ -46,6 +49,16 @@ pub(super) struct FileClient {
     /// The digest that the reader checks the whole file against.
     pub digest: Option<Sha256Digest>,
     pub if_paused: Paused,
+    /// Set for the requests of one download, which share the target of a redirect. Hubs ration the requests that redirect.
+    pub target: Option<Arc<Mutex<Option<Target>>>>,
+}
+
+/// The URL that redirects led to, and the version that it showed.
+#[derive(Clone)]
+pub(super) struct Target {
+    url: Url,
+    speaker: Speaker,
+    version: FileVersion,
 }
 
 /// An answer whose redirects have been followed.
@@ -54,6 +67,7 @@ pub(super) struct FileReply {
     pub status: StatusCode,
     pub head: FileHead,
     headers: HeaderMap,
+    url: Url,
     speaker: Speaker,
     pub body: Body,
 }
@@ -80,17 +94,47 @@ impl FileClient {
 
     /// One attempt to learn the current version; asks for none of the file's bytes, or for one.
     pub async fn head(&self, patience: &mut Patience) -> Result<FileHead, OriginError> {
-        let reply = self.ask(Part::Head, patience).await?;
+        match self.ask_head(patience).await? {
+            Ok(head) => Ok(head),
+            Err(_) => self.first_byte(patience).await,
+        }
+    }
+
+    /// As [`Self::head`], but `None` if the URL does not implement HEAD. It may be a link that is valid for one GET, which a GET of one
+    /// byte would use up. The URLs that object stores sign are valid for any number.
+    pub async fn head_if_implemented(
+        &self,
+        patience: &mut Patience,
+    ) -> Result<Option<FileHead>, OriginError> {
+        match self.ask_head(patience).await? {
+            Ok(head) => Ok(Some(head)),
+            Err(Some(StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED))
+                if !is_signed(self.url.as_str()) =>
+            {
+                Ok(None)
+            }
+            Err(_) => self.first_byte(patience).await.map(Some),
+        }
+    }
+
+    /// The inner error is a failure that says nothing about a GET, with its status if there was a response. A signed URL is valid for
+    /// one method, and many applications route only GET.
+    async fn ask_head(
+        &self,
+        patience: &mut Patience,
+    ) -> Result<Result<FileHead, Option<StatusCode>>, OriginError> {
+        let reply = match self.follow(self.url.clone(), Speaker::Registry, &Part::Head, patience).await {
+            Ok(reply) => reply,
+            Err(error) if is_hang_up(&error) => return Ok(Err(None)),
+            Err(error) => return Err(error.for_file()),
+        };
         if reply.status.is_success() {
-            return Ok(reply.head);
+            Ok(Ok(reply.head))
+        } else if reply.status == StatusCode::TOO_MANY_REQUESTS || retry_after(&reply.headers).is_some() {
+            Err(reply.refusal())
+        } else {
+            Ok(Err(Some(reply.status)))
         }
-        // A signed URL is valid for one method, and some servers do not implement HEAD.
-        if ![400, 403, 405, 501].contains(&reply.status.as_u16()) {
-            return Err(reply.refusal());
-        }
-        // It holds one of the few slots that the next request needs.
-        drop(reply);
-        self.first_byte(patience).await
     }
 
     /// The head of a GET of one byte.
@@ -104,20 +148,57 @@ impl FileClient {
         }
     }
 
-    /// One request, and those that it leads to. The caller's headers go to the host of the URL only.
+    /// One request, and those that it leads to. The target of a redirect is used again until it fails or shows another version.
     pub async fn ask(&self, part: Part, patience: &mut Patience) -> Result<FileReply, OriginError> {
-        let (mut url, mut speaker) = (self.url.clone(), Speaker::Registry);
+        let known = self.target.as_ref().and_then(|target| target.lock().clone());
+        if let Some(Target { url, speaker, version }) = known {
+            match self.follow(url, speaker, &part, patience).await {
+                Ok(reply) if reply.status.is_success() && reply.head.version() == version => {
+                    return Ok(reply);
+                }
+                _ => self.keep(None),
+            }
+        }
+        let reply = self.follow(self.url.clone(), Speaker::Registry, &part, patience).await;
+        let reply = reply.map_err(OriginError::for_file)?;
+        if reply.status.is_success() && reply.url != self.url {
+            let (url, speaker, version) = (reply.url.clone(), reply.speaker, reply.head.version());
+            self.keep(Some(Target { url, speaker, version }));
+        }
+        Ok(reply)
+    }
+
+    fn keep(&self, new: Option<Target>) {
+        if let Some(target) = &self.target {
+            *target.lock() = new;
+        }
+    }
+
+    /// The caller's credentials go to the host of the file's own URL only.
+    fn headers_for(&self, speaker: Speaker, part: &Part) -> HeaderMap {
+        let is_sent = |name: &HeaderName| speaker == Speaker::Registry || HARMLESS.contains(name);
+        let sent = self.headers.iter().filter(|(name, _)| is_sent(name));
+        let mut headers: HeaderMap = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
+        // Some servers refuse a request without it, since curl, wget and browsers all send it.
+        headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+        headers.extend(part.range().map(|range| (RANGE, range)));
+        headers
+    }
+
+    async fn follow(
+        &self,
+        mut url: Url,
+        mut speaker: Speaker,
+        part: &Part,
+        patience: &mut Patience,
+    ) -> Result<FileReply, OriginError> {
         for _ in 0..=MAX_REDIRECTS {
-            let mut headers = match speaker {
-                Speaker::Registry => self.headers.clone(),
-                _ => HeaderMap::new(),
-            };
-            headers.extend(part.range().map(|range| (RANGE, range)));
+            let headers = self.headers_for(speaker, part);
             let ask = Ask {
                 if_paused: self.if_paused,
-                lane: if [Part::Head, Part::Range(0..1)].contains(&part) { Lane::Quick } else { Lane::Bulk },
+                lane: if [Part::Head, Part::Range(0..1)].contains(part) { Lane::Quick } else { Lane::Bulk },
                 client: &self.client,
-                method: if part == Part::Head { Method::HEAD } else { Method::GET },
+                method: if *part == Part::Head { Method::HEAD } else { Method::GET },
                 url: &url,
                 headers,
                 body: Payload::NONE,
@@ -128,14 +209,13 @@ impl FileClient {
                 let (host, headers, body) = (reply.host, reply.headers, reply.body);
                 let head =
                     FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &url);
-                return Ok(FileReply { host, status, head, headers, speaker, body });
+                return Ok(FileReply { host, status, head, headers, url, speaker, body });
             }
             // Its head came without one: where this leads no rule of the proxy has seen.
             if self.is_proxied {
                 return Err(OriginError::Changed { host: reply.host });
             }
-            let next = location(&url, &reply.headers);
-            let next = next.map_err(|fault| OriginError::Redirect { host: reply.host.clone(), fault })?;
+            let next = next_url(&url, &reply.headers, &reply.host)?;
             reply.body.read_whole(MAX_DRAINED_BYTES, patience).await;
             if next.origin() != self.url.origin() {
                 speaker = Speaker::Storage;
@@ -145,6 +225,42 @@ impl FileClient {
         let host = self.url.host_str().unwrap_or_default().to_owned();
         Err(OriginError::Redirect { host, fault: RedirectFault::TooMany })
     }
+}
+
+/// True when this status says that the URL does not open the file. S3 answers 400 when the session that signed a URL has ended.
+pub(crate) fn refuses_access(status: StatusCode, url: &str) -> bool {
+    matches!(status.as_u16(), 401 | 403) || (status == StatusCode::BAD_REQUEST && is_signed(url))
+}
+
+fn is_signed(url: &str) -> bool {
+    !FileRef::ignorable(url, &[]).is_empty()
+}
+
+/// True when the server accepted the connection and closed it without a response.
+fn is_hang_up(error: &OriginError) -> bool {
+    let OriginError::Connect { source, .. } = error else { return false };
+    source.downcast_ref::<hyper_util::client::legacy::Error>().is_some_and(|error| !error.is_connect())
+}
+
+/// The target of a redirect. Servers send file names in `Location` without encoding them, and curl and wget encode them.
+fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginError> {
+    let Some(said) = headers.get(LOCATION) else {
+        let region = headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+        return Err(match region {
+            Some(region) => TreeFault::Absent.at(
+                &host,
+                format!("the bucket is in the region {region:.32}; set AWS_REGION or --storage-region to it"),
+            ),
+            None => OriginError::Redirect { host: host.to_owned(), fault: RedirectFault::Location },
+        });
+    };
+    let encode = |byte: &u8| match byte.is_ascii() {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let encoded = HeaderValue::from_str(&said.as_bytes().iter().map(encode).collect::<String>());
+    let headers: HeaderMap = encoded.into_iter().map(|encoded| (LOCATION, encoded)).collect();
+    location(from, &headers).map_err(|fault| OriginError::Redirect { host: host.to_owned(), fault })
 }
 
 /// Waits for the next attempt, if there is to be one.
@@ -175,11 +291,13 @@ impl FileReply {
     }
 
     pub fn refusal(self) -> OriginError {
-        let Self { host, status, headers, speaker, .. } = self;
+        let Self { host, status, headers, url, speaker, .. } = self;
         let (retry_after, detail) = (retry_after(&headers), Detail::default());
         match status.as_u16() {
             // What a signed URL led to is asked for anew with the first one.
-            401 | 403 if speaker == Speaker::Registry => OriginError::NoAccess { host, status },
+            _ if speaker == Speaker::Registry && refuses_access(status, url.as_str()) => {
+                OriginError::NoAccess { host, status }
+            }
             404 | 410 if speaker == Speaker::Registry => OriginError::NoFile { host, status },
             429 => OriginError::RateLimited { host, retry_after, detail },
             _ => OriginError::Refused { host, speaker, status, retry_after, detail },

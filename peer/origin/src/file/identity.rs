@@ -53,6 +53,8 @@ pub enum Unshareable {
     Private,
     #[error("the origin sends Vary: *")]
     VariesAlways,
+    #[error("the origin does not implement HEAD")]
+    NoHead,
 }
 
 /// The status and headers of a response, after redirects.

@@ -10,6 +10,7 @@ pub(crate) mod disk;
 mod ftp;
 mod identity;
 mod link;
+mod probe;
 mod sftp;
 mod stream;
 mod tree;
@@ -17,6 +18,7 @@ mod tree_url;
 mod webhdfs;
 mod width;
 
+pub(crate) use client::refuses_access;
 pub use identity::{
     DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable, entity_tag_of, is_resumable, is_same_for_both,
     version_of,
@@ -33,8 +35,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d7y_types::{ByteRange, FileRef, FileVersion, Sha256Digest};
 use http::header::{
-    ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
-    IF_UNMODIFIED_SINCE, RANGE, TRANSFER_ENCODING,
+    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE,
+    IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE, TRANSFER_ENCODING,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use url::Url;
@@ -98,6 +100,10 @@ impl FileAccess {
                 return Err(HeaderError(name.chars().take(64).collect()));
             };
             value.set_sensitive(true);
+            // A login in the URL comes first, and the caller's own header replaces it, as with curl.
+            if known == AUTHORIZATION {
+                parsed.remove(AUTHORIZATION);
+            }
             parsed.append(known, value);
         }
         Ok(Self { headers: parsed, of_stranger: false })
@@ -231,27 +237,6 @@ impl Origin {
         }
     }
 
-    /// As [`Self::find_file`], and says who may share the file. If the caller has headers, the origin may be asked once more without them.
-    ///
-    /// # Errors
-    /// As [`Self::find_file`].
-    pub async fn identify_file(&self, url: &str, access: &FileAccess) -> Result<FileIdentity, OriginError> {
-        let client = match self.origin_of(url, access)? {
-            OfOrigin::Web(client) => client,
-            OfOrigin::Tree(client) => {
-                return Ok(FileIdentity { version: client.find().await?, sharing: Sharing::Cluster });
-            }
-        };
-        let own = client.patiently(async |client, patience| client.head(patience).await).await?;
-        let mut anonymous = None;
-        if access.has_headers() && own.may_be_public(&access.headers) {
-            let client = FileClient { headers: HeaderMap::new(), if_paused: Paused::WaitAsProbe, ..client };
-            // A GET, because some origins answer anybody's HEAD. Not retried: a failure only keeps the file on this node.
-            anonymous = client.first_byte(&mut client.patience()).await.ok();
-        }
-        Ok(identity::identify(&access.headers, &own, anonymous.as_ref()))
-    }
-
     /// Reads this version of a file from this byte on.
     ///
     /// # Errors
@@ -262,15 +247,7 @@ impl Origin {
         access: &FileAccess,
         from: u64,
     ) -> Result<FileStream, OriginError> {
-        let origin = match file.is_proxied {
-            // HTTP and nothing else.
-            true => OfOrigin::Web(FileClient {
-                is_proxied: true,
-                ..self.for_proxy()?.file_client(&file.url, &FileAccess::default())?
-            }),
-            false => self.origin_of(&file.url, access)?,
-        };
-        match origin {
+        match self.origin_of_file(file, access)? {
             // Servers lock out whose logins fail.
             OfOrigin::Tree(client) if file.is_private && !access.has_headers() => Err(not_seen(&client.url)),
             OfOrigin::Web(client) => {
@@ -300,9 +277,25 @@ impl Origin {
         access: &FileAccess,
         part: ByteRange,
     ) -> Result<Vec<u8>, OriginError> {
-        let range = part.offset..part.end();
-        let mut stream = match self.origin_of(url, access)? {
+        self.read_file_range(&FileRef::new(url.to_owned(), version), access, part).await
+    }
+
+    /// As [`Self::read_file_part`], for a file that a client of the proxy may have named.
+    ///
+    /// # Errors
+    /// As [`Self::read_file_part`].
+    pub async fn read_file_range(
+        &self,
+        file: &FileRef,
+        access: &FileAccess,
+        part: ByteRange,
+    ) -> Result<Vec<u8>, OriginError> {
+        let (range, version) = (part.offset..part.end(), file.version.clone());
+        let mut stream = match self.origin_of_file(file, access)? {
             OfOrigin::Web(client) => return stream::part(client, version, range).await,
+            OfOrigin::Tree(client) if file.is_private && !access.has_headers() => {
+                return Err(not_seen(&client.url));
+            }
             OfOrigin::Tree(client) => TreeStream::new(client, version, range),
         };
         let mut whole = Vec::new();
@@ -323,6 +316,15 @@ impl Origin {
             }
             OfOrigin::Tree(client) => client.list().await,
         }
+    }
+
+    fn origin_of_file(&self, file: &FileRef, access: &FileAccess) -> Result<FileOrigin, OriginError> {
+        if !file.is_proxied {
+            return self.origin_of(&file.url, access);
+        }
+        // HTTP and nothing else.
+        let client = self.for_proxy()?.file_client(&file.url, &FileAccess::default())?;
+        Ok(OfOrigin::Web(FileClient { is_proxied: true, ..client }))
     }
 
     fn origin_of(&self, url: &str, access: &FileAccess) -> Result<FileOrigin, OriginError> {
@@ -374,6 +376,7 @@ impl Origin {
             is_proxied: false,
             digest: None,
             if_paused: Paused::Wait,
+            target: None,
         })
     }
 

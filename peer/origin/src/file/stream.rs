@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
@@ -103,6 +104,7 @@ struct Connected {
 
 impl WebStream {
     pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
+        let client = FileClient { target: Some(Arc::default()), ..client };
         let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
         let state = match left >= LARGE_BYTES && is_resumable(&version, client.digest) {
             true => WebStreamState::Spans(Spans { next: position, ..Spans::default() }),
@@ -184,7 +186,10 @@ impl WebStream {
                     *connected = None;
                     rest(patience, OriginError::Truncated { host, received, expected, source: None }).await?;
                 }
-                Err(error) => {
+                Err(mut error) => {
+                    if let OriginError::Truncated { received, expected: all, .. } = &mut error {
+                        (*received, *all) = (*position, expected.unwrap_or_default());
+                    }
                     *connected = None;
                     rest(patience, error).await?;
                 }

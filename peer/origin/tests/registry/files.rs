@@ -6,7 +6,7 @@ use bytes::Bytes;
 use d7y_origin::{FileAccess, FileStream, Origin, OriginConfig, RegistryConfig, file_url};
 use d7y_types::{ByteRange, FileRef, FileVersion};
 
-use crate::scripted::{Asked, MODIFIED, Reply, Script, Server, TAG};
+use crate::scripted::{Asked, MODIFIED, NOBODY, Reply, Script, Server, TAG};
 use crate::{config, content, everything, kind, origin};
 
 pub const BYTES: usize = 100_003;
@@ -67,7 +67,11 @@ async fn the_version_is_what_a_head_says() {
         ("no name", |it| file(it).unnamed(), FileVersion { bytes: known.bytes, ..FileVersion::default() }),
         ("no length", |it| file(it).chunked(), version(None)),
         ("the length of the head's own body", |it| file(it).with("content-length", "0"), version(None)),
-        ("busy at first", |it| if it.number < 2 { Reply::status(503) } else { file(it) }, known),
+        (
+            "busy at first",
+            |it| if it.number < 2 { Reply::status(503).with("retry-after", "0") } else { file(it) },
+            known,
+        ),
     ];
     for (what, script, expected) in table {
         let server = Server::start(script).await;
@@ -79,7 +83,10 @@ async fn the_version_is_what_a_head_says() {
 
 #[tokio::test]
 async fn where_a_head_is_refused_one_byte_tells_the_version() {
-    let table: [(u16, Script, Option<usize>); 4] = [
+    let table: [(u16, Script, Option<usize>); 7] = [
+        (401, file, Some(BYTES)),
+        (404, file, Some(BYTES)),
+        (500, file, Some(BYTES)),
         (403, file, Some(BYTES)),
         (405, |_| Reply::whole(&FILE), Some(BYTES)),
         (501, |it| file(it).with("content-range", "bytes 0-0/*"), None),
@@ -97,13 +104,13 @@ async fn where_a_head_is_refused_one_byte_tells_the_version() {
 #[tokio::test]
 async fn refusals_are_told_apart_repeated_only_where_that_may_help_and_show_no_query() {
     for (status, expected, requests) in [
-        (401, "no-access", 1),
+        (401, "no-access", 2),
         (403, "no-access", 2),
-        (404, "no-file", 1),
-        (410, "no-file", 1),
-        (451, "refused 451", 1),
+        (404, "no-file", 2),
+        (410, "no-file", 2),
+        (451, "refused 451", 2),
         (429, "rate-limited", 3),
-        (500, "refused 500", 3),
+        (500, "refused 500", 6),
     ] {
         let server = Server::start(move |_| Reply::status(status)).await;
         let found =
@@ -334,9 +341,71 @@ async fn a_signed_url_that_has_expired_is_asked_for_anew() {
 }
 
 #[tokio::test]
+async fn the_target_of_a_redirect_is_kept_until_it_is_refused() {
+    let expired: [Script; 3] =
+        [|_| Reply::status(403), |_| Reply::status(400), |_| Reply::new(200, "this link has expired")];
+    for expired in expired {
+        // Each URL is valid for four responses, and each response breaks off.
+        let storage = Server::start(move |it| match it.target == "/0" && it.number >= 4 {
+            true => expired(it),
+            false => file(it).cut(15_000),
+        })
+        .await;
+        let signed = storage.url("/");
+        let server = Server::start(move |it| Reply::redirect(302, &format!("{signed}{}", it.number))).await;
+        assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (BYTES, "ok".into()));
+        assert_eq!((server.asked().len(), storage.asked().len()), (2, 8));
+    }
+}
+
+#[tokio::test]
+async fn retry_after_of_a_files_origin_is_obeyed() {
+    for status in [429, 503] {
+        let server = Server::start(move |_| Reply::status(status).with("retry-after", "3600")).await;
+        // A pause longer than `origin.timeouts.noProgress` ends the read without another request.
+        let mut config = config();
+        config.retry.max_retry_after = std::time::Duration::from_secs(3600);
+        let origin = Origin::new(config).unwrap();
+        let wanted = FileRef::new(server.url("/file"), version(Some(BYTES)));
+        assert_eq!(drain(origin.open_file(&wanted, &FileAccess::default(), 0).unwrap(), &FILE).await.0, 0);
+        assert!(origin.find_file(&wanted.url, &FileAccess::default()).await.is_err());
+        assert_eq!(server.asked().len(), 1, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn errors_about_files_name_the_cause_and_no_registry() {
+    let table: [(Script, &str); 5] = [
+        (|_| Reply::status(301).with("x-amz-bucket-region", "eu-west-1"), "in the region eu-west-1"),
+        (|_| Reply::status(302), "nowhere usable"),
+        (|it| file(it).chunked().cut(0), "at byte 0 of 100002"),
+        (|_| Reply::whole(&FILE).chunked(), "more than the expected"),
+        (|it| file(it).with_status(206), "another range"),
+    ];
+    let failure = async |url: String| {
+        let wanted = FileRef::new(url, version(Some(BYTES - 1)));
+        let mut stream = origin().open_file(&wanted, &FileAccess::default(), 0).unwrap();
+        loop {
+            if let Err(error) = stream.next().await.unwrap() {
+                break d7y_types::chain(&error);
+            }
+        }
+    };
+    let mut errors = vec![(failure(format!("http://{NOBODY}/file")).await, "check the URL and the network")];
+    for (script, words) in table {
+        let server = Server::start(script).await;
+        errors.push((failure(server.url("/file")).await, words));
+    }
+    for (said, words) in errors {
+        assert!(said.contains(words), "{said}");
+        assert!(["registry", "blob", "manifest", "image"].iter().all(|word| !said.contains(word)), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn redirects_that_are_not_followed() {
     let table: [(Script, &str, usize); 4] = [
-        (|_| Reply::redirect(302, "/file"), "redirect TooMany", 11),
+        (|_| Reply::redirect(302, "/file"), "redirect TooMany", 21),
         (|_| Reply::status(302), "redirect Location", 1),
         (|_| Reply::redirect(302, "file:///etc/passwd"), "redirect Location", 1),
         (|_| Reply::redirect(302, "http://me:secret@127.0.0.1/"), "redirect Location", 1),

@@ -126,7 +126,7 @@ async fn a_manifest_that_comes_damaged_is_asked_for_again() {
     let cut = Turn::Cut(20);
     let damaged = Turn::Status(200, vec![], r#"{"schemaVersion":"#.to_owned());
     for (turn, expected) in [
-        (cut, "ended the blob at byte 20"),
+        (cut, "ended the response at byte 20"),
         (damaged, "the manifest of"),
         (Turn::RedirectToSelf, "redirects in a circle"),
         (Turn::Length(5 << 20), "larger than 4 MiB"),

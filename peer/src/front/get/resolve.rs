@@ -82,7 +82,7 @@ impl Resolved {
     }
 
     async fn find_version(&mut self, services: &Services, fresh: bool) -> Result<(), OpenFailure> {
-        let error = match services.origin.identify_file(&self.file.url, &self.access).await {
+        let error = match services.origin.identify_download(&self.file.url, &self.access).await {
             Ok(identity) => {
                 self.adopt(identity);
                 if fresh {
@@ -106,7 +106,11 @@ impl Resolved {
     }
 
     fn adopt(&mut self, FileIdentity { version, sharing }: FileIdentity) {
-        self.file.version = version;
+        // The digest identifies the bytes, so mirrors with validators of their own may each contribute some.
+        self.file.version = match version.bytes.filter(|_| self.file.digest.is_some() && self.is_http()) {
+            Some(bytes) if version.is_named() => FileVersion { bytes: Some(bytes), ..FileVersion::default() },
+            _ => version,
+        };
         let reason = match sharing {
             Sharing::Cluster => {
                 if self.is_http() && self.access.has_headers() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use d7y_store::Layer;
 use d7y_transfer::{AccessKey, Channel, Feeder, Open, Opening, Ticket};
-use d7y_types::{FailureCode, TaskId};
+use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::watch;
 
 use super::{failed, unavailable};
@@ -19,12 +19,14 @@ use d7y_peer_engine::openings::{self, Progress, Provenance, WORKING_EVERY};
 pub(super) enum Pass {
     /// This peer asks for no tickets.
     Member,
-    Checked(Check),
+    Checked(Box<Check>),
 }
 
 pub(super) struct Check {
     services: Arc<Services>,
     task: TaskId,
+    /// The asker's name for the task. A signed URL in it can stand in for a ticket.
+    asked: Content,
     ticket: Option<Ticket>,
     channel: Channel,
     /// The staged pieces that it was last let at.
@@ -39,7 +41,16 @@ impl Pass {
             return Self::Member;
         }
         let (services, task, ticket) = (services.clone(), open.content.task(), open.ticket);
-        Self::Checked(Check { services, task, ticket, channel, admitted: None, is_left_to_index: false })
+        let asked = open.content.clone();
+        Self::Checked(Box::new(Check {
+            services,
+            task,
+            asked,
+            ticket,
+            channel,
+            admitted: None,
+            is_left_to_index: false,
+        }))
     }
 
     /// Ok when the asker may have the index and the pieces of a task that is here.
@@ -52,10 +63,13 @@ impl Pass {
         {
             let _ = tokio::time::timeout(WORKING_EVERY, openings::outcome(progress)).await;
         }
-        match access.is_known_public(layer) {
-            true => Ok(()),
-            false => check.admit(access.key_of(layer), access.is_public(layer), send).await,
+        if access.is_known_public(layer) {
+            return Ok(());
         }
+        let is_open = async {
+            access.is_opened_by(layer.reference(), &check.asked).await || access.is_public(layer).await
+        };
+        check.admit(access.key_of(layer), is_open, send).await
     }
 
     /// True when the asker may have staged pieces and their seals; false while it is not known how they have come.
@@ -71,7 +85,12 @@ impl Pass {
             && !check.admitted.as_ref().is_some_and(|admitted| Arc::ptr_eq(admitted, pieces))
         {
             let access = &check.services.engine.access();
-            let admitting = check.admit(access.key_by(name), access.are_public(pieces), send);
+            if matches!(**pieces, Provenance::Registry(_)) {
+                access.note_opening_url(name);
+            }
+            let is_open =
+                async { access.is_opened_by(name, &check.asked).await || access.are_public(pieces).await };
+            let admitting = check.admit(access.key_by(name), is_open, send);
             // The index has the key, and may be there before a slow registry has answered.
             let admitted = tokio::select! {
                 admitted = admitting => admitted,
@@ -94,7 +113,7 @@ impl Check {
     async fn admit(
         &self,
         key: impl Future<Output = Result<AccessKey, OpenFailure>>,
-        is_public: impl Future<Output = bool>,
+        is_open: impl Future<Output = bool>,
         send: &Feeder,
     ) -> Result<(), Opening> {
         let mut refusal = Opening::TicketWanted;
@@ -106,7 +125,7 @@ impl Check {
                 Err(failure) => refusal = failed(failure),
             }
         }
-        if while_asked(is_public, send).await? {
+        if while_asked(is_open, send).await? {
             return Ok(());
         }
         if self.ticket.is_some() && matches!(refusal, Opening::TicketWanted) {

@@ -27,8 +27,9 @@ use crate::front::web;
 const MAX_HEADS: NonZeroUsize = NonZeroUsize::new(2048).expect("not zero");
 /// A longer head is no file's.
 const MAX_HEAD_BYTES: usize = 8 << 10;
-/// Answers of origins that know no HEAD.
-const NO_HEAD: [u16; 4] = [400, 403, 405, 501];
+/// Answers to a HEAD of a URL that is signed for GET. A URL that does not implement HEAD (405, 501) is passed on without a GET of one
+/// byte, because it may be valid for one GET.
+const NO_HEAD: [u16; 2] = [400, 403];
 /// Request headers that every client sends, or that are about the transfer. Any other one may be a credential or select content.
 const NEUTRAL: [&str; 10] = [
     "accept-encoding",
@@ -105,6 +106,7 @@ impl Sharing {
             headers,
             priority,
             is_prefetched,
+            renewal: None,
         })
     }
 

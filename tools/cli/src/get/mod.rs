@@ -9,6 +9,7 @@ mod checksum;
 mod dfget;
 mod direct;
 mod output;
+mod renewal;
 mod transfer;
 mod unpack;
 
@@ -32,6 +33,7 @@ use self::ahead::Ahead;
 use self::args::Priority;
 use self::checksum::hex;
 use self::output::{Draft, Target};
+use self::renewal::Located;
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
 use crate::source::{self, Download, Source};
@@ -242,12 +244,15 @@ impl<'a> Getter<'a> {
         let (bar, began) = (self.bar(target), Instant::now());
         let send_from = self.args.transfer_from_peer.then_some(0);
         let ahead = send_from.is_none() && matches!(target, Target::File { .. });
-        let wanted = GetFile {
-            ahead,
-            send_from,
-            ..wanted(self.args, self.source.wanted(file, download, &self.args.choice))
+        let mut located = Located::new(&self.source, file, download);
+        let answer = loop {
+            let wanted = wanted(self.args, self.source.wanted(file, located.download(), &self.args.choice));
+            let answer = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, &bar).await;
+            if !matches!(answer, Err(Failed::Denied(_))) || !located.renew(bar.position()).await {
+                break answer;
+            }
         };
-        let failed = match self.ask_peer(wanted, target, &bar).await {
+        let failed = match answer {
             Ok(brought) => {
                 bar.finish_and_clear();
                 self.bars.remove(&bar);
@@ -267,12 +272,12 @@ impl<'a> Getter<'a> {
             source::origin(&self.config)
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
-        direct::get(download, self.args.rate.as_u64(), origin, target, &bar).await.map_err(
-            |error| match error.downcast_ref() {
-                Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
-                _ => error,
-            },
-        )
+        direct::get(located, self.args.rate.as_u64(), origin, target, &bar).await.map_err(|error| match error
+            .downcast_ref()
+        {
+            Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
+            _ => error,
+        })
     }
 
     async fn ask_peer(&self, wanted: GetFile, target: &Target, bar: &ProgressBar) -> Result<Brought, Failed> {

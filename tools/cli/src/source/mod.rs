@@ -61,7 +61,7 @@ impl Source {
             "http" | "https" => {
                 // The URLs in a listing are without it.
                 let (url, login) = file_url(url)?;
-                headers.extend(login.map(|value| Header { name: "Authorization".into(), value }));
+                headers.splice(..0, login.map(|value| Header { name: "Authorization".into(), value }));
                 Self::Web(Download::new(url, headers))
             }
             "hf" => Self::Hub(Box::new(Repository::new(
