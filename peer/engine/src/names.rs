@@ -1,7 +1,7 @@
 use std::num::NonZeroUsize;
 
 use d7y_origin::FileAccess;
-use d7y_types::{Content, TaskId};
+use d7y_types::{Content, OpenFailure, TaskId};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -17,6 +17,8 @@ pub struct Name {
     pub access: FileAccess,
     /// Nobody but other peers has said it.
     pub is_hearsay: bool,
+    /// The origin's refusal of this name, until a caller or a peer requests the name again.
+    pub refusal: Option<OpenFailure>,
 }
 
 /// The locations of tasks: the registries and URLs under which they were requested, newest first. One that has gone, or that somebody made
@@ -46,9 +48,17 @@ impl Names {
         let is_new = known.is_none();
         let is_hearsay = is_heard && known.as_ref().is_none_or(|name| name.is_hearsay);
         let access = access.or_else(|| known.map(|name| name.access)).unwrap_or_else(FileAccess::of_stranger);
-        names.insert(0, Name { content: content.clone(), access, is_hearsay });
+        names.insert(0, Name { content: content.clone(), access, is_hearsay, refusal: None });
         names.truncate(MAX_NAMES);
         is_new
+    }
+
+    pub fn note_refusal(&self, content: &Content, refusal: &OpenFailure) {
+        let mut names = self.0.lock();
+        let mut known = names.get_mut(&content.task()).into_iter().flatten();
+        if let Some(name) = known.find(|name| name.content == *content) {
+            name.refusal = Some(refusal.clone());
+        }
     }
 
     /// The names of a task, and this one at last if it is none of them. Those that say something else of its content are not.
@@ -60,6 +70,7 @@ impl Names {
                 content: content.clone(),
                 access: FileAccess::of_stranger(),
                 is_hearsay: false,
+                refusal: None,
             });
         }
         names

@@ -52,21 +52,30 @@ impl OriginReads {
         reporter: &Reporter,
         replies: u32,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        let (content, mut read) =
-            (Content::from(file.clone()), self.resume_file(file, access, reporter, replies).await);
-        let mut refused = vec![content.clone()];
-        while is_guarded(&content)
-            && refused.len() <= MAX_RENEWALS
-            && read.as_ref().is_err_and(|failure| failure.code == FailureCode::Unauthorized)
-        {
-            let mut names = self.ranges.names.of(&content).into_iter();
-            let newest = names
-                .find(|name| content.is_at_same_place(&name.content) && !refused.contains(&name.content));
-            let Some(Name { content: Content::File(file), access, .. }) = newest else { break };
-            read = Box::pin(self.resume_file(&file, &access, reporter, replies)).await;
-            refused.push(file.into());
+        let (content, names) = (Content::from(file.clone()), &self.ranges.names);
+        if !is_guarded(&content) {
+            return self.resume_file(file, access, reporter, replies).await;
         }
-        read
+        let mut refusal = OpenFailure::new(FailureCode::Unauthorized, "the origin refuses the file's URL");
+        for _ in 0..MAX_RENEWALS {
+            let mut known = names.of(&content);
+            known.retain(|name| content.is_at_same_place(&name.content));
+            refusal = known.iter().find_map(|name| name.refusal.clone()).unwrap_or(refusal);
+            // Each attempt hashes the staged pieces and drops the last one, so no URL that was refused is tried again.
+            let newest = known.into_iter().find(|name| name.refusal.is_none());
+            let Some(Name { content: Content::File(file), access, .. }) = newest else { break };
+            match Box::pin(self.resume_file(&file, &access, reporter, replies)).await {
+                Err(failure) if failure.code == FailureCode::Unauthorized => refusal = failure,
+                read => return read,
+            }
+            let tried = Content::from(file);
+            names.note_refusal(&tried, &refusal);
+            // A name that was requested again meanwhile, or that is no longer remembered, would be tried at once.
+            if names.of(&content).iter().any(|name| name.content == tried && name.refusal.is_none()) {
+                break;
+            }
+        }
+        Err(refusal)
     }
 
     /// Goes on where an earlier read of the same version has ended.
