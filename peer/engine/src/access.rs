@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::clock;
-use crate::content::{blob_of, is_guarded, key};
+use crate::content::{blob_of, is_guarded, key, plain_file};
 use crate::failure::{OpenFailure, chain};
 use crate::names::Names;
 use crate::progress::Provenance;
@@ -87,12 +87,12 @@ impl Access {
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.
     pub async fn key_by(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
         let probe = || async {
-            match name {
-                Content::File(file) if !name.is_blob() => {
+            match plain_file(name) {
+                Some(file) => {
                     let own = self.names.of(name).into_iter().find(|known| known.content == *name);
                     key::at_origin(&self.origin, file, &own.map(|own| own.access).unwrap_or_default()).await
                 }
-                _ => key::at_registry(&self.origin, name).await,
+                None => key::at_registry(&self.origin, name).await,
             }
         };
         self.probed.cell(id_of(name)).get_or_try_init(probe).await.copied()
@@ -101,7 +101,7 @@ impl Access {
     /// True when the URL in another peer's request opens the guarded file that this peer holds under the name `held`. A URL that
     /// this peer has not used or checked before costs the origin one request for one byte.
     pub async fn is_opened_by(&self, held: &Content, asked: &Content) -> bool {
-        let (Content::File(file), Some(bytes)) = (asked, held.bytes()) else { return false };
+        let (Some(file), Some(bytes)) = (plain_file(asked), held.bytes()) else { return false };
         if !is_guarded(held) || !held.is_at_same_place(asked) {
             return false;
         }

@@ -51,6 +51,14 @@ pub enum Unshared {
     Glance,
 }
 
+/// A file, and the means to read it at its origin.
+pub struct Located {
+    pub file: FileRef,
+    pub access: FileAccess,
+    /// Signs the file's URL again when it has expired.
+    pub renewal: Option<Renewal>,
+}
+
 impl Deliveries {
     pub fn new(engine: Arc<Engine>, forwarder: Arc<Forwarder>) -> Arc<Self> {
         let patience = engine.config.policy().patience_of_programs();
@@ -70,8 +78,7 @@ impl Deliveries {
     /// its last bytes when it has another one.
     pub fn begin(
         self: &Arc<Self>,
-        file: FileRef,
-        (access, renewal): (FileAccess, Option<Renewal>),
+        Located { file, access, renewal }: Located,
         range: ByteRange,
         priority: Priority,
     ) -> BoxStream<'static, io::Result<Bytes>> {

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::watch;
 
-use crate::openings::Reporter;
 use crate::progress::{Outcome, Progress};
+use crate::reporter::Reporter;
 
 /// Of more, a registry shows the layer once more.
 const MAX_SHOWN: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");

@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::front::prefetch::Prefetches;
 use crate::front::web::{self, Visit, WebAnswer};
 use crate::services::Services;
-use d7y_peer_engine::deliver::{Deliveries, Renewal, Unshared};
+use d7y_peer_engine::deliver::{Deliveries, Located, Renewal, Unshared};
 use d7y_peer_engine::metrics::{ByWay, Way};
 use d7y_peer_engine::priorities::SHED;
 
@@ -123,9 +123,10 @@ impl Gateway {
         };
         let whole =
             (is_prefetched && !is_here && self.has_room_for(&file)).then(|| (file.clone(), access.clone()));
-        let parts = self.deliveries.begin(file, (access, renewal), range, priority).inspect(move |_| {
-            let _held = &place;
-        });
+        let parts =
+            self.deliveries.begin(Located { file, access, renewal }, range, priority).inspect(move |_| {
+                let _held = &place;
+            });
         if let Some((file, access)) = whole {
             self.prefetches.begin(&self.services, file, access, priority);
         }

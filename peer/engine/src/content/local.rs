@@ -11,6 +11,14 @@ use crate::content::OriginReads;
 /// In a file's tag, precedes the fingerprint of the request headers. No HTTP header can hold it, so no client of the proxy can send it.
 const FINGERPRINT: &str = "\nheaders ";
 
+/// The file that `content` names, unless it is a layer or another blob of a registry.
+pub fn plain_file(content: &Content) -> Option<&FileRef> {
+    match content {
+        Content::File(file) if !content.is_blob() => Some(file),
+        _ => None,
+    }
+}
+
 /// True for a file that is neither requested from other peers nor given to them. That includes what older peers request or have
 /// stored under a `step` or as private without a fingerprint, because another caller's copy could be other content.
 pub fn is_local(content: &Content) -> bool {

@@ -11,7 +11,7 @@ mod seekable;
 mod shared_blob;
 
 pub use body::{IsAlive, Parts};
-pub use local::{is_guarded, is_local};
+pub use local::{is_guarded, is_local, plain_file};
 pub use shared_blob::containerd_can_pull;
 
 use std::ops::Range;

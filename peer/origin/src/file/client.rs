@@ -50,12 +50,12 @@ pub(super) struct FileClient {
     pub digest: Option<Sha256Digest>,
     pub if_paused: Paused,
     /// Set for the requests of one download, which share the target of a redirect. Hubs ration the requests that redirect.
-    pub target: Option<Arc<Mutex<Option<Target>>>>,
+    pub target: Option<Arc<Mutex<Option<RedirectTarget>>>>,
 }
 
 /// The URL that redirects led to, and the version that it showed.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(super) struct RedirectTarget {
     url: Url,
     speaker: Speaker,
     version: FileVersion,
@@ -151,7 +151,7 @@ impl FileClient {
     /// One request, and those that it leads to. The target of a redirect is used again until it fails or shows another version.
     pub async fn ask(&self, part: Part, patience: &mut Patience) -> Result<FileReply, OriginError> {
         let known = self.target.as_ref().and_then(|target| target.lock().clone());
-        if let Some(Target { url, speaker, version }) = known {
+        if let Some(RedirectTarget { url, speaker, version }) = known {
             match self.follow(url, speaker, &part, patience).await {
                 Ok(reply) if reply.status.is_success() && reply.head.version() == version => {
                     return Ok(reply);
@@ -163,12 +163,12 @@ impl FileClient {
         let reply = reply.map_err(OriginError::for_file)?;
         if reply.status.is_success() && reply.url != self.url {
             let (url, speaker, version) = (reply.url.clone(), reply.speaker, reply.head.version());
-            self.keep(Some(Target { url, speaker, version }));
+            self.keep(Some(RedirectTarget { url, speaker, version }));
         }
         Ok(reply)
     }
 
-    fn keep(&self, new: Option<Target>) {
+    fn keep(&self, new: Option<RedirectTarget>) {
         if let Some(target) = &self.target {
             *target.lock() = new;
         }
