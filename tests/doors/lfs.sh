@@ -18,5 +18,7 @@ for node in one two; do
     (eval "$(at $node proxy env)" && GIT_SSL_CAINFO=~/ca git clone -q repository $node.clone)
     cmp weights $node.clone/weights
 done
-# And a byte for each signature.
-is "$(sent /objects/) $(received one origin) $(received two origin)" = "2000003 0 0"
+is "$(received one origin) $(received two origin)" = "0 0"
+# One copy and a byte for each signature. Each of the two holders that the second node asks checks its signature with one more byte.
+is "$(sent /objects/)" -ge 2000004
+is "$(sent /objects/)" -le 2000005
