@@ -4,7 +4,10 @@
 random www/pub/1.0+cpu/sub/b 5; random 'www/pub/take #2' 6; random www/pub/lost+found/c 7
 random www/pub/$'caf\xe9' 8; random www/pub/$'caf\xe8' 9; random 'www/pub/back\slash' 10
 touch -d 2020-01-01 www/pub/*
-web; registry; peer seed; STORE=0B peer one
+web
+# shellcheck disable=SC2119 # The registry needs none of its optional settings.
+registry
+peer seed; STORE=0B peer one
 same() { diff -r --no-dereference expected got && rm -r expected got; }
 
 # A page that escapes other characters than the user, has no slash after directories, and lists one that cannot be read.

@@ -3,11 +3,11 @@ use std::time::Duration;
 use d7y_identity::Identity;
 use d7y_types::Role;
 
-use super::handle::Settled;
 use super::*;
 use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
 use crate::names::Names;
+use crate::pipeline::Settled;
 use crate::testing::TestStore;
 
 fn fetch_loop(store: &TestStore) -> FetchLoop {
