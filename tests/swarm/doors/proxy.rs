@@ -217,7 +217,11 @@ async fn signed_urls_share_one_copy_and_each_signature_is_shown_to_the_origin() 
     let signed = |signature| format!("\"$HTTP/signed/a.bin?Expires=1&Signature={signature}\"");
     assert_eq!([site.curl(&one, &signed("good1")).await, site.curl(&two, &signed("good2")).await], [MISS; 2]);
     assert!(site.got() == file);
-    assert_eq!(site.sent("a.bin").await, file.len() + 2, "and a byte for each signature");
+    assert_eq!(
+        site.sent("a.bin").await,
+        file.len() + 3,
+        "and a byte for each signature, and for the seed's check of the second"
+    );
     for other in ["forged", "head"] {
         assert_eq!(site.curl(&one, &signed(other)).await, "403 d7y; fwd=bypass; detail=status");
     }
