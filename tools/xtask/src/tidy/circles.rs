@@ -8,6 +8,7 @@ use super::{ratchet, sources::Tree};
 const LARGEST: &[(&str, usize)] = &[
     ("manager", 2),
     ("peer", 2),
+    ("peer/engine", 2),
     ("peer/origin", 7),
     ("peer/store", 3),
     ("proto/chassis", 6),
