@@ -2,7 +2,7 @@
 //!
 //! containerd lists such an image as pulled, and whoever starts it may have no registry any more. So where no limit is
 //! set they count towards none, and go only when the disk itself is short, as any other snapshotter would keep them: the kubelet, or
-//! whoever removes the image, makes room. Everything else is a cache, which the kubelet cannot remove. By default it evicts pods
+//! a user, frees space by removing the image. Everything else is a cache, which the kubelet cannot remove. By default it evicts pods
 //! when less than 15 % of the disk is free, so the cache is evicted earlier, whatever the limit is.
 
 use std::sync::atomic::Ordering;
