@@ -1,10 +1,12 @@
 mod erofs_cache;
+mod local;
 mod member;
 mod mirror;
 mod proxy;
 mod s3;
 
 pub use erofs_cache::ErofsCacheConfig;
+pub use local::LocalConfig;
 pub use mirror::{MirrorConfig, OfflineConfig};
 pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
@@ -151,13 +153,6 @@ pub struct ScrubConfig {
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct LocalConfig {
-    /// Where the snapshotter and tools of this node reach the peer.
-    pub socket: PathBuf,
-}
-
-#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct TransferConfig {
     /// Where other peers fetch from this one.
     pub listen: SocketAddr,
@@ -297,12 +292,6 @@ impl Default for StoreConfig {
 impl Default for ScrubConfig {
     fn default() -> Self {
         Self { rate: ByteSize::mib(8), interval: HumanDuration::from_secs(24 * 3600) }
-    }
-}
-
-impl Default for LocalConfig {
-    fn default() -> Self {
-        Self { socket: "/run/d7y/peer.sock".into() }
     }
 }
 

@@ -31,6 +31,7 @@ use crate::front::local::LocalService;
 use crate::front::pieces::{Promised, Uploads};
 use crate::front::proxy::Proxy;
 use crate::front::status;
+use crate::front::users::{self, UserService};
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
 use crate::services::Services;
@@ -98,7 +99,7 @@ pub fn start(config: Config, tasks: Tasks) -> Starting<'static, Running> {
 
 async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     d7y_chassis::raise_descriptor_limit();
-    let Sockets { transfer, local, observability, doors } = bind(&config).await?;
+    let Sockets { transfer, local, users, observability, doors } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
     let identity = identity(&config)?;
     let peer_id = identity.name().clone();
@@ -165,7 +166,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let (of_node, checks) = (tasks.clone(), Default::default());
     let service =
         LocalService { peer_id, services, images, traces, logins, tasks: of_node, fd_store, spans, checks };
-    serve_node(&tasks, local, service);
+    serve_node(&tasks, local, users, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
     Ok(running)
@@ -174,6 +175,9 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
 /// The steps of [`start`] that can fail, without writing: the peer's part of `--check-config`.
 pub fn preflight(config: &Config, checks: &mut Preflight<'_>) {
     checks.socket(&config.local.socket, "local.socket");
+    if checks.require(users::group(config)).flatten().is_some() {
+        checks.socket(&config.local.user_socket, "local.userSocket");
+    }
     checks.address(config.transfer.listen, "transfer.listen");
     for address in &config.observability.listen {
         checks.address(*address, "observability.listen");
@@ -236,6 +240,7 @@ fn observed(
 struct Sockets {
     transfer: TcpListener,
     local: UnixListener,
+    users: Option<UnixListener>,
     observability: Vec<TcpListener>,
     doors: Listeners,
 }
@@ -243,13 +248,14 @@ struct Sockets {
 async fn bind(config: &Config) -> anyhow::Result<Sockets> {
     // First the socket that only another peer of this node answers on: "runs already" says more than "port taken".
     let local = listen::bind_unix(&config.local.socket, "local.socket")?;
+    let users = users::listen(config)?;
     let transfer = listen::bind(config.transfer.listen, "transfer.listen").await?;
     let mut observability = Vec::new();
     for address in &config.observability.listen {
         observability.push(listen::bind(*address, "observability.listen").await?);
     }
     let doors = Listeners::bind(config).await?;
-    Ok(Sockets { transfer, local, observability, doors })
+    Ok(Sockets { transfer, local, users, observability, doors })
 }
 
 fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads: Uploads) {
@@ -264,7 +270,14 @@ fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads
     run(tasks, "transfer server", serving);
 }
 
-fn serve_node(tasks: &Tasks, listener: UnixListener, service: LocalService) {
+fn serve_node(tasks: &Tasks, local: UnixListener, users: Option<UnixListener>, service: LocalService) {
+    if let Some(users) = users {
+        serve_socket(tasks, users, UserService::new(&service.services));
+    }
+    serve_socket(tasks, local, service);
+}
+
+fn serve_socket(tasks: &Tasks, listener: UnixListener, service: impl d7y_peer_client::Handler) {
     let shutdown = tasks.shutdown();
     let stop = d7y_peer_client::Stop {
         closing: shutdown.closing(),

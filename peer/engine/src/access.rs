@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_origin::{Origin, TreeProtocol};
+use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
 use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
 use d7y_types::{Content, Moment, PackId, TaskId};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::clock;
 use crate::content::{blob_of, is_guarded, key, plain_file};
-use crate::failure::{OpenFailure, chain};
+use crate::failure::{OpenFailure, chain, of_origin};
 use crate::names::Names;
 use crate::progress::Provenance;
 
@@ -32,6 +32,8 @@ pub struct Access {
     names: Arc<Names>,
     /// The names of guarded files whose URL is known to open them.
     opening_urls: Mutex<LruCache<blake3::Hash, ()>>,
+    /// The checks of such URLs that are under way.
+    checking_urls: Answers<bool>,
     /// False where all members of the cluster are given everything.
     pub asks_for_tickets: bool,
     /// By name, and never by task: anybody can name a task at a registry of his own.
@@ -74,6 +76,7 @@ impl Access {
             store,
             names,
             opening_urls,
+            checking_urls: Answers::default(),
             asks_for_tickets,
             probed,
             public,
@@ -88,10 +91,7 @@ impl Access {
     pub async fn key_by(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
         let probe = || async {
             match plain_file(name) {
-                Some(file) => {
-                    let own = self.names.of(name).into_iter().find(|known| known.content == *name);
-                    key::at_origin(&self.origin, file, &own.map(|own| own.access).unwrap_or_default()).await
-                }
+                Some(file) => key::at_origin(&self.origin, file, &self.access_for(name)).await,
                 None => key::at_registry(&self.origin, name).await,
             }
         };
@@ -108,12 +108,50 @@ impl Access {
         if self.opening_urls.lock().get(&id_of(asked)).is_some() {
             return true;
         }
-        let probe = Box::pin(self.origin.opens_file(file, bytes));
-        let opens = tokio::time::timeout(ANONYMOUS_TIMEOUT, probe).await.unwrap_or(false);
-        if opens {
-            self.note_opening_url(asked);
+        let probe = || async {
+            let opens =
+                tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.opens_file(file, bytes)));
+            let opens = opens.await.unwrap_or(false);
+            if opens {
+                self.note_opening_url(asked);
+            }
+            opens
+        };
+        self.checking_urls.once_for_all(id_of(asked), probe).await
+    }
+
+    /// True when a user of this node who has asked for `asked` could read the same bytes at the origin. Unlike [`Self::is_opened_by`], it
+    /// asks the origin each time, because the peer has used the URLs of all its users.
+    pub async fn may_read(&self, asked: &Content, held: &Arc<Layer>) -> bool {
+        let Some(file) = plain_file(asked) else { return false };
+        if !is_guarded(held.reference()) && !held.reference().is_blob() {
+            return true;
         }
-        opens
+        if held.reference().is_at_same_place(asked)
+            && Box::pin(self.origin.opens_file(file, held.content_bytes())).await
+        {
+            return true;
+        }
+        let own = key::at_origin(&self.origin, file, &self.access_for(asked)).await;
+        matches!((own, self.key_of(held).await), (Ok(own), Ok(held)) if own.0 == held.0)
+    }
+
+    /// The origin's refusal of a file's URL, if it refuses it now.
+    pub async fn origin_refusal(&self, name: &Content) -> Option<OpenFailure> {
+        let error = Box::pin(self.origin.find_file(name.url()?, &self.access_for(name))).await.err()?;
+        matches!(error, OriginError::NoAccess { .. }).then(|| of_origin(&error))
+    }
+
+    fn access_for(&self, name: &Content) -> FileAccess {
+        let own = self.names.of(name).into_iter().find(|known| known.content == *name);
+        own.map(|own| own.access).unwrap_or_default()
+    }
+
+    /// Notes the URLs under which this peer has read the file to its end. The URL in `name` may have been refused on the way.
+    pub fn note_used_urls(&self, name: &Content) {
+        for used in self.names.of(name).iter().filter(|known| known.was_read) {
+            self.note_opening_url(&used.content);
+        }
     }
 
     /// Notes that the URL of this name opens its file. Other protocols than HTTP need a login beside the URL.
@@ -180,7 +218,8 @@ impl Access {
         !is_guarded(name) && blob_of(name).is_none_or(|blob| self.origin.was_anonymous(&blob))
     }
 
-    async fn is_given_to_anybody(&self, name: &Content) -> bool {
+    /// True when the origin gives this content without a login.
+    pub async fn is_given_to_anybody(&self, name: &Content) -> bool {
         let id = id_of(name);
         if let Some(Err(asked)) = self.public.cell(id).get()
             && clock::now().since(*asked) >= ASK_AGAIN_EVERY

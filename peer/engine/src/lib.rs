@@ -56,4 +56,4 @@ mod visibility;
 mod testing;
 
 pub use access::{Access, PrivateContent};
-pub use content::{is_local, is_named_by_diff_id};
+pub use content::{is_guarded, is_local, is_named_by_diff_id};

@@ -19,6 +19,8 @@ pub struct Name {
     pub is_hearsay: bool,
     /// The origin's refusal of this name, until a caller or a peer requests the name again.
     pub refusal: Option<OpenFailure>,
+    /// The origin has sent the end of a guarded file under this name.
+    pub was_read: bool,
 }
 
 /// The locations of tasks: the registries and URLs under which they were requested, newest first. One that has gone, or that somebody made
@@ -47,17 +49,26 @@ impl Names {
         let known = names.iter().position(|name| name.content == *content).map(|at| names.remove(at));
         let is_new = known.is_none();
         let is_hearsay = is_heard && known.as_ref().is_none_or(|name| name.is_hearsay);
+        let was_read = known.as_ref().is_some_and(|name| name.was_read);
         let access = access.or_else(|| known.map(|name| name.access)).unwrap_or_else(FileAccess::of_stranger);
-        names.insert(0, Name { content: content.clone(), access, is_hearsay, refusal: None });
+        names.insert(0, Name { content: content.clone(), access, is_hearsay, refusal: None, was_read });
         names.truncate(MAX_NAMES);
         is_new
     }
 
     pub fn note_refusal(&self, content: &Content, refusal: &OpenFailure) {
+        self.change(content, |name| name.refusal = Some(refusal.clone()));
+    }
+
+    pub fn note_read(&self, content: &Content) {
+        self.change(content, |name| name.was_read = true);
+    }
+
+    fn change(&self, content: &Content, change: impl FnOnce(&mut Name)) {
         let mut names = self.0.lock();
         let mut known = names.get_mut(&content.task()).into_iter().flatten();
         if let Some(name) = known.find(|name| name.content == *content) {
-            name.refusal = Some(refusal.clone());
+            change(name);
         }
     }
 
@@ -71,6 +82,7 @@ impl Names {
                 access: FileAccess::of_stranger(),
                 is_hearsay: false,
                 refusal: None,
+                was_read: false,
             });
         }
         names

@@ -143,7 +143,7 @@ impl Engine {
 
     /// Notes that a task which was read from its origin is public, where it is. A seed asks now: the registry may be away when a node comes.
     async fn note_access(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
-        self.access.note_opening_url(name);
+        self.access.note_used_urls(name);
         if self.access.was_anonymous(name) {
             self.access.mark_public(ready).await;
         } else if self.config.seed && self.access.asks_for_tickets {

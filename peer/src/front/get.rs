@@ -4,7 +4,9 @@
 //! on that. The caller asks again until the file is whole; killed meanwhile, it finds what has come when it asks the next time.
 
 mod resolve;
+mod user;
 
+pub use resolve::Requester;
 pub(super) use resolve::resolve;
 
 use std::fs::File;
@@ -70,7 +72,7 @@ impl Checks {
     }
 }
 
-pub async fn get(services: &Arc<Services>, checks: &Checks, wanted: GetFile) -> Answer {
+pub async fn get(services: &Arc<Services>, checks: &Checks, wanted: GetFile, client: Requester) -> Answer {
     if !wanted.task.is_empty() {
         return export(services, &wanted).await;
     }
@@ -78,7 +80,7 @@ pub async fn get(services: &Arc<Services>, checks: &Checks, wanted: GetFile) -> 
     let (rate, asked) = (NonZeroU64::new(wanted.rate), priority(wanted.priority()));
     let (is_ahead, only_here) = (wanted.ahead, wanted.only_here);
     let is_first = wanted.file.as_ref().is_none_or(|file| file.version.is_none());
-    let resolved = match resolve(services, wanted).await {
+    let resolved = match resolve(services, wanted, client).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
@@ -99,12 +101,18 @@ pub async fn get(services: &Arc<Services>, checks: &Checks, wanted: GetFile) -> 
     let mut notices = notices(services, &file, priority);
     let content = Content::File(file);
     services.rates.set(content.task(), rate);
-    let task = match tokio::time::timeout(deadline, whole(services, checks, &content, access, priority)).await
-    {
-        Ok(Ok(task)) => Some(task),
-        Ok(Err(failure)) => return refuse(&failure),
-        Err(_) => None,
+    let needs_proof = client == Requester::User && user::needs_proof(&content);
+    let task = tokio::time::timeout(deadline, whole(services, checks, &content, access, priority)).await;
+    let task = match task.ok().transpose() {
+        Ok(task) => task,
+        Err(failure) => return refuse(&failure),
     };
+    if let Some(held) = task.as_ref().filter(|_| needs_proof)
+        && let Err(failure) = user::prove(services, &content, held).await
+    {
+        return refuse(&failure);
+    }
+    let is_ahead = is_ahead && !needs_proof;
     // Of an empty file there is nothing to share.
     notices.extend(notice.filter(|_| !is_here && task.as_ref().is_none_or(|task| task.content_bytes() > 0)));
     let services = services.clone();
@@ -211,7 +219,7 @@ pub async fn read(
 ) -> Answer {
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
-    let Resolved { file, access, .. } = match resolve(services, wanted).await {
+    let Resolved { file, access, .. } = match resolve(services, wanted, Requester::Owner).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };

@@ -68,7 +68,9 @@ impl Handler for LocalService {
             Some(request::Kind::SetImageLayers(images)) => self.set_image_layers(&images.digests).await,
             Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
-            Some(request::Kind::GetFile(wanted)) => get::get(&self.services, &self.checks, wanted).await,
+            Some(request::Kind::GetFile(wanted)) => {
+                get::get(&self.services, &self.checks, wanted, get::Requester::Owner).await
+            }
             Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
                 get::read(&self.services, read).await
             }

@@ -15,4 +15,5 @@ pub mod s3;
 pub mod status;
 mod tasks;
 mod tunnel;
+pub mod users;
 mod web;

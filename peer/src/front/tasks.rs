@@ -13,7 +13,7 @@ use d7y_proto::local::{
 use d7y_store::{Layer, Page, Store, Summary};
 use d7y_types::{Content, FileRef};
 
-use crate::front::get::{refuse, resolve};
+use crate::front::get::{Requester, refuse, resolve};
 use crate::services::Services;
 use d7y_peer_engine::failure::chain;
 
@@ -63,7 +63,7 @@ pub async fn locate(services: &Services, wanted: LocateTask) -> Answer {
         Some(Name::Id(id)) => id.parse().ok(),
         Some(Name::Url(url)) => {
             let wanted = GetFile { file: Some(File { url, ..File::default() }), ..GetFile::default() };
-            match resolve(services, wanted).await {
+            match resolve(services, wanted, Requester::Owner).await {
                 Ok(resolved) => Some(resolved.file.task()),
                 Err(failure) => return refuse(&failure),
             }

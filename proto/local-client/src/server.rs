@@ -40,6 +40,9 @@ impl Answer {
 /// The peer's side of the socket. Each request runs as its own task; the task is dropped when its connection ends,
 /// because the client sends again what was not answered.
 pub trait Handler: Send + Sync + 'static {
+    /// True when the socket's permissions alone decide who is answered.
+    const ADMITS_OTHER_USERS: bool = false;
+
     fn handle(&self, request: Request, descriptor: Option<OwnedFd>) -> impl Future<Output = Answer> + Send;
 }
 
@@ -58,7 +61,7 @@ pub struct Stop {
 }
 
 /// Answers requests until it is told to stop, in two steps: see [`Stop`]. Only processes of root and of this process's
-/// own user are answered.
+/// own user are answered, unless the handler admits others.
 pub async fn serve<H: Handler>(listener: UnixListener, handler: Arc<H>, stop: Stop) {
     let mut connections = JoinSet::new();
     loop {
@@ -86,7 +89,9 @@ pub async fn serve<H: Handler>(listener: UnixListener, handler: Arc<H>, stop: St
 const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
 async fn connection<H: Handler>(stream: UnixStream, handler: Arc<H>, stop: Stop) {
-    if let Err(error) = authorise(&stream) {
+    if !H::ADMITS_OTHER_USERS
+        && let Err(error) = authorise(&stream)
+    {
         tracing::warn!(%error, "a connection on the local socket was refused");
         return;
     }

@@ -12,10 +12,12 @@ use d7y_proto::file_to_wire;
 use d7y_proto::local::GetFile;
 use d7y_transfer::{Open, OpenStream, Opened};
 use d7y_types::{ChunkHash, FileRef, Sha256Digest};
+use sha2::{Digest, Sha256};
 
 use super::site::Site;
 use crate::SOON;
 use crate::files::content;
+use crate::joined::until;
 use crate::rig::{Cluster, SEED_KEY, in_cluster, loopback_origin};
 use crate::sick::{Lie, liar};
 
@@ -119,4 +121,22 @@ async fn a_seed_drops_an_import_that_has_another_digest() {
         return;
     }
     panic!("the seed never took the forged index");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_seed_hashes_the_imports_that_it_has_not_verified() {
+    let site = Site::start().await;
+    let [good, bad] = [("good", 200_000), ("bad", 300_000)].map(|(name, bytes)| {
+        FileRef::imported(Sha256Digest(Sha256::digest(site.serve(name, content(bytes))).into())).task()
+    });
+    let seed = site.peer("seed", &[], |config| config.role = Role::Seed).await;
+    site.sh(None, "for name in good bad; do d7y task import www/$name --peer seed.yaml; done").await;
+    seed.stop().await;
+    let device = format!("seed/layers/{}/device", bad.to_hex());
+    site.sh(None, &format!("printf changed | dd of={device} conv=notrunc,nocreat status=none")).await;
+    let seed = site.peer("seed", &[], |config| config.role = Role::Seed).await;
+    until("only the unchanged import is left", async || {
+        seed.client.tasks(SOON).await.unwrap().iter().map(|task| task.id.clone()).eq([good.to_string()])
+    })
+    .await;
 }

@@ -213,6 +213,7 @@ async fn a_file_is_as_old_as_its_origin_allows_and_no_older() {
 async fn signed_urls_share_one_copy_and_each_signature_is_shown_to_the_origin() {
     let site = Site::start().await;
     let file = site.serve("signed/a.bin", content(300_000));
+    // Without a scheduler the seed is the only holder that a node knows.
     let [_seed, one, two] = site.swarm(|_| {}).await;
     let signed = |signature| format!("\"$HTTP/signed/a.bin?Expires=1&Signature={signature}\"");
     assert_eq!([site.curl(&one, &signed("good1")).await, site.curl(&two, &signed("good2")).await], [MISS; 2]);

@@ -5,16 +5,20 @@ use std::process::Stdio;
 
 use d7y_bench::rig::places::Places;
 use d7y_chassis::HumanDuration;
+use d7y_identity::{Component, Identity};
 use d7y_origin::RegistryConfig;
 use d7y_peer::{Config, Role};
+use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_types::{Content, FailureCode, FileRef};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::process::{Child, Command};
 
+use crate::SOON;
 use crate::files::content;
-use crate::rig::{Cluster, Peer};
+use crate::rig::{Cluster, Peer, in_cluster};
 use crate::scheduled::Scheduler;
 
 pub const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
@@ -202,6 +206,29 @@ impl Site {
         };
         self.asked(part).await.iter().map(bytes).sum()
     }
+}
+
+/// True when a peer sends a member of the cluster anything of a file that the member only names.
+pub async fn gives_by_name(peer: &Peer, file: &FileRef) -> bool {
+    let member = Identity::open(&in_cluster(), "member", &[Component::Peer], [127, 0, 0, 1].into()).unwrap();
+    let open = Open::new(Content::File(file.clone()));
+    let mut stream = OpenStream::connect(peer.running.transfer, &member, &open, SOON).await.unwrap();
+    loop {
+        match stream.next(SOON).await.unwrap() {
+            Opened::TicketWanted | Opened::Failed { code: FailureCode::Unauthorized, .. } => return false,
+            Opened::Working | Opened::Supplied | Opened::Following(_) => {}
+            Opened::Failed { message, .. } => panic!("{message}"),
+            _ => return true,
+        }
+    }
+}
+
+/// The names under which a peer stores its files of more than 64 KiB.
+pub fn stored_files(peer: &Peer) -> Vec<FileRef> {
+    let read = |task: std::io::Result<std::fs::DirEntry>| {
+        serde_json::from_slice(&std::fs::read(task.unwrap().path().join("reference.json")).unwrap()).unwrap()
+    };
+    std::fs::read_dir(peer.store.join("layers")).unwrap().map(read).collect()
 }
 
 /// Is told to end when it is dropped: killed, nginx would leave its worker.

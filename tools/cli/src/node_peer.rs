@@ -5,11 +5,16 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use d7y_chassis::config::{self, DaemonArgs};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::Reason;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 pub const USUAL: &str = "/etc/d7y/peer.yaml";
+const GROUP_REMEDY: &str =
+    "for `d7y get`, ask root to set local.group in the peer's configuration and to add you to that group";
 /// A peer that is being restarted is back by then.
 const RESTARTED: Duration = Duration::from_secs(1);
 /// Beginnings and ends of connections during one call: a restart of the peer makes two.
@@ -28,11 +33,33 @@ pub struct NodePeer {
 impl NodePeer {
     /// Defaults where the usual file is not there.
     pub fn config(&self) -> anyhow::Result<d7y_peer::Config> {
-        let mut config = load(self.file())?;
-        if let Some(socket) = &self.socket {
-            config.local.socket.clone_from(socket);
+        if is_forbidden(&self.peer, Access::READ_OK) {
+            anyhow::bail!("cannot read {}: permission denied; use sudo", self.peer.display());
         }
-        Ok(config)
+        Ok(self.with_socket(load(self.file())?))
+    }
+
+    /// As [`Self::config`]. A user who cannot read the usual file gets the settings that the peer publishes for downloads.
+    pub fn config_for_downloads(&self) -> anyhow::Result<d7y_peer::Config> {
+        if !is_forbidden(&self.peer, Access::READ_OK) {
+            return self.config();
+        }
+        let public = d7y_peer::Config::default().local.public_file();
+        let public = Some(public).filter(|public| self.peer == Path::new(USUAL) && public.exists());
+        let public = public.with_context(|| {
+            format!("cannot read {}: permission denied; use sudo, or {GROUP_REMEDY}", self.peer.display())
+        })?;
+        Ok(self.with_socket(load(Some(public))?))
+    }
+
+    fn with_socket(&self, mut config: d7y_peer::Config) -> d7y_peer::Config {
+        let local = &mut config.local;
+        if let Some(socket) = &self.socket {
+            local.socket.clone_from(socket);
+        } else if !local.group.is_empty() && is_forbidden(&local.socket, Access::WRITE_OK) {
+            local.socket.clone_from(&local.user_socket);
+        }
+        config
     }
 
     /// For [`config_of`], later.
@@ -43,6 +70,10 @@ impl NodePeer {
     fn file(&self) -> Option<PathBuf> {
         Some(self.peer.clone()).filter(|file| file != Path::new(USUAL) || file.exists())
     }
+}
+
+fn is_forbidden(path: &Path, wanted: Access) -> bool {
+    access(path, wanted) == Err(Errno::ACCESS)
 }
 
 pub fn config_of(text: Option<&str>) -> anyhow::Result<d7y_peer::Config> {
@@ -65,9 +96,14 @@ pub async fn connect(socket: &Path) -> Result<LocalClient, String> {
 pub async fn answers(socket: &Path) -> Result<(), String> {
     let deadline = Instant::now() + RESTARTED;
     while let Err(error) = tokio::net::UnixStream::connect(socket).await {
+        if error.kind() == ErrorKind::PermissionDenied {
+            return Err(format!(
+                "permission denied for the peer's socket {}: use sudo, or {GROUP_REMEDY}",
+                socket.display()
+            ));
+        }
         // Where there is no socket there was no peer a moment ago either.
-        let is_none = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
-        if is_none || Instant::now() >= deadline {
+        if error.kind() == ErrorKind::NotFound || Instant::now() >= deadline {
             return Err(format!("no peer answers at {} ({error})", socket.display()));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -66,7 +66,7 @@ impl OriginReads {
             let Some(Name { content: Content::File(file), access, .. }) = newest else { break };
             match Box::pin(self.resume_file(&file, &access, reporter, replies)).await {
                 Err(failure) if failure.code == FailureCode::Unauthorized => refusal = failure,
-                read => return read,
+                read => return read.inspect(|_| names.note_read(&file.into())),
             }
             let tried = Content::from(file);
             names.note_refusal(&tried, &refusal);

@@ -113,6 +113,18 @@ impl FileAccess {
         Self { headers: HeaderMap::new(), of_stranger: true }
     }
 
+    /// The same headers, for a caller that may not reach what only this machine can reach.
+    #[must_use]
+    pub fn restricted(self) -> Self {
+        Self { of_stranger: true, ..self }
+    }
+
+    /// The same reach without the caller's headers.
+    #[must_use]
+    pub fn anonymous(&self) -> Self {
+        Self { headers: HeaderMap::new(), of_stranger: self.of_stranger }
+    }
+
     /// True when the caller gave headers, so the file may be one that not everybody can read.
     pub fn has_headers(&self) -> bool {
         !self.headers.is_empty()

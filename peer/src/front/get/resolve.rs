@@ -7,12 +7,21 @@ use d7y_proto::local::{File, GetFile};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion};
 
+use super::user;
 use crate::services::Services;
 use d7y_peer_engine::failure::{OpenFailure, of_origin};
 
 /// Ends the tag that a client is told to send next if its file is the same without its headers. The origin is then not asked again
 /// at each poll. It is no part of the task's name.
 const PUBLIC: &str = "\npublic";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Requester {
+    /// Root, or the peer's own user.
+    Owner,
+    /// A member of `local.group`.
+    User,
+}
 
 pub struct Resolved {
     pub file: FileRef,
@@ -25,18 +34,29 @@ pub struct Resolved {
     asked: File,
 }
 
-pub async fn resolve(services: &Services, wanted: GetFile) -> Result<Resolved, OpenFailure> {
+pub async fn resolve(
+    services: &Services,
+    wanted: GetFile,
+    client: Requester,
+) -> Result<Resolved, OpenFailure> {
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
     let asked = wanted.file.unwrap_or_default();
     let file = file_from_wire(asked.clone()).map_err(|error| invalid(error.to_string()))?;
     services.engine.blocklist().admit(&Content::File(file.clone()))?;
-    let mut it = Resolved { file, access: FileAccess::default(), is_stale: false, notice: None, asked };
+    let restrict = |access: FileAccess| if client == Requester::User { access.restricted() } else { access };
+    if client == Requester::User {
+        user::admit(services, &file).await?;
+    }
+    let mut it =
+        Resolved { file, access: restrict(FileAccess::default()), is_stale: false, notice: None, asked };
     if !it.file.has_origin() {
         return Ok(it);
     }
     if let Some(blob) = it.file.blob() {
-        if let Some(login) =
-            wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
+        // A lent login would be used for everybody's pulls.
+        if client == Requester::Owner
+            && let Some(login) =
+                wanted.headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))
         {
             services.origin.lend(&blob.registry, &blob.repository, &login.value);
         }
@@ -51,13 +71,16 @@ pub async fn resolve(services: &Services, wanted: GetFile) -> Result<Resolved, O
         let login = login.as_deref().map(|login| ("Authorization", login));
         let headers = wanted.headers.iter().map(|header| (header.name.as_str(), header.value.as_str()));
         let access = FileAccess::with_headers(login.into_iter().chain(headers));
-        it.access = access.map_err(|error| invalid(error.to_string()))?;
+        it.access = restrict(access.map_err(|error| invalid(error.to_string()))?);
     }
     if it.asked.version.is_none() {
         it.find_version(services, wanted.fresh).await?;
     }
     if it.is_http() && !is_resumable(&it.file.version, it.file.digest) {
         it.file.version.step.get_or_insert_with(rand::random);
+    }
+    if client == Requester::User {
+        user::bind_to_url(&mut it.file);
     }
     it.file.is_private = it.access.has_headers();
     if it.file.is_private && it.is_http() {
@@ -90,6 +113,10 @@ impl Resolved {
                 }
                 return Ok(());
             }
+            // The client may be able to read this address itself.
+            Err(error @ OriginError::Address { .. }) => {
+                return Err(OpenFailure::new(FailureCode::Unavailable, error.to_string()));
+            }
             Err(error) => error,
         };
         let failure = of_origin(&error);
@@ -114,7 +141,7 @@ impl Resolved {
         let reason = match sharing {
             Sharing::Cluster => {
                 if self.is_http() && self.access.has_headers() {
-                    self.access = FileAccess::default();
+                    self.access = self.access.anonymous();
                     self.asked.tag.push_str(PUBLIC);
                 }
                 return;

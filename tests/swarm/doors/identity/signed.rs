@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Message, Scripted, Site, body, content, cut_off, get, on_loopback};
+use crate::doors::site::{gives_by_name, stored_files};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signed_file_is_given_only_to_members_that_can_read_it() {
@@ -18,6 +19,24 @@ async fn a_signed_file_is_given_only_to_members_that_can_read_it() {
     let _three = site.peer("three", &[&seed], |_| {}).await;
     assert!(get(&site, "three", &signed("2")).await.0.as_ref() == Some(&secret));
     assert!(site.sent("/signed/").await < secret.len() + 10, "one copy, and a byte for each check");
+}
+
+/// The seed reads the file again with the URL that it still knows. That does not make the forged URL a proof.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forged_signature_opens_no_file_that_another_url_has_downloaded() {
+    let site = Site::start().await;
+    site.serve("signed/a", body(1));
+    let seed = site.peer("seed", &[], |config| config.role = d7y_peer::Role::Seed).await;
+    assert!(get(&site, "seed", "\"$HTTP/signed/a?Expires=1&Signature=good\"").await.0.is_some());
+    let mut forged = stored_files(&seed).pop().unwrap();
+    forged.url = format!("{}?Expires=1&Signature=forged", forged.without_query());
+    site.sh(None, "d7y task rm --peer seed.yaml $HTTP/signed/a").await;
+    assert!(!gives_by_name(&seed, &forged).await);
+    crate::joined::until("the seed has ended its read", async || {
+        !seed.client.tasks(crate::SOON).await.unwrap().is_empty()
+    })
+    .await;
+    assert!(!gives_by_name(&seed, &forged).await);
 }
 
 /// Each signature expires after one download, which breaks off halfway.

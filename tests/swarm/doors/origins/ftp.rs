@@ -7,8 +7,8 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{
-    LARGE, assert_fails, assert_shared, assert_silent, find, get, origin, read, read_by, refusal, site, tell,
-    without_peer,
+    LARGE, assert_fails, assert_guarded, assert_shared, assert_silent, find, get, origin, read, read_by,
+    refusal, site, tell, without_peer,
 };
 use crate::doors::site::{Server, Site, server};
 use crate::files::content;
@@ -183,4 +183,15 @@ async fn nothing_is_mounted_and_no_earlier_version_is_given() {
     assert!(said.contains("cannot be reached"), "{said}");
     let said = site.sh(None, &format!("! d7y mount --peer one.yaml ftp://{host}/m/ mounted 2>&1")).await;
     assert!(said.contains("two versions could mix"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_behind_a_login_is_given_to_no_member_by_its_name() {
+    let site = site().await;
+    let (_server, host) = pyftpdlib(&site, "new").await;
+    let one =
+        site.peer("one", &[], |config| config.origin.registries = vec![RegistryConfig::new(&host)]).await;
+    let get = "d7y get --peer one.yaml --disable-back-to-source -o got";
+    site.sh(None, &format!("{get} ftp://me:s3cret@{host}/m/large; {get} ftp://{host}/m/large")).await;
+    assert_guarded(&one).await;
 }

@@ -8,7 +8,8 @@ use d7y_origin::{FileAccess, RegistryConfig};
 use serde_json::{Value, json};
 
 use super::{
-    LARGE, assert_fails, assert_shared, assert_silent, find, get, origin, read, read_by, refusal, site,
+    LARGE, assert_fails, assert_guarded, assert_shared, assert_silent, find, get, origin, read, read_by,
+    refusal, site,
 };
 use crate::doors::scripted::{Message, Scripted};
 use crate::doors::site::Site;
@@ -107,6 +108,7 @@ async fn a_directory_is_read_once_and_a_token_stays_with_its_node() {
     );
     site.sh(None, &script).await;
     assert_eq!(read_by(&peers).await, [before + 70_000, 0, 70_000]);
+    assert_guarded(&peers[2]).await;
     let other = format!("! d7y get --peer two.yaml {top}/home/a --hdfs-delegation-token of-another 2>&1");
     assert!(site.sh(None, &other).await.contains("AccessControlException"), "it is on that node");
     for (path, words) in [("home/a", "--hdfs-delegation-token"), ("none", "check the path"), ("m", "-r gets")]

@@ -14,7 +14,7 @@ use d7y_origin::{FileAccess, Origin, OriginConfig, OriginError, origin_url};
 use d7y_types::{FileRef, FileVersion};
 use serde_json::{Value, json};
 
-use super::site::Site;
+use super::site::{Site, gives_by_name, stored_files};
 use crate::files::content;
 use crate::rig::{Peer, loopback_origin};
 
@@ -52,6 +52,15 @@ async fn assert_shared(site: &Site, peers: &[Peer; 3], url: &str) {
     );
     assert_eq!(site.sh(None, &script).await, "no");
     assert_eq!(read_by(peers).await, [ALL_BYTES + 2, 0, 0]);
+}
+
+/// Another member gets each file of this peer by its name, unless it was read with a login. There has to be such a file.
+async fn assert_guarded(peer: &Peer) {
+    let files = stored_files(peer);
+    assert!(files.iter().any(|file| file.is_private), "{files:?}");
+    for file in files {
+        assert_eq!(gives_by_name(peer, &file).await, !file.is_private, "{}", file.url);
+    }
 }
 
 /// The words with which `d7y get` fails.

@@ -4,7 +4,7 @@ use d7y_origin::{FileAccess, SshSocket};
 use d7y_types::{FileRef, FileVersion};
 use serde_json::json;
 
-use super::{ALL_BYTES, assert_fails, origin, read, read_by, site, without_peer};
+use super::{ALL_BYTES, assert_fails, assert_guarded, origin, read, read_by, site, without_peer};
 use crate::doors::site::{Server, Site, server, tool};
 
 /// `ssh` does not go by `$HOME`. `as KEY KNOWN_HOSTS WORDS` is `d7y` for who has those files.
@@ -42,6 +42,7 @@ async fn a_server_is_read_by_the_callers_ssh_and_by_nobody_who_has_no_key() {
     );
     site.sh(None, &script).await;
     assert_eq!(read_by(&peers).await, [0, ALL_BYTES]);
+    assert_guarded(&peers[1]).await;
     for (who, url, words) in [
         ("other known", format!("{url}/large"), "Permission denied"),
         ("key unknown", format!("{url}/large"), "Host key verification failed"),

@@ -103,14 +103,15 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     args.dfget.say_what_is_ignored();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
-        let config = args.choice.peer.config().inspect_err(|error| eprintln!("d7y: {error:#}; going by the defaults")).unwrap_or_default();
+        let config = args.choice.peer.config_for_downloads()?;
         let source = match &args.input_file {
-Some(list) => Source::List(source::typed::read(list)?, headers),
-None => Source::new(args.url(), &args.choice, headers, &config)?,
-};
-let checksums = args.choice.checksums()?;
-let one = source.file().filter(|_| !args.choice.recursive);
-        let target = one.as_ref().map(|_| Target::with_own_name(args.output.as_deref(), || source.file_name(args.url()))).transpose()?;
+            Some(list) => Source::List(source::typed::read(list)?, headers),
+            None => Source::new(args.url(), &args.choice, headers, &config)?,
+        };
+        let checksums = args.choice.checksums()?;
+        let one = source.file().filter(|_| !args.choice.recursive);
+        let own_name = || source.file_name(args.url());
+        let target = one.as_ref().map(|_| Target::with_own_name(args.output.as_deref(), own_name)).transpose()?;
         let getter = Getter::new(args, source, checksums, config);
         let getting = async {
             match one.zip(target.as_ref()) {
@@ -140,8 +141,10 @@ let one = source.file().filter(|_| !args.choice.recursive);
 
 /// One file that is located already, to `--output`.
 pub async fn one(args: &Args, download: &Download) -> Result<()> {
-    let (source, config) =
-        (Source::Web(Download::new(download.url.clone(), Vec::new())), args.choice.peer.config()?);
+    let (source, config) = (
+        Source::Web(Download::new(download.url.clone(), Vec::new())),
+        args.choice.peer.config_for_downloads()?,
+    );
     Getter::new(args, source, None, config)
         .download(
             &Found::new(download.url.clone(), PathBuf::new()),

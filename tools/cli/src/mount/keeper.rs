@@ -82,7 +82,6 @@ impl Place {
 
 impl Mount {
     pub fn new(directory: &Path, socket: &Path, plan: Plan) -> Result<Self> {
-        ensure!(rustix::process::geteuid().is_root(), "only root may mount; `d7y get` fetches the files");
         let run = socket.parent().unwrap_or(socket).to_owned();
         let is_dead = rustix::fs::statfs(directory).is_err_and(|error| error == rustix::io::Errno::NOTCONN);
         if is_dead && ours_at(&std::path::absolute(directory)?)?.is_some() {

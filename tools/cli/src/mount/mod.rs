@@ -65,6 +65,10 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 async fn mount(args: &Args) -> Result<()> {
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "only root can mount; use sudo, or download with `d7y get`"
+    );
     let config = args.choice.peer.config()?;
     let plan = Plan::new(&args.url, &args.choice, &config).await.context("cannot mount")?;
     let said = Tree::new(&plan.files)?;

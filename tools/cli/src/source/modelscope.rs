@@ -95,7 +95,7 @@ impl Model {
         let answer = self.forwarder.ask(Method::GET, &url, self.login()?).await?;
         if !answer.status().is_success() {
             bail!(
-                "ModelScope answers {} for {owner}/{repository}@{revision}; a private model needs MODELSCOPE_API_TOKEN",
+                "ModelScope answers {} for {owner}/{repository}@{revision}; check the name; a private model needs MODELSCOPE_API_TOKEN",
                 answer.status()
             );
         }
