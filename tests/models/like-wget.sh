@@ -17,6 +17,39 @@ refused gone at one get -r "$HTTP/a+b/" -o got
 at one get -r "$HTTP/a+b/" -o got --exclude gone
 is "$(find got -type f)" = got/sub/x; cmp got/sub/x www/a+b/sub/x; rm -r got
 
+# One page with both styles of links. Only the responses show which of them are directories.
+random www/mixed/slash/x 3; random www/mixed/v1.2/y 4; random www/mixed/docs.html/z 5
+echo '<a href="slash/x">x</a>' >www/mixed/page.html
+echo '<a href="../">up</a> <a href="slash/">a</a> <a href="v1.2">b</a> <a href="docs.html">c</a> <a href="page.html">d</a>' >www/mixed/index.html
+at one get -r "$HTTP/mixed/" -o got
+diff -r -x index.html www/mixed got; rm -r got
+
+# The usual redirect to HTTPS keeps the caller's headers, as with wget.
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.crt 2>/dev/null
+cat >tls.conf <<'END'
+daemon off; user root; pid tls.pid; events {}
+http {
+    access_log off; client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
+    server { listen 127.0.0.1:80; return 301 https://127.0.0.1$request_uri; }
+    server {
+        listen 127.0.0.1:443 ssl; ssl_certificate tls.crt; ssl_certificate_key tls.key; root www; autoindex on;
+        if ($http_authorization != good) { return 401; }
+    }
+}
+END
+nginx -e error.log -c tls.conf -p ~ &
+await curl -s 127.0.0.1
+echo "{local: {socket: none.sock}, origin: {registries: [{host: 127.0.0.1, caFile: $HOME/tls.crt}]}}" >tls.yaml
+wget -q -r -np -nH --cut-dirs 2 -R 'index.html*' -e robots=off --no-check-certificate --header 'Authorization: good' -P expected http://127.0.0.1/pub/1.0+cpu/
+at tls get -r http://127.0.0.1/pub/1.0+cpu/ -H 'Authorization: good' -o got
+same
+
+# Errors about a file do not mention registries, blobs or layers.
+for url in http://127.0.0.1:1/a http://mistyped.invalid/a ftp://127.0.0.1:1/a hdfs://127.0.0.1:1/a "$HTTP/none" "$HTTP/login/" hf://org/modle ms://org/modle/a; do
+    refused . at one get "$url" -o none
+    is -z "$(grep -iE 'registr|blob|layer' said || true)"
+done
+
 wget -q -r -np -nH --cut-dirs 1 -R 'index.html*' -e robots=off -P expected "$HTTP/pub/"
 at one get -r "$HTTP/pub" -o got
 same

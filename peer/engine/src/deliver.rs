@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{FileAccess, Forwarder};
+use d7y_origin::{FileAccess, Forwarder, OriginError, Parts, Renewal, SignedUrl};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
 use d7y_peer_core::{Await, Delivery, Stall};
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, Priority, TaskId};
-use futures_util::future::BoxFuture;
+use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryFutureExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
@@ -26,9 +25,6 @@ use crate::reader::{self, Part};
 
 /// Of more faults the oldest are forgotten before their time.
 const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
-
-/// Signs a new URL for a file whose URL the origin no longer accepts.
-pub type Renewal = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 pub struct Deliveries {
     engine: Arc<Engine>,
@@ -98,10 +94,9 @@ impl Deliveries {
             origin: None,
             origin_bytes: 0,
             hash: is_checked.then(|| Context::new(&SHA256)),
+            url: SignedUrl::new(file.url.clone(), renewal),
             file,
             access,
-            renewal,
-            renewed: None,
             priority,
         };
         match self.unshared(&download.file, range) {
@@ -142,20 +137,18 @@ impl Deliveries {
 
 struct Download {
     all: Arc<Deliveries>,
+    /// With the URL that the swarm was given last.
     file: FileRef,
     task: TaskId,
     access: FileAccess,
-    renewal: Option<Renewal>,
-    /// The offset and the time of the last renewal.
-    renewed: Option<(u64, Instant)>,
+    url: SignedUrl,
     priority: Priority,
     delivery: Delivery,
     swarm: BoxStream<'static, Result<Part, OpenFailure>>,
     is_alive: IsAlive,
     /// The swarm has brought something.
     has_begun: bool,
-    /// Bytes, each with its place in the file.
-    origin: Option<BoxStream<'static, io::Result<(u64, Bytes)>>>,
+    origin: Option<Parts>,
     origin_bytes: u64,
     hash: Option<Context>,
 }
@@ -163,17 +156,7 @@ struct Download {
 enum Stir {
     Swarm(Option<Result<Part, OpenFailure>>),
     Stalled,
-    Origin(Option<io::Result<(u64, Bytes)>>),
-}
-
-impl Stir {
-    fn is_refusal(&self) -> bool {
-        match self {
-            Self::Swarm(Some(Err(failure))) => failure.code == FailureCode::Unauthorized,
-            Self::Origin(Some(Err(error))) => error.kind() == io::ErrorKind::PermissionDenied,
-            _ => false,
-        }
-    }
+    Origin(Option<Result<(u64, Bytes), OriginError>>),
 }
 
 impl Download {
@@ -198,11 +181,10 @@ impl Download {
                     }
                 }
             };
-            if event.is_refusal() && self.renew().await {
-                match event {
-                    Stir::Swarm(_) => self.ask_swarm(),
-                    _ => self.origin = None,
-                }
+            if matches!(&event, Stir::Swarm(Some(Err(failure))) if failure.code == FailureCode::Unauthorized)
+                && self.url.renew(&self.file.url).await
+            {
+                self.ask_swarm();
                 continue;
             }
             if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
@@ -213,22 +195,10 @@ impl Download {
                 }
             }
             if let Some(bytes) = self.apply(event).filter(|bytes| !bytes.is_empty()) {
+                self.url.note_progress();
                 return self.check(bytes).await.map(Some);
             }
         }
-    }
-
-    /// Replaces a URL that was refused. False when there is no other, or when the last new one was refused at once.
-    async fn renew(&mut self) -> bool {
-        let offset = self.delivery.rest().offset;
-        if self.renewed.is_some_and(|(at, when)| at == offset && when.elapsed() < DELIVERY_FAULT_STANDS) {
-            return false;
-        }
-        let Some(signing) = self.renewal.as_ref().map(|renew| renew()) else { return false };
-        self.renewed = Some((offset, Instant::now()));
-        let Some(url) = signing.await.filter(|url| *url != self.file.url) else { return false };
-        self.file.url = url;
-        true
     }
 
     fn apply(&mut self, event: Stir) -> Option<Bytes> {
@@ -297,6 +267,7 @@ impl Download {
 
     /// From the byte on that the program lacks.
     fn ask_swarm(&mut self) {
+        self.file.url = self.url.current();
         let file = Content::from(self.file.clone());
         self.swarm = reader::read(
             self.all.engine.clone(),
@@ -307,10 +278,12 @@ impl Download {
         );
     }
 
-    fn ask_origin(&self, rest: ByteRange) -> BoxStream<'static, io::Result<(u64, Bytes)>> {
+    fn ask_origin(&self, rest: ByteRange) -> Parts {
         self.all.engine.metrics.hedged_downloads.inc();
-        let (forwarder, file, access) = (self.all.forwarder.clone(), self.file.clone(), self.access.clone());
-        async move { forwarder.read(&file, &access, rest).await }.try_flatten_stream().boxed()
+        match self.all.forwarder.direct(self.file.clone(), self.access.clone(), self.url.clone()) {
+            Ok(file) => file.range(rest),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
     }
 
     async fn check(&mut self, bytes: Bytes) -> io::Result<Bytes> {

@@ -246,7 +246,7 @@ impl Engine {
         }
         if asker == Asker::Peer && !self.config.seed {
             let running = self.openings.running(task).map(Open::Following);
-            let absent = || OpenFailure::new(FailureCode::NotHeld, "this node does not have the layer");
+            let absent = || OpenFailure::new(FailureCode::NotHeld, "this node does not have the content");
             return running.ok_or_else(absent);
         }
         if asker == Asker::Peer && self.tasks.shutdown().has_begun() {

@@ -415,7 +415,7 @@ impl Upstream {
             _ => {
                 return Err(OpenFailure::new(
                     FailureCode::Unavailable,
-                    "it is only opening the layer itself",
+                    "it is only opening the content itself",
                 ));
             }
         };

@@ -99,7 +99,7 @@ impl Engine {
         let received = tokio::select! {
             received = self.receive_with_rights(parent, content, reporter) => received,
             // While a parent is asked there is no other order than to leave it.
-            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the layer gets nowhere")),
+            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the origin makes no progress")),
         };
         reporter.follows([]);
         match &received {
@@ -128,7 +128,7 @@ impl Engine {
                 }
                 Err(NotReceived::TicketWanted) => {
                     self.access.forget_key(content);
-                    let problem = "the parent has another blob than this peer's registry";
+                    let problem = "the parent has other content than this peer's origin";
                     return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
                 }
                 Err(NotReceived::Refused(
@@ -200,7 +200,8 @@ impl Engine {
                 Err(failure) => drop(refused.get_or_insert(failure)),
             }
         }
-        Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
+        Err(refused
+            .unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "no origin is known for the content")))
     }
 
     /// Tells the core how a read of the origin goes, for as long as it is polled.

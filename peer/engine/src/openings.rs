@@ -164,7 +164,7 @@ impl Openings {
             return Ok(Join::Follow(opening.progress.clone()));
         }
         if openings.running() >= MAX_OPENINGS {
-            let problem = "this peer opens too many layers already; try again";
+            let problem = "this peer has too many downloads under way; try again";
             return Err(OpenFailure::new(FailureCode::Unavailable, problem));
         }
         let (progress, reporter) = Reporter::new(asker == Asker::Local);
@@ -240,7 +240,7 @@ impl Openings {
             opening.given_up.cancel();
         }
         Supply::NotShown(match refused.is_empty() {
-            true => "neither the registry nor a peer has sent anything of the layer".into(),
+            true => "neither the origin nor a peer has sent anything".into(),
             false => refused,
         })
     }

@@ -130,7 +130,7 @@ impl Staged {
             )));
         }
         if number < self.next {
-            return Err(lie("a parent sent chunks of a layer out of their order"));
+            return Err(lie("a parent sent chunks out of their order"));
         }
         if number >= Limits::default().chunks {
             return Err(lie("a parent sent more chunks of a layer than any layer has"));

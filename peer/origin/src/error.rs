@@ -251,7 +251,7 @@ impl Wait {
             Self::Body => "raise origin.timeouts.idle",
             Self::Progress => "raise origin.timeouts.noProgress",
             // Several connections were tried, and no longer patience makes them faster.
-            Self::Head | Self::Pace => "name a mirror of it under origin.registries[].mirrors",
+            Self::Head | Self::Pace => "use a mirror",
         }
     }
 }
@@ -313,7 +313,9 @@ impl fmt::Display for ProtocolFault {
             Self::ContentRange => {
                 "it sent another range than was asked for; check proxies and caches before it"
             }
-            Self::ContentEncoding => "it compresses blobs in transit; switch this off for blobs",
+            Self::ContentEncoding => {
+                "it compresses content in transit although that was not accepted; switch this off"
+            }
             Self::IgnoresRange => "it ignores ranges, and connections break before the download is complete",
             Self::Status(status) => return write!(f, "{status} is no answer to the request"),
         })

@@ -2,19 +2,13 @@
 //! peer is added. They take none of the connection slots that layers wait for.
 
 use std::collections::HashMap;
-use std::io;
-use std::ops::Range;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::num::NonZeroU32;
+use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-use d7y_types::{ByteRange, Expense, FileRef};
-use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
-use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, RANGE, TE, USER_AGENT};
+use d7y_types::{Expense, FileRef};
+use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, TE, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
-use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, Client};
@@ -22,11 +16,11 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use crate::addresses::{Reach, refused};
-use crate::budget::{BudgetTurn, BudgetTurns};
-use crate::config::{ConfigError, ConfigFault, Timeouts};
+use crate::budget::BudgetTurns;
+use crate::config::{ConfigError, ConfigFault, OriginConfig};
 use crate::error::{OriginError, Wait};
-use crate::file::{FileAccess, FileHead, refuses_access};
-use crate::origin::Origin;
+use crate::file::{DirectFile, FileAccess, SignedUrl};
+use crate::origin::{Origin, own_variable};
 use crate::proxy::{Proxies, ProxyConnector};
 use crate::tls::Trust;
 use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
@@ -35,8 +29,8 @@ use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 const BUFFER_BYTES: usize = 128 << 10;
 /// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
 const MAX_RESENDS: usize = 8;
-/// A longer range is a download to the cluster's budget.
-const SHORT_BYTES: u64 = 1 << 20;
+/// More than the endpoints accept downloads, so that no direct read waits for a connection.
+const DIRECT_CONNECTIONS: NonZeroU32 = NonZeroU32::new(1 << 16).expect("not zero");
 
 /// A client of any HTTP origin, with the proxies and certificate authorities that the configuration names.
 #[derive(Debug)]
@@ -45,7 +39,9 @@ pub struct Forwarder {
     /// By host, with the port where it is not the scheme's own.
     with_own_ca: HashMap<String, Clients>,
     connector: ProxyConnector,
-    timeouts: Timeouts,
+    config: Arc<OriginConfig>,
+    /// For [`Self::direct`]; made at its first use.
+    direct: OnceLock<Option<Origin>>,
     /// For the requests that are this peer's own.
     budgets: Arc<BudgetTurns>,
 }
@@ -88,8 +84,8 @@ impl Origin {
             with_own_ca.insert(host, Clients::new(trust, &connector)?);
         }
         let default = Clients::new(system, &connector)?;
-        let (timeouts, budgets) = (self.config.timeouts.clone(), self.budgets().clone());
-        Ok(Forwarder { default, with_own_ca, connector, timeouts, budgets })
+        let (config, budgets) = (self.config.clone(), self.budgets().clone());
+        Ok(Forwarder { default, with_own_ca, connector, config, direct: OnceLock::new(), budgets })
     }
 }
 
@@ -154,67 +150,40 @@ impl Forwarder {
         &self,
         method: Method,
         url: &str,
-        headers: HeaderMap,
-    ) -> Result<Response<Incoming>, OriginError> {
-        Ok(self.ask_in_turn(method, url, headers, Expense::Request).await?.0)
-    }
-
-    async fn ask_in_turn(
-        &self,
-        method: Method,
-        url: &str,
         mut headers: HeaderMap,
-        expense: Expense,
-    ) -> Result<(Response<Incoming>, Option<BudgetTurn>), OriginError> {
+    ) -> Result<Response<Incoming>, OriginError> {
         let bad = |_| OriginError::Url(url.split('?').next().unwrap_or_default().chars().take(256).collect());
         let uri: Uri = url.parse().map_err(bad)?;
         let host = host_of(&uri);
-        let turn = self.budgets.turn_within(&host, expense, self.timeouts.queue).await?;
+        let _turn = self.budgets.turn_within(&host, Expense::Request, self.config.timeouts.queue).await?;
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let mut request = Request::new(StreamedBody::default());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
-        let answer = tokio::time::timeout(self.timeouts.response, self.send(request)).await;
+        let answer = tokio::time::timeout(self.config.timeouts.response, self.send(request)).await;
         let answer = answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })?;
-        Ok((answer.map_err(OriginError::for_file)?, turn))
+        answer.map_err(OriginError::for_file)
     }
 
-    /// One answer that holds a range of this version of a file: bytes, each with its place, for an origin may send more.
-    /// Ends without an error only behind the range.
+    /// Reads a file for a client of an endpoint, from the hosts that this forwarder reaches. A request that fails before any byte is not
+    /// repeated, because the endpoint then passes the client's own request on.
     ///
     /// # Errors
-    /// No answer came, or it is of something else.
-    pub async fn read(
+    /// A file of certificate authorities cannot be read any more.
+    pub fn direct(
         &self,
-        file: &FileRef,
-        access: &FileAccess,
-        range: ByteRange,
-    ) -> io::Result<BoxStream<'static, io::Result<(u64, Bytes)>>> {
-        let mut headers = access.headers.clone();
-        if Some(range.length) != file.version.bytes {
-            let part = format!("bytes={}-{}", range.offset, range.end().saturating_sub(1));
-            headers.insert(RANGE, part.parse().expect("digits fit in a header"));
-        }
-        let expense = if range.length > SHORT_BYTES { Expense::Download } else { Expense::Request };
-        let (answer, turn) =
-            self.ask_in_turn(Method::GET, &file.url, headers, expense).await.map_err(io::Error::other)?;
-        let (status, headers) = (answer.status(), answer.headers());
-        if !status.is_success() {
-            let kind = match refuses_access(status, &file.url) {
-                true => io::ErrorKind::PermissionDenied,
-                false => io::ErrorKind::Other,
-            };
-            return Err(io::Error::new(kind, format!("the origin answers {status}")));
-        }
-        let head = FileHead::new(status, headers.clone(), SystemTime::now());
-        match head.start() {
-            // Not by the digest: a client that asks for a range cannot check it.
-            Some(start) if start <= range.offset && head.confirms(&file.version, None) => {
-                let end = file.version.bytes.filter(|_| start < range.offset).unwrap_or(range.end());
-                Ok(placed(answer.into_body(), start..end, self.timeouts.idle, turn))
-            }
-            _ => Err(io::Error::other("the origin has another file by now")),
-        }
+        file: FileRef,
+        access: FileAccess,
+        url: SignedUrl,
+    ) -> Result<DirectFile, OriginError> {
+        let make = || {
+            let mut config = OriginConfig::clone(&self.config);
+            (config.max_connections_per_host, config.retry.attempts) = (DIRECT_CONNECTIONS, NonZeroU32::MIN);
+            Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, self.budgets.clone())
+                .ok()
+        };
+        let gone = || OriginError::Url("a certificate file under origin.registries is gone".into());
+        Ok(DirectFile::relayed(self.direct.get_or_init(make).as_ref().ok_or_else(gone)?, file, access, url))
     }
 
     /// A connection to the host and port of an https URI, without TLS: that is for the caller's client to speak.
@@ -223,7 +192,7 @@ impl Forwarder {
     /// It cannot be reached, or may not.
     pub async fn tunnel(&self, uri: Uri) -> Result<TcpStream, OriginError> {
         let host = host_of(&uri);
-        match tokio::time::timeout(self.timeouts.response, self.connector.clone().oneshot(uri)).await {
+        match tokio::time::timeout(self.config.timeouts.response, self.connector.clone().oneshot(uri)).await {
             Ok(Ok(stream)) => Ok(stream.into_tcp()),
             Ok(Err(error)) => Err(match refused(&*error) {
                 Some(address) => OriginError::Address { host, address },
@@ -232,31 +201,6 @@ impl Forwarder {
             Err(_) => Err(OriginError::Timeout { host, wait: Wait::Response }),
         }
     }
-}
-
-fn placed(
-    body: Incoming,
-    bytes: Range<u64>,
-    idle: Duration,
-    turn: Option<BudgetTurn>,
-) -> BoxStream<'static, io::Result<(u64, Bytes)>> {
-    let parts = futures_util::stream::try_unfold(
-        (body.into_data_stream(), bytes, turn),
-        move |(mut body, bytes, turn)| async move {
-            if bytes.is_empty() {
-                return Ok(None);
-            }
-            if let Some(turn) = &turn {
-                turn.until_paid().await;
-            }
-            let part = tokio::time::timeout(idle, body.next()).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-            let part = part.map_err(io::Error::other)?;
-            turn.iter().for_each(|turn| turn.received(part.len()));
-            let rest = bytes.start.saturating_add(part.len() as u64)..bytes.end;
-            Ok(Some(((bytes.start, part), (body, rest, turn))))
-        },
-    );
-    parts.boxed()
 }
 
 fn host_of(uri: &Uri) -> String {

@@ -186,6 +186,7 @@ impl Hub {
         let answer = tokio::time::timeout(LFS_TIMEOUT, self.forwarder.send(request)).await;
         answer
             .map_err(|_| OriginError::Timeout { host: host_and_port(&self.endpoint), wait: Wait::Response })?
+            .map_err(OriginError::for_file)
     }
 
     /// Finds the file of a URL such as `…/ORG/NAME/resolve/REVISION/PATH`.

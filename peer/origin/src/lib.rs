@@ -63,18 +63,18 @@ pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryCo
 pub use credentials::{CredentialError, Environment, Login};
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
 pub use fetch::PassthroughRequest;
-pub use file::LinkTarget;
 pub use file::{
     DATE_SETTLES_AFTER, FileAccess, FileIdentity, FileStream, FtpTls, HDFS_TOKEN, HDFS_USER, HeaderError,
     Listed, ListedKind, Sharing, SshSocket, TreeProtocol, Unshareable, entity_tag_of, file_url, is_resumable,
     is_same_for_both, origin_url, version_of,
 };
+pub use file::{DirectFile, LinkTarget, Parts, Renewal, SignedUrl, keeps_credentials};
 pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use object_listing::{ListedObject, Listing};
-pub use object_stores::{SIGNED_FOR, StoreTransport};
+pub use object_stores::{SIGNED_FOR, StoreTransport, other_region};
 pub use origin::Origin;
 pub use pace::READ_DEADLINE;
 pub use passing::PassedOn;

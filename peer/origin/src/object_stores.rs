@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -21,6 +22,20 @@ const MAX_ANSWER_BYTES: usize = 32 << 20;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Without credentials a cloud's metadata is asked, which elsewhere never answers.
 const RETRY_FOR: Duration = Duration::from_secs(5);
+
+/// The bucket's region, if S3 has refused a request because it was signed for another one or sent to another one's endpoint.
+pub fn other_region<'a>(
+    status: StatusCode,
+    headers: &'a HeaderMap,
+    signed_for: Option<&str>,
+) -> Option<&'a str> {
+    let named = headers.get("x-amz-bucket-region")?.to_str().ok()?;
+    let is_wrong = status == StatusCode::MOVED_PERMANENTLY
+        || (status == StatusCode::BAD_REQUEST && Some(named) != signed_for);
+    // It becomes part of a host name.
+    let is_word = named.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    (is_wrong && is_word && (1..=64).contains(&named.len())).then_some(named)
+}
 
 /// The way to origins that the peer has, with its proxies and certificate authorities.
 #[derive(Debug, Clone)]

@@ -71,7 +71,7 @@ impl Origin {
         Self::within(Reach::guarded(config.hosts()), config, &own_variable, Arc::default())
     }
 
-    fn within(
+    pub(crate) fn within(
         reach: Reach,
         config: OriginConfig,
         variable: Environment<'_>,
@@ -356,6 +356,6 @@ impl Origin {
     }
 }
 
-fn own_variable(name: &str) -> Option<String> {
+pub(crate) fn own_variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }

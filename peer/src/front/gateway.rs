@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d7y_origin::{FileAccess, Forwarder, OriginError};
+use d7y_origin::{FileAccess, Forwarder, OriginError, Renewal};
 use d7y_types::{ByteRange, FileRef, Priority, TaskId};
 use futures_util::StreamExt;
 use http::header::{
@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::front::prefetch::Prefetches;
 use crate::front::web::{self, Visit, WebAnswer};
 use crate::services::Services;
-use d7y_peer_engine::deliver::{Deliveries, Located, Renewal, Unshared};
+use d7y_peer_engine::deliver::{Deliveries, Located, Unshared};
 use d7y_peer_engine::metrics::{ByWay, Way};
 use d7y_peer_engine::priorities::SHED;
 

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_chassis::tasks::OnEnd;
-use d7y_origin::{FileAccess, StreamedBody, version_of};
+use d7y_origin::{FileAccess, Renewal, StreamedBody, version_of};
 use d7y_types::{Content, FileRef, Lane};
 use futures_util::{FutureExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
@@ -41,7 +41,6 @@ use self::store::{Store, of_upload};
 use self::upload::Upload;
 use crate::config::{ANY_BUCKET, S3Config, S3Key};
 use crate::services::Services;
-use d7y_peer_engine::deliver::Renewal;
 use d7y_peer_engine::metrics::Way;
 
 use crate::front::gateway::{Bypass, Gateway, Offer, end_to_end};

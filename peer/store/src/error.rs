@@ -8,7 +8,7 @@ use crate::room::Shortage;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("the store is full: no layer can be evicted; {}", match .0 {
+    #[error("the store is full: nothing can be evicted; {}", match .0 {
         Shortage::Limit => "raise store.limit",
         Shortage::Disk => "its disk is short of space: 256 MiB must stay free; free some",
         Shortage::Floor => "its disk is short of space; free some, or lower store.keepFreePercent",
@@ -24,7 +24,7 @@ pub enum StoreError {
     Version { path: PathBuf, found: String, expected: u32 },
     #[error("another process uses the store {0}; two peers need two directories")]
     Locked(PathBuf),
-    #[error("the layer's index on disk is damaged")]
+    #[error("the index on disk is damaged")]
     Index(#[from] TrustError),
     #[error("{path} is damaged: {problem}")]
     Damaged { path: PathBuf, problem: &'static str },

@@ -79,3 +79,13 @@ fn the_s3_gateway_loses_nothing_that_it_has_acknowledged_and_mixes_no_versions()
 fn a_digest_that_is_claimed_for_another_url_gives_no_reader_its_bytes() {
     check("mount-claimed", &[]);
 }
+
+#[test]
+fn signed_urls_are_renewed_by_every_command_and_endpoint() {
+    check("renewal", &[]);
+}
+
+#[test]
+fn users_without_root_share_the_swarm_and_no_private_content() {
+    check("users", &["oras/bin/oras"]);
+}

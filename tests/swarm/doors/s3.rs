@@ -199,6 +199,21 @@ async fn the_swarm_answers_only_what_depends_on_nothing_but_the_object() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_another_region_succeeds_when_the_client_repeats_it() {
+    let store = Scripted::start(|request| match is_of_gateway(request) {
+        true => Message::new("200", ""),
+        false => Message::new("400\nx-amz-bucket-region: eu-west-1", ""),
+    });
+    let store = store.await;
+    let door = gateway(&[(&store, json!({"region": "us-east-1"}))]).await;
+    for expected in [503, 200] {
+        assert_eq!(door.ask(&signed("all", "PUT /b/a//%2B%25\n\nbody")).await.status(), expected);
+    }
+    let last = store.asked().pop().unwrap();
+    assert_eq!((last.target(), last.text()), ("/b/a//%2B%25", "body".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_version_is_an_object_of_its_own() {
     let store = store(|request| {
         let version = request.target().split_once("versionId=").map_or("newest", |(_, id)| &id[..6]);

@@ -49,7 +49,7 @@ pub enum FetchError {
     #[error("the data did not arrive within its deadline")]
     Deadline,
     /// Of a layer that was not used for a while.
-    #[error("the layer's index cannot be read on this node's disk: {0}")]
+    #[error("the index cannot be read on this node's disk: {0}")]
     Index(String),
     /// No peer holds it, and its origin says that it will not give it.
     #[error("{0}")]

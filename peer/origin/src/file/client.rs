@@ -217,7 +217,7 @@ impl FileClient {
             }
             let next = next_url(&url, &reply.headers, &reply.host)?;
             reply.body.read_whole(MAX_DRAINED_BYTES, patience).await;
-            if next.origin() != self.url.origin() {
+            if !keeps_credentials(&self.url, &next) {
                 speaker = Speaker::Storage;
             }
             url = next;
@@ -227,8 +227,14 @@ impl FileClient {
     }
 }
 
+/// True when the caller's headers for `asked` may follow a redirect to `next`: the same server, or its usual upgrade to HTTPS.
+pub fn keeps_credentials(asked: &Url, next: &Url) -> bool {
+    let is_upgrade = next.scheme() == "https" && next.host() == asked.host();
+    next.origin() == asked.origin() || (is_upgrade && (next.port(), asked.port()) == (None, None))
+}
+
 /// True when this status says that the URL does not open the file. S3 answers 400 when the session that signed a URL has ended.
-pub(crate) fn refuses_access(status: StatusCode, url: &str) -> bool {
+fn refuses_access(status: StatusCode, url: &str) -> bool {
     matches!(status.as_u16(), 401 | 403) || (status == StatusCode::BAD_REQUEST && is_signed(url))
 }
 
@@ -272,6 +278,13 @@ pub(super) async fn rest(patience: &mut Patience, error: OriginError) -> Result<
 }
 
 impl Part {
+    pub fn start(&self) -> u64 {
+        match self {
+            Self::Head => 0,
+            Self::From(start) | Self::Range(Range { start, .. }) => *start,
+        }
+    }
+
     fn range(&self) -> Option<HeaderValue> {
         let text = match self {
             Self::Head | Self::From(0) => return None,

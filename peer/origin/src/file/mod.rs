@@ -6,26 +6,30 @@
 
 mod client;
 mod dialogue;
+mod direct;
 pub(crate) mod disk;
 mod ftp;
 mod identity;
 mod link;
 mod probe;
 mod sftp;
+mod signed_url;
 mod stream;
 mod tree;
 mod tree_url;
 mod webhdfs;
 mod width;
 
-pub(crate) use client::refuses_access;
+pub use client::keeps_credentials;
+pub use direct::{DirectFile, Parts};
+pub(crate) use identity::marks_of;
 pub use identity::{
     DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable, entity_tag_of, is_resumable, is_same_for_both,
     version_of,
 };
-pub(crate) use identity::{FileHead, marks_of};
 pub use link::LinkTarget;
 pub use sftp::SshSocket;
+pub use signed_url::{Renewal, SignedUrl};
 pub use tree::{Listed, ListedKind};
 pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};
 pub use webhdfs::HDFS_TOKEN;

@@ -1,10 +1,9 @@
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use d7y_types::FileVersion;
+use d7y_types::{Expense, FileVersion};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -21,13 +20,24 @@ use crate::transport::{Body, BodyFault};
 const LARGE_BYTES: u64 = 16 << 20;
 /// The number of bytes asked for in one request when a file is read over several connections.
 const SPAN_BYTES: u64 = 4 << 20;
+/// A longer range is a download to the cluster's budget.
+const SHORT_BYTES: u64 = 1 << 20;
 
 /// The bytes of one version of a file in order, over as many connections as it takes.
 pub(super) struct WebStream {
     client: FileClient,
     version: FileVersion,
     position: u64,
+    /// Set when only a range is read.
+    limit: Option<Limit>,
     state: WebStreamState,
+}
+
+#[derive(Clone, Copy)]
+struct Limit {
+    end: u64,
+    /// No response has arrived yet.
+    is_new: bool,
 }
 
 enum WebStreamState {
@@ -104,13 +114,34 @@ struct Connected {
 
 impl WebStream {
     pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
-        let client = FileClient { target: Some(Arc::default()), ..client };
+        let client = FileClient { target: Some(client.target.clone().unwrap_or_default()), ..client };
         let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
         let state = match left >= LARGE_BYTES && is_resumable(&version, client.digest) {
             true => WebStreamState::Spans(Spans { next: position, ..Spans::default() }),
             false => one(&client),
         };
-        Self { client, version, position, state }
+        Self { client, version, position, limit: None, state }
+    }
+
+    /// Reads a range over one connection at a time. If the origin ignores the range, the stream gives the whole file instead, so that
+    /// a reader of many ranges does not download the beginning for each.
+    pub(super) fn of_range(client: FileClient, version: FileVersion, range: Range<u64>) -> Self {
+        let mut patience = client.patience();
+        if range.end - range.start <= SHORT_BYTES {
+            patience.bulk_expense = Expense::Request;
+        }
+        // The client of an endpoint has timeouts of its own.
+        if client.is_proxied {
+            patience.bear_drips();
+        }
+        let state = WebStreamState::One { patience, connected: None, is_open_ended: false };
+        Self {
+            client,
+            version,
+            position: range.start,
+            limit: Some(Limit { end: range.end, is_new: true }),
+            state,
+        }
     }
 
     /// The offset of the next bytes in the file.
@@ -123,9 +154,17 @@ impl WebStream {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        let next = self.advance().await.transpose();
-        match &next {
-            Some(Ok(bytes)) => self.position += bytes.len() as u64,
+        if self.limit.is_some_and(|limit| self.position >= limit.end) {
+            return None;
+        }
+        let mut next = self.advance().await.transpose();
+        match &mut next {
+            Some(Ok(bytes)) => {
+                if let Some(Limit { end, .. }) = self.limit {
+                    bytes.truncate(usize::try_from(end - self.position).unwrap_or(usize::MAX));
+                }
+                self.position += bytes.len() as u64;
+            }
             Some(Err(_)) | None => self.state = WebStreamState::Finished,
         }
         next
@@ -145,7 +184,7 @@ impl WebStream {
     }
 
     async fn advance_one(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let Self { client, version, position, state } = self;
+        let Self { client, version, position, limit, state } = self;
         let WebStreamState::One { patience, connected, is_open_ended } = state else { return Ok(None) };
         loop {
             let read = match connected {
@@ -157,10 +196,21 @@ impl WebStream {
                 }
                 None => {
                     patience.begin(client.url.host_str().unwrap_or_default())?;
-                    match connect(client, version, *position, is_open_ended, patience).await {
+                    let part = match limit.map(|limit| *position..limit.end) {
+                        Some(range) if Some(range.end - range.start) != version.bytes => Part::Range(range),
+                        _ => Part::From(*position),
+                    };
+                    match connect(client, version, part, is_open_ended, patience).await {
                         Ok(None) => return Ok(None),
-                        Ok(new) => {
-                            *connected = new;
+                        Ok(Some(mut new)) => {
+                            if let Some(limit) = limit
+                                && std::mem::take(&mut limit.is_new)
+                                && new.skip > 0
+                            {
+                                *position -= std::mem::take(&mut new.skip);
+                                limit.end = version.bytes.unwrap_or(limit.end);
+                            }
+                            *connected = Some(new);
                             continue;
                         }
                         Err(error) => Err(error),
@@ -202,15 +252,16 @@ fn one(client: &FileClient) -> WebStreamState {
     WebStreamState::One { patience: client.patience(), connected: None, is_open_ended: false }
 }
 
-/// Asks for the rest of the file, and learns its length where that was not known. Nothing when there is no rest.
+/// Asks for a part of the file, and learns its length where that was not known. Nothing when there is no rest.
 async fn connect(
     client: &FileClient,
     version: &mut FileVersion,
-    position: u64,
+    part: Part,
     is_open_ended: &mut bool,
     patience: &mut Patience,
 ) -> Result<Option<Connected>, OriginError> {
-    let reply = client.ask(Part::From(position), patience).await?;
+    let position = part.start();
+    let reply = client.ask(part, patience).await?;
     if *is_open_ended && reply.ends_at(position) {
         return Ok(None);
     }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_origin::{FileAccess, Forwarder, Origin, OriginConfig, StoreTransport, StreamedBody, Timeouts};
+use d7y_origin::{
+    FileAccess, Forwarder, Origin, OriginConfig, SignedUrl, StoreTransport, StreamedBody, Timeouts,
+};
 use d7y_types::{ByteRange, FileRef, FileVersion};
 use futures_util::StreamExt;
 use http::{HeaderMap, Method, Request};
@@ -29,7 +31,8 @@ async fn get(forwarder: &Forwarder, url: &str) -> String {
 
 /// The first byte and the end of what came; nothing where it ended with an error. Fails where bytes are not at their place.
 async fn read(forwarder: &Forwarder, file: &FileRef, range: ByteRange) -> Option<(usize, usize)> {
-    let mut parts = forwarder.read(file, &FileAccess::default(), range).await.ok()?;
+    let url = SignedUrl::new(file.url.clone(), None);
+    let mut parts = forwarder.direct(file.clone(), FileAccess::default(), url).unwrap().range(range);
     let mut came = None;
     while let Some(part) = parts.next().await {
         let (at, bytes) = part.map(|(at, bytes)| (at as usize, bytes)).ok()?;

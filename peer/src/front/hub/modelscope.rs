@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderName, Method, Request, StatusCode};
 use hyper::body::Incoming;
 use url::Url;
 
+use super::renewal;
 use crate::front::gateway::{Bypass, Gateway, Offer};
 use crate::front::web::{self, Visit, WebAnswer};
 
@@ -33,9 +34,11 @@ pub async fn answer(
     let mut answer = gateway.pass(request, Bypass("no-rule"), visit).await;
     if let Some((title, storage)) = title.zip(hub.storage_of(&url, &answer))
         && let Some(offer) = offer(hub, storage, title).await
-        && let Ok(given) = gateway.give(&asked, offer).await
     {
-        return given;
+        let renewal = Some(renewal::at_modelscope(hub, &url, &asked, &offer.file));
+        if let Ok(given) = gateway.give(&asked, Offer { renewal, ..offer }).await {
+            return given;
+        }
     }
     // A path alone would lead the client, and its token, to the other hub.
     if let Some(next) = web::text(answer.headers(), LOCATION).and_then(|location| url.join(location).ok()) {

@@ -1,12 +1,14 @@
 //! An object store behind the gateway, and the credentials that open it.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport, StreamedBody};
+use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport, StreamedBody, other_region};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
+use lru::LruCache;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use parking_lot::Mutex;
@@ -29,11 +31,23 @@ const LOCKED: S3Error = S3Error(
     Code::ServiceUnavailable,
     "the gateway has no credentials for the store; see s3.stores and the log of d7y-peer",
 );
+const MOVED: S3Error = S3Error(
+    Code::ServiceUnavailable,
+    "the bucket is in another region, which the gateway uses from now on; retry",
+);
+const OTHER_REGION: S3Error = S3Error(
+    Code::InvalidArgument,
+    "the bucket is in a region that the store's endpoint does not serve; the log of d7y-peer names it, add it to s3.stores",
+);
+/// Buckets whose region is remembered. For another one it costs a request to find it again.
+const MAX_REGIONS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 pub struct Store {
     pub config: S3Store,
     /// Without the bucket.
     endpoint: Url,
+    /// Of the buckets that are not in the configured region.
+    regions: Mutex<LruCache<String, String>>,
     credentials: AwsCredentialProvider,
     forwarder: Arc<Forwarder>,
     complained: Mutex<Option<Instant>>,
@@ -42,7 +56,7 @@ pub struct Store {
 impl Store {
     pub fn new(config: S3Store, forwarder: Arc<Forwarder>) -> anyhow::Result<Self> {
         let endpoint = match config.endpoint.as_str() {
-            "" => format!("https://s3.{}.amazonaws.com", config.region),
+            "" => format!("https://{}", amazon(&config.region)),
             named => named.replace("{bucket}.", ""),
         };
         let credentials = if config.access_key_id.is_empty() {
@@ -58,12 +72,45 @@ impl Store {
                 (config.access_key_id.clone(), config.secret_access_key.expose().to_owned());
             Arc::new(StaticCredentialProvider::new(AwsCredential { key_id, secret_key, token: None }))
         };
-        Ok(Self { config, endpoint: endpoint.parse()?, credentials, forwarder, complained: Mutex::default() })
+        let regions = Mutex::new(LruCache::new(MAX_REGIONS));
+        Ok(Self {
+            config,
+            endpoint: endpoint.parse()?,
+            regions,
+            credentials,
+            forwarder,
+            complained: Mutex::default(),
+        })
     }
 
-    /// Waits for as long as the caller does: a copy may take minutes.
-    pub async fn send(&self, mut call: Call, body: StreamedBody) -> Result<Response<Incoming>, S3Error> {
-        let ((credential, signer), (host, path)) = (self.signer().await?, self.place(&call.resource));
+    /// Waits for as long as the caller does: a copy may take minutes. A bucket in another region is followed there, as the AWS CLI does.
+    pub async fn send(&self, call: Call, body: StreamedBody) -> Result<Response<Incoming>, S3Error> {
+        let (bucket, region) = (call.resource.bucket.clone(), self.region(&call.resource));
+        let again = call.is_read().then(|| call.clone());
+        let answer = self.send_to(&region, call, body).await?;
+        let Some(named) = other_region(answer.status(), answer.headers(), Some(&region)) else {
+            return Ok(answer);
+        };
+        if named != region {
+            self.regions.lock().put(bucket.clone(), named.to_owned());
+            // The body of a write is gone. Clients repeat a call after a 503.
+            let answer = self.send_to(named, again.ok_or(MOVED)?, StreamedBody::default()).await?;
+            if other_region(answer.status(), answer.headers(), Some(named)).is_none() {
+                return Ok(answer);
+            }
+        }
+        let problem = std::io::Error::other(format!("the bucket {bucket} is in the region {named}"));
+        Err(self.failed(&problem, OTHER_REGION))
+    }
+
+    async fn send_to(
+        &self,
+        region: &str,
+        mut call: Call,
+        body: StreamedBody,
+    ) -> Result<Response<Incoming>, S3Error> {
+        let ((credential, signer), (host, path)) =
+            (self.signer(region).await?, self.place(region, &call.resource));
         let passed = call
             .headers
             .iter()
@@ -104,7 +151,9 @@ impl Store {
 
     /// A URL that opens this one object to whoever has it.
     pub async fn presign(&self, resource: Resource, mut query: Query) -> Result<String, S3Error> {
-        let ((credential, signer), (host, path)) = (self.signer().await?, self.place(&resource));
+        let region = self.region(&resource);
+        let ((credential, signer), (host, path)) =
+            (self.signer(&region).await?, self.place(&region, &resource));
         let parameters = [
             ("Algorithm", ALGORITHM.to_owned()),
             ("Credential", format!("{}/{}", credential.key_id, signer.scope)),
@@ -130,15 +179,22 @@ impl Store {
         ))
     }
 
-    async fn signer(&self) -> Result<(Arc<AwsCredential>, Signer), S3Error> {
+    fn region(&self, resource: &Resource) -> String {
+        self.regions.lock().get(&resource.bucket).unwrap_or(&self.config.region).clone()
+    }
+
+    async fn signer(&self, region: &str) -> Result<(Arc<AwsCredential>, Signer), S3Error> {
         let credential =
             self.credentials.get_credential().await.map_err(|error| self.failed(&error, LOCKED))?;
-        let signer = Signer::new(&credential.secret_key, SystemTime::now(), &self.config.region);
+        let signer = Signer::new(&credential.secret_key, SystemTime::now(), region);
         Ok((credential, signer))
     }
 
     /// Host and path.
-    fn place(&self, resource: &Resource) -> (String, String) {
+    fn place(&self, region: &str, resource: &Resource) -> (String, String) {
+        if self.config.endpoint.is_empty() {
+            return (amazon(region), resource.path());
+        }
         let host = &self.endpoint[Position::BeforeHost..Position::AfterPort];
         match self.config.endpoint.contains("{bucket}") && !resource.bucket.is_empty() {
             true => (format!("{}.{host}", resource.bucket), format!("/{}", encoded_path(&resource.key))),
@@ -154,6 +210,10 @@ impl Store {
         }
         refusal
     }
+}
+
+fn amazon(region: &str) -> String {
+    format!("s3.{region}.amazonaws.com")
 }
 
 /// The client's own fault, where its body is why a call broke off.

@@ -9,7 +9,6 @@ mod checksum;
 mod dfget;
 mod direct;
 mod output;
-mod renewal;
 mod transfer;
 mod unpack;
 
@@ -18,6 +17,7 @@ pub use transfer::export;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -33,10 +33,9 @@ use self::ahead::Ahead;
 use self::args::Priority;
 use self::checksum::hex;
 use self::output::{Draft, Target};
-use self::renewal::Located;
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
-use crate::source::{self, Download, Source};
+use crate::source::{self, Download, Located, Source};
 use crate::{node_peer, signals};
 
 /// How often the peer says how far it is.
@@ -80,7 +79,7 @@ enum Failed {
 /// What all files of one call have in common.
 struct Getter<'a> {
     args: &'a Args,
-    source: Source,
+    source: Arc<Source>,
     checksums: Option<Checksums>,
     config: d7y_peer::Config,
     /// One connection for all.
@@ -169,7 +168,7 @@ impl<'a> Getter<'a> {
         let (client, bars) = (LocalClient::new(&config.local.socket), MultiProgress::with_draw_target(shown));
         Self {
             args,
-            source,
+            source: Arc::new(source),
             checksums,
             config,
             client,
@@ -247,11 +246,16 @@ impl<'a> Getter<'a> {
         let (bar, began) = (self.bar(target), Instant::now());
         let send_from = self.args.transfer_from_peer.then_some(0);
         let ahead = send_from.is_none() && matches!(target, Target::File { .. });
-        let mut located = Located::new(&self.source, file, download);
+        let (located, mut position) = (Located::new(&self.source, file, download.clone()), 0);
         let answer = loop {
-            let wanted = wanted(self.args, self.source.wanted(file, located.download(), &self.args.choice));
+            let current = located.download();
+            let wanted = wanted(self.args, self.source.wanted(file, &current, &self.args.choice));
             let answer = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, &bar).await;
-            if !matches!(answer, Err(Failed::Denied(_))) || !located.renew(bar.position()).await {
+            if bar.position() > position {
+                position = bar.position();
+                located.url().note_progress();
+            }
+            if !matches!(answer, Err(Failed::Denied(_))) || !located.url().renew(&current.url).await {
                 break answer;
             }
         };
@@ -275,12 +279,12 @@ impl<'a> Getter<'a> {
             source::origin(&self.config)
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
-        direct::get(located, self.args.rate.as_u64(), origin, target, &bar).await.map_err(|error| match error
-            .downcast_ref()
-        {
-            Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
-            _ => error,
-        })
+        direct::get(&located, self.args.rate.as_u64(), origin, target, &bar).await.map_err(
+            |error| match error.downcast_ref() {
+                Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
+                _ => error,
+            },
+        )
     }
 
     async fn ask_peer(&self, wanted: GetFile, target: &Target, bar: &ProgressBar) -> Result<Brought, Failed> {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_fuse::{Errno, ReadReply};
-use d7y_origin::{Origin, OriginError};
+use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
 use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 use super::plan::Plan;
 use crate::source::args::Choice;
 use crate::source::found::Found;
-use crate::source::{self, Download, Source, pinned};
+use crate::source::{self, Download, Located, Source, pinned};
 
 /// Signed URLs last for a quarter of an hour at least.
 const LOCATE_EVERY: Duration = Duration::from_secs(300);
@@ -59,7 +59,7 @@ pub struct Policy {
 
 pub struct Files {
     all: Vec<Mounted>,
-    source: Source,
+    source: Arc<Source>,
     policy: Policy,
     origin: Origin,
     peer: LocalClient,
@@ -74,11 +74,17 @@ pub struct Files {
 
 struct Mounted {
     found: Found,
-    located: tokio::sync::Mutex<Option<(SystemTime, Arc<Download>)>>,
+    located: tokio::sync::Mutex<Option<(SystemTime, Arc<Admitted>)>>,
     state: watch::Sender<State>,
     detours: Mutex<Detours>,
     /// The last line in the log on a detour, and on a failure.
     said: [Mutex<Option<Instant>>; 2],
+}
+
+/// A file that its origin has given to this user in the version of the plan.
+struct Admitted {
+    located: Located,
+    direct: DirectFile,
 }
 
 #[derive(Clone, Default)]
@@ -109,6 +115,17 @@ enum Got {
 #[error("d7y-peer does not answer")]
 struct Mute;
 
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster has not read so far yet")]
+struct NotYet;
+
+impl Admitted {
+    fn new(source: &Arc<Source>, origin: &Origin, found: &Found, first: Download) -> Result<Arc<Self>> {
+        let located = Located::new(source, found, first);
+        Ok(Arc::new(Self { direct: located.direct(origin)?, located }))
+    }
+}
+
 impl Mounted {
     fn is_small(&self) -> bool {
         self.found.version.bytes <= Some(VERIFIED_FIRST_BYTES)
@@ -128,14 +145,16 @@ impl Files {
             Mounted { found, located, state, detours, said }
         };
         let mut all: Vec<_> = files.into_iter().map(mounted).collect();
+        let (source, origin) = (Arc::new(source), source::origin(config)?);
         for (number, download) in admitted {
-            *all[number].located.get_mut() = Some((policy.planned, Arc::new(download)));
+            let admitted = Admitted::new(&source, &origin, &all[number].found, download)?;
+            *all[number].located.get_mut() = Some((policy.planned, admitted));
         }
         Ok(Arc::new(Self {
             all,
             source,
             policy,
-            origin: source::origin(config)?,
+            origin,
             peer: LocalClient::new(&config.local.socket),
             patience: d7y_peer_core::Policy { patience: config.fetch.origin_fallback_after.get() }
                 .patience_of_programs(),
@@ -207,7 +226,7 @@ impl Files {
             return Some(whole.clone());
         }
         let asking = async {
-            let download = self.locate(file).await.ok()?;
+            let download = self.locate(file).await.ok()?.located.download();
             let wanted = GetFile {
                 only_here: true,
                 ..self.source.wanted(&file.found, &download, &self.policy.choice)
@@ -226,11 +245,12 @@ impl Files {
 
     async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Got> {
         let file = &self.all[number];
-        let download = timeout(LOCATE_TIMEOUT, self.locate_patiently(file))
+        let admitted = timeout(LOCATE_TIMEOUT, self.locate_patiently(file))
             .await
             .context("its origin does not answer")??;
 
-        if !((self.policy.verifies_first || file.is_small()) && download.digest.is_some()) {
+        if !((self.policy.verifies_first || file.is_small()) && admitted.located.download().digest.is_some())
+        {
             let mut state = file.state.subscribe();
             tokio::select! {
                 biased;
@@ -249,14 +269,19 @@ impl Files {
     async fn part(&self, file: &Mounted, range: ByteRange) -> Result<Got> {
         let (began, mut waits_far_ahead) = (Instant::now(), false);
         loop {
-            let download = self.locate(file).await?;
+            let admitted = self.locate(file).await?;
+            let (download, url) = (admitted.located.download(), admitted.located.url());
             let wanted = Some(self.source.wanted(&file.found, &download, &self.policy.choice));
             let (miss, why) = match self
                 .of_peer(ReadFile { wanted, offset: range.offset, length: range.length, waits_far_ahead })
                 .await
             {
-                Ok(got) => return Ok(got),
-                Err(missed) => missed,
+                Ok(got) => {
+                    url.note_progress();
+                    return Ok(got);
+                }
+                Err(error) if is_denied(&error) && url.renew(&download.url).await => continue,
+                Err(error) => missed(&error),
             };
             waits_far_ahead = true;
             if file.detours.lock().after(miss, range, began.elapsed()) == Detour::Wait {
@@ -265,15 +290,15 @@ impl Files {
             if miss != Miss::Later {
                 self.say(file, &file.said[0], &format!("is read from its origin: {why}"));
             }
-            let error = match timeout(ANSWER_TIMEOUT, download.part(&self.origin, range)).await {
+            let error = match timeout(ANSWER_TIMEOUT, admitted.direct.part(range)).await {
                 Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes)),
                 // The peer has refused at once, and waiting brings no version back.
                 Ok(Err(error))
                     if miss == Miss::Silent && is_gone(&error) && began.elapsed() < self.patience =>
                 {
-                    bail!("{why}; its origin: {error:#}")
+                    bail!("{why}; its origin: {error}")
                 }
-                Ok(Err(error)) => error,
+                Ok(Err(error)) => error.into(),
                 Err(_) => anyhow!("no answer within {ANSWER_TIMEOUT:?}"),
             };
             ensure!(file.detours.lock().goes_on(miss, began.elapsed()), "{why}; its origin: {error:#}");
@@ -296,54 +321,46 @@ impl Files {
         }
     }
 
-    async fn of_peer(&self, ask: ReadFile) -> Result<Got, (Miss, String)> {
+    async fn of_peer(&self, ask: ReadFile) -> Result<Got> {
         if self.is_mute() {
-            return Err((Miss::Silent, Mute.to_string()));
+            return Err(Mute.into());
         }
         let before = *self.peer.link().borrow();
         match self.peer.read_file(ask, self.patience).await {
             Ok((_, Some(file))) => Ok(Got::In(file.into())),
             Ok((local::FileBytes { bytes }, _)) if !bytes.is_empty() => Ok(Got::Bytes(bytes)),
-            Ok(_) => Err((Miss::Later, "the cluster has not read so far yet".into())),
-            Err(ClientError::Refused {
-                reason: Reason::Deadline | Reason::Unavailable | Reason::Internal,
-                message,
-            }) => Err((Miss::Silent, message)),
-            Err(ClientError::Refused { message, .. }) => Err((Miss::Refused, message)),
+            Ok(_) => Err(NotYet.into()),
             Err(error) => {
                 self.note_silence(&error, before);
-                Err((Miss::Silent, error.to_string()))
+                Err(error.into())
             }
         }
     }
 
     /// The first time, the origin has to give the file to this user, in the version of the plan. Later only the URL is renewed.
-    async fn locate(&self, file: &Mounted) -> Result<Arc<Download>> {
+    async fn locate(&self, file: &Mounted) -> Result<Arc<Admitted>> {
         let mut located = file.located.lock().await;
-        let download = match &*located {
+        let admitted = match &*located {
             Some((since, known)) if since.elapsed().is_ok_and(|age| age < LOCATE_EVERY) => {
                 return Ok(known.clone());
             }
-            Some((_, known)) => match timeout(self.patience, self.source.locate(&file.found)).await {
-                Ok(Ok(new)) if new.digest == known.digest => {
-                    // A file that was admitted without headers stays the shared task.
-                    let headers = if known.headers.is_empty() { Vec::new() } else { new.headers };
-                    Arc::new(Download { version: known.version.clone(), headers, ..new })
-                }
-                // Peers have the file all the same.
-                _ => known.clone(),
-            },
-            None => Arc::new(
-                timeout(ANSWER_TIMEOUT, pinned::admit(&self.source, &self.origin, &file.found))
-                    .await
-                    .context("its origin does not answer")??,
-            ),
+            Some((_, known)) => {
+                // If this fails, peers may still have the file.
+                let _ = timeout(self.patience, known.located.url().refresh()).await;
+                known.clone()
+            }
+            None => {
+                let admitting =
+                    timeout(ANSWER_TIMEOUT, pinned::admit(&self.source, &self.origin, &file.found));
+                let download = admitting.await.context("its origin does not answer")??;
+                Admitted::new(&self.source, &self.origin, &file.found, download)?
+            }
         };
-        *located = Some((SystemTime::now(), download.clone()));
-        Ok(download)
+        *located = Some((SystemTime::now(), admitted.clone()));
+        Ok(admitted)
     }
 
-    async fn locate_patiently(&self, file: &Mounted) -> Result<Arc<Download>> {
+    async fn locate_patiently(&self, file: &Mounted) -> Result<Arc<Admitted>> {
         let is_away = |error: &anyhow::Error| {
             error.is::<tokio::time::error::Elapsed>()
                 || matches!(
@@ -373,9 +390,23 @@ impl Files {
     }
 }
 
-fn is_gone(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref(),
-        Some(OriginError::Changed { .. } | OriginError::NoFile { .. } | OriginError::NotFound { .. })
-    )
+/// Classifies the failure of a read from the peer, and gives its message.
+fn missed(error: &anyhow::Error) -> (Miss, String) {
+    match error.downcast_ref() {
+        Some(ClientError::Refused {
+            reason: Reason::Deadline | Reason::Unavailable | Reason::Internal,
+            message,
+        }) => (Miss::Silent, message.clone()),
+        Some(ClientError::Refused { message, .. }) => (Miss::Refused, message.clone()),
+        _ if error.is::<NotYet>() => (Miss::Later, error.to_string()),
+        _ => (Miss::Silent, error.to_string()),
+    }
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Refused { reason: Reason::Unauthorized, .. }))
+}
+
+fn is_gone(error: &OriginError) -> bool {
+    matches!(error, OriginError::Changed { .. } | OriginError::NoFile { .. } | OriginError::NotFound { .. })
 }

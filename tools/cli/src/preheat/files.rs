@@ -1,16 +1,25 @@
 //! Files to preheat. They are listed here, and only URLs that open one file each go to the cluster.
 
+use std::rc::Rc;
+use std::sync::Arc;
+
 use anyhow::{Context, Result, ensure};
+use d7y_origin::Origin;
 use d7y_proto::file_from_wire;
 use d7y_types::FileRef;
 
 use crate::source::args::{Choice, headers};
-use crate::source::{self, Source, pinned};
+use crate::source::{self, Located, Source, pinned};
 
 /// With signed URLs of 3 KiB they fit into the manager's 1 MiB.
 pub const PER_JOB: usize = 256;
 /// A store holds 16,384 tasks.
 const MOST_FILES: usize = 4096;
+
+pub struct File {
+    pub reference: FileRef,
+    pub located: Located,
+}
 
 /// Harbor names an image by the URL of its manifest.
 pub fn are_meant(name: &str) -> bool {
@@ -19,10 +28,11 @@ pub fn are_meant(name: &str) -> bool {
         && name.parse::<d7y_origin::image::ImageName>().is_err()
 }
 
-pub async fn of(url: &str, choice: &Choice) -> Result<Vec<FileRef>> {
-    let config = choice.peer.config()?;
+/// The files, and the client that has asked their origin.
+pub async fn of(url: &str, choice: &Choice) -> Result<(Vec<File>, Rc<Origin>)> {
+    let config = choice.peer.config_for_downloads()?;
     let (source, origin) =
-        (Source::new(url, choice, headers(&choice.header)?, &config)?, source::origin(&config)?);
+        (Arc::new(Source::new(url, choice, headers(&choice.header)?, &config)?), source::origin(&config)?);
     let mut listed = pinned::files(&source, url, choice, &config).await?;
     listed.retain(|file| file.version.bytes > Some(0));
     ensure!(listed.len() <= MOST_FILES, "it has more than {MOST_FILES} files; choose with --include");
@@ -35,11 +45,14 @@ pub async fn of(url: &str, choice: &Choice) -> Result<Vec<FileRef>> {
             "its origin forbids sharing it, by Cache-Control or Vary"
         } else {
             let file = source.wanted(found, &download, choice).file.context("it is no file")?;
-            files.push(file_from_wire(file)?);
+            files.push(File {
+                reference: file_from_wire(file)?,
+                located: Located::new(&source, found, download),
+            });
             continue;
         };
         eprintln!("d7y: {:?} is left out: {why}", found.path);
     }
     ensure!(!files.is_empty(), "no file is left; name a signed URL");
-    Ok(files)
+    Ok((files, Rc::new(origin)))
 }

@@ -61,7 +61,7 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, form: Form) 
         let bytes = HumanBytes(seen.bytes_done).to_string();
         lines.push(format!("{state:<8} {peers:>7} {bytes:>10}  {}\n", job.image));
         values.push(json!({
-            "id": job.id,
+            "id": job.id.get(),
             "image": job.image,
             "state": state,
             "peers": seen.peers,
@@ -71,7 +71,10 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, form: Form) 
         }));
     }
     form.print(&values.into(), &lines.concat())?;
-    for Following { job: Job { image, id }, seen, .. } in following.iter().filter(|one| !one.seen.is_done()) {
+    for Following { job: Job { image, id, .. }, seen, .. } in
+        following.iter().filter(|one| !one.seen.is_done())
+    {
+        let id = id.get();
         match seen.overdue {
             true => eprintln!(
                 "d7y: {image}: {}; the job has ended, what has come stays on the disks: preheat again, with a longer --timeout",
@@ -100,13 +103,27 @@ struct Following<'a> {
 impl Following<'_> {
     /// A manager that is away for a while goes on with the job when it is back; so does this.
     async fn look(&mut self, api: &Api, give_up: Instant) -> Result<()> {
-        match api.get(&format!("/api/v1/jobs/{}", self.job.id)).await {
-            Ok(answer) => self.seen = Seen::from(&answer),
+        match api.get(&format!("/api/v1/jobs/{}", self.job.id.get())).await {
+            Ok(answer) => {
+                if let Some(renewal) = &self.job.renewal
+                    && let Some(id) = renewal.replace(api, &answer).await?
+                {
+                    let image = &self.job.image;
+                    self.bar.suspend(|| {
+                        eprintln!("d7y: {image}: a signed URL has expired; continuing as job {id}")
+                    });
+                    self.job.id.set(id);
+                    return Ok(());
+                }
+                self.seen = Seen::from(&answer);
+            }
             Err(error) if Instant::now() < give_up => {
                 self.bar.set_message(format!("{error:#}; still trying"));
                 return Ok(());
             }
-            Err(error) => return Err(error).with_context(|| format!("job {} is lost sight of", self.job.id)),
+            Err(error) => {
+                return Err(error).with_context(|| format!("job {} is lost sight of", self.job.id.get()));
+            }
         }
         self.bar.set_length(self.seen.bytes_total);
         self.bar.set_position(self.seen.bytes_done);

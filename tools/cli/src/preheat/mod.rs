@@ -4,8 +4,10 @@
 
 mod files;
 mod follow;
+mod renewal;
 mod stat;
 
+use std::cell::Cell;
 use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{TreeProtocol, origin_url};
 use serde_json::{Value, json};
 
+use self::renewal::Renewal;
 use crate::manager::{Api, At};
 use crate::output::Form;
 use crate::source::args::Choice;
@@ -77,7 +80,9 @@ pub struct Args {
 /// An image and the job that brings it.
 struct Job {
     image: String,
-    id: i64,
+    /// Changes when a job with new signed URLs takes its place.
+    id: Cell<i64>,
+    renewal: Option<Renewal>,
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
@@ -108,20 +113,24 @@ async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitC
     if let Some(failed) = args.retry {
         let login = json!({ "username": args.username, "password": password });
         let made = api.post(&format!("/api/v1/jobs/{failed}/retry"), &login).await?;
-        jobs.push(Job { image: made["url"].as_str().unwrap_or_default().to_owned(), id: number(&made)? });
+        jobs.push(Job {
+            image: made["url"].as_str().unwrap_or_default().to_owned(),
+            id: number(&made)?.into(),
+            renewal: None,
+        });
     }
     for image in &args.images {
         let failed = || format!("{} cannot be preheated", shown(image));
-        for (image, request) in requests(args, image, password).await.with_context(failed)? {
+        for (image, request, renewal) in requests(args, image, password).await.with_context(failed)? {
             let made = api.post("/api/v1/jobs", &request).await.with_context(failed)?;
-            jobs.push(Job { image, id: number(&made)? });
+            jobs.push(Job { image, id: number(&made)?.into(), renewal });
         }
     }
     if args.wait {
         return follow::to_the_end(api, &jobs, args.timeout, args.output).await;
     }
-    let lines: Vec<_> = jobs.iter().map(|job| format!("{}\t{}\n", job.id, job.image)).collect();
-    let values = jobs.iter().map(|job| json!({ "id": job.id, "image": job.image }));
+    let lines: Vec<_> = jobs.iter().map(|job| format!("{}\t{}\n", job.id.get(), job.image)).collect();
+    let values = jobs.iter().map(|job| json!({ "id": job.id.get(), "image": job.image }));
     args.output.print(&values.collect(), &lines.concat())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -170,22 +179,30 @@ fn timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Each with its name for people.
-async fn requests(args: &Args, name: &str, password: Option<&str>) -> Result<Vec<(String, Value)>> {
+async fn requests(
+    args: &Args,
+    name: &str,
+    password: Option<&str>,
+) -> Result<Vec<(String, Value, Option<Renewal>)>> {
     if !files::are_meant(name) {
         ensure!(
             args.choice.include.is_empty() && args.choice.exclude.is_empty(),
             "images and artifacts are preheated whole, without --include and --exclude"
         );
-        return Ok(vec![(name.to_owned(), request(args, name, password))]);
+        return Ok(vec![(name.to_owned(), request(args, name, password), None)]);
     }
-    let all = files::of(name, &args.choice).await?;
-    let job = |(number, files): (u32, &[_])| {
-        let name = if all.len() > files::PER_JOB { format!("{}#{number}", shown(name)) } else { shown(name) };
+    let (all, origin) = files::of(name, &args.choice).await?;
+    let (jobs, mut all) = (all.len().div_ceil(files::PER_JOB), all.into_iter());
+    let job = |number| {
+        let name = if jobs > 1 { format!("{}#{number}", shown(name)) } else { shown(name) };
+        let files: Vec<_> = all.by_ref().take(files::PER_JOB).collect();
+        let references: Vec<_> = files.iter().map(|file| &file.reference).collect();
         let mut request = request(args, &name, None);
-        (request["args"]["type"], request["args"]["files"]) = (json!("file"), json!(files));
-        (name, request)
+        (request["args"]["type"], request["args"]["files"]) = (json!("file"), json!(references));
+        let renewal = Renewal::new(&request, files, &origin, args.timeout);
+        (name, request, Some(renewal))
     };
-    Ok((1..).zip(all.chunks(files::PER_JOB)).map(job).collect())
+    Ok((1..=jobs).map(job).collect())
 }
 
 /// Without a login and a query, which may open the file.

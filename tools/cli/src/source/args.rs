@@ -118,14 +118,19 @@ fn glob(text: &str) -> Result<Glob, globset::Error> {
 pub fn headers(given: &[String]) -> Result<Vec<Header>> {
     let mut headers = Vec::new();
     for text in given {
+        let is_file = text.starts_with('@');
         let (text, source) = match text.strip_prefix('@') {
             None => (text.clone().into_bytes(), "--header"),
             Some(file) => (typed::read(Path::new(file))?, file),
         };
+        let mut lines = 0;
         typed::parse_lines(&text, source, |line| {
+            lines += 1;
             headers.extend(header(typed::utf8(line)?)?);
             Ok(())
         })?;
+        // A failed export of a token leaves such a file, and the origin might answer with a sign-in page.
+        ensure!(lines > 0 || !is_file, "{source} has no header");
     }
     Ok(headers)
 }
@@ -159,6 +164,7 @@ mod tests {
         }
         let Header { name, value } = header("X: a:b ").unwrap().unwrap();
         assert_eq!((name.as_str(), value.as_str()), ("X", "a:b"));
+        assert_eq!(headers(&["@/dev/null".into()]).unwrap_err().to_string(), "/dev/null has no header");
         let refused = headers(&["Bearer s3cret".into()]).unwrap_err();
         assert!(!format!("{refused:?}").contains("s3cret"), "{refused:?}");
     }

@@ -37,6 +37,7 @@ impl Checksums {
             }
             Ok(())
         })?;
+        ensure!(!sums.exact.is_empty(), "--checksums has no SHA-256 line");
         Ok(sums)
     }
 
@@ -137,6 +138,11 @@ mod tests {
             assert_eq!(sums.of(Path::new(path)).unwrap(), Sha256Digest([10; 32]), "{text}");
             assert!(sums.of(Path::new("other")).is_err());
         }
+    }
+
+    #[test]
+    fn a_file_without_sha256_lines_is_an_error() {
+        assert!(parse("").is_err() && parse("# none\nMD5 (a) = 0a").is_err());
     }
 
     #[test]

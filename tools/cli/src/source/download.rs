@@ -1,12 +1,12 @@
 //! One file, as its origin is asked for it.
 
 use anyhow::Result;
-use d7y_origin::{FileAccess, Origin, origin_url};
+use d7y_origin::{FileAccess, origin_url};
 use d7y_proto::local::Header;
-use d7y_types::{ByteRange, FileRef, FileVersion, LayerRef, Sha256Digest};
+use d7y_types::{FileRef, FileVersion, LayerRef, Sha256Digest};
 use serde::{Deserialize, Serialize};
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Download {
     pub url: String,
     #[serde(with = "pairs")]
@@ -38,15 +38,6 @@ impl Download {
 
     pub fn blob(&self) -> Option<LayerRef> {
         self.file().blob()
-    }
-
-    /// From the origin itself.
-    pub async fn part(&self, origin: &Origin, range: ByteRange) -> Result<Vec<u8>> {
-        if let Some(blob) = self.blob() {
-            return Ok(origin.read_part(&blob, range).await?);
-        }
-        let (url, access) = self.request()?;
-        Ok(origin.read_file_part(&url, self.file().version, &access, range).await?)
     }
 }
 

@@ -34,7 +34,7 @@ impl ListingSize {
     }
 }
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// Its URL; in a bucket its key.
     pub name: String,

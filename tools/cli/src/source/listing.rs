@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use d7y_origin::{FileAccess, Origin, OriginError};
+use d7y_origin::{FileAccess, Origin, OriginError, keeps_credentials};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use globset::GlobSet;
@@ -26,11 +26,9 @@ pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSe
     let first = site.top_page(&with_slash(Url::parse(&url)?)).await?;
     let (top, mut page) = (first.directory.clone(), Some(first));
     let (mut files, mut waiting, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
-    let (mut reading, mut size, mut marks_directories) =
-        (FuturesOrdered::new(), ListingSize::default(), false);
+    let (mut reading, mut size) = (FuturesOrdered::new(), ListingSize::default());
     loop {
-        if let Some(Page { links, has_slashes, .. }) = page.take() {
-            marks_directories |= has_slashes;
+        if let Some(Page { links, .. }) = page.take() {
             for link in links {
                 let Some(path) = path_below(&top, &link) else { continue };
                 if !seen.insert((path.clone(), is_directory(&link))) {
@@ -38,11 +36,9 @@ pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSe
                 }
                 size.add(link.as_str())?;
                 let is_excluded = path.ancestors().any(|path| exclude.is_match(path));
-                // Asking about every link would double the requests for a data set.
-                let is_plain_file = marks_directories && path.extension().is_some();
                 match is_directory(&link) {
                     true if is_excluded => {}
-                    false if is_excluded || is_plain_file => files.push(Found::new(link.into(), path)),
+                    false if is_excluded => files.push(Found::new(link.into(), path)),
                     _ => waiting.push((link, path)),
                 }
             }
@@ -74,18 +70,13 @@ struct Page {
     directory: Url,
     /// Only those below `directory`.
     links: Vec<Url>,
-    /// The page ends links to directories with a slash.
-    has_slashes: bool,
 }
 
 impl Site<'_> {
     async fn top_page(&self, asked: &Url) -> Result<Page> {
         let url = self.after_redirects(asked).await?;
-        let is_upgrade = url.scheme() == "https"
-            && url.host() == asked.host()
-            && (url.port(), asked.port()) == (None, None);
         ensure!(
-            url.origin() == asked.origin() || is_upgrade || !self.access.has_headers(),
+            keeps_credentials(asked, &url) || !self.access.has_headers(),
             "the directory redirects to {}, and your headers are not sent to another host; give that URL instead",
             without_query(&url)
         );
@@ -114,7 +105,7 @@ impl Site<'_> {
         self.page(&url).await
     }
 
-    /// Some servers link to a directory without a slash. They redirect to the name with a slash, or serve the page at both names.
+    /// Only the response shows whether a link without a slash is a directory: it redirects to a slash, or is a page with links below itself.
     async fn page_if_directory(&self, link: &Url, top: &Url) -> Result<Option<Page>> {
         let target = match self.origin.follow_link(link.as_str(), &self.access).await {
             // The download reports it, and the other files are still downloaded.
@@ -124,14 +115,24 @@ impl Site<'_> {
         if is_directory(&target.url) {
             return self.subdirectory(link, top).await.map(Some);
         }
-        let is_document = [".html", ".htm"].iter().any(|end| link.path().to_ascii_lowercase().ends_with(end));
-        if !target.is_html || is_document {
+        if !target.is_html {
             return Ok(None);
         }
-        match self.page(&with_slash(link.clone())).await {
-            Err(error) if matches!(error.downcast_ref(), Some(OriginError::NoFile { .. })) => Ok(None),
-            page => Ok(Some(page?).filter(|page| !page.links.is_empty())),
+        let directory = with_slash(link.clone());
+        // Some servers also serve `page.html/`, where the page's relative links would seem to lead below it.
+        let is_document = [".html", ".htm"].iter().any(|end| link.path().to_ascii_lowercase().ends_with(end));
+        for url in [Some(link), (!is_document).then_some(&directory)].into_iter().flatten() {
+            let mut links = match self.html(url).await {
+                Ok(Some(html)) => Page::parse(&html, url)?.links,
+                Ok(None) | Err(OriginError::NoFile { .. }) => continue,
+                Err(error) => return Err(error.into()),
+            };
+            links.retain(|link| path_below(&directory, link).is_some());
+            if !links.is_empty() {
+                return Ok(Some(Page { directory: directory.clone(), links }));
+            }
         }
+        Ok(None)
     }
 
     async fn after_redirects(&self, url: &Url) -> Result<Url> {
@@ -143,16 +144,25 @@ impl Site<'_> {
     }
 
     async fn page(&self, url: &Url) -> Result<Page> {
+        let too_long = || {
+            format!(
+                "{} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes",
+                without_query(url)
+            )
+        };
+        Page::parse(&self.html(url).await?.with_context(too_long)?, url)
+    }
+
+    /// `None` if it is too long for an index page.
+    async fn html(&self, url: &Url) -> Result<Option<Vec<u8>>, OriginError> {
         let (mut stream, mut html) = (self.origin.open_url(url.as_str(), &self.access)?, Vec::new());
         while let Some(bytes) = stream.next().await {
             html.extend_from_slice(&bytes?);
-            ensure!(
-                html.len() <= MOST_PAGE_BYTES,
-                "{} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes",
-                without_query(url)
-            );
+            if html.len() > MOST_PAGE_BYTES {
+                return Ok(None);
+            }
         }
-        Page::parse(&html, url)
+        Ok(Some(html))
     }
 }
 
@@ -160,7 +170,7 @@ impl Page {
     fn parse(html: &[u8], url: &Url) -> Result<Self> {
         let is_index = url.path().rsplit('/').next().is_some_and(|name| name.starts_with("index."));
         let directory = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
-        let (mut page, mut base) = (Self { directory, links: Vec::new(), has_slashes: false }, url.clone());
+        let (mut page, mut base) = (Self { directory, links: Vec::new() }, url.clone());
         // Each link repeats the directory's URL, however short it is in the page.
         let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
         for token in Tokenizer::new(html) {
@@ -172,10 +182,8 @@ impl Page {
             let Ok(link) = base.join(&target).map(|link| without_query(&link)) else { continue };
             match tag.name.as_slice() {
                 b"base" => base = link,
-                b"a" if target == "../" => page.has_slashes = true,
                 b"a" if path_below(&page.directory, &link).is_some() && seen.insert(link.clone()) => {
                     size.add(link.as_str())?;
-                    page.has_slashes |= is_directory(&link);
                     page.links.push(link);
                 }
                 _ => {}

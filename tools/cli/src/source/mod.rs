@@ -9,6 +9,7 @@ pub mod found;
 mod hub;
 mod input_file;
 mod listing;
+mod located;
 mod modelscope;
 pub mod pinned;
 mod s3;
@@ -18,6 +19,7 @@ pub mod typed;
 mod vendor;
 
 pub use download::{Download, pairs};
+pub use located::Located;
 pub use ssh::end_ssh;
 
 use std::ffi::OsString;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_origin::StoreTransport;
-use http::{Method, StatusCode};
+use d7y_origin::{StoreTransport, other_region};
+use http::Method;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
 use object_store::path::Path;
@@ -73,13 +73,7 @@ impl S3 {
             return Ok(None);
         };
         let configured = self.builder.get_config_value(&AmazonS3ConfigKey::Region);
-        let named = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
-        // It becomes part of a host name.
-        let named =
-            named.filter(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
-        let is_wrong = response.status() == StatusCode::MOVED_PERMANENTLY
-            || (response.status() == StatusCode::BAD_REQUEST && named != configured.as_deref());
-        Ok(named.filter(|_| is_wrong).map(str::to_owned))
+        Ok(other_region(response.status(), response.headers(), configured.as_deref()).map(str::to_owned))
     }
 }
 

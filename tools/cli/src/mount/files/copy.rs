@@ -87,9 +87,10 @@ impl Files {
     }
 
     async fn bring(&self, number: usize) -> Result<File> {
-        let file = &self.all[number];
+        let (file, mut bytes_done) = (&self.all[number], 0);
         loop {
-            let download = self.locate(file).await?;
+            let admitted = self.locate(file).await?;
+            let (download, url) = (admitted.located.download(), admitted.located.url());
             let priority = if file.detours.lock().wants_all() { Priority::Normal } else { Priority::Low };
             let wanted = GetFile {
                 priority: priority.into(),
@@ -104,7 +105,14 @@ impl Files {
                 .get_file(wanted, LOOK_EVERY, if file.is_small() { self.patience } else { ANSWER_TIMEOUT })
                 .await
             {
-                Ok((_, None)) => {}
+                Ok((progress, None)) => {
+                    if progress.bytes_done > bytes_done {
+                        bytes_done = progress.bytes_done;
+                        url.note_progress();
+                    }
+                }
+                Err(ClientError::Refused { reason: Reason::Unauthorized, .. })
+                    if url.renew(&download.url).await => {}
                 Ok((progress, Some(whole))) if Some(progress.bytes_total) == file.found.version.bytes => {
                     return Ok(whole);
                 }
@@ -128,10 +136,13 @@ impl Files {
 
     /// Of a small file with a digest, from its origin; nothing where that does not give it.
     async fn own_copy(&self, file: &Mounted) -> Option<Result<File>> {
-        let download = self.locate(file).await.ok()?;
-        let (digest, all, _turn) =
-            (download.digest?, ByteRange::new(0, file.found.version.bytes?), self.own_copies.acquire().await);
-        let bytes = timeout(LOCATE_TIMEOUT, download.part(&self.origin, all)).await.ok()?.ok()?;
+        let admitted = self.locate(file).await.ok()?;
+        let (digest, all, _turn) = (
+            admitted.located.download().digest?,
+            ByteRange::new(0, file.found.version.bytes?),
+            self.own_copies.acquire().await,
+        );
+        let bytes = timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()?.ok()?;
         let keep = move || {
             ensure!(Sha256::digest(&bytes)[..] == digest.0, "its origin gives bytes with another digest");
             let mut copy = tempfile::tempfile()?;

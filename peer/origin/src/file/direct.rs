@@ -1,0 +1,207 @@
+//! Reads a file from its origin when the swarm does not deliver it.
+//!
+//! `d7y get`, `d7y mount`, the proxy, the hub endpoint and the S3 gateway each decide when to fall back, and then all read through
+//! [`DirectFile`]. It checks every response against the file's version (`identity`), keeps the target of a redirect between reads, and
+//! continues with a new [`SignedUrl`] when the origin refuses the old one.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_types::{ByteRange, FileRef, FileVersion};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
+use parking_lot::Mutex;
+
+use super::client::{FileClient, RedirectTarget};
+use super::signed_url::SignedUrl;
+use super::stream::WebStream;
+use super::tree::TreeStream;
+use super::{FileAccess, FileStream, OfOrigin};
+use crate::blob::BlobStream;
+use crate::error::{OriginError, ProtocolFault};
+use crate::origin::Origin;
+use crate::transport::Paused;
+
+/// Consecutive parts of a file, each with its offset.
+pub type Parts = BoxStream<'static, Result<(u64, Bytes), OriginError>>;
+
+/// One file at its origin. Clones share the URL and the target of its redirect.
+#[derive(Clone)]
+pub struct DirectFile {
+    origin: Origin,
+    file: FileRef,
+    access: FileAccess,
+    url: SignedUrl,
+    target: Arc<Mutex<Option<RedirectTarget>>>,
+    /// Set for the client of an endpoint, whose rules have seen only this URL: no redirect is followed.
+    is_relayed: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Extent {
+    Whole,
+    Range(ByteRange),
+    OneResponse,
+}
+
+impl DirectFile {
+    /// `url` takes the place of the URL in `file`.
+    pub fn new(origin: &Origin, file: FileRef, access: FileAccess, url: SignedUrl) -> Self {
+        Self { origin: origin.clone(), file, access, url, target: Arc::default(), is_relayed: false }
+    }
+
+    /// For `Forwarder::direct`. `origin` alone limits the hosts that are reached.
+    pub(crate) fn relayed(origin: &Origin, file: FileRef, access: FileAccess, url: SignedUrl) -> Self {
+        Self { is_relayed: true, ..Self::new(origin, file, FileAccess { of_stranger: false, ..access }, url) }
+    }
+
+    /// Asks the origin for the current version, to which later reads are held. A blob has its version already.
+    ///
+    /// # Errors
+    /// As [`Origin::identify_download`].
+    pub async fn identify(&mut self) -> Result<&FileVersion, OriginError> {
+        while self.file.blob().is_none() {
+            let url = self.url.current();
+            match self.origin.identify_download(&url, &self.access).await {
+                Err(OriginError::NoAccess { .. }) if self.url.renew(&url).await => {}
+                identity => {
+                    self.file.version = identity?.version;
+                    break;
+                }
+            }
+        }
+        Ok(&self.file.version)
+    }
+
+    /// All of the version. The caller has to check the digest if the file has one.
+    pub fn whole(&self) -> Parts {
+        let Some(blob) = self.file.blob() else { return self.read(Extent::Whole) };
+        let origin = self.origin.clone();
+        let next = async |(at, mut blob): (u64, BlobStream)| {
+            let bytes = blob.next().await.transpose()?;
+            Ok::<_, OriginError>(
+                bytes
+                    .map(|bytes| (at + bytes.len() as u64, bytes))
+                    .map(|(end, bytes)| ((at, bytes), (end, blob))),
+            )
+        };
+        let opening = async move { origin.open_blob(&blob, 0).await };
+        opening.map_ok(move |blob| stream::try_unfold((0, blob), next)).try_flatten_stream().boxed()
+    }
+
+    /// Whatever the URL has now, as [`Origin::open_url`] reads it.
+    pub fn one_response(&self) -> Parts {
+        self.read(Extent::OneResponse)
+    }
+
+    /// A range of the version. If the origin ignores ranges, the parts begin before it and continue to the end of the file.
+    pub fn range(&self, range: ByteRange) -> Parts {
+        self.read(Extent::Range(range))
+    }
+
+    /// Exactly this range, which has to fit in memory.
+    ///
+    /// # Errors
+    /// As [`Origin::read_file_part`].
+    pub async fn part(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
+        if let Some(blob) = self.file.blob() {
+            return self.origin.read_part(&blob, range).await;
+        }
+        let (mut parts, mut all) = (self.range(range), Vec::new());
+        while let Some((at, bytes)) = parts.try_next().await? {
+            if at < range.offset {
+                let host = self.file.host().to_owned();
+                return Err(OriginError::Protocol { host, fault: ProtocolFault::IgnoresRange });
+            }
+            all.extend_from_slice(&bytes);
+        }
+        Ok(all)
+    }
+
+    fn read(&self, extent: Extent) -> Parts {
+        let position = match extent {
+            Extent::Range(range) => range.offset,
+            Extent::Whole | Extent::OneResponse => 0,
+        };
+        let read = Read { file: self.clone(), extent, position, open: None };
+        let next = async |mut read: Read| Ok(read.next().await?.map(|part| (part, read)));
+        stream::try_unfold(read, next).boxed()
+    }
+
+    fn open(&self, url: &str, extent: Extent, from: u64) -> Result<FileStream, OriginError> {
+        let version = self.file.version.clone();
+        let origin = match extent {
+            Extent::OneResponse => return self.origin.open_url(url, &self.access),
+            Extent::Whole | Extent::Range(_) => self.origin.origin_of(url, &self.access)?,
+        };
+        Ok(match (origin, extent) {
+            // Without the digest, because the reader of a range cannot check it.
+            (OfOrigin::Web(client), Extent::Range(range)) => {
+                let stream = WebStream::of_range(self.prepare(client), version, from..range.end());
+                FileStream(OfOrigin::Web(Box::new(stream)))
+            }
+            (OfOrigin::Tree(client), Extent::Range(range)) => {
+                FileStream(OfOrigin::Tree(Box::new(TreeStream::new(client, version, from..range.end()))))
+            }
+            (OfOrigin::Web(client), _) => {
+                let client = FileClient { digest: self.file.digest, ..self.prepare(client) };
+                FileStream::new(OfOrigin::Web(client), version, from)
+            }
+            (tree, _) => FileStream::new(tree, version, from),
+        })
+    }
+
+    fn prepare(&self, client: FileClient) -> FileClient {
+        // One client's 429 must not hold up the endpoint's other clients.
+        let if_paused = if self.is_relayed { Paused::WaitAsProbe } else { Paused::Wait };
+        FileClient { target: Some(self.target.clone()), is_proxied: self.is_relayed, if_paused, ..client }
+    }
+}
+
+/// One read, over as many signed URLs as it takes.
+struct Read {
+    file: DirectFile,
+    extent: Extent,
+    /// The first wanted byte that has not arrived.
+    position: u64,
+    /// The stream, and the URL that it reads.
+    open: Option<(FileStream, String)>,
+}
+
+impl Read {
+    async fn next(&mut self) -> Result<Option<(u64, Bytes)>, OriginError> {
+        loop {
+            let (stream, url) = match &mut self.open {
+                Some(open) => open,
+                closed @ None => {
+                    let url = self.file.url.current();
+                    closed.insert((self.file.open(&url, self.extent, self.position)?, url))
+                }
+            };
+            let error = match stream.next().await.transpose() {
+                Ok(None) => return Ok(None),
+                Ok(Some(bytes)) => {
+                    let end = stream.position();
+                    if end > self.position {
+                        self.position = end;
+                        self.file.url.note_progress();
+                    }
+                    return Ok(Some((end - bytes.len() as u64, bytes)));
+                }
+                Err(error) => error,
+            };
+            let can_continue = match self.extent {
+                Extent::Whole => true,
+                Extent::Range(range) => self.position < range.end(),
+                Extent::OneResponse => self.position == 0,
+            };
+            if !(can_continue
+                && matches!(error, OriginError::NoAccess { .. })
+                && self.file.url.renew(url).await)
+            {
+                return Err(error);
+            }
+            self.open = None;
+        }
+    }
+}
