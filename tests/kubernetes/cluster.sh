@@ -1,0 +1,301 @@
+#!/bin/bash
+# A real Kubernetes cluster in namespaces, with a registry and no route out. Each node boots systemd on a disk of its own (node.sh).
+#
+#   cluster.sh run COMMAND...        creates a cluster, runs COMMAND as `lab` does, and removes the cluster
+#   cluster.sh up PID                creates a cluster that lives as long as process PID, and prints its directory
+#
+# The other commands need that directory in $LAB. Under `run` and `lab` it is set, and this script is in PATH as `cluster`.
+#
+#   cluster.sh lab COMMAND...        runs COMMAND beside the control plane, with kubectl, helm and skopeo set up
+#   cluster.sh on NODE COMMAND...    runs COMMAND on a node, where $LAB/share is /share
+#   cluster.sh boot|off|reboot NODE  `off` kills the node and keeps its disk
+#   cluster.sh image TAG [PROGRAMS]  builds d7y's image and pushes it as registry.test/d7y:TAG
+#   cluster.sh push NAME:TAG DIR...  pushes registry.test/NAME:TAG with one layer per DIR; private/* needs alice:secret
+#   cluster.sh served NAME           prints the bytes of NAME's blobs that the registry has sent
+#   cluster.sh registry start|stop
+#   cluster.sh await COMMAND...      repeats COMMAND until it succeeds, for at most TIMEOUT seconds (300)
+#   cluster.sh down                  removes the cluster
+#
+# NODES lists the nodes (n1 n2; n1 to n9 exist). KUBERNETES=no leaves out the control plane and the kubelets.
+# BIN has d7y's programs (target/debug), and KUBERNETES_TOOLS what `cargo xtask setup` installs (target/kubernetes).
+# The script needs root and cgroup v1. It changes nothing outside its directory and its own cgroups.
+set -euo pipefail
+
+SELF=$(realpath "$0")
+HERE=$(dirname "$SELF")
+TARGET=${D7Y_TARGET_DIR:-$HERE/../../target}
+BIN=$(realpath -m "${BIN:-$TARGET/debug}")
+KUBERNETES_TOOLS=$(realpath -m "${KUBERNETES_TOOLS:-$TARGET/kubernetes}")
+export BIN KUBERNETES_TOOLS KUBERNETES=${KUBERNETES:-yes}
+# .1 is the control plane, the registry and the nodes' DNS. .2 is the cluster's DNS. .1N is node nN, whose pods are in 10.244.N.0/24.
+NET=192.0.2
+
+# shellcheck source=node.sh
+source "$HERE/node.sh"
+
+fail() {
+    echo "cluster.sh: $*" >&2
+    exit 1
+}
+
+run() {
+    local status=0
+    create "$$" "$PPID"
+    trap down EXIT
+    start >&2
+    lab "$@" || status=$?
+    [ "$status" = 0 ] || report >&2
+    exit "$status"
+}
+
+up() {
+    is_alive "${1:-none}" || fail "up needs the id of a running process, with which the cluster ends"
+    create "$1"
+    trap down EXIT
+    start >&2
+    trap - EXIT
+    echo "$LAB"
+}
+
+down() {
+    touch "$LAB/stop" 2>/dev/null || true
+    await test ! -e "$LAB"
+}
+
+lab() {
+    local enter=()
+    [ "${INSIDE_LAB:-}" = "$LAB" ] || enter=(nsenter -t "$(cat "$LAB/pid")" -m -n -p -u -i --wd="$PWD")
+    "${enter[@]}" env -u http_proxy -u https_proxy -u HTTP_PROXY -u HTTPS_PROXY -u CURL_CA_BUNDLE -u SSL_CERT_DIR INSIDE_LAB="$LAB" HOME="$LAB" \
+        KUBECONFIG="$LAB/admin.conf" SSL_CERT_FILE="$LAB/ca.crt" PATH="$LAB/bin:$KUBERNETES_TOOLS/bin:/usr/sbin:/usr/bin" "$@"
+}
+
+await() {
+    local deadline=$((SECONDS + ${TIMEOUT:-300})) output
+    until output=$("$@" 2>&1); do
+        [ "$SECONDS" -lt "$deadline" ] || fail "timed out waiting for: $*"$'\n'"$output"
+        sleep 0.5
+    done
+}
+
+image() {
+    local out
+    out=$(mktemp -d -p "$LAB")
+    "${XTASK:-$BIN/xtask}" dist --programs "${2:-$BIN}" --only image --quick --extra-ca "$LAB/ca.crt" --output "$out" >/dev/null
+    mkdir "$out/layout"
+    tar -xf "$out"/*.oci.tar -C "$out/layout"
+    upload "$out/layout" "d7y:$1"
+    rm -r "$out"
+}
+
+push() {
+    local layout
+    layout=$(mktemp -d -p "$LAB")
+    python3 "$HERE/registry.py" image "$layout" "${ENTRYPOINT:-[]}" "${@:2}"
+    upload "$layout" "$1"
+    rm -r "$layout"
+}
+
+upload() {
+    lab skopeo copy -q --insecure-policy --preserve-digests --dest-creds alice:secret "oci:$1" "docker://registry.test/$2"
+}
+
+served() {
+    awk -v blobs="/v2/$1/blobs/sha256:" '$6 == "\"GET" && index($7, blobs) == 1 && $9 ~ /^20[06]$/ { sum += $10 } END { printf "%.0f\n", sum }' \
+        "$LAB/log/registry-requests"
+}
+
+registry() {
+    case ${1:-} in
+    start)
+        # shellcheck disable=SC2016 # The inner shell expands the variables.
+        lab bash -c 'cd "$LAB"; setsid docker-registry serve registry.yaml >>log/registry-requests 2>>log/registry </dev/null & echo $! >registry.pid'
+        await lab curl -sS https://registry.test/v2/
+        await lab curl -sSf https://registry.test:444/token
+        ;;
+    stop)
+        lab kill -9 "$(cat "$LAB/registry.pid")"
+        await lab bash -c '! curl -s https://registry.test/v2/'
+        ;;
+    *) fail "registry needs start or stop" ;;
+    esac
+}
+
+# Prints what is needed to understand a failed scenario.
+report() {
+    local booted node
+    if [ "$KUBERNETES" = yes ]; then
+        lab kubectl --request-timeout 20s get nodes,pods -A -o wide || true
+        lab kubectl --request-timeout 20s get events -A --sort-by .lastTimestamp | tail -n 40 || true
+    fi
+    for booted in "$LAB"/n?/booted; do
+        [ -e "$booted" ] || continue
+        node=$(basename "$(dirname "$booted")")
+        echo "--- journal of $node"
+        on "$node" journalctl --no-pager -n 60 -u 'd7y*' || true
+        on "$node" journalctl --no-pager -n 15 -u containerd -u kubelet || true
+    done
+}
+
+# create OWNER...: makes $LAB and starts its keeper.
+create() {
+    [ "$(id -u)" = 0 ] || fail "the cluster needs root"
+    [ -d /sys/fs/cgroup/memory ] || fail "the cluster needs cgroup v1, and this machine has only v2"
+    [ "$KUBERNETES" = no ] || [ -x "$KUBERNETES_TOOLS/bin/kubelet" ] || fail "$KUBERNETES_TOOLS has no kubelet; run cargo xtask setup"
+    LAB=$(mktemp -d -p "${TMPDIR:-/var/tmp}" d7y-cluster.XXXXXXXX)
+    export LAB
+    mkdir "$LAB"/{bin,log,share}
+    setsid bash "$SELF" _keeper "$@" >"$LAB/log/keeper" 2>&1 </dev/null &
+}
+
+is_alive() {
+    local pid
+    for pid; do grep -qs '^State:\s[^ZX]' "/proc/$pid/status" || return 1; done
+}
+
+# Runs in a session of its own, so that it outlives owners that are killed, and cleans up after them.
+_keeper() {
+    local namespaces
+    cd "$LAB"
+    trap 'set +e; cd /; remove_cgroups ""; rm -rf --one-file-system "$LAB"' EXIT
+    list_cgroups >cgroups
+    setpriv --pdeathsig KILL unshare --net --mount --uts --ipc --pid --kill-child --mount-proc bash "$SELF" _init &
+    namespaces=$!
+    until pgrep -P "$namespaces" >pid; do is_alive "$namespaces" && sleep 0.1 || exit; done
+    while [ ! -e stop ] && is_alive "$namespaces" "$@"; do sleep 0.5; done
+    # The kernel ends every process of the cluster with the first one.
+    pkill -9 -P "$namespaces" || true
+    wait "$namespaces"
+}
+
+# The first process of the cluster's namespaces.
+_init() {
+    mount -t tmpfs run /run
+    printf '127.0.0.1 localhost %s\n%s registry.test\n' "$(hostname)" "$NET.1" >hosts
+    echo "nameserver $NET.2" >resolv.conf
+    mount --bind hosts /etc/hosts
+    mount --bind resolv.conf /etc/resolv.conf
+    ip link set lo up
+    ip link add lan type bridge
+    ip addr add $NET.1/24 dev lan
+    ip addr add $NET.2/24 dev lan
+    ip link set lan up
+    for n in {1..9}; do ip route add "10.244.$n.0/24" via "$NET.1$n"; done
+    touch ready
+    while :; do
+        sleep 3600 &
+        wait $!
+    done
+}
+
+start() {
+    local node nodes
+    read -ra nodes <<<"${NODES-n1 n2}"
+    ln -s "$SELF" "$LAB/bin/cluster"
+    (cd "$LAB" && configure)
+    TIMEOUT=120 await test -e "$LAB/ready" -a -s "$LAB/pid"
+    daemon tokens python3 "$HERE/registry.py" tokens $NET.1
+    [ "$KUBERNETES" = no ] || start_api_server
+    registry start
+    push_base_images
+    [ "$KUBERNETES" = no ] || start_controllers
+    for node in "${nodes[@]}"; do boot "$node"; done
+    [ "$KUBERNETES" = yes ] || return 0
+    for node in "${nodes[@]}"; do await lab kubectl wait --for condition=Ready "node/$node" --timeout 10s; done
+    await lab kubectl get serviceaccount default
+}
+
+# daemon LOG COMMAND...
+daemon() {
+    # shellcheck disable=SC2016 # The inner shell expands the variables.
+    lab bash -c 'cd "$LAB"; setsid "$@" >"log/$0" 2>&1 </dev/null &' "$@"
+}
+
+configure() {
+    local key=(-newkey rsa:2048 -nodes -days 30) n
+    openssl req -x509 "${key[@]}" -subj /CN=lab -keyout ca.key -out ca.crt 2>/dev/null
+    openssl req -x509 "${key[@]}" -subj /CN=server -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE \
+        -addext "subjectAltName=IP:$NET.1,IP:10.96.0.1,DNS:kubernetes.default.svc,DNS:registry.test" 2>/dev/null
+    echo admin,admin,0,system:masters >tokens
+    for n in {1..9}; do echo "n$n,system:node:n$n,$n,system:nodes"; done >>tokens
+    kubeconfig admin >admin.conf
+    chmod 600 admin.conf
+    cat >registry.yaml <<END
+version: 0.1
+log: {level: warn}
+storage: {filesystem: {rootdirectory: $LAB/registry}, delete: {enabled: true}}
+http: {addr: "$NET.1:443", tls: {certificate: server.crt, key: server.key}}
+auth: {token: {realm: "https://registry.test:444/token", service: registry.test, issuer: lab, rootcertbundle: ca.crt}}
+END
+    # As in real clusters, the nodes' own programs cannot resolve the names of Services.
+    cat >Corefile <<END
+. {
+  bind $NET.1
+  hosts hosts
+}
+. {
+  bind $NET.2
+  kubernetes cluster.local {
+    kubeconfig admin.conf lab
+  }
+  hosts hosts {
+    fallthrough cluster.local
+  }
+}
+END
+}
+
+# kubeconfig TOKEN
+kubeconfig() {
+    cat <<END
+apiVersion: v1
+kind: Config
+current-context: lab
+contexts: [{name: lab, context: {cluster: lab, user: lab}}]
+users: [{name: lab, user: {token: $1}}]
+clusters: [{name: lab, cluster: {server: "https://$NET.1:6443", certificate-authority-data: $(base64 -w0 "$LAB/ca.crt")}}]
+END
+}
+
+start_api_server() {
+    daemon etcd etcd --data-dir etcd --unsafe-no-fsync --logger zap
+    daemon apiserver kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address $NET.1 --advertise-address $NET.1 \
+        --tls-cert-file server.crt --tls-private-key-file server.key --token-auth-file tokens --authorization-mode Node,RBAC \
+        --enable-admission-plugins NodeRestriction --service-cluster-ip-range 10.96.0.0/24 \
+        --service-account-issuer https://kubernetes.default.svc --service-account-key-file server.key --service-account-signing-key-file server.key \
+        --allow-privileged --kubelet-preferred-address-types InternalIP --feature-gates ImageVolume=true
+}
+
+start_controllers() {
+    local single=(--kubeconfig admin.conf --leader-elect=false --secure-port 0)
+    await lab kubectl get --raw /readyz
+    daemon controllers kube-controller-manager "${single[@]}" --root-ca-file ca.crt --service-account-private-key-file server.key
+    daemon scheduler kube-scheduler "${single[@]}"
+    daemon dns coredns -conf Corefile
+}
+
+push_base_images() {
+    local applet
+    mkdir -p "$LAB"/{base/bin,base/tmp,pause}
+    chmod 1777 "$LAB/base/tmp"
+    cp /bin/busybox "$LAB/base/bin/"
+    for applet in $(busybox --list | grep -vx busybox); do ln -s busybox "$LAB/base/bin/$applet"; done
+    cp /bin/busybox "$LAB/pause/sleep"
+    ENTRYPOINT='["/sleep","inf"]' push pause:1 "$LAB/pause"
+    push busybox:1 "$LAB/base"
+}
+
+main() {
+    case ${1:-} in
+    run | up | await) ;;
+    down | lab | on | boot | off | reboot | image | push | served | registry | _keeper | _init | _join_cgroups | _node)
+        [ -e "${LAB:-/nonexistent}/log/keeper" ] || fail "LAB must be the directory of a running cluster, as \`up\` prints it"
+        ;;
+    *)
+        sed -n '2,/^set /s/^# \?//p' "$SELF" >&2
+        exit 2
+        ;;
+    esac
+    "$@"
+}
+
+main "$@"
