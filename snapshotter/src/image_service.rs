@@ -3,7 +3,7 @@
 //! Image pull secrets and what the kubelet's credential providers give come with each pull, and containerd tells its snapshotters
 //! nothing of them. A kubelet that asks here (`imageServiceEndpoint`) lets this node's peer read private layers with the same
 //! login. All calls go on to containerd as they came, whatever they are; an image whose start was denied is asked for under a name that
-//! no image has, so that the kubelet pulls it.
+//! no image has, so that the kubelet pulls it. The answer to `ImageFsInfo` is raised to include the peer's store.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -25,10 +25,12 @@ use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
 use crate::denied::Denied;
+use crate::meta::{Filters, Store};
 use crate::resolve::containerd;
 
 const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
 const IMAGE_STATUS: &str = "/runtime.v1.ImageService/ImageStatus";
+const IMAGE_FS_INFO: &str = "/runtime.v1.ImageService/ImageFsInfo";
 /// RFC 2606, section 2.
 const NO_IMAGE: &str = "d7y.invalid/denied:latest";
 /// containerd's own limit of a message (`defaults.DefaultMaxRecvMsgSize`), in bytes.
@@ -43,15 +45,17 @@ pub struct ImageService {
     containerd: Channel,
     peer: LocalClient,
     denied: Arc<Denied>,
+    store: Arc<Store>,
 }
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
-    pub fn new(socket: PathBuf, peer: LocalClient, denied: Arc<Denied>) -> Self {
-        Self { containerd: containerd(socket), peer, denied }
+    pub fn new(socket: PathBuf, peer: LocalClient, denied: Arc<Denied>, store: Arc<Store>) -> Self {
+        Self { containerd: containerd(socket), peer, denied, store }
     }
 
     async fn pass_on(mut self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let is_usage = request.uri().path() == IMAGE_FS_INFO;
         let request = match request.uri().path() {
             PULL_IMAGE | IMAGE_STATUS => self.look_into(request).await?,
             _ => request,
@@ -59,7 +63,26 @@ impl ImageService {
         let away = |error: tonic::transport::Error| {
             Status::unavailable(format!("containerd does not answer; check containerd.socket: {error}"))
         };
-        self.containerd.ready().await.map_err(away)?.call(request).await.map_err(away)
+        let response = self.containerd.ready().await.map_err(away)?.call(request).await.map_err(away)?;
+        if is_usage && !response.headers().contains_key("grpc-status") {
+            return self.add_store(response).await;
+        }
+        Ok(response)
+    }
+
+    /// containerd asks for a layer's usage once, when little of it has arrived, and never hears of preheated data or files.
+    async fn add_store(&self, response: Response<Body>) -> Result<Response<Body>, Status> {
+        let Ok(peer) = self.peer.status(PEER_DEADLINE).await else { return Ok(response) };
+        let rows = self.store.list(&Filters::default());
+        let unpacked = rows.iter().filter(|row| row.remote.is_none()).filter_map(|row| row.usage.as_ref());
+        let used_bytes = peer.store_bytes + unpacked.map(|usage| usage.bytes).sum::<u64>();
+        let (mut head, body) = response.into_parts();
+        let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
+        let body = body.map_err(|error| Status::unavailable(error.to_string()))?;
+        let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
+        let body = Full::new(with_usage_of_at_least(body.to_bytes(), used_bytes));
+        head.headers.remove("content-length");
+        Ok(Response::from_parts(head, Body::new(body.with_trailers(std::future::ready(trailers)))))
     }
 
     async fn look_into(&self, request: Request<Body>) -> Result<Request<Body>, Status> {
@@ -120,6 +143,26 @@ struct ImageStatusRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
+struct ImageFsInfoResponse {
+    #[prost(message, repeated, tag = "1")]
+    image_filesystems: Vec<FilesystemUsage>,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    container_filesystems: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct FilesystemUsage {
+    #[prost(int64, tag = "1")]
+    timestamp: i64,
+    #[prost(bytes = "vec", optional, tag = "2")]
+    fs_id: Option<Vec<u8>>,
+    #[prost(message, optional, tag = "3")]
+    used_bytes: Option<u64>,
+    #[prost(message, optional, tag = "4")]
+    inodes_used: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
 struct ImageSpec {
     #[prost(string, tag = "1")]
     image: String,
@@ -153,6 +196,15 @@ fn message_of<M: Message + Default>(body: &Bytes) -> Option<M> {
 
 fn framed(message: &impl Message) -> Bytes {
     [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat().into()
+}
+
+/// The kubelet reads only the first file system, which is that of containerd's default snapshotter.
+fn with_usage_of_at_least(body: Bytes, used_bytes: u64) -> Bytes {
+    let Some(mut info) = message_of::<ImageFsInfoResponse>(&body) else { return body };
+    if let Some(first) = info.image_filesystems.first_mut() {
+        first.used_bytes = first.used_bytes.max(Some(used_bytes));
+    }
+    framed(&info)
 }
 
 /// The login in a pull, if there is one.

@@ -36,6 +36,7 @@ use crate::layers::{
     Connection, FUSE_DESCRIPTOR, Failures, KeptFor, LayerFilesystem, Layers, LayersParts, Pins, Reader,
     Registry, earlier, id_mapped_mounts,
 };
+use crate::lost;
 use crate::meta::{MetaError, Store};
 use crate::metrics::Metrics;
 use crate::place::Place;
@@ -43,6 +44,7 @@ use crate::pulls::Pulls;
 use crate::resolve::{ContainerdContent, Resolver};
 use crate::service::SnapshotsService;
 use crate::snapshotter::{Snapshotter, Waits};
+use crate::sockets::{Inherited, Sockets};
 use crate::starts::Starts;
 use crate::strangers;
 use crate::trace::Recorder;
@@ -61,13 +63,8 @@ const SESSION_STOP: Duration = Duration::from_secs(2);
 /// Takes over what an earlier snapshotter left, binds every socket, then spawns the snapshotter's tasks.
 pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     d7y_chassis::raise_descriptor_limit();
-    let listener = listen::bind_unix(&config.socket, "socket")?;
-    let images = match &config.containerd.socket {
-        Some(containerd) => {
-            Some((listen::bind_unix(&config.image_service(), "imageService")?, containerd.clone()))
-        }
-        None => None,
-    };
+    let mut inherited = inherited::take();
+    let sockets = Sockets::open(&config, &mut inherited)?;
     let mut observability = Vec::new();
     if let Some(address) = config.metrics.listen {
         observability.push(listen::bind(address, "metrics.listen").await?);
@@ -85,7 +82,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     // Before anything below it is touched: the FUSE mount there is one snapshotter's.
     let lock = obstacle::lock(&config.run_directory, "runDirectory")?;
     let format = RootFormat::check(&config.root_directory)?;
-    let watched = Watched { metrics: own_metrics, spans, lock };
+    let watched = Watched { metrics: own_metrics, spans, lock, inherited };
     let place = Place::create(&config.root_directory, &config.run_directory)
         .context("cannot make rootDirectory or runDirectory")?;
     let peer = LocalClient::new(&config.peer.socket);
@@ -126,9 +123,10 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         async move { snapshotter.sweep_idle().await }
     });
     let denied = Arc::clone(&snapshotter.denied);
-    serve_containerd(&tasks, listener, snapshotter);
-    if let Some((listener, containerd)) = images {
-        serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied));
+    let store = Arc::clone(&snapshotter.store);
+    serve_containerd(&tasks, sockets.snapshots, snapshotter);
+    if let Some((listener, containerd)) = sockets.images.zip(config.containerd.socket) {
+        serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied, store));
     }
     Ok(())
 }
@@ -145,6 +143,7 @@ struct Watched {
     metrics: Metrics,
     spans: Spans,
     lock: DirectoryLock,
+    inherited: Inherited,
 }
 
 async fn take_over(
@@ -152,7 +151,7 @@ async fn take_over(
     tasks: &Tasks,
     place: Place,
     peer: &LocalClient,
-    Watched { metrics, spans, lock }: Watched,
+    Watched { metrics, spans, lock, inherited }: Watched,
 ) -> anyhow::Result<(Arc<Snapshotter>, Arc<Session>)> {
     let store = open_rows(config, &place)?;
     let registry = Registry::open(&place.records(), &place.mount_points())?;
@@ -170,7 +169,10 @@ async fn take_over(
         spans: spans.clone(),
         ids: Ids::new(RandomState::new().build_hasher().finish()),
     })));
-    let connection = Connection::find(inherited::take(), peer, &place, config.driver).await?;
+    let connection = Connection::find(inherited, peer, &place, config.driver).await?;
+    if !connection.is_live() {
+        lost::kill_containers(tasks, config.containerd.socket.clone(), &place, &registry);
+    }
     let id_mapped = id_mapped_mounts(connection.driver, &place).await;
     say_who_is_lazy(&id_mapped);
     let layers = Arc::new(Layers::new(LayersParts {
@@ -187,7 +189,6 @@ async fn take_over(
     let session = Arc::new(connection.serve(&place, filesystem)?);
     keep_at_service_manager(&session, is_new);
     let content = config.containerd.socket.clone().map(ContainerdContent::new);
-    let differ = config.containerd.socket.clone().map(Differ::new);
     let snapshotter = Snapshotter {
         store,
         layers,
@@ -195,7 +196,7 @@ async fn take_over(
         place,
         id_mapped,
         resolver: content.map(|content| Resolver::new(Arc::new(content)).with_soci(config.soci_indexes)),
-        differ: differ.map(Arc::new),
+        differ: config.containerd.socket.clone().map(Differ::new).map(Arc::new),
         unpackings: Default::default(),
         peer: peer.clone(),
         announcer: Announcer::new(peer.clone()),
@@ -207,12 +208,7 @@ async fn take_over(
         spans,
         starts,
         tasks: tasks.clone(),
-        waits: Waits {
-            prepare: config.prepare_wait.get(),
-            start: config.start_deadline.get(),
-            trace: config.trace.window.get(),
-            idle_mounts: config.idle_mounts.get(),
-        },
+        waits: waits(config),
         promotions: Default::default(),
         stored: Default::default(),
         _lock: lock,
@@ -220,6 +216,15 @@ async fn take_over(
     };
     snapshotter.look_at_images();
     Ok((Arc::new(snapshotter), session))
+}
+
+fn waits(config: &Config) -> Waits {
+    Waits {
+        prepare: config.prepare_wait.get(),
+        start: config.start_deadline.get(),
+        trace: config.trace.window.get(),
+        idle_mounts: config.idle_mounts.get(),
+    }
 }
 
 fn say_who_is_lazy(id_mapped: &IdMappedMounts) {

@@ -35,8 +35,8 @@ ln -s /proc/self/fd "$root/dev/fd"
 rm -rf "$root/etc/systemd/system" "$root/etc/d7y" "$root"/usr/local/bin/d7y*
 mkdir -p "$root/etc/systemd/system" "$root/etc/d7y" "$root/srv/d7y"
 cp "$programs"/d7y "$programs"/d7y-{peer,snapshotter,scheduler,manager} "$root/srv/d7y/"
-# What is there stays.
-echo 'standalone: true' > "$root/etc/d7y/peer.yaml"
+# Settings that are there stay.
+echo 'store: {limit: 3GiB}' > "$root/etc/d7y/peer.yaml"
 
 cat > "$root/etc/systemd/system/look.service" <<'UNIT'
 [Unit]
@@ -62,9 +62,13 @@ until_restarted() {
     echo "$1 was not restarted"
 }
 systemctl start control.service && echo "control ok"
-# Its end is the doctor's, who misses a containerd.
 /srv/d7y/d7y setup manager scheduler node --manager 127.0.0.1 --no-containerd >&2
 systemctl is-active $all | sed 's/^/started /'
+grep -q 3GiB /etc/d7y/peer.yaml && echo "earlier settings stay"
+/srv/d7y/d7y setup --no-containerd -o json | grep -q '"changed": false' && echo "a second setup changes nothing"
+echo 'metrics: {listen: "192.0.2.1:4004"}' > /run/unusable.yaml
+/srv/d7y/d7y setup --no-containerd --snapshotter-config /run/unusable.yaml -o json | grep -q '"rolledBack": true' \
+    && systemctl is-active -q d7y-snapshotter && echo "a failed setup is rolled back"
 [ "$(stat -c %a /var/lib/private/d7y/manager/secrets.key)" = 600 ] && echo "the key is the manager's own"
 before=$(fuse)
 echo "mounted ${before:+yes}"
@@ -83,6 +87,7 @@ systemctl stop d7y-peer && [ "$(fuse)" = "$before" ] && echo "the mount outlives
 systemctl start d7y-peer
 for _ in $(seq 100); do [ "$(systemctl show -P NFileDescriptorStore d7y-peer)" = 1 ] && break; sleep 0.1; done
 systemctl stop d7y-snapshotter
+[ -S /run/d7y/images.sock ] && systemctl is-active -q d7y-snapshotter.socket && echo "the sockets outlive the snapshotter"
 systemctl restart d7y-peer
 systemctl start d7y-snapshotter
 [ "$(fuse)" = "$before" ] && echo "the mount outlives the peer while no snapshotter runs"
@@ -123,6 +128,10 @@ is_connected() (
 )
 for _ in $(seq 200); do is_connected && echo "a node with a token alone has its scheduler" && break; sleep 0.1; done
 journalctl --no-pager -u d7y-peer -u d7y-snapshotter -u d7y-scheduler -u d7y-manager >&2
+/srv/d7y/d7y uninstall >&2 || echo "a manager is not uninstalled by accident"
+/srv/d7y/d7y uninstall --delete-cluster >&2
+left=$(find /etc /run /var/lib /usr/local/bin /usr/lib/tmpfiles.d -path /run/systemd -prune -o -name '*d7y*' -print)
+echo "left after the uninstall: ${left:-nothing}"
 systemctl --force --force poweroff
 LOOK
 

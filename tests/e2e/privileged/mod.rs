@@ -32,6 +32,7 @@ mod requests;
 mod secrets;
 mod start;
 mod status;
+mod switch;
 mod systemd;
 mod users;
 mod why;

@@ -44,6 +44,12 @@ fn the_units_start_survive_kills_and_let_the_mounts_be_seen() -> Result<()> {
         }
         ensure!(seen.matches("started active").count() == 4, "not all units started:\n{seen}{errors}");
         let facts = [
+            "earlier settings stay",
+            "a second setup changes nothing",
+            "a failed setup is rolled back",
+            "the sockets outlive the snapshotter",
+            "a manager is not uninstalled by accident",
+            "left after the uninstall: nothing",
             "mounted yes",
             "the unit may make a user namespace",
             "the key is the manager's own",

@@ -93,8 +93,13 @@ enum Command {
     Preheat(Box<preheat::Args>),
     /// Have other programs of this node download through its peer
     Proxy(proxy::Args),
-    /// Make this host a part of a cluster: programs, units, configuration, start
+    /// Install or update d7y on this host, and connect containerd to it
     Setup(setup::Args),
+    /// Remove d7y from this host; running containers keep working until they end
+    Uninstall(setup::uninstall::Args),
+    /// Restore d7y's settings in the files of containerd and the kubelet; their units run this before each start
+    #[command(hide = true)]
+    RestoreConfig,
     /// Show an image on this node; inspect, list and check one in its registry
     Image(image::Args),
     /// Show this node at a glance: images, downloads, cache, errors
@@ -163,6 +168,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Proxy(args) => proxy::run(&args),
         Command::Task(args) => task::run(&args),
         Command::Setup(args) => setup::run(&args),
+        Command::Uninstall(args) => setup::uninstall::run(&args),
+        Command::RestoreConfig => setup::switch::restore(),
         Command::Image(args) => image::run(&args),
         Command::Status(args) => status::node(&args),
         Command::WarmUp(args) => warm_up::run(&args),

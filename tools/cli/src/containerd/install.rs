@@ -55,12 +55,20 @@ impl Installation {
         Ok(Prepared { path, old, document, image_fs, root: self.stanza.root().to_owned() })
     }
 
-    /// The same for the file without the stanza.
-    pub fn prepare_undo(self) -> Result<Prepared> {
+    /// The same for the file without the stanza. With `keep_plugin`, existing containers can still use d7y.
+    pub fn prepare_undo(self, keep_plugin: bool) -> Result<Prepared> {
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let old = read(&path)?;
         let mut document = Document::parse(old.as_deref().unwrap_or_default()).context("it is not TOML")?;
-        stanza::take_out(&mut document, &last_without_stanza(&path))?;
+        match (keep_plugin, document.get(stanza::PROXY).is_some()) {
+            (false, _) => stanza::take_out(&mut document, &last_without_stanza(&path))?,
+            (true, true) => stanza::deselect(&mut document, &last_without_stanza(&path))?,
+            // The distribution has rewritten the file.
+            (true, false) => {
+                self.stanza.apply(&mut document)?;
+                stanza::deselect(&mut document, &Document::parse(old.as_deref().unwrap_or_default())?)?;
+            }
+        }
         if let Some(program) = &self.checked_by {
             let effective = check(program, &path, &document.to_string())?;
             ensure!(
@@ -81,6 +89,20 @@ impl Installation {
 }
 
 impl Prepared {
+    /// The files to write, in order: a backup if the old file knows no d7y and has none yet, and the file itself.
+    pub fn files(&self) -> Vec<(PathBuf, String)> {
+        if self.document.changes().is_empty() {
+            return Vec::new();
+        }
+        let is_original =
+            |old: &&String| Document::parse(old).is_ok_and(|old| old.get(stanza::PROXY).is_none());
+        let latest = existing_backups(&self.path).pop().and_then(|latest| read(&latest).ok()?);
+        let old = self.old.as_ref().filter(is_original).filter(|old| latest.as_ref() != Some(*old));
+        let backup =
+            old.and_then(|old| Some((backups(&self.path).find(|name| !name.exists())?, old.clone())));
+        backup.into_iter().chain([(self.path.clone(), self.document.to_string())]).collect()
+    }
+
     pub fn pretend(self) -> Outcome {
         match self.document.changes() {
             [] => Outcome::AlreadyThere,
@@ -104,7 +126,7 @@ impl Prepared {
 }
 
 /// A link to where the snapshotter's files are: the kubelet removes images by how full that disk is.
-fn make_image_fs(directory: &Path, root: &Path) -> io::Result<()> {
+pub fn make_image_fs(directory: &Path, root: &Path) -> io::Result<()> {
     // Nothing that has anything in it goes.
     let is_free = fs::symlink_metadata(directory).is_err() || fs::remove_dir(directory).is_ok();
     if !is_free || !root.is_dir() {
@@ -187,6 +209,11 @@ fn backups(path: &Path) -> impl Iterator<Item = PathBuf> {
         name.push(format!(".before-d7y{number}"));
         name.into()
     })
+}
+
+pub fn existing_backups(path: &Path) -> Vec<PathBuf> {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    backups(&path).take_while(|backup| backup.exists()).collect()
 }
 
 /// The newest backup that knows no d7y; empty where there is none.

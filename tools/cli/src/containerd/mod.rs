@@ -1,21 +1,32 @@
-//! `d7y containerd config`: the stanza with which containerd finds d7y, printed or installed.
+//! `d7y containerd`: prints or installs the settings with which containerd finds d7y, and repairs images after a change of snapshotter.
 
+mod api;
+pub mod cri;
 mod document;
+pub mod images;
 mod install;
+pub mod kubelet;
+mod layout;
+pub mod purge;
+mod record;
+pub mod repair;
 mod stanza;
 mod version;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
 
 use crate::doctor;
+pub use api::Api;
 pub use document::Document;
-use install::{Installation, Outcome};
-pub use install::{back_up, dump, read, replace};
-pub use stanza::{NAME, Registries, Stanza, UserNamespaces};
+use install::Outcome;
+pub use install::{Installation, back_up, dump, existing_backups, make_image_fs, read, replace};
+pub use layout::{Layout, Unsupported};
+pub use record::{RECORD, Record, Stage};
+pub use stanza::{CriSettings, NAME, PROXY, Registries, Stanza, UserNamespaces};
 pub use version::Version;
 
 pub const DEFAULT_CONFIG: &str = "/etc/containerd/config.toml";
@@ -33,12 +44,33 @@ pub struct Args {
 enum Command {
     /// Print the configuration that containerd needs, install it, or take it out
     Config(ConfigArgs),
+    /// Make Kubernetes' images usable after a change of snapshotter; running pods are not affected
+    ///
+    /// Images that cannot be unpacked are removed, so that the kubelet pulls them again. The pause image and images that exist only on
+    /// this node are copied from their old snapshotter instead. Restart containerd with its new configuration first.
+    Repair(RepairArgs),
+}
+
+#[derive(clap::Args, Debug)]
+struct RepairArgs {
+    /// containerd's configuration file [default: that of this host's distribution]
+    #[arg(long, value_name = "PATH")]
+    config: Option<PathBuf>,
+    /// The containerd that reads the file [default: that of this host's distribution]
+    #[arg(long, value_name = "PROGRAM")]
+    containerd: Option<PathBuf>,
+    /// containerd's socket [default: that of this host's distribution]
+    #[arg(long, value_name = "PATH")]
+    address: Option<PathBuf>,
 }
 
 #[derive(clap::Args, Debug)]
 struct ConfigArgs {
     #[command(flatten)]
     edit: Edit,
+    /// With --undo: start new pods without d7y, but keep the plugin for existing containers
+    #[arg(long, requires = "undo")]
+    keep_plugin: bool,
     /// containerd's configuration file
     #[arg(long, value_name = "PATH", default_value = DEFAULT_CONFIG)]
     config: PathBuf,
@@ -101,7 +133,34 @@ impl ConfigArgs {
 }
 
 pub fn run(args: Args) -> Result<ExitCode> {
-    let Command::Config(args) = args.command;
+    match args.command {
+        Command::Config(args) => configure(args),
+        Command::Repair(args) => repair_images(args),
+    }
+}
+
+fn repair_images(args: RepairArgs) -> Result<ExitCode> {
+    let (program, config, socket) = match (args.containerd, args.config, args.address) {
+        (Some(program), Some(config), Some(socket)) => (program, config, socket),
+        (program, config, socket) => {
+            let layout = Layout::detect(Path::new("/"))
+                .context("cannot find containerd; give --containerd, --config and --address")?;
+            (
+                program.unwrap_or(layout.program),
+                config.unwrap_or(layout.config),
+                socket.unwrap_or(layout.socket),
+            )
+        }
+    };
+    let settings = CriSettings::of(&dump(&program, &config)?);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let changes = runtime.block_on(async { repair::all(&Api::connect(&socket).await?, &settings).await })?;
+    changes.iter().for_each(|change| eprintln!("+ {change}"));
+    eprintln!("All images of Kubernetes can start with the snapshotter {}.", settings.snapshotter);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn configure(args: ConfigArgs) -> Result<ExitCode> {
     let version = match args.containerd_version {
         Some(version) => version,
         None => Version::of(&args.containerd)?,
@@ -120,17 +179,22 @@ pub fn run(args: Args) -> Result<ExitCode> {
         path: args.config.clone(),
         checked_by: args.containerd_version.is_none().then_some(args.containerd),
     };
-    let prepared = if args.edit.undo { installation.prepare_undo() } else { installation.prepare() };
+    let prepared =
+        if args.edit.undo { installation.prepare_undo(args.keep_plugin) } else { installation.prepare() };
     let outcome = prepared
         .and_then(|prepared| if args.edit.dry_run { Ok(prepared.pretend()) } else { prepared.write() })
         .with_context(|| format!("{} was left as it is", args.config.display()))?;
-    report(&outcome, &args.config, &args.edit);
+    if args.edit.undo && !args.edit.dry_run {
+        Record::forget(Path::new("/"), &args.config)?;
+    }
+    report(&outcome, &args.config, &args.edit, args.keep_plugin);
     Ok(ExitCode::SUCCESS)
 }
 
-fn report(outcome: &Outcome, path: &std::path::Path, edit: &Edit) {
+fn report(outcome: &Outcome, path: &Path, edit: &Edit, keep_plugin: bool) {
     let path = path.display();
     match outcome {
+        Outcome::AlreadyThere if keep_plugin => println!("{path} does not select d7y"),
         Outcome::AlreadyThere if edit.undo => println!("{path} has nothing of d7y"),
         Outcome::AlreadyThere => println!("{path}, with what it imports, already has all that d7y needs"),
         Outcome::Would(changes) => {
@@ -143,12 +207,13 @@ fn report(outcome: &Outcome, path: &std::path::Path, edit: &Edit) {
             if let Some(backup) = backup {
                 println!("the old file is {}", backup.display());
             }
-            if edit.undo {
+            if edit.undo && !keep_plugin {
                 println!(
                     "remove d7y's containers and images first: without it containerd can neither start nor delete them"
                 );
             }
             println!("containerd reads it at its next start: systemctl restart containerd");
+            println!("on a Kubernetes node, then run: d7y containerd repair");
         }
     }
 }

@@ -69,6 +69,42 @@ impl<'a> Registries<'a> {
     }
 }
 
+/// What containerd's CRI plugin uses for images.
+#[derive(Debug, Clone, Default)]
+pub struct CriSettings {
+    pub snapshotter: String,
+    pub sandbox_image: String,
+    /// Other snapshotters that runtime handlers name.
+    pub of_runtimes: Vec<String>,
+}
+
+impl CriSettings {
+    /// `effective` is the output of `containerd config dump`.
+    pub fn of(effective: &Document) -> Self {
+        let text = |path: &[&str]| effective.get(path)?.as_str().filter(|text| !text.is_empty());
+        let sandbox_image = text(&["plugins", CRI_2, "pinned_images", "sandbox"]).or(text(&[
+            "plugins",
+            CRI_1,
+            "sandbox_image",
+        ]));
+        let snapshotter = snapshotters(effective).into_iter().rfind(|name| !name.is_empty());
+        let snapshotter = snapshotter.unwrap_or_else(|| "overlayfs".into());
+        let runtimes = [CRI_1, "io.containerd.cri.v1.runtime"]
+            .into_iter()
+            .filter_map(|plugin| {
+                effective.get(&["plugins", plugin, "containerd", "runtimes"])?.as_table_like()
+            })
+            .flat_map(|runtimes| runtimes.iter())
+            .filter_map(|(_, runtime)| runtime.get("snapshotter")?.as_str());
+        let of_runtimes = runtimes.filter(|name| !["", "overlayfs", NAME].contains(name));
+        Self {
+            snapshotter,
+            sandbox_image: sandbox_image.unwrap_or_default().to_owned(),
+            of_runtimes: of_runtimes.map(str::to_owned).collect(),
+        }
+    }
+}
+
 impl Stanza {
     pub fn new(containerd: Version, socket: &Path, root: &Path) -> Result<Self> {
         ensure!(containerd >= OLDEST, "containerd {containerd} is too old: d7y needs {OLDEST} or newer");
@@ -87,6 +123,13 @@ impl Stanza {
             Ok(()) => document.to_string(),
             Err(error) => unreachable!("an empty document has nothing in the way: {error:#}"),
         }
+    }
+
+    /// The stanza as a file that adds the plugin and leaves the choice of snapshotter alone.
+    pub fn plugin_alone(&self) -> Result<String> {
+        let mut document = Document::parse(&self.alone())?;
+        deselect(&mut document, &Document::empty())?;
+        Ok(document.to_string())
     }
 
     /// Changes what has to be changed for containerd to use d7y.
@@ -209,14 +252,20 @@ fn snapshotter<'a>(document: &'a Document, images: &[&str]) -> Option<&'a str> {
     document.get(images)?.get("snapshotter")?.as_str()
 }
 
-/// The reverse of [`Stanza::apply`], but for the file's version. What d7y has replaced is as in `before` again.
-pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
+/// Selects the snapshotter of `before` again for new pods, and keeps the plugin.
+pub fn deselect(document: &mut Document, before: &Document) -> Result<()> {
     for images in IMAGES {
         if snapshotter(document, images) == Some(NAME) {
             document.restore(&[images, &["snapshotter"]].concat(), before)?;
             document.restore(&[images, &["disable_snapshot_annotations"]].concat(), before)?;
         }
     }
+    Ok(())
+}
+
+/// The reverse of [`Stanza::apply`], but for the file's version. What d7y has replaced is as in `before` again.
+pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
+    deselect(document, before)?;
     let named: Vec<_> = entries(document.get(UNPACK)).flatten().collect();
     match named == ["overlayfs", NAME] && before.get(UNPACK).is_none() {
         true => document.remove(UNPACK),
@@ -258,15 +307,18 @@ fn absolute(path: &Path) -> Result<String> {
     Ok(path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_owned())
 }
 
-/// This machine, as images name it.
 fn platform() -> Result<String> {
-    let architecture = match std::env::consts::ARCH {
+    Ok(format!("linux/{}", architecture()?))
+}
+
+/// This machine's architecture, as images name it.
+pub fn architecture() -> Result<&'static str> {
+    Ok(match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         "arm" => "arm/v7",
         same @ ("riscv64" | "s390x") => same,
         "powerpc64" => "ppc64le",
         other => bail!("d7y does not know what images call the architecture {other}"),
-    };
-    Ok(format!("linux/{architecture}"))
+    })
 }

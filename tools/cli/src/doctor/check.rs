@@ -47,6 +47,11 @@ impl Mend {
         Self::Run(command.into())
     }
 
+    /// For a check that only root can make.
+    pub fn sudo() -> Self {
+        Self::run("sudo d7y doctor")
+    }
+
     /// `address` is host:port.
     pub fn run_on(address: &str, command: impl Into<String>) -> Self {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

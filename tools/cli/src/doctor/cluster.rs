@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::check::{Check, Mend};
 use super::network::PATIENCE;
-use super::settings::Settings;
+use super::settings::{Settings, is_forbidden};
 
 const NAME: &str = "cluster.secret";
 
@@ -15,6 +15,10 @@ const NAME: &str = "cluster.secret";
 pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
     let config = &settings.peer;
     let shown = config.cluster.secret_file.display();
+    if is_forbidden(&config.cluster.secret_file) {
+        let detail = format!("not checked, nor are manager, scheduler and seeds: only root can read {shown}");
+        return (Identity::unencrypted(&config.peer_id), Check::warning(NAME, detail, Mend::sudo()));
+    }
     let identity = match config.identity(&config.name().unwrap_or_default()) {
         Ok(identity) => identity,
         Err(error) => {
@@ -39,12 +43,13 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
             Check::failed(NAME, detail, Mend::run(mend))
         }
         _ if config.cluster.plaintext => {
-            let detail = "whoever reaches this peer's port may read what it has: cluster.plaintext allows it";
+            let detail =
+                "cluster.plaintext is true, so any host that reaches this peer's port can read its cache";
             Check::warning(NAME, detail, settings.set_peer("cluster.plaintext: false"))
         }
         _ if identity.is_open() => Check::ok(NAME, "none, and the peer is reached from this host only"),
         Some(own) => joined(settings, &identity, &own, now).await,
-        None => Check::ok(NAME, format!("{shown} is there")),
+        None => Check::ok(NAME, format!("{shown} exists")),
     };
     (identity, check)
 }
@@ -53,12 +58,12 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
 async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now: SystemTime) -> Check {
     let (manager, name) = (&settings.peer.manager, &own.name);
     if !manager.is_set() {
-        let detail = format!("{name} has joined, and asks no manager to renew its certificate");
+        let detail = format!("{name} has joined, but no manager is configured to renew its certificate");
         return Check::warning(NAME, detail, settings.set_peer("manager.address: HOST:65003"));
     }
     let left = match own.expires().duration_since(now) {
-        Ok(left) => format!("ends in {} min", left.as_secs() / 60),
-        Err(_) => "has ended".to_owned(),
+        Ok(left) => format!("expires in {} min", left.as_secs() / 60),
+        Err(_) => "has expired".to_owned(),
     };
     match timeout(PATIENCE, identity.renew(&manager.address)).await {
         Ok(Ok(_)) => Check::ok(NAME, format!("joined as {name}; the manager renews its certificate")),
@@ -74,7 +79,7 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
         }
         _ => {
             let detail = format!(
-                "the certificate of {name} {left}, and the manager does not answer; nobody expires while it is down"
+                "the certificate of {name} {left}, and the manager does not answer; hosts accept expired certificates while it is down"
             );
             Check::warning(NAME, detail, Mend::run_on(&manager.address, "systemctl start d7y-manager"))
         }

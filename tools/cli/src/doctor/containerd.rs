@@ -7,8 +7,8 @@ use anyhow::Result;
 
 use super::check::{Check, Mend};
 use super::machine::{Machine, PluginState};
-use super::settings::Settings;
-use super::{Args, DEFAULT_SNAPSHOTTER};
+use super::settings::{Settings, is_forbidden};
+use super::{Args, DEFAULT_SNAPSHOTTER, pods};
 use crate::containerd::{self, Document, NAME as PLUGIN, Registries, Stanza, UserNamespaces, Version};
 
 const VERSION: &str = "containerd.version";
@@ -25,10 +25,25 @@ pub async fn check(
 ) -> Vec<Check> {
     let mut checks = versioned(args, settings, user_namespaces);
     match &settings.snapshotter.containerd.socket {
-        Some(socket) => checks.push(running(socket, machine.plugin(socket).await)),
+        Some(socket) => match machine.plugin(socket).await {
+            Err(_) if !machine.is_root() => {
+                checks.push(Check::warning(
+                    RUNNING,
+                    "not checked: only root can ask containerd",
+                    Mend::sudo(),
+                ));
+            }
+            plugin => {
+                let is_loaded = matches!(plugin, Ok(PluginState::Loaded));
+                checks.push(running(socket, plugin, args.containerd_unit()));
+                if is_loaded {
+                    checks.extend(pods::check(args, socket, machine).await);
+                }
+            }
+        },
         None => checks.push(Check::warning(
             RUNNING,
-            "the snapshotter is not told where containerd is: only images of clients that send cri.* labels are lazy",
+            "containerd.socket is not set, so the snapshotter cannot look up images to start them lazily",
             settings.set_snapshotter("containerd.socket: /run/containerd/containerd.sock"),
         )),
     }
@@ -39,19 +54,29 @@ pub async fn check(
 /// Whether the logins of Kubernetes' image pull secrets reach the peer. Nothing where no kubelet is.
 fn kubelet(args: &Args, settings: &Settings) -> Option<Check> {
     let path = &args.kubelet_config;
-    let config = std::fs::read_to_string(path).ok()?;
+    let is_expected = args.layout.as_ref().and_then(|layout| layout.kubelet.as_ref()?.file().ok()).is_some();
+    let config = std::fs::read_to_string(path)
+        .ok()
+        .or_else(|| (is_expected && !is_forbidden(path)).then(String::new))?;
     let wanted = format!("unix://{}", settings.snapshotter.image_service().display());
-    let told = config.lines().filter_map(|line| line.trim().strip_prefix("imageServiceEndpoint:"));
-    if told.into_iter().any(|told| told.trim().trim_matches(['"', '\'']) == wanted) {
-        return Some(Check::ok(KUBELET, "image pull secrets open private images here too"));
+    if containerd::kubelet::names(&config, &wanted) {
+        return Some(Check::ok(KUBELET, "the kubelet passes image pull secrets to d7y"));
     }
-    let detail = "private images whose login only an image pull secret has are pulled whole";
-    let mend = Mend::set(format!("imageServiceEndpoint: {wanted}"), path, "systemctl restart kubelet");
+    let detail =
+        "images that need a pull secret are downloaded in full, because the kubelet does not pass it to d7y";
+    let mend = match is_expected {
+        true => Mend::run("d7y setup"),
+        false => Mend::set(format!("imageServiceEndpoint: {wanted}"), path, "systemctl restart kubelet"),
+    };
     Some(Check::warning(KUBELET, detail, mend))
 }
 
 /// The program, and what it makes of its configuration.
 fn versioned(args: &Args, settings: &Settings, user_namespaces: UserNamespaces) -> Vec<Check> {
+    if is_forbidden(&args.containerd_config) {
+        let detail = format!("not checked: only root can read {}", args.containerd_config.display());
+        return vec![Check::warning(CONFIG, detail, Mend::sudo())];
+    }
     let version = match Version::of(&args.containerd) {
         Ok(version) => version,
         Err(error) => {
@@ -67,7 +92,7 @@ fn versioned(args: &Args, settings: &Settings, user_namespaces: UserNamespaces) 
             return vec![Check::failed(VERSION, format!("{error:#}"), mend)];
         }
     };
-    let found = Check::ok(VERSION, format!("{} says {version}", args.containerd.display()));
+    let found = Check::ok(VERSION, format!("{} is version {version}", args.containerd.display()));
     let effective = containerd::dump(&args.containerd, &args.containerd_config);
     let registries = effective.as_ref().ok().and_then(|effective| registries(args, settings, effective));
     let configured = effective.and_then(|effective| configured(args, settings, &stanza, effective));
@@ -123,8 +148,14 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
         let mend = Mend::set(line, &args.containerd_config, "systemctl restart containerd");
         return Ok(Check::warning(CONFIG, detail, mend));
     }
+    if let Some(directory) = args.layout.as_ref().and_then(|layout| layout.data_directory.as_ref()) {
+        effective.set(&["root"], &*directory.to_string_lossy())?;
+    }
+    if stanza.image_fs_directory(&effective).is_some_and(|directory| is_forbidden(&directory)) {
+        return Ok(Check::ok(CONFIG, format!("{path} selects d7y")));
+    }
     if let Some(directory) = stanza.image_fs_directory(&effective).filter(|directory| !directory.is_dir()) {
-        let detail = format!("{} is missing: the kubelet sees no room for images", directory.display());
+        let detail = format!("{} is missing: the kubelet sees no disk space for images", directory.display());
         return Ok(Check::warning(CONFIG, detail, Mend::run(format!("mkdir -p {}", directory.display()))));
     }
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
@@ -133,19 +164,22 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
         && device(root).is_some_and(|of_d7y| device(&directory) != Some(of_d7y))
     {
         let (directory, root) = (directory.display(), root.display());
-        let detail =
-            format!("the kubelet looks at the disk of {directory}, and images lie on that of {root}");
+        let detail = format!("the kubelet measures the disk of {directory}, but the images are in {root}");
         return Ok(Check::warning(
             CONFIG,
             detail,
             Mend::run(format!("rmdir {directory} && ln -s {root} {directory}")),
         ));
     }
-    Ok(Check::ok(CONFIG, format!("{path} leads to d7y")))
+    Ok(Check::ok(CONFIG, format!("{path} selects d7y")))
 }
 
 /// Says whatever is not as `d7y containerd config` has it by default: the stanza must name this snapshotter.
 fn install(args: &Args, settings: &Settings) -> Mend {
+    // Only setup knows a distribution's drop-ins, and repairs the images after the restart.
+    if args.layout.as_ref().is_some_and(|layout| layout.kubelet.is_some()) {
+        return Mend::run("d7y setup");
+    }
     let config = &settings.snapshotter;
     let flags = [
         ("--config", args.containerd_config.as_path(), containerd::DEFAULT_CONFIG),
@@ -162,7 +196,7 @@ fn install(args: &Args, settings: &Settings) -> Mend {
 }
 
 /// The configuration is read at the start: a running containerd may know nothing of it yet.
-fn running(socket: &Path, plugin: Result<PluginState>) -> Check {
+fn running(socket: &Path, plugin: Result<PluginState>, unit: &str) -> Check {
     let shown = socket.display();
     match plugin {
         Ok(PluginState::Loaded) => {
@@ -171,17 +205,17 @@ fn running(socket: &Path, plugin: Result<PluginState>) -> Check {
         Ok(PluginState::Broken(why)) => Check::failed(
             RUNNING,
             format!("containerd's plugin {PLUGIN} failed: {why}"),
-            Mend::run("systemctl restart d7y-snapshotter containerd"),
+            Mend::run(format!("systemctl restart d7y-snapshotter {unit}")),
         ),
         Ok(PluginState::Missing) => Check::failed(
             RUNNING,
             format!("containerd at {shown} runs without the plugin {PLUGIN}"),
-            Mend::run("systemctl restart containerd"),
+            Mend::run(format!("systemctl restart {unit}")),
         ),
         Err(error) => Check::failed(
             RUNNING,
             format!("no containerd answers at {shown}: {error:#}"),
-            Mend::run("systemctl start containerd || journalctl -u containerd -n 20"),
+            Mend::run(format!("systemctl start {unit} || journalctl -u {unit} -n 20")),
         ),
     }
 }

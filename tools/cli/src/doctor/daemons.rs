@@ -38,10 +38,14 @@ async fn socket(name: &'static str, unit: &str, path: &Path) -> Check {
     let (problem, mend) = match timeout(PATIENCE, UnixStream::connect(path)).await {
         Ok(Ok(_)) => return Check::ok(name, format!("{shown} answers")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
-            (error.to_string(), Mend::run("sudo d7y doctor"))
+            return Check::warning(
+                name,
+                format!("not checked: only root can connect to {shown}"),
+                Mend::sudo(),
+            );
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            (format!("left behind, nobody listens ({error})"), start(unit))
+            (format!("the daemon is not listening ({error})"), start(unit))
         }
         Ok(Err(error)) => (error.to_string(), start(unit)),
         Err(_) => ("no answer".to_owned(), Mend::run(format!("systemctl restart {unit}"))),
@@ -52,7 +56,9 @@ async fn socket(name: &'static str, unit: &str, path: &Path) -> Check {
 async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
     let address = http::reachable(address);
     match http::get(address, "/healthy").await {
-        Ok(answer) if answer.status == 200 => Check::ok(name, format!("http://{address}/healthy says ok")),
+        Ok(answer) if answer.status == 200 => {
+            Check::ok(name, format!("http://{address}/healthy reports no problem"))
+        }
         Ok(answer) => Check::failed(
             name,
             answer.body.trim().replace('\n', "; "),

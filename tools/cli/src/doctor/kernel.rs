@@ -18,13 +18,13 @@ const ROOT_ELSEWHERE: &str = "rootDirectory: DIRECTORY ON EXT4, XFS OR BTRFS";
 pub fn check(settings: &Settings, machine: &impl Machine, id_mapped: Option<&IdMappedMounts>) -> Vec<Check> {
     if !machine.is_root() {
         let detail = "EROFS, FUSE and overlayfs were not tried: mounting needs root";
-        return vec![Check::warning("kernel", detail, Mend::run("sudo d7y doctor"))];
+        return vec![Check::warning("kernel", detail, Mend::sudo())];
     }
     let scratch = match Scratch::near(&settings.snapshotter.root_directory) {
         Ok(scratch) => scratch,
         Err(error) => {
             let mend = settings.set_snapshotter("rootDirectory: DIRECTORY THAT ROOT CAN WRITE IN");
-            return vec![Check::failed("kernel", format!("nothing could be tried: {error:#}"), mend)];
+            return vec![Check::failed("kernel", format!("cannot test mounts: {error:#}"), mend)];
         }
     };
     vec![
@@ -85,7 +85,7 @@ fn erofs(settings: &Settings, found: io::Result<FileBackedErofs>) -> Check {
     const KERNEL: &str = "apt-get install linux-image-$(dpkg --print-architecture)  \
          # 6.12 or newer, with CONFIG_EROFS_FS_BACKED_BY_FILE; on Debian 12 from bookworm-backports";
     let (problem, mend) = match found {
-        Ok(FileBackedErofs::Mounts) => return Check::ok(NAME, "an image was mounted from a plain file"),
+        Ok(FileBackedErofs::Mounts) => return Check::ok(NAME, "EROFS can mount an image from a file"),
         Ok(FileBackedErofs::KernelRefuses(why)) => (why, Mend::run(KERNEL)),
         Ok(FileBackedErofs::FileSystemRefuses(why)) => (why, settings.set_snapshotter(ROOT_ELSEWHERE)),
         Err(error) => (format!("the probe failed: {error}"), Mend::run(KERNEL)),
@@ -108,7 +108,7 @@ fn fuse(tried: Result<()>) -> Check {
 
 fn overlay(settings: &Settings, tried: Result<()>) -> Check {
     let Err(error) = tried else {
-        return Check::ok("kernel.overlayfs", "two layers were stacked, written to and removed from");
+        return Check::ok("kernel.overlayfs", "overlayfs works on this file system");
     };
     let causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     let mend = match causes.filter_map(io::Error::raw_os_error).any(is_unknown_file_system) {
@@ -122,13 +122,13 @@ fn other_owners(found: Option<&IdMappedMounts>) -> Check {
     const NAME: &str = "kernel.idmap";
     match found {
         Some(IdMappedMounts::Work) => {
-            Check::ok(NAME, "layers can have other owners: containers with user namespaces are lazy")
+            Check::ok(NAME, "idmapped mounts work, so containers with user namespaces start lazily")
         }
         // Said by containerd.config, if containerd takes it for anything else.
         Some(IdMappedMounts::Refused(why)) => {
             Check::ok(NAME, format!("{why}: containerd copies images for containers with user namespaces"))
         }
-        None => Check::ok(NAME, "it could not be tried whether layers can have other owners"),
+        None => Check::ok(NAME, "idmapped mounts were not checked"),
     }
 }
 

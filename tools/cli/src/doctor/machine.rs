@@ -14,7 +14,8 @@ use d7y_fuse::{FuseDevice, MountOptions, Privileges};
 
 use super::kernel::Scratch;
 use super::network::PATIENCE;
-use crate::containerd::NAME as PLUGIN;
+use crate::containerd::images::{self, Findings};
+use crate::containerd::{Api, CriSettings, NAME as PLUGIN, cri};
 
 pub trait Machine {
     /// Whether mounting may be tried.
@@ -29,6 +30,9 @@ pub trait Machine {
     fn now(&self) -> SystemTime;
     /// What the containerd at `socket` says of its plugin d7y.
     async fn plugin(&self, socket: &Path) -> Result<PluginState>;
+    async fn images(&self, socket: &Path, settings: &CriSettings) -> Result<Findings>;
+    /// Starts and removes an empty pod.
+    async fn sandbox(&self, socket: &Path) -> Result<()>;
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -96,6 +100,14 @@ impl Machine for ThisMachine {
 
     fn now(&self) -> SystemTime {
         SystemTime::now()
+    }
+
+    async fn images(&self, socket: &Path, settings: &CriSettings) -> Result<Findings> {
+        images::examine(&Api::connect(socket).await?, settings).await
+    }
+
+    async fn sandbox(&self, socket: &Path) -> Result<()> {
+        cri::try_sandbox(&Api::connect(socket).await?).await
     }
 
     async fn plugin(&self, socket: &Path) -> Result<PluginState> {

@@ -13,7 +13,9 @@ mod machine;
 mod manager;
 mod network;
 mod note;
+mod pods;
 mod registries;
+pub mod secrets;
 pub mod settings;
 mod storage;
 #[cfg(test)]
@@ -27,24 +29,27 @@ use anyhow::Result;
 use d7y_fuse::mounts::IdMappedMounts;
 use serde::Serialize;
 
-use check::{Check, State};
+use check::{Check, Mend, State};
 use machine::{Machine, ThisMachine};
 use settings::Settings;
 
-use crate::containerd::UserNamespaces;
-use crate::output::Output;
+use crate::containerd::{Layout, UserNamespaces};
+use crate::output::{Form, Output};
 
 /// The snapshotter's configuration file.
 pub const DEFAULT_SNAPSHOTTER: &str = "/etc/d7y/snapshotter.yaml";
 
+const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
+const DEFAULT_KUBELET: &str = "/var/lib/kubelet/config.yaml";
+
 /// Exit codes: 0 when nothing has failed (warnings may have been given), 1 otherwise.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 pub struct Args {
     /// Text for people, or JSON
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
     /// The peer's configuration file
-    #[arg(long, value_name = "PATH", default_value = "/etc/d7y/peer.yaml")]
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_PEER)]
     peer: PathBuf,
     /// The snapshotter's configuration file
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SNAPSHOTTER)]
@@ -56,11 +61,40 @@ pub struct Args {
     #[arg(long, value_name = "PROGRAM", default_value = crate::containerd::DEFAULT_PROGRAM)]
     containerd: PathBuf,
     /// The kubelet's configuration file, where there is one
-    #[arg(long, value_name = "PATH", default_value = "/var/lib/kubelet/config.yaml")]
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_KUBELET)]
     kubelet_config: PathBuf,
     /// A registry to ask, besides those in the peer's configuration; may be given many times
     #[arg(long, value_name = "HOST")]
     registry: Vec<String>,
+    /// Do not start a trial pod sandbox
+    #[arg(long)]
+    no_sandbox: bool,
+    /// Known if containerd's paths are not given.
+    #[arg(skip)]
+    layout: Option<Layout>,
+}
+
+impl Args {
+    /// Takes the paths of containerd and the kubelet from the host's distribution.
+    fn on(mut self, layout: Layout) -> Self {
+        (self.containerd, self.containerd_config) = (layout.program.clone(), layout.config.clone());
+        let file = layout.kubelet.as_ref().and_then(|kubelet| kubelet.file().ok());
+        if let Some(file) = file.filter(|_| self.kubelet_config == Path::new(DEFAULT_KUBELET)) {
+            self.kubelet_config = file.to_owned();
+        }
+        Self { layout: Some(layout), ..self }
+    }
+
+    fn containerd_unit(&self) -> &str {
+        self.layout.as_ref().map_or("containerd", |layout| &layout.unit)
+    }
+}
+
+/// A warning or failure, for `d7y setup`.
+pub struct Problem {
+    pub name: &'static str,
+    pub is_failure: bool,
+    pub text: String,
 }
 
 #[derive(Serialize)]
@@ -72,19 +106,54 @@ struct Report {
 
 pub fn run(args: &Args) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let report = Report::new(runtime.block_on(examine(args, &ThisMachine)));
-    match args.output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&report)?),
-        Output::Text => report.print(),
-    }
+    let has_default_paths = args.containerd == Path::new(crate::containerd::DEFAULT_PROGRAM)
+        && args.containerd_config == Path::new(crate::containerd::DEFAULT_CONFIG);
+    let layout = has_default_paths.then(|| Layout::detect(Path::new("/")).ok()).flatten();
+    let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout));
+    let report = Report::new(runtime.block_on(examine(&args, &ThisMachine)));
+    let form = if args.output == Output::Json { Form::Json } else { Form::Text };
+    form.print(&serde_json::to_value(&report)?, &report.text())?;
     Ok(ExitCode::from(report.exit_code()))
+}
+
+/// Runs all checks but the trial sandbox. Without a layout, those of containerd and the kubelet are left out.
+pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
+    let args = Args {
+        output: Output::Text,
+        peer: DEFAULT_PEER.into(),
+        snapshotter: DEFAULT_SNAPSHOTTER.into(),
+        containerd_config: crate::containerd::DEFAULT_CONFIG.into(),
+        containerd: crate::containerd::DEFAULT_PROGRAM.into(),
+        kubelet_config: DEFAULT_KUBELET.into(),
+        registry: Vec::new(),
+        no_sandbox: true,
+        layout: None,
+    };
+    let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout.clone()));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut checks = runtime.block_on(examine(&args, &ThisMachine));
+    checks.retain(|check| {
+        layout.is_some() || !(check.name.starts_with("containerd.") || check.name == "kubelet.images")
+    });
+    let problem = |Check { name, state, detail, mend }| {
+        Some(Problem {
+            name,
+            is_failure: state == State::Failed,
+            text: format!("{name}: {detail} (fix: {})", mend?),
+        })
+    };
+    Ok(checks.into_iter().filter_map(problem).collect())
 }
 
 /// What containerd is to be told of containers with user namespaces on this machine.
 pub fn user_namespaces(root: &Path, snapshotter: &Path) -> UserNamespaces {
     let driver = settings::driver(snapshotter);
     let config = d7y_snapshotter::Config { driver, root_directory: root.into(), ..Default::default() };
-    to_tell(kernel::id_mapped_mounts(&config, &ThisMachine).as_ref())
+    user_namespaces_of(&config)
+}
+
+pub fn user_namespaces_of(config: &d7y_snapshotter::Config) -> UserNamespaces {
+    to_tell(kernel::id_mapped_mounts(config, &ThisMachine).as_ref())
 }
 
 fn to_tell(found: Option<&IdMappedMounts>) -> UserNamespaces {
@@ -97,6 +166,11 @@ fn to_tell(found: Option<&IdMappedMounts>) -> UserNamespaces {
 
 async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     let (settings, mut checks) = Settings::load(&args.peer, &args.snapshotter);
+    // The defaults would lead to wrong findings.
+    if checks.iter().any(|check| check.mend == Some(Mend::sudo())) {
+        return checks;
+    }
+    checks.extend(secrets::check(&settings));
     if settings.mounts() {
         let id_mapped = kernel::id_mapped_mounts(&settings.snapshotter, machine);
         checks.extend(kernel::check(&settings, machine, id_mapped.as_ref()));
@@ -106,7 +180,7 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     checks.extend(storage::check(&settings, machine));
     checks.extend(daemons::check(&settings).await);
     let (identity, secret) = cluster::check(&settings, machine.now()).await;
-    let is_shut_out = secret.mend == Some(cluster::join_again(&settings));
+    let is_shut_out = [Some(cluster::join_again(&settings)), Some(Mend::sudo())].contains(&secret.mend);
     checks.push(secret);
     // The others would cut it off, and be blamed for that.
     if !is_shut_out {
@@ -130,14 +204,21 @@ impl Report {
         u8::from(self.failed > 0)
     }
 
-    fn print(&self) {
+    fn text(&self) -> String {
+        let mut lines = Vec::new();
         let width = self.checks.iter().map(|check| check.name.len()).max().unwrap_or_default();
         for Check { name, state, detail, mend } in &self.checks {
-            println!("{state:<8} {name:<width$}  {detail}");
+            lines.push(format!("{state:<8} {name:<width$}  {detail}"));
             if let Some(mend) = mend {
-                println!("{:<8} {:<width$}  -> {mend}", "", "");
+                lines.push(format!("{:<8} {:<width$}  -> {mend}", "", ""));
             }
         }
-        println!("{} checks, {} failed, {} warnings", self.checks.len(), self.failed, self.warnings);
+        lines.push(format!(
+            "{} checks, {} failed, {} warnings\n",
+            self.checks.len(),
+            self.failed,
+            self.warnings
+        ));
+        lines.join("\n")
     }
 }

@@ -50,9 +50,11 @@ fn no_scheduler(settings: &Settings, running: Option<&StatusView>) -> Check {
         Some(peer) if peer.standalone => Check::ok(NAME, "none: the running peer is standalone"),
         _ => Check::warning(
             NAME,
-            "the peer is told of none: it asks the seeds that it knows, and else the origin (standalone: true says \
-             that this is meant; with manager.address the manager tells it)",
-            settings.set_peer("scheduler.address: HOST:8002"),
+            "no scheduler found yet, so downloads use the seeds or the registry",
+            match settings.peer.manager.is_set() {
+                true => Mend::run("d7y doctor  # again, once a scheduler has registered with the manager"),
+                false => settings.set_peer("scheduler.address: HOST:8002"),
+            },
         ),
     }
 }
@@ -79,8 +81,7 @@ async fn reach(
         ),
         Ok(Err(error)) => (error.to_string(), format!("systemctl start {unit}")),
         Err(_) => {
-            let problem =
-                format!("no answer within {PATIENCE:?}: it hangs, or the port is closed on the way");
+            let problem = format!("no answer within {PATIENCE:?}: it hangs, or a firewall blocks the port");
             (problem, format!("systemctl restart {unit}"))
         }
     };

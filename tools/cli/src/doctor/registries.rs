@@ -64,8 +64,7 @@ pub async fn check(settings: &Settings, more: &[String], now: SystemTime) -> Vec
         checks.push(Check::warning("registry.certs", format!("{directories}: {fault}"), mend));
     }
     if checks.is_empty() {
-        let detail = "none is configured, so none was asked";
-        checks.push(Check::warning(NAME, detail, Mend::run("d7y doctor --registry HOST")));
+        return vec![Check::ok(NAME, "not checked; to check a registry and the clock, add --registry HOST")];
     }
     checks.push(clock(skew));
     checks
@@ -145,9 +144,9 @@ fn clock(skew: Option<Duration>) -> Check {
     const NAME: &str = "clock";
     let mend = Mend::run("timedatectl set-ntp true; timedatectl timesync-status");
     let Some(skew) = skew else {
-        return Check::warning(NAME, "no registry answered with the time: not compared", mend);
+        return Check::warning(NAME, "not checked, because no registry answered with its time", mend);
     };
-    let detail = format!("{} s from the registry's", skew.as_secs());
+    let detail = format!("differs from the registry's by {} s", skew.as_secs());
     match skew {
         skew if skew >= CLOCK_FAILED => {
             Check::failed(NAME, format!("{detail}: certificates and tokens are refused"), mend)

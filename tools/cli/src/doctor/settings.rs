@@ -62,6 +62,21 @@ pub fn driver(snapshotter: &Path) -> DriverChoice {
     load::<d7y_snapshotter::Config>("config.snapshotter", name, snapshotter, &mut Vec::new()).driver
 }
 
+/// The installed snapshotter's configuration, or the defaults.
+pub fn snapshotter() -> d7y_snapshotter::Config {
+    load(
+        "config.snapshotter",
+        d7y_snapshotter::DAEMON.name,
+        Path::new("/etc/d7y/snapshotter.yaml"),
+        &mut Vec::new(),
+    )
+}
+
+/// Whether this user lacks the right to read the file.
+pub fn is_forbidden(path: &Path) -> bool {
+    std::fs::File::open(path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
 fn load<C: DaemonConfig>(check: &'static str, name: DaemonName, path: &Path, checks: &mut Vec<Check>) -> C {
     let shown = path.display();
     let there = path.exists();
@@ -69,16 +84,21 @@ fn load<C: DaemonConfig>(check: &'static str, name: DaemonName, path: &Path, che
     match config::load::<C>(name, &args) {
         Ok(loaded) => {
             let detail = if there {
-                format!("{shown} is sound")
+                format!("{shown} is valid")
             } else {
-                format!("no {shown}: defaults hold; its systemd unit needs the file ({{}} is enough)")
+                format!(
+                    "{shown} does not exist, so the defaults apply; the systemd unit needs the file ({{}} is enough)"
+                )
             };
             checks.push(Check::ok(check, detail));
             loaded.into_config()
         }
         Err(error) => {
             let name = name.as_str();
-            let mend = Mend::run(format!("sudoedit {shown} && {name} --config {shown} --check-config"));
+            let mend = match is_forbidden(path) {
+                true => Mend::sudo(),
+                false => Mend::run(format!("sudoedit {shown} && {name} --config {shown} --check-config")),
+            };
             checks.push(Check::failed(check, format!("{error:#}"), mend));
             C::default()
         }

@@ -14,7 +14,6 @@ use super::settings::Settings;
 const LITTLE_BYTES: u64 = 4 * RESERVE_BYTES;
 /// Share of inodes in per cent that should be free: a container's writable layer takes one per file.
 const LITTLE_INODES_PERCENT: u64 = 2;
-const SUDO: &str = "sudo d7y doctor";
 
 pub fn check(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
     let directory = &settings.peer.store.directory;
@@ -46,12 +45,14 @@ fn layout(directory: &Path) -> Check {
     const NAME: &str = "store.layout";
     let shown = directory.display();
     let error = match d7y_store::stored_format(directory) {
-        Ok(true) => return Check::ok(NAME, format!("{shown} is of this version")),
-        Ok(false) => return Check::ok(NAME, format!("{shown} is made at the peer's first start")),
+        Ok(true) => return Check::ok(NAME, format!("{shown} has a supported format")),
+        Ok(false) => return Check::ok(NAME, format!("{shown} will be created at the peer's first start")),
         Err(error) => error,
     };
     let mend = match &error {
-        StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => Mend::run(SUDO),
+        StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+            return Check::warning(NAME, format!("not checked: only root can read {shown}"), Mend::sudo());
+        }
         _ => Mend::run(format!("systemctl stop d7y-peer; mv {shown} {shown}.old; systemctl start d7y-peer")),
     };
     Check::failed(NAME, format!("{:#}", anyhow::Error::from(error)), mend)
@@ -64,11 +65,11 @@ fn writable(settings: &Settings) -> Check {
     let shown = directory.display();
     let nearest = directory.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
     let Err(error) = tempfile::Builder::new().prefix(".d7y-doctor-").tempdir_in(nearest) else {
-        return Check::ok(NAME, format!("a directory was made in {}", nearest.display()));
+        return Check::ok(NAME, format!("{} is writable", nearest.display()));
     };
     let detail = format!("{shown}: {error}");
     match error.kind() {
-        io::ErrorKind::PermissionDenied => Check::warning(NAME, detail, Mend::run(SUDO)),
+        io::ErrorKind::PermissionDenied => Check::warning(NAME, detail, Mend::sudo()),
         io::ErrorKind::ReadOnlyFilesystem => {
             let mend = format!("mount -o remount,rw $(findmnt -nT {} -o TARGET)", nearest.display());
             Check::failed(NAME, detail, Mend::run(mend))
@@ -86,7 +87,7 @@ fn room(name: &'static str, existing: &Path, space: Space, more: impl Fn() -> Me
     let shown = existing.display();
     let detail = format!("{} free at {shown}", rounded(space.free_bytes));
     if space.free_bytes < RESERVE_BYTES {
-        return Check::failed(name, format!("{detail}: reads go on, but nothing is kept"), more());
+        return Check::failed(name, format!("{detail}: reads continue, but nothing is cached"), more());
     }
     if space.free_bytes < LITTLE_BYTES {
         return Check::warning(name, detail, more());

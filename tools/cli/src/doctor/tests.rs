@@ -3,6 +3,7 @@
 
 mod clusters;
 mod machine;
+mod pods;
 mod registries;
 mod site;
 
@@ -41,7 +42,7 @@ struct Node {
 
 impl Node {
     fn well(site: &Site) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = private_directory();
         let at = |name: &str| directory.path().join(name);
         fs::create_dir(at("root")).unwrap();
         let registry = json!({"host": site.registry.host()});
@@ -101,9 +102,16 @@ impl Node {
             containerd: self.at("containerd.sh"),
             kubelet_config: self.at("kubelet.yaml"),
             registry: Vec::new(),
+            no_sandbox: false,
+            layout: None,
         };
         Report::new(examine(&args, &self.machine).await)
     }
+}
+
+/// Other users cannot enter it, so the secrets in it cause no warning.
+fn private_directory() -> tempfile::TempDir {
+    tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o700)).tempdir().unwrap()
 }
 
 fn stanza(major: u32, socket: &Path, root: &Path) -> String {
@@ -430,7 +438,8 @@ const DAEMONS: &[Row] = &[
 async fn each_bad_state_is_named_with_what_mends_it() {
     let site = Site::start().await;
     let well = Row { what: "nothing", broken: |_, _| {}, bad: &[] };
-    let tables = [&[well], KERNELS, CONTAINERDS, DISKS, DAEMONS, clusters::ROWS, registries::ROWS];
+    let tables =
+        [&[well], KERNELS, CONTAINERDS, DISKS, DAEMONS, clusters::ROWS, registries::ROWS, pods::ROWS];
     for row in tables.into_iter().flatten() {
         let (report, found, expected) = row.look(&site).await;
         assert_eq!(found, expected, "{}: {:#?}", row.what, report.checks);

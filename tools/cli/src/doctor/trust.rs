@@ -18,7 +18,7 @@ pub fn check(settings: &Settings, identity: &Identity, running: Option<&StatusVi
     let of_cluster = identity.index_keys();
     if config.role == Role::Seed {
         return (!has_key && !of_cluster.is_empty()).then(|| {
-            let detail = "this seed signs with a key of its own: nodes that do not list it take each layer's blob apart themselves";
+            let detail = "this seed signs with a key of its own: nodes that do not list that key must index each layer themselves";
             Check::warning(NAME, detail, fetch_key(settings))
         });
     }
@@ -42,7 +42,7 @@ pub fn check(settings: &Settings, identity: &Identity, running: Option<&StatusVi
             let detail = "no key is trusted: every index of another peer is refused and built here again";
             Some(Check::warning(NAME, detail, Mend::run(mend)))
         }
-        None => Some(Check::ok(NAME, "the keys of those who make layer indexes are known")),
+        None => Some(Check::ok(NAME, "the keys that sign layer indexes are known")),
     }
 }
 
@@ -55,14 +55,14 @@ fn untrusted(settings: &Settings, known: &[String], running: Option<&StatusView>
     Some(match is_known(key) {
         true => Check::warning(
             NAME,
-            format!("{key} is known by now, and the running peer has not seen it at work yet"),
+            format!("{key} is trusted now, but the running peer was started without it"),
             Mend::run(RESTART),
         ),
         false => Check::warning(
             NAME,
             format!(
-                "{address} gives indexes signed with {key}, which this node does not know: it takes each layer's blob apart itself; where the \
-                 seed cannot have the cluster's key, list its own under indexTrust.publicKeys"
+                "{address} signs indexes with {key}, which this node does not trust, so it indexes each layer itself; if the \
+                 seed cannot have the cluster's key, list its key under indexTrust.publicKeys"
             ),
             Mend::run_on(address, fetch_key(settings).to_string()),
         ),

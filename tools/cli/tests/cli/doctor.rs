@@ -58,7 +58,7 @@ async fn the_manager_is_asked_where_the_cluster_is() {
     std::fs::create_dir(&store).unwrap();
     std::fs::write(store.join("discovered.json"), r#"{"schedulers":["127.0.0.1:1"],"seeds":[]}"#).unwrap();
     let table = [
-        (manager.grpc.to_string(), "", "cluster default with 0 scheduler(s)", "the peer is told of none"),
+        (manager.grpc.to_string(), "", "cluster default with 0 scheduler(s)", "no scheduler found yet"),
         (manager.grpc.to_string(), "prod", "there is no cluster \"prod\"", "127.0.0.1:1: "),
         ("127.0.0.1:1".to_owned(), "", "127.0.0.1:1: ", "127.0.0.1:1: "),
     ];
@@ -84,7 +84,7 @@ async fn what_the_running_peer_was_told_counts() {
     let table = [
         (Some("schedulerConnected"), "ok ", "the running peer is connected"),
         (Some("standalone"), "ok ", "the running peer is standalone"),
-        (None, "warning ", "the peer is told of none"),
+        (None, "warning ", "no scheduler found yet"),
     ];
     for (told, state, said) in table {
         let address = answering_peer(told).await;

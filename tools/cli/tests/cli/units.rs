@@ -94,7 +94,7 @@ fn nothing_hides_the_snapshotters_mounts() {
 fn no_unit_removes_the_directory_of_the_mounts() {
     for (name, _) in EXPOSURE {
         assert!(
-            !unit(name).contains("\nRuntimeDirectory="),
+            !unit(name).replace("\nRuntimeDirectory=d7y-users\n", "\n").contains("\nRuntimeDirectory="),
             "{name}: systemd would remove /run/d7y at its stop"
         );
     }

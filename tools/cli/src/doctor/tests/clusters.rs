@@ -43,11 +43,7 @@ pub const ROWS: &[Row] = &[
         broken: |node, _| node.peer["manager"]["address"] = json!(NOBODY),
         bad: &[
             ("manager", Warning, "on 127.0.0.1: systemctl start d7y-manager"),
-            (
-                "scheduler",
-                Warning,
-                "set `scheduler.address: HOST:8002` in DIR/peer.yaml; systemctl restart d7y-peer",
-            ),
+            ("scheduler", Warning, "d7y doctor  # again, once a scheduler has registered with the manager"),
         ],
     },
     Row {

@@ -6,6 +6,8 @@ use anyhow::{Context, Result, bail};
 use d7y_fuse::mounts::{FileBackedErofs, IdMappedMounts};
 
 use super::GIB;
+use crate::containerd::CriSettings;
+use crate::containerd::images::Findings;
 use crate::doctor::kernel::Scratch;
 use crate::doctor::machine::{Machine, PluginState, Space};
 
@@ -20,6 +22,8 @@ pub struct FakeMachine {
     pub clock_ahead: Duration,
     /// None: nobody answers.
     pub plugin: Option<PluginState>,
+    pub images: Findings,
+    pub starts_sandboxes: bool,
 }
 
 impl FakeMachine {
@@ -38,6 +42,8 @@ impl FakeMachine {
             },
             clock_ahead: Duration::ZERO,
             plugin: Some(PluginState::Loaded),
+            images: Findings { has_cri: true, has_sandbox_image: true, ..Findings::default() },
+            starts_sandboxes: true,
         }
     }
 }
@@ -70,6 +76,14 @@ impl Machine for FakeMachine {
 
     fn now(&self) -> SystemTime {
         SystemTime::now() + self.clock_ahead
+    }
+
+    async fn images(&self, _: &Path, _: &CriSettings) -> Result<Findings> {
+        Ok(self.images.clone())
+    }
+
+    async fn sandbox(&self, _: &Path) -> Result<()> {
+        self.starts_sandboxes.then_some(()).context("runc is missing")
     }
 
     async fn plugin(&self, _: &Path) -> Result<PluginState> {

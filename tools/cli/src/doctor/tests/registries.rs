@@ -40,11 +40,7 @@ pub const ROWS: &[Row] = &[
              DIR/config.toml; systemctl restart containerd",
         )],
     },
-    Row {
-        what: "no registry to ask",
-        broken: |node, _| node.peer["origin"] = json!({}),
-        bad: &[("registry", Warning, "d7y doctor --registry HOST"), ("clock", Warning, NTP)],
-    },
+    Row { what: "no registry to ask", broken: |node, _| node.peer["origin"] = json!({}), bad: &[] },
     Row {
         what: "a clock that is half a minute off",
         broken: |node, _| node.machine.clock_ahead = Duration::from_secs(30),

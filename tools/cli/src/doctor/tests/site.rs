@@ -12,6 +12,8 @@ use d7y_origin::testing::FakeRegistry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
+use super::private_directory;
+
 /// What a node needs around it, once for all rows.
 pub struct Site {
     pub manager: SocketAddr,
@@ -30,7 +32,7 @@ pub struct Site {
 impl Site {
     pub async fn start() -> Self {
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-        let directory = tempfile::tempdir().unwrap();
+        let directory = private_directory();
         let listen = d7y_manager::ListenConfig { listen: any };
         let secret = directory.path().join("cluster.secret");
         fs::write(&secret, ClusterSecret::generate().expose()).unwrap();

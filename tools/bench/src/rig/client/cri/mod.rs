@@ -127,8 +127,10 @@ impl Cri {
     }
 
     pub fn image_fs(&self, node: &Node) -> Result<ImageFs> {
-        let info =
-            block_on(async { Runtime::connect(node.socket()).await?.call(ImageFsInfoRequest {}).await })?;
+        let info = block_on(async {
+            Runtime::connect(node.socket()).await?;
+            self.image_service(node).await?.call(ImageFsInfoRequest {}).await
+        })?;
         let usage = info.image_filesystems.into_iter().next().context("no file system for images")?;
         let mountpoint = usage.fs_id.context("a file system without mount point")?.mountpoint.into();
         let counted = SystemTime::UNIX_EPOCH + Duration::from_nanos(usage.timestamp.cast_unsigned());
@@ -137,14 +139,18 @@ impl Cri {
 }
 
 impl Cri {
-    async fn pull_at(&self, node: &Node, image: &Wanted) -> Result<()> {
+    async fn image_service(&self, node: &Node) -> Result<Runtime> {
         let socket = match self.secret {
             Some(_) => node.host.dir.join("images.sock"),
             None => node.socket().to_path_buf(),
         };
+        Ok(Runtime(Grpc::new(connect(&socket).await?.channel())))
+    }
+
+    async fn pull_at(&self, node: &Node, image: &Wanted) -> Result<()> {
         let auth =
             self.secret.map(|(user, word)| AuthConfig { username: user.into(), password: word.into() });
-        let mut images = Runtime(Grpc::new(connect(&socket).await?.channel()));
+        let mut images = self.image_service(node).await?;
         if self.if_not_present
             && images.call(ImageStatusRequest { image: Some(spec(image)) }).await?.image.is_some()
         {

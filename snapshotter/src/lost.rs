@@ -1,0 +1,113 @@
+//! Kills the containers whose layers were served by a FUSE connection that has ended.
+//!
+//! Such a container can never read its missing files again, yet its pod stays Ready. After the kill, the kubelet or a restart policy
+//! starts it on new mounts. Containers on complete, directly mounted layers are left running.
+
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use containerd_client::services::v1::KillRequest;
+use containerd_client::services::v1::tasks_client::TasksClient;
+use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_fuse::mounts::{self, MountPoint};
+use tonic::Code;
+
+use crate::layers::{Backing, Registry};
+use crate::place::Place;
+use crate::resolve::{containerd, in_namespace};
+
+/// containerd may be restarting too, so the kill is tried this often, with [`RETRY_PAUSE`] in between.
+const ATTEMPTS: u32 = 600;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const KILL_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Must be called before the records of the lost mounts are forgotten.
+pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, registry: &Registry) {
+    let served = registry.records().into_iter().filter(|(_, record)| record.key.backing == Backing::Served);
+    let served: HashSet<String> = served.map(|(id, _)| id.to_string()).collect();
+    let mut lost = all_mounts();
+    lost.retain(|mount| is_lost(mount, &place.snapshots(), &served));
+    for mount in &lost {
+        tracing::error!(path = %mount.path.display(), "a mount lost its files with the FUSE connection");
+    }
+    let Some(socket) = socket.filter(|_| !lost.is_empty()) else { return };
+    let stopping = tasks.shutdown().stopping();
+    tasks.spawn("lost containers", OnEnd::Expected, async move {
+        stopping.run_until_cancelled(kill_all(socket, lost)).await;
+        Ok::<_, Infallible>(())
+    });
+}
+
+async fn kill_all(socket: PathBuf, mut lost: Vec<MountPoint>) {
+    let client = TasksClient::new(containerd(socket));
+    for _ in 0..ATTEMPTS {
+        let mut failed = Vec::new();
+        // A container that was restarted meanwhile has another mount.
+        for mount in all_mounts().into_iter().filter(|mount| lost.contains(mount)) {
+            let Some((namespace, id)) = task_at(&mount.path) else { continue };
+            let kill = KillRequest { container_id: id.into(), exec_id: String::new(), signal: 9, all: true };
+            let Ok(request) = in_namespace(namespace, kill) else { continue };
+            match tokio::time::timeout(KILL_DEADLINE, client.clone().kill(request)).await {
+                Ok(Ok(_)) => {
+                    tracing::warn!(namespace, container = id, "killed a container that lost its files")
+                }
+                Ok(Err(status)) if status.code() == Code::NotFound => {}
+                _ => failed.push(mount),
+            }
+        }
+        if failed.is_empty() {
+            return;
+        }
+        lost = failed;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    tracing::error!(count = lost.len(), "failed to kill containers that lost their files; restart them");
+}
+
+fn all_mounts() -> Vec<MountPoint> {
+    mounts::mount_points_below(Path::new("/")).unwrap_or_default()
+}
+
+/// Layers are compared by their last component, because containerd shortens or remaps the directories above them.
+fn is_lost(mount: &MountPoint, snapshots: &Path, served: &HashSet<String>) -> bool {
+    let is_served = |layer: &PathBuf| {
+        layer.file_name().and_then(|name| name.to_str()).is_some_and(|name| served.contains(name))
+    };
+    mount.stacked.iter().any(|directory| directory.starts_with(snapshots))
+        && mount.stacked.iter().any(is_served)
+}
+
+/// containerd mounts a task's root at `…/NAMESPACE/ID/rootfs`.
+fn task_at(path: &Path) -> Option<(&str, &str)> {
+    let mut names = path.iter().rev().map(|name| name.to_str());
+    let (last, id, namespace) = (names.next()??, names.next()??, names.next()??);
+    (last == "rootfs").then_some((namespace, id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_own_overlays_on_served_layers_are_lost() {
+        let served = HashSet::from(["17".to_owned()]);
+        for (stacked, expected) in [
+            (&["/run/m/17", "/run/m/18", "/root/s/3/fs"][..], true),
+            (&["17", "18", "/root/s/3/fs"], true),
+            (&["/run/m/18", "/root/s/17/fs", "/root/s/3/fs"], false),
+            (&["/other/17", "/other/3/fs"], false),
+        ] {
+            let mount = MountPoint {
+                path: "/task/k8s.io/c1/rootfs".into(),
+                device: (0, 1),
+                file_system: "overlay".into(),
+                source: "overlay".into(),
+                stacked: stacked.iter().map(PathBuf::from).collect(),
+            };
+            assert_eq!(is_lost(&mount, Path::new("/root/s"), &served), expected, "{stacked:?}");
+            assert_eq!(task_at(&mount.path), Some(("k8s.io", "c1")));
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! A node changes its snapshotter in both directions under running pods, and recovers when containerd or the FUSE connection lost track.
+
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use d7y_bench::measure::drop_caches;
+use d7y_bench::rig::client::{Cri, PAUSE};
+use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_bench::rig::command::run;
+use d7y_bench::rig::counter::Answer;
+use d7y_bench::rig::lab::Lab;
+use d7y_bench::rig::leftovers::mounts_below;
+use d7y_bench::rig::node::Containerd;
+use http::StatusCode;
+
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::doctor::Found;
+use super::secrets::{BASIC, SECRET, closed_without};
+use crate::images::Data;
+use crate::reads::Readers;
+use crate::stage::{SOON, UNLIMITED, in_lab, metric, push, start, start_with, wait_complete, wait_until};
+
+#[test]
+fn both_directions_under_running_pods_on_containerd_1() -> Result<()> {
+    in_lab(|lab| both_directions(lab, Containerd::Packaged))
+}
+
+#[test]
+fn both_directions_under_running_pods_on_containerd_2() -> Result<()> {
+    on_containerd_2(both_directions)
+}
+
+/// With discarded layers, a private image, and a pause image that no registry has any more.
+fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
+    let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
+    let cluster = Cluster::start(lab, UNLIMITED)?;
+    cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+    let wanted = push(&cluster, &data.image)?;
+    cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
+    let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+    let (config, line) = (node.node.config_file(), "disable_snapshot_annotations = false");
+    let text =
+        std::fs::read_to_string(&config)?.replace(line, &format!("{line}\ndiscard_unpacked_layers = true"));
+    std::fs::write(&config, text)?;
+    containerd_command(lab, &node, &["config", "--undo"])?;
+    restart(lab, &mut node)?;
+    let cri = Cri { secret: Some(SECRET), if_not_present: true, ..Cri::default() };
+    let run_pod = |node: &D7yNode, name: &str| {
+        let (started, line) = start_with(&cri, node, &wanted, name)?;
+        ensure!(line == data.sum(), "{name} read {line}");
+        Ok(started)
+    };
+    let before = run_pod(&node, "before")?;
+    let private = closed_without(BASIC);
+    cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
+        match asked.path.starts_with("/v2/pause/") {
+            true => Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()),
+            false => private(asked),
+        }
+    })));
+
+    node.introduce(lab)?;
+    restart(lab, &mut node)?;
+    ensure!(Found::by(lab, &cluster, &node)?.state("containerd.images")? == "failed", "no image is stranded");
+    repair(lab, &node)?;
+    let found = Found::by(lab, &cluster, &node)?;
+    ensure!([found.state("containerd.images")?, found.state("containerd.sandbox")?] == ["ok", "ok"]);
+    let lazy = run_pod(&node, "lazy")?;
+    Readers::start(&before.rootfs, data.files()).finish(SOON)?;
+    let prepared =
+        |node: &D7yNode| metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")]);
+    let lazy_layers = prepared(&node)?;
+    ensure!(lazy_layers == data.image.layers.len() as u64, "{lazy_layers} layers are lazy");
+
+    // Only d7y has the pause image now, as on a node that pulled it after the switch.
+    let pause_id = &pause.diff_ids()?[0];
+    before.end();
+    let remove = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "overlayfs", "rm", pause_id];
+    run(&mut node.node.ctr(&remove))?;
+    containerd_command(lab, &node, &["config", "--undo", "--keep-plugin"])?;
+    restart(lab, &mut node)?;
+    repair(lab, &node)?;
+    drop_caches();
+    Readers::start(&lazy.rootfs, data.files()).finish(SOON)?;
+    run_pod(&node, "after")?;
+    ensure!(prepared(&node)? == lazy_layers, "the new pod did not use overlayfs");
+    Ok(())
+}
+
+#[test]
+fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
+    on_containerd_2(|lab, containerd| {
+        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let wanted = push(&cluster, &data.image)?;
+        let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+        start_with(&Cri::default(), &node, &wanted, "app")?.0.end();
+        node.snapshotter.daemon.kill()?;
+        restart(lab, &mut node)?;
+        ensure!(Cri::default().images(&node.node)?.is_empty(), "containerd no longer forgets images");
+        node.snapshotter.restart(lab)?;
+        // containerd reconnects after a pause, and until then the check fails for that reason.
+        let list = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "d7y", "ls"];
+        wait_until("containerd has reconnected", || Ok(run(&mut node.node.ctr(&list)).is_ok()))?;
+        ensure!(Found::by(lab, &cluster, &node)?.state("containerd.images")? == "failed");
+        repair(lab, &node)?;
+        ensure!(Cri::default().images(&node.node)?.len() == 2, "the images are still forgotten");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Result<()> {
+    in_lab(|lab| {
+        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let wanted = push(&cluster, &data.image)?;
+        let mut node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        let cri = Cri { secret: Some(SECRET), ..Cri::default() };
+        let (running, _) = start_with(&cri, &node, &wanted, "first")?;
+        all_was_prepared_lazily(&node, data.image.layers.len())?;
+        // containerd does not count this image, because it is in another namespace.
+        let other = Data::summing(lab, "other", 4, 2 << 20)?;
+        let _other = start(&node, &push(&cluster, &other.image)?, "other")?;
+        wait_complete(&node.peer, &other.image)?;
+        wait_until("the kubelet is told of the whole store", || {
+            let stored = metric(&node.peer.service, "d7y_peer_store_bytes", &[])?;
+            let (by_containerd, by_d7y) = (Cri::default().image_fs(&node.node)?, cri.image_fs(&node.node)?);
+            Ok(by_containerd.used_bytes < stored && stored <= by_d7y.used_bytes)
+        })?;
+
+        node.snapshotter.daemon.kill()?;
+        node.peer.service.daemon.kill()?;
+        node.peer.service.restart(lab)?;
+        node.snapshotter.restart(lab)?;
+        wait_until("the container has ended", || Ok(mounts_below(&running.rootfs).is_empty()))?;
+        let list = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "d7y", "ls"];
+        wait_until("containerd has reconnected", || Ok(run(&mut node.node.ctr(&list)).is_ok()))?;
+        let (_second, line) = start_with(&cri, &node, &wanted, "second")?;
+        ensure!(line == data.sum(), "the new container read {line}");
+        Ok(())
+    })
+}
+
+fn restart(lab: &Lab, node: &mut D7yNode) -> Result<()> {
+    node.node.containerd.stop(SOON)?;
+    node.node.restart(lab)
+}
+
+fn repair(lab: &Lab, node: &D7yNode) -> Result<()> {
+    containerd_command(lab, node, &["repair", "--address", &node.node.socket().to_string_lossy()])
+}
+
+fn containerd_command(lab: &Lab, node: &D7yNode, words: &[&str]) -> Result<()> {
+    let mut command = node.node.host.command(lab.places.daemon("d7y")?);
+    command.arg("containerd").args(words).arg("--config").arg(node.node.config_file());
+    run(command.arg("--containerd").arg(node.node.program()))
+}

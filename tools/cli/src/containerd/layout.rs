@@ -1,0 +1,258 @@
+//! Finds where this host's Kubernetes distribution keeps containerd and the kubelet.
+//!
+//! Everything is read below a root directory, which is `/` except in tests.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::document::Document;
+use super::kubelet::{self, Kubelet};
+
+const UNIT_DIRECTORIES: [&str; 5] = [
+    "etc/systemd/system",
+    "run/systemd/system",
+    "usr/local/lib/systemd/system",
+    "usr/lib/systemd/system",
+    "lib/systemd/system",
+];
+const PROGRAM_DIRECTORIES: [&str; 5] = ["usr/local/sbin", "usr/local/bin", "usr/sbin", "usr/bin", "opt/bin"];
+/// Used while the kubelet is not running: kubeadm and kind, EKS (Amazon Linux 2023 and 2), GKE.
+const KUBELET_CONFIGS: [&str; 4] = [
+    "var/lib/kubelet/config.yaml",
+    "etc/kubernetes/kubelet/config.json",
+    "etc/kubernetes/kubelet/kubelet-config.json",
+    "home/kubernetes/kubelet-config.yaml",
+];
+const MARKERS: [(&str, &str); 4] =
+    [("etc/eks", "eks"), ("home/kubernetes", "gke"), ("opt/azure", "aks"), ("kind", "kind")];
+const USE_MIRROR: &str = "use d7y as a registry mirror here";
+
+/// Why d7y leaves this host alone.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unsupported(pub String);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Layout {
+    pub distribution: String,
+    pub program: PathBuf,
+    /// The file that containerd is started with.
+    pub config: PathBuf,
+    /// Where d7y's settings go if the distribution generates `config`.
+    pub drop_in: Option<PathBuf>,
+    /// containerd's data directory, if a flag sets it.
+    pub data_directory: Option<PathBuf>,
+    pub socket: PathBuf,
+    /// The systemd unit that runs containerd.
+    pub unit: String,
+    pub kubelet: Option<Kubelet>,
+    /// The same as `unit` where one service runs both.
+    pub kubelet_unit: String,
+}
+
+impl Layout {
+    pub fn detect(root: &Path) -> Result<Self, Unsupported> {
+        let host = Host(root);
+        let release = host.read("etc/os-release");
+        match release.lines().find_map(|line| line.strip_prefix("ID=")).map(|id| id.trim_matches('"')) {
+            Some(id @ ("talos" | "bottlerocket")) => {
+                return Err(Unsupported(format!(
+                    "{id} does not allow installing host services; {USE_MIRROR}"
+                )));
+            }
+            Some("cos") => {
+                return Err(Unsupported(format!(
+                    "Container-Optimized OS resets /etc at each boot, which would strand lazy images; \
+                     use Ubuntu nodes, or {USE_MIRROR}"
+                )));
+            }
+            _ if root.join("var/snap/microk8s").exists() => {
+                return Err(Unsupported(format!("MicroK8s is not supported; {USE_MIRROR}")));
+            }
+            _ => {}
+        }
+        let rancher = host.unit(&["k3s", "k3s-agent", "rke2-server", "rke2-agent"]);
+        match (rancher, host.unit(&["k0sworker", "k0scontroller"])) {
+            (Some(unit), _) => host.rancher(unit),
+            (None, Some(unit)) => host.k0s(unit),
+            (None, None) => host.plain(),
+        }
+    }
+}
+
+struct Host<'a>(&'a Path);
+
+impl Host<'_> {
+    fn plain(&self) -> Result<Layout, Unsupported> {
+        let running = self.process("containerd").unwrap_or_default();
+        let config = flag(&running, "--config").or(flag(&running, "-c"));
+        let config = self.at(config.unwrap_or("etc/containerd/config.toml"));
+        let document = Document::parse(&fs::read_to_string(&config).unwrap_or_default());
+        let document = document.unwrap_or_else(|_| Document::empty());
+        let address = |path: &[&str]| document.get(path)?.as_str().filter(|address| !address.is_empty());
+        let socket = flag(&running, "--address")
+            .or(address(&["grpc", "address"]))
+            .or(address(&["plugins", "io.containerd.server.v1.grpc", "address"]))
+            .unwrap_or("/run/containerd/containerd.sock");
+        let kubelet = self.kubelet(socket)?;
+        let started =
+            running.first().filter(|program| program.starts_with('/')).map(|program| self.at(program));
+        let installed = PROGRAM_DIRECTORIES.map(|directory| self.at(directory).join("containerd"));
+        let program = started.into_iter().chain(installed).find(|program| program.is_file());
+        let Some((program, unit)) = program.zip(self.unit(&["containerd"])) else {
+            return Err(Unsupported(
+                "this host has no containerd service; install containerd 1.6 or newer".into(),
+            ));
+        };
+        let marked = MARKERS.iter().find(|(path, _)| self.at(path).is_dir()).map(|(_, name)| *name);
+        let distribution = kubelet.as_ref().map_or("containerd", |_| marked.unwrap_or("kubeadm"));
+        Ok(Layout {
+            distribution: distribution.into(),
+            program,
+            config,
+            drop_in: None,
+            data_directory: flag(&running, "--root").map(|root| self.at(root)),
+            socket: self.at(socket),
+            unit: unit.into(),
+            kubelet,
+            kubelet_unit: "kubelet".into(),
+        })
+    }
+
+    fn kubelet(&self, socket: &str) -> Result<Option<Kubelet>, Unsupported> {
+        let running = self.process("kubelet");
+        let words = running.as_deref().unwrap_or_default();
+        let config = match running {
+            Some(_) => flag(words, "--config").map(|config| self.at(config)),
+            None => KUBELET_CONFIGS.map(|config| self.at(config)).into_iter().find(|config| config.is_file()),
+        };
+        let text = config.as_ref().and_then(|config| fs::read_to_string(config).ok()).unwrap_or_default();
+        let runtime = flag(words, "--container-runtime-endpoint").map(str::to_owned);
+        let plain = |path: &str| path.trim_start_matches("unix://").replace("/var/run/", "/run/");
+        if let Some(other) = runtime.or_else(|| kubelet::setting(&text, "containerRuntimeEndpoint"))
+            && plain(&other) != plain(socket)
+        {
+            return Err(Unsupported(format!(
+                "the kubelet uses {other}, not containerd at {socket}; {USE_MIRROR}"
+            )));
+        }
+        let flags = self.read("etc/default/kubelet");
+        let has_flags = flags.lines().any(|line| line.starts_with("KUBELET_FLAGS="));
+        let unmanaged = |reason: &str| Some(Kubelet::Unmanaged(reason.into()));
+        Ok(match config {
+            None if running.is_none() && !has_flags => None,
+            _ if self.unit(&["kubelet"]).is_none() => unmanaged("the kubelet is not run by kubelet.service"),
+            _ if flag(words, kubelet::FLAG).is_some_and(|endpoint| !endpoint.ends_with("/images.sock")) => {
+                unmanaged("the kubelet is started with --image-service-endpoint")
+            }
+            _ if has_flags => Some(Kubelet::Flags(self.at("etc/default/kubelet"))),
+            Some(config) => Some(Kubelet::Config(config)),
+            None => unmanaged("the kubelet has no configuration file"),
+        })
+    }
+
+    /// k3s and RKE2 write `config.toml` at each start, and newer releases import a directory beside it.
+    fn rancher(&self, unit: &str) -> Result<Layout, Unsupported> {
+        let (name, programs) =
+            if unit.starts_with("k3s") { ("k3s", "data/current/bin") } else { ("rke2", "bin") };
+        let data = self.at("var/lib/rancher").join(name);
+        let directory = data.join("agent/etc/containerd");
+        let config = directory.join("config.toml");
+        let Ok(generated) = fs::read_to_string(&config) else {
+            return Err(Unsupported(format!("{name} has not written {}", config.display())));
+        };
+        if !generated.contains("config-v3.toml.d") {
+            let directory = directory.display();
+            return Err(Unsupported(format!(
+                "this release of {name} imports no containerd drop-ins; upgrade it, or with containerd 2 add \
+                 imports = [\"{directory}/config-v3.toml.d/*.toml\"] at the top of {directory}/config-v3.toml.tmpl"
+            )));
+        }
+        let kubelet_directory = data.join("agent/etc/kubelet.conf.d");
+        Ok(Layout {
+            distribution: name.into(),
+            program: data.join(programs).join("containerd"),
+            config,
+            drop_in: Some(directory.join("config-v3.toml.d/d7y.toml")),
+            data_directory: None,
+            socket: self.at("run/k3s/containerd/containerd.sock"),
+            unit: unit.into(),
+            kubelet: Some(match kubelet_directory.is_dir() {
+                true => Kubelet::DropIn(kubelet_directory.join("50-d7y.conf")),
+                false => Kubelet::Unmanaged(format!("this release of {name} has no kubelet.conf.d")),
+            }),
+            kubelet_unit: unit.into(),
+        })
+    }
+
+    fn k0s(&self, unit: &str) -> Result<Layout, Unsupported> {
+        let program = self.at("var/lib/k0s/bin/containerd");
+        if !program.is_file() {
+            return Err(Unsupported(format!("this k0s host has no {}", program.display())));
+        }
+        let is_generated = self.read("etc/k0s/containerd.toml").contains("k0s_managed=true");
+        Ok(Layout {
+            distribution: "k0s".into(),
+            program,
+            config: self.at("etc/k0s/containerd.toml"),
+            drop_in: is_generated.then(|| self.at("etc/k0s/containerd.d/d7y.toml")),
+            data_directory: Some(self.at("var/lib/k0s/containerd")),
+            socket: self.at("run/k0s/containerd.sock"),
+            unit: unit.into(),
+            kubelet: Some(Kubelet::Unmanaged(
+                "k0s takes the kubelet's settings from a worker profile".into(),
+            )),
+            kubelet_unit: unit.into(),
+        })
+    }
+
+    /// The first of these services that is enabled, or else the first that is installed. RKE2 installs both of its own.
+    fn unit<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
+        let is_in = |directory: &str, name: &str| {
+            fs::symlink_metadata(self.at(directory).join(format!("{name}.service"))).is_ok()
+        };
+        let enabled = names.iter().find(|name| is_in("etc/systemd/system/multi-user.target.wants", name));
+        let installed =
+            names.iter().find(|name| UNIT_DIRECTORIES.iter().any(|directory| is_in(directory, name)));
+        enabled.or(installed).copied()
+    }
+
+    /// The command line of the service `name`. Processes in containers, such as kind's nodes, do not count.
+    fn process(&self, name: &str) -> Option<Vec<String>> {
+        let namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
+        let own = namespace(&self.at("proc/1"));
+        let process =
+            fs::read_dir(self.at("proc")).ok()?.flatten().map(|entry| entry.path()).find(|process| {
+                let read = |file| fs::read_to_string(process.join(file)).unwrap_or_default();
+                // Docker may run a containerd of its own.
+                read("comm").trim_end() == name
+                    && namespace(process) == own
+                    && !read("cgroup").contains("/docker.service")
+            })?;
+        let line = fs::read_to_string(process.join("cmdline")).ok()?;
+        Some(line.split_terminator('\0').map(str::to_owned).collect())
+    }
+
+    fn at(&self, path: &str) -> PathBuf {
+        self.0.join(path.trim_start_matches('/'))
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.at(path)).unwrap_or_default()
+    }
+}
+
+/// The last value of `--name=value` or `--name value`.
+fn flag<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
+    let value = |(at, word): (usize, &'a String)| match word.strip_prefix(name)? {
+        "" => words.get(at + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
+    };
+    words.iter().enumerate().rev().find_map(value).filter(|value| !value.is_empty())
+}
+
+#[cfg(test)]
+mod tests;

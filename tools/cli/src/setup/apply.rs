@@ -1,0 +1,166 @@
+//! Carries out a [`Plan`], and restores the previous state when a step fails.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+
+use super::files::{Content, Edit, Journal, remove_tree, unmount_below};
+use super::paths::UNIT_DIRECTORY;
+use super::plan::Plan;
+use super::report::{Report, progress};
+use super::secret;
+use super::state::State;
+use super::switch::Switch;
+use super::systemd::{self, SOCKET_UNIT, UNINSTALL_UNIT, systemctl};
+use crate::containerd::Stage;
+
+/// Reports what [`apply`] would do.
+pub fn predict(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) -> Result<()> {
+    secret.into_iter().for_each(|step| report.change(step));
+    plan.edits.iter().for_each(|edit| report.change(edit));
+    for daemon in &plan.daemons {
+        let is_edited = plan.edits.iter().any(|edit| edit.service.as_deref() == Some(*daemon));
+        if is_edited || (secret.is_some() && *daemon != "d7y-snapshotter") || is_outdated(plan, daemon)? {
+            report.restart(daemon);
+        }
+    }
+    if let Some(switch) = &plan.switch {
+        plan.runtime_edits.iter().for_each(|edit| report.change(edit));
+        switch.to_restart(&plan.runtime_edits).iter().for_each(|service| report.restart(service));
+    }
+    Ok(())
+}
+
+pub fn apply(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) -> Result<()> {
+    secret::set_permissions()?;
+    if let Some(step) = secret {
+        step.take()?;
+        report.change(step);
+    }
+    let (before, mut journal) = (Before::note(plan)?, Journal::default());
+    let done = start_daemons(plan, &mut journal, report).and_then(|()| match &plan.switch {
+        Some(switch) => switch.take(Stage::Selected, &plan.runtime_edits, &mut journal, report),
+        None => Ok(()),
+    });
+    if let Err(error) = &done {
+        progress(format_args!("Restoring the previous state, because: {error:#}"));
+        match before.restore(plan, &mut journal, &report.restarted()) {
+            Ok(()) => report.rolled_back = true,
+            Err(error) => report.warn(format_args!("the previous state was not fully restored: {error:#}")),
+        }
+    }
+    done?;
+    let pending = Edit::new(PathBuf::from("/").join(UNIT_DIRECTORY).join(UNINSTALL_UNIT), Content::Absent);
+    if pending.path.exists() {
+        report.change("cancel the pending uninstall");
+        systemd::shut_down(&[UNINSTALL_UNIT])?;
+        journal.apply(&pending)?;
+        systemctl(&["daemon-reload"])?;
+    }
+    Ok(())
+}
+
+fn is_outdated(plan: &Plan, daemon: &str) -> Result<bool> {
+    Ok(!systemd::is_active(daemon)
+        || State::load().started_with.get(daemon) != Some(&plan.fingerprint(daemon)?))
+}
+
+fn units(plan: &Plan) -> Vec<&'static str> {
+    let socket = plan.daemons.contains(&"d7y-snapshotter").then_some(SOCKET_UNIT);
+    socket.into_iter().chain(plan.daemons.iter().rev().copied()).collect()
+}
+
+fn start_daemons(plan: &Plan, journal: &mut Journal, report: &mut Report) -> Result<()> {
+    for edit in &plan.edits {
+        report.change(edit);
+        journal.apply(edit)?;
+    }
+    let mut outdated = Vec::new();
+    for daemon in &plan.daemons {
+        outdated.extend(is_outdated(plan, daemon)?.then_some(*daemon));
+    }
+    if !outdated.is_empty() {
+        systemctl(&["daemon-reload"])?;
+    }
+    if outdated.contains(&"d7y-peer") {
+        systemd::run("systemd-tmpfiles", &["--create", "d7y.conf"])?;
+    }
+    for unit in units(plan).into_iter().filter(|unit| !systemd::is_enabled(unit) || !plan.edits.is_empty()) {
+        systemctl(&["enable", "--force", unit])?;
+    }
+    // One at a time: the peer holds the FUSE descriptor while the snapshotter restarts, and the other way round.
+    for daemon in outdated {
+        // systemd does not start a socket while its service runs, but does so within the service's restart.
+        if daemon == "d7y-snapshotter" && plan.edits.iter().any(|edit| edit.path.ends_with(SOCKET_UNIT)) {
+            systemctl(&["stop", SOCKET_UNIT])?;
+        }
+        report.restart(daemon);
+        systemd::restart(daemon)?;
+        let mut state = State::load();
+        state.started_with.insert(daemon.to_owned(), plan.fingerprint(daemon)?);
+        state.save(journal)?;
+    }
+    Ok(())
+}
+
+/// What a rollback needs beyond the files.
+struct Before {
+    /// Units that were neither enabled nor running.
+    new_units: Vec<&'static str>,
+    /// Directories and links that the daemons will create.
+    new_paths: Vec<PathBuf>,
+    had_plugin: bool,
+}
+
+impl Before {
+    fn note(plan: &Plan) -> Result<Self> {
+        let mut new_units = units(plan);
+        new_units.retain(|unit| !systemd::is_enabled(unit) && !systemd::is_active(unit));
+        let mut new_paths = vec![plan.peer.store.directory.clone(), plan.snapshotter.root_directory.clone()];
+        new_paths.push(plan.snapshotter.run_directory.clone());
+        new_paths.extend(plan.switch.as_ref().map(Switch::image_fs_link).transpose()?.flatten());
+        new_paths.retain(|path| !path.exists());
+        let had_plugin = plan.switch.as_ref().map(Switch::has_plugin).transpose()?.unwrap_or_default();
+        Ok(Self { new_units, new_paths, had_plugin })
+    }
+
+    fn restore(&self, plan: &Plan, journal: &mut Journal, restarted: &[String]) -> Result<()> {
+        let switched = plan.switch.as_ref().filter(|switch| restarted.contains(&switch.layout.unit));
+        if let Some(switch) =
+            switched.filter(|switch| !self.had_plugin && systemd::is_active(&switch.layout.unit))
+        {
+            leave(switch)?;
+        }
+        systemd::shut_down(&self.new_units)?;
+        let mut outcome = journal.roll_back().and(systemctl(&["daemon-reload"]));
+        for service in restarted.iter().filter(|service| !self.new_units.contains(&service.as_str())) {
+            outcome = outcome.and(systemd::restart(service));
+        }
+        if self.new_units.contains(&"d7y-peer") {
+            for path in &self.new_paths {
+                outcome = outcome.and(unmount_below(path).and_then(|()| remove_tree(path)));
+            }
+        }
+        outcome.and(switched.map_or(Ok(()), Switch::repair))
+    }
+}
+
+/// The kubelet may have started pods on d7y since containerd's restart. Their daemons must not be removed.
+fn leave(switch: &Switch) -> Result<()> {
+    let draining = switch.edits(Stage::Draining, &mut Vec::new()).and_then(|edits| {
+        switch.take(Stage::Draining, &edits, &mut Journal::default(), &mut Report::new(false))
+    });
+    // The step that failed the setup may fail here again, which must not stop the rollback.
+    if let Err(error) = draining {
+        progress(format_args!("warning: {error:#}"));
+    }
+    let count = switch.containers_in_use().unwrap_or_default();
+    ensure!(
+        count == 0,
+        "{count} containers started on d7y meanwhile; new pods do not use it; run d7y uninstall"
+    );
+    if let Err(error) = switch.purge() {
+        progress(format_args!("warning: {error:#}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! `d7y setup` brings this host to the wanted state, and `d7y uninstall` reverses it.
+//!
+//! A [`plan::Plan`] lists the files that differ from the wanted ones, without changing anything. [`apply`] writes them through a
+//! [`files::Journal`], restarts the services that read them, and restores the old files if a step fails. [`switch`] moves containerd
+//! and the kubelet between the snapshotters, for both commands.
+
+mod apply;
+mod files;
+mod paths;
+mod plan;
+mod report;
+mod request;
+mod secret;
+mod settings;
+mod state;
+pub mod switch;
+mod systemd;
+#[cfg(test)]
+mod tests;
+pub mod uninstall;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::doctor;
+use plan::Plan;
+use report::Report;
+pub use request::Args;
+use request::{Request, Role};
+
+/// How long a scheduler that has just started may take to register with its manager.
+const REGISTRATION_DEADLINE: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub fn run(args: &Args) -> Result<ExitCode> {
+    let mut report = Report::new(args.dry_run);
+    let done = set_up(args, &mut report);
+    report.finish(done, args.output)
+}
+
+fn set_up(args: &Args, report: &mut Report) -> Result<()> {
+    let root = Path::new("/");
+    let program = std::env::current_exe().context("cannot find the path of d7y")?;
+    let _lock = (!args.dry_run).then(state::lock).transpose()?;
+    let request = Request::new(args, root)?;
+    let plan = Plan::new(&request, root, program.parent().context("d7y is in no directory")?)?;
+    if let Some(switch) = &plan.switch {
+        report.distribution.clone_from(&switch.layout.distribution);
+    }
+    plan.warnings.iter().for_each(|warning| report.warn(warning));
+    let secret = secret::Step::needed(&request, &plan, root)?;
+    if args.dry_run {
+        apply::predict(&plan, secret.as_ref(), report)?;
+        report.message =
+            if report.changed { "Nothing was changed (--dry-run)." } else { "This host is ready." }.into();
+        return Ok(());
+    }
+    systemd::require()?;
+    apply::apply(&plan, secret.as_ref(), report)?;
+    if request.has_peer() {
+        check(&request, &plan, report)?;
+    }
+    report.message = "This host is ready.".into();
+    report.next = next_steps(&request, &plan);
+    Ok(())
+}
+
+/// Runs `d7y doctor`, and reports only its warnings and failures.
+fn check(request: &Request<'_>, plan: &Plan, report: &mut Report) -> Result<()> {
+    let deadline = Instant::now() + REGISTRATION_DEADLINE;
+    let is_starting = report.changed && request.has(Role::Scheduler);
+    let problems = loop {
+        let problems = doctor::problems(plan.switch.as_ref().map(|switch| &switch.layout))?;
+        let is_early =
+            problems.iter().any(|problem| matches!(problem.name, "manager" | "scheduler" | "seed"));
+        if !is_starting || !is_early || Instant::now() > deadline {
+            break problems;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    let (failures, warnings): (Vec<_>, Vec<_>) = problems.into_iter().partition(|problem| problem.is_failure);
+    // The plan has already said why the kubelet is not configured.
+    let warnings = warnings.iter().filter(|problem| problem.name != "kubelet.images");
+    warnings.for_each(|problem| report.warn(&problem.text));
+    let failures: Vec<_> = failures.into_iter().map(|problem| problem.text).collect();
+    ensure!(failures.is_empty(), "d7y is installed, but d7y doctor reports: {}", failures.join("; "));
+    Ok(())
+}
+
+fn next_steps(request: &Request<'_>, plan: &Plan) -> Vec<String> {
+    let mut lines = Vec::new();
+    let address = request.manager.as_deref().unwrap_or(&plan.peer.manager.address);
+    let host = Some(request::host(address)).filter(|host| !host.is_empty()).unwrap_or(request::LOCALHOST);
+    if request.has(Role::Manager) {
+        lines.push(format!("Console: https://{host}:8080"));
+        lines.push(
+            "  Log in as root. To see the first password: journalctl -u d7y-manager | grep password".into(),
+        );
+    }
+    let is_shared = host != request::LOCALHOST || request.scheduler.is_some();
+    if request.is_first_host() && is_shared {
+        lines.push(
+            "Back up /etc/d7y/cluster.secret and /etc/d7y/index.key (the key with which seeds sign).".into(),
+        );
+    }
+    let has_kubelet = plan.switch.as_ref().is_some_and(|switch| switch.layout.kubelet.is_some());
+    lines.push(format!(
+        "Next: {}",
+        match () {
+            () if request.has(Role::Manager) && is_shared =>
+                "d7y cluster join-token --role node --uses COUNT",
+            () if request.is_first_host() && is_shared => "scp -p /etc/d7y/cluster.secret HOST:/etc/d7y/",
+            () if has_kubelet => "start a pod, then run d7y status",
+            () if request.has(Role::Node) => "nerdctl --snapshotter d7y run IMAGE",
+            () if request.has_peer() => "d7y status",
+            () => "systemctl status 'd7y-*'",
+        }
+    ));
+    lines
+}

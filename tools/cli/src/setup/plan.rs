@@ -1,0 +1,202 @@
+//! Works out which files of a host differ from the wanted state. It changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use rustix::fs::StatVfsMountFlags;
+use serde_json::json;
+
+use super::files::{Content, Edit, digest};
+use super::paths::{
+    INDEX_KEY, PACKAGED_PROGRAMS, PACKAGED_UNITS, PROGRAM_DIRECTORIES, SECRET, TMPFILES_PATHS, UNIT_DIRECTORY,
+};
+use super::request::{Request, Role};
+use super::settings;
+use super::switch::Switch;
+use super::systemd::SOCKET_UNIT;
+use crate::containerd::{self, Layout, Registries, Stage};
+
+const TMPFILES: &str = include_str!("../../../../deploy/systemd/d7y.tmpfiles.conf");
+/// Each unit's file name, daemon and text.
+pub const UNITS: [(&str, &str, &str); 5] = [
+    (SOCKET_UNIT, "d7y-snapshotter", include_str!("../../../../deploy/systemd/d7y-snapshotter.socket")),
+    (
+        "d7y-snapshotter.service",
+        "d7y-snapshotter",
+        include_str!("../../../../deploy/systemd/d7y-snapshotter.service"),
+    ),
+    ("d7y-peer.service", "d7y-peer", include_str!("../../../../deploy/systemd/d7y-peer.service")),
+    (
+        "d7y-scheduler.service",
+        "d7y-scheduler",
+        include_str!("../../../../deploy/systemd/d7y-scheduler.service"),
+    ),
+    ("d7y-manager.service", "d7y-manager", include_str!("../../../../deploy/systemd/d7y-manager.service")),
+];
+
+pub struct Plan {
+    /// d7y's own files that must change.
+    pub edits: Vec<Edit>,
+    pub daemons: Vec<&'static str>,
+    /// None if containerd is left alone.
+    pub switch: Option<Switch>,
+    /// The files of containerd and the kubelet that must change.
+    pub runtime_edits: Vec<Edit>,
+    pub peer: d7y_peer::Config,
+    pub snapshotter: d7y_snapshotter::Config,
+    pub warnings: Vec<String>,
+    root: PathBuf,
+    programs: PathBuf,
+}
+
+impl Plan {
+    /// `source` is the directory of the running program.
+    pub fn new(request: &Request<'_>, root: &Path, source: &Path) -> Result<Self> {
+        let uses_containerd = request.has(Role::Node) && !request.args.no_containerd;
+        let layout = uses_containerd.then(|| Layout::detect(root)).transpose()?;
+        let mut plan = Self {
+            edits: Vec::new(),
+            daemons: request.daemons(),
+            switch: None,
+            runtime_edits: Vec::new(),
+            peer: d7y_peer::Config::default(),
+            snapshotter: d7y_snapshotter::Config::default(),
+            warnings: Vec::new(),
+            root: root.to_owned(),
+            programs: program_directory(root, source),
+        };
+        let configurations = plan.configurations(request, layout.as_ref())?;
+        let edits = [plan.programs(source), plan.units(), configurations];
+        plan.edits = Edit::needed(edits.into_iter().flatten().collect())?;
+        if let Some(layout) = layout {
+            let switch = Switch::new(layout, plan.snapshotter.clone(), root, plan.programs.join("d7y"));
+            plan.runtime_edits = switch.edits(Stage::Selected, &mut plan.warnings)?;
+            plan.switch = Some(switch);
+        }
+        Ok(plan)
+    }
+
+    /// A hash of the files that the daemon reads only at its start.
+    pub fn fingerprint(&self, daemon: &str) -> Result<String> {
+        let mut files = vec![self.programs.join(daemon), self.root.join(settings::path(daemon))];
+        for (unit, _, _) in UNITS.iter().filter(|(_, of, _)| *of == daemon) {
+            files.extend(
+                [UNIT_DIRECTORY, PACKAGED_UNITS].map(|directory| self.root.join(directory).join(unit)),
+            );
+        }
+        if daemon != "d7y-snapshotter" {
+            files.extend([SECRET, INDEX_KEY].map(|file| self.root.join(file)));
+        }
+        let mut hasher = blake3::Hasher::new();
+        for file in files {
+            hasher.update(digest(&file)?.unwrap_or_else(|| blake3::hash(b"")).as_bytes());
+        }
+        Ok(hasher.finalize().to_string())
+    }
+
+    fn configurations(&mut self, request: &Request<'_>, layout: Option<&Layout>) -> Result<Vec<Edit>> {
+        let mut edits = Vec::new();
+        for daemon in self.daemons.clone() {
+            let defaults = layout.map(|layout| host_defaults(daemon, layout)).transpose()?;
+            let file =
+                settings::File::new(request, daemon, &self.root, &defaults.unwrap_or_else(|| json!({})))?;
+            let mut has_secret = false;
+            match daemon {
+                "d7y-peer" => (self.peer, has_secret) = file.check(d7y_peer::DAEMON.name)?,
+                "d7y-snapshotter" => {
+                    (self.snapshotter, has_secret) = file.check(d7y_snapshotter::DAEMON.name)?
+                }
+                _ => {}
+            }
+            edits.extend(file.edits(&self.root, has_secret));
+        }
+        Ok(edits)
+    }
+
+    fn programs(&self, source: &Path) -> Vec<Edit> {
+        let mut edits = Vec::new();
+        for name in ["d7y"].iter().chain(&self.daemons) {
+            let edit = Edit::new(self.programs.join(name), Content::Program(source.join(name)));
+            edits.push(if *name == "d7y" { edit } else { edit.read_by(name) });
+            // Copies from before the package was installed would come first in PATH.
+            let earlier = self.root.join(PROGRAM_DIRECTORIES[0]).join(name);
+            if self.is_packaged()
+                && fs::canonicalize(&earlier).ok() != fs::canonicalize(source.join(name)).ok()
+            {
+                edits.push(Edit::new(earlier, Content::Absent));
+            }
+        }
+        edits
+    }
+
+    fn units(&self) -> Vec<Edit> {
+        let mut edits = Vec::new();
+        let ours = |path: &Path| format!("{}\n", path.display());
+        for (unit, daemon, shipped) in
+            UNITS.into_iter().filter(|(_, daemon, _)| self.daemons.contains(daemon))
+        {
+            let text = shipped
+                .replace("/usr/local/bin", &self.programs.to_string_lossy())
+                .replace("/run/d7y/snapshotter.sock\n", &ours(&self.snapshotter.socket))
+                .replace("/run/d7y/images.sock\n", &ours(&self.snapshotter.image_service()));
+            let is_packaged = self.is_packaged() && self.root.join(PACKAGED_UNITS).join(unit).exists();
+            let path = self.root.join(UNIT_DIRECTORY).join(unit);
+            // A unit there that does not start /usr/local/bin is the user's own.
+            let is_stale = || {
+                fs::read_to_string(&path)
+                    .is_ok_and(|there| there == shipped || there.contains("/usr/local/bin/d7y"))
+            };
+            if !is_packaged || (unit == SOCKET_UNIT && text != shipped) {
+                edits.push(Edit::new(path, Content::Text(text)).read_by(daemon));
+            } else if is_stale() {
+                edits.push(Edit::new(path, Content::Absent).read_by(daemon));
+            }
+        }
+        let [usual, other] = TMPFILES_PATHS.map(|path| self.root.join(path));
+        if self.daemons.contains(&"d7y-peer") && !(self.is_packaged() && usual.exists()) {
+            let path = if self.is_packaged() || is_read_only(&usual) { other } else { usual };
+            edits.push(Edit::new(path, Content::Text(TMPFILES.into())));
+        }
+        edits
+    }
+
+    fn is_packaged(&self) -> bool {
+        self.programs == self.root.join(PACKAGED_PROGRAMS)
+    }
+}
+
+/// Where the programs run from.
+pub fn program_directory(root: &Path, source: &Path) -> PathBuf {
+    let [usual, other] = PROGRAM_DIRECTORIES.map(|directory| root.join(directory));
+    match source == root.join(PACKAGED_PROGRAMS) {
+        true => source.to_owned(),
+        false if is_read_only(&usual) => other,
+        false => usual,
+    }
+}
+
+/// The settings that must follow this host's containerd.
+fn host_defaults(daemon: &str, layout: &Layout) -> Result<serde_json::Value> {
+    if daemon == "d7y-snapshotter"
+        && Some(&layout.socket) != d7y_snapshotter::Config::default().containerd.socket.as_ref()
+    {
+        return Ok(json!({"containerd": {"socket": layout.socket}}));
+    }
+    if daemon == "d7y-peer" {
+        let effective = containerd::dump(&layout.program, &layout.config)?;
+        let theirs = Registries::of(&effective).directories;
+        let ours: Vec<_> =
+            std::env::split_paths(&d7y_peer::Config::default().origin.certs_directory).collect();
+        if theirs.iter().any(|directory| !ours.iter().any(|ours| ours == directory)) {
+            let theirs = std::env::join_paths(theirs).context("containerd's config_path is not usable")?;
+            return Ok(json!({"origin": {"certsDirectory": theirs.to_string_lossy()}}));
+        }
+    }
+    Ok(json!({}))
+}
+
+fn is_read_only(path: &Path) -> bool {
+    let nearest = path.ancestors().find_map(|ancestor| rustix::fs::statvfs(ancestor).ok());
+    nearest.is_some_and(|stat| stat.f_flag.contains(StatVfsMountFlags::RDONLY))
+}

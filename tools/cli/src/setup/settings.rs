@@ -1,0 +1,163 @@
+//! The daemons' configuration files: what is there, the settings that setup generates, and the user's extra settings.
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use d7y_chassis::config::{self, DaemonArgs};
+use d7y_chassis::{DaemonConfig, DaemonName};
+use serde_json::{Value, json};
+
+use super::files::{Content, Edit};
+use super::request::{PEER_PORT, Request, Role, SCHEDULER_PORT};
+use crate::containerd::read;
+use crate::doctor::secrets::{holds_secret, parse};
+
+/// One daemon's file as it should be.
+pub struct File {
+    daemon: &'static str,
+    old: Option<String>,
+    /// Whether the old file's own settings are dropped on request.
+    is_replaced: bool,
+    text: String,
+}
+
+impl File {
+    /// `defaults` depend on the host, and apply unless the file has these keys.
+    pub fn new(request: &Request<'_>, daemon: &'static str, root: &Path, defaults: &Value) -> Result<Self> {
+        let extra = match daemon {
+            "d7y-peer" => request.args.peer_config.as_deref(),
+            "d7y-snapshotter" => request.args.snapshotter_config.as_deref(),
+            _ => None,
+        };
+        let extra =
+            extra.map(|path| load(path)?.with_context(|| format!("{} does not exist", path.display())));
+        let extra = extra.transpose()?.map(|(_, value)| value);
+        let old = match load(&root.join(path(daemon))) {
+            // A broken file that is replaced anyway must not block the repair.
+            Err(_) if extra.is_some() => None,
+            old => old?,
+        };
+        let kept = old.as_ref().filter(|_| extra.is_none()).map(|(_, value)| value.clone());
+        let mut value = kept.clone().unwrap_or_else(|| match daemon {
+            "d7y-snapshotter" => json!({}),
+            // Without this key, a copy of the file would start in plaintext on a host that has no secret.
+            _ => json!({"cluster": {"plaintext": false}}),
+        });
+        if daemon == "d7y-peer" && request.first_host().is_some() {
+            let (was_seed, is_seed) = (value["role"] == "seed", request.has(Role::Seed));
+            let path = path(daemon);
+            ensure!(
+                kept.is_none() || was_seed == is_seed,
+                "/{path} has another role; remove it to change roles"
+            );
+            merge(&mut value, &if is_seed { json!({"role": "seed"}) } else { json!({}) });
+        }
+        locate(&mut value, request, daemon);
+        let mut wanted = defaults.clone();
+        overlay(&mut wanted, &value);
+        overlay(&mut wanted, extra.as_ref().unwrap_or(&json!({})));
+        let text = match &old {
+            Some((text, value)) if *value == wanted => text.clone(),
+            _ => render(&wanted),
+        };
+        Ok(Self { daemon, old: old.map(|(text, _)| text), is_replaced: extra.is_some(), text })
+    }
+
+    /// Validates the file as the daemon would. Also tells whether it holds a secret.
+    pub fn check<C: DaemonConfig>(&self, name: DaemonName) -> Result<(C, bool)> {
+        let mut file = tempfile::NamedTempFile::new()?;
+        file.write_all(self.text.as_bytes())?;
+        let args = DaemonArgs { config: Some(file.path().to_owned()), ..DaemonArgs::default() };
+        let loaded = config::load::<C>(name, &args).map_err(|error| {
+            let error = error
+                .to_string()
+                .replace(&*file.path().to_string_lossy(), &format!("/{}", path(self.daemon)));
+            anyhow!("the settings of {} are not valid: {error}", self.daemon)
+        })?;
+        let has_secret = holds_secret(&self.text, &serde_json::to_value(&loaded.config)?);
+        Ok((loaded.into_config(), has_secret))
+    }
+
+    /// A rewritten file loses its comments, so the old one is kept beside it.
+    pub fn edits(self, root: &Path, has_secret: bool) -> Vec<Edit> {
+        let path = root.join(path(self.daemon));
+        let old = self.old.filter(|old| *old != self.text && old.contains('#') && !self.is_replaced);
+        let backup = old.map(|old| Edit::new(path.with_extension("yaml.old"), Content::Secret(old)));
+        let content = if has_secret { Content::Secret(self.text) } else { Content::Text(self.text) };
+        backup.into_iter().chain([Edit::new(path, content).read_by(self.daemon)]).collect()
+    }
+}
+
+/// Relative to the root directory.
+pub fn path(daemon: &str) -> String {
+    format!("etc/d7y/{}.yaml", daemon.trim_start_matches("d7y-"))
+}
+
+/// Sets where the daemon finds the others. Keys that follow from it are set only when it changes, so that the user can edit them.
+fn locate(value: &mut Value, request: &Request<'_>, daemon: &str) {
+    let (address, mut dependent) = match (daemon, &request.manager, &request.scheduler) {
+        ("d7y-peer", Some(manager), _) => (
+            json!({"manager": {"address": manager}}),
+            json!({"standalone": null, "scheduler": {"address": null}}),
+        ),
+        ("d7y-peer", None, Some(scheduler)) => (
+            json!({"scheduler": {"address": scheduler}}),
+            json!({"standalone": null, "manager": {"address": null}}),
+        ),
+        ("d7y-scheduler", Some(manager), _) => (json!({"manager": {"address": manager}}), json!({})),
+        ("d7y-scheduler", None, Some(_)) => (json!({}), json!({})),
+        _ => return,
+    };
+    // The manager and scheduler on the first host would see its daemons at a loopback address.
+    if let Some(host) = request.first_host().filter(|_| request.is_first_host()) {
+        match daemon {
+            "d7y-peer" => dependent["transfer"] = json!({"advertise": format!("{host}:{PEER_PORT}")}),
+            _ => dependent["advertise"] = format!("{host}:{SCHEDULER_PORT}").into(),
+        }
+    }
+    let before = value.clone();
+    merge(value, &address);
+    if *value != before || (daemon == "d7y-scheduler" && value.get("advertise").is_none()) {
+        merge(value, &dependent);
+    }
+    if daemon == "d7y-peer" && !request.seeds.is_empty() {
+        merge(value, &json!({"seeds": request.seeds}));
+    }
+}
+
+/// Like [`overlay`], but null removes a key, and a mapping that becomes empty is removed too.
+fn merge(target: &mut Value, patch: &Value) {
+    let (Value::Object(target), Value::Object(patch)) = (&mut *target, patch) else {
+        *target = patch.clone();
+        return;
+    };
+    for (key, patch) in patch {
+        let entry = target.entry(key).or_insert_with(|| json!({}));
+        merge(entry, patch);
+        if entry.is_null() || *entry == json!({}) {
+            target.remove(key);
+        }
+    }
+}
+
+/// Merges mappings, and replaces all other values.
+fn overlay(target: &mut Value, top: &Value) {
+    match (target, top) {
+        (Value::Object(target), Value::Object(top)) => {
+            top.iter().for_each(|(key, top)| overlay(target.entry(key).or_insert(Value::Null), top));
+        }
+        (target, _) => *target = top.clone(),
+    }
+}
+
+fn load(path: &Path) -> Result<Option<(String, Value)>> {
+    let loaded = || read(path)?.map(|text| parse(&text).map(|value| (text, value))).transpose();
+    loaded().with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// JSON is YAML too, and stands in if the YAML would not read back the same.
+fn render(value: &Value) -> String {
+    let yaml = serde_saphyr::to_string(value).ok().filter(|text| !text.trim().is_empty());
+    yaml.filter(|text| parse(text).is_ok_and(|read| read == *value)).unwrap_or_else(|| format!("{value:#}\n"))
+}

@@ -1,0 +1,245 @@
+//! Moves containerd and the kubelet to another [`Stage`] under running pods.
+//!
+//! The order matters. containerd restarts, the pause image is copied to the new snapshotter, and a trial sandbox starts. The kubelet
+//! restarts next, so that its pull secrets reach the peer. Only then are the stranded images removed, which a rollback cannot undo.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, ensure};
+
+use super::files::{Content, Edit, Journal};
+use super::paths::UNIT_DIRECTORY;
+use super::report::Report;
+use super::state::State;
+use super::systemd::{self, SOCKET_UNIT};
+use crate::containerd::{
+    self, Api, CriSettings, Document, Installation, Layout, NAME, PROXY, RECORD, Record, Stage, Stanza,
+    Version, cri, purge, repair,
+};
+use crate::doctor;
+
+pub struct Switch {
+    pub layout: Layout,
+    snapshotter: d7y_snapshotter::Config,
+    root: PathBuf,
+    /// The installed `d7y`.
+    program: PathBuf,
+}
+
+/// `d7y restore-config`, which runs before each start of containerd and the kubelet. EKS, GKE, AKS and kubeadm rewrite their files.
+pub fn restore() -> Result<ExitCode> {
+    let root = Path::new("/");
+    if let Some(Record { stage, layout }) = Record::load(root)? {
+        let switch = Switch::new(layout, doctor::settings::snapshotter(), root, std::env::current_exe()?);
+        for edit in Edit::needed(switch.configuration_edits(stage, &mut Vec::new())?)? {
+            Journal::default().apply(&edit)?;
+            eprintln!("d7y: restored its settings: {edit}");
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Switch {
+    pub fn new(layout: Layout, snapshotter: d7y_snapshotter::Config, root: &Path, program: PathBuf) -> Self {
+        Self { layout, snapshotter, root: root.to_owned(), program }
+    }
+
+    /// The files that must change for this stage.
+    pub fn edits(&self, stage: Stage, warnings: &mut Vec<String>) -> Result<Vec<Edit>> {
+        let unless_removed =
+            |text| if stage == Stage::Removed { Content::Absent } else { Content::Text(text) };
+        let record = serde_json::to_string_pretty(&Record { stage, layout: self.layout.clone() })?;
+        let mut edits = vec![Edit::new(self.root.join(RECORD), unless_removed(record + "\n"))];
+        let has_own_unit = self.layout.kubelet.is_some() && self.layout.kubelet_unit != self.layout.unit;
+        for unit in [&self.layout.unit].into_iter().chain(has_own_unit.then_some(&self.layout.kubelet_unit)) {
+            let text = format!(
+                "# Written by d7y setup, removed by d7y uninstall.\n[Unit]\nWants={SOCKET_UNIT}\nAfter={SOCKET_UNIT}\n\n\
+                 [Service]\nExecStartPre=-{} restore-config\n",
+                self.program.display()
+            );
+            let path = self.root.join(UNIT_DIRECTORY).join(format!("{unit}.service.d/d7y.conf"));
+            edits.push(Edit::new(path, unless_removed(text)));
+        }
+        edits.extend(self.configuration_edits(stage, warnings)?);
+        if stage == Stage::Removed {
+            let backups = containerd::existing_backups(&self.layout.config);
+            edits.extend(backups.into_iter().map(|backup| Edit::new(backup, Content::Absent)));
+        }
+        Edit::needed(edits)
+    }
+
+    /// The services to restart for these edits, and those that a killed run has left.
+    pub fn to_restart(&self, edits: &[Edit]) -> Vec<String> {
+        let mut services = State::load().to_restart;
+        services.extend(edits.iter().filter_map(|edit| edit.service.clone()));
+        services.extend((!systemd::is_active(&self.layout.unit)).then(|| self.layout.unit.clone()));
+        services.sort();
+        services.dedup();
+        services
+    }
+
+    /// Writes the edits, restarts what reads them, and repairs the images. A trial sandbox starts if anything has changed.
+    pub fn take(
+        &self,
+        stage: Stage,
+        edits: &[Edit],
+        journal: &mut Journal,
+        report: &mut Report,
+    ) -> Result<()> {
+        let Layout { unit, kubelet_unit, kubelet, .. } = &self.layout;
+        let to_restart = self.to_restart(edits);
+        State { to_restart: to_restart.clone(), ..State::load() }.save(journal)?;
+        for edit in edits {
+            report.change(edit);
+            journal.apply(edit)?;
+        }
+        if !edits.is_empty() {
+            systemd::systemctl(&["daemon-reload"])?;
+        }
+        if let Some(link) = self.image_fs_link()?.filter(|_| stage == Stage::Selected) {
+            containerd::make_image_fs(&link, &self.snapshotter.root_directory)?;
+        }
+        if to_restart.contains(unit) {
+            report.restart(unit);
+            systemd::restart(unit)?;
+        }
+        let settings = self.settings()?;
+        let snapshotter = &settings.snapshotter;
+        ensure!(
+            (snapshotter == NAME) == (stage == Stage::Selected),
+            "containerd uses the snapshotter {snapshotter}, because another of its configuration files says so"
+        );
+        let has_cri = self.with_api(async |api| Ok(cri::image_names(api).await?.is_some()))?;
+        if has_cri {
+            self.with_api(async |api| repair::copy_local(api, &settings).await)?
+                .iter()
+                .for_each(|line| report.change(line));
+        }
+        if has_cri && kubelet.is_some() && report.changed && stage != Stage::Removed {
+            super::report::progress("+ start a trial sandbox");
+            self.with_api(cri::try_sandbox)?;
+        }
+        if kubelet_unit != unit && to_restart.contains(kubelet_unit) && systemd::is_active(kubelet_unit) {
+            report.restart(kubelet_unit);
+            systemd::restart_and_watch(kubelet_unit)?;
+        }
+        if has_cri {
+            let removed = self.with_api(async |api| repair::remove_stranded(api, &settings).await)?;
+            removed.iter().for_each(|line| report.change(line));
+        }
+        State { to_restart: Vec::new(), ..State::load() }.save(journal)
+    }
+
+    /// After a rollback: repairs the images that were pulled while the other snapshotter was selected.
+    pub fn repair(&self) -> Result<()> {
+        let settings = self.settings()?;
+        self.with_api(async |api| match cri::image_names(api).await? {
+            Some(_) => repair::all(api, &settings).await.map(drop),
+            None => Ok(()),
+        })
+    }
+
+    pub fn containers_in_use(&self) -> Result<usize> {
+        self.with_api(purge::containers_in_use)
+    }
+
+    /// Removes all that containerd keeps of d7y, except for the settings.
+    pub fn purge(&self) -> Result<Vec<String>> {
+        let settings = self.settings()?;
+        self.with_api(async |api| purge::snapshots(api, &settings).await)
+    }
+
+    /// Whether containerd's configuration has the plugin.
+    pub fn has_plugin(&self) -> Result<bool> {
+        Ok(self.effective()?.get(PROXY).is_some())
+    }
+
+    /// Where containerd 1.x measures the snapshotter's disk.
+    pub fn image_fs_link(&self) -> Result<Option<PathBuf>> {
+        let mut document = self.effective()?;
+        if let Some(directory) = &self.layout.data_directory {
+            document.set(&["root"], &*directory.to_string_lossy())?;
+        }
+        Ok(self.stanza()?.image_fs_directory(&document))
+    }
+
+    fn configuration_edits(&self, stage: Stage, warnings: &mut Vec<String>) -> Result<Vec<Edit>> {
+        let context = || format!("cannot edit {}", self.layout.config.display());
+        let mut edits = self.containerd_edits(stage).with_context(context)?;
+        match self.kubelet_edit(stage) {
+            Ok(edit) => edits.extend(edit),
+            Err(error) if stage == Stage::Selected => warnings.push(format!(
+                "images that need a pull secret will be downloaded in full: {error:#}; \
+                 set the kubelet's imageServiceEndpoint to {}",
+                self.endpoint()
+            )),
+            Err(_) => {}
+        }
+        Ok(edits)
+    }
+
+    fn containerd_edits(&self, stage: Stage) -> Result<Vec<Edit>> {
+        let Layout { config, drop_in, program, unit, .. } = &self.layout;
+        let stanza = self.stanza()?.with(doctor::user_namespaces_of(&self.snapshotter));
+        if let Some(drop_in) = drop_in {
+            let content = match stage {
+                Stage::Selected => Content::Text(stanza.alone()),
+                Stage::Draining => Content::Text(stanza.plugin_alone()?),
+                Stage::Removed => Content::Absent,
+            };
+            return Ok(vec![Edit::new(drop_in, content).read_by(unit)]);
+        }
+        let installation = Installation { stanza, path: config.clone(), checked_by: Some(program.clone()) };
+        let prepared = match stage {
+            Stage::Selected => installation.prepare()?,
+            Stage::Draining | Stage::Removed => installation.prepare_undo(stage == Stage::Draining)?,
+        };
+        let edit = |(path, text): (PathBuf, String)| match path.exists() || path == *config {
+            true => Edit::new(path, Content::Text(text)).read_by(unit),
+            // A backup. containerd's file may hold registry passwords.
+            false => Edit::new(path, Content::Secret(text)),
+        };
+        Ok(prepared.files().into_iter().map(edit).collect())
+    }
+
+    fn kubelet_edit(&self, stage: Stage) -> Result<Option<Edit>> {
+        let Some(kubelet) = &self.layout.kubelet else { return Ok(None) };
+        let path = kubelet.file()?;
+        let old = containerd::read(path)?;
+        // A kubelet's own file that is not written yet must not be created.
+        if old.is_none() && !matches!(kubelet, containerd::kubelet::Kubelet::DropIn(_)) {
+            return Ok(None);
+        }
+        let (old, endpoint) = (old.unwrap_or_default(), self.endpoint());
+        let new = match stage {
+            Stage::Selected => Some(kubelet.with(&old, &endpoint)?),
+            Stage::Draining | Stage::Removed => kubelet.without(&old, &endpoint),
+        };
+        Ok(Some(
+            Edit::new(path, new.map_or(Content::Absent, Content::Text)).read_by(&self.layout.kubelet_unit),
+        ))
+    }
+
+    fn endpoint(&self) -> String {
+        format!("unix://{}", self.snapshotter.image_service().display())
+    }
+
+    fn stanza(&self) -> Result<Stanza> {
+        let version = Version::of(&self.layout.program)?;
+        Stanza::new(version, &self.snapshotter.socket, &self.snapshotter.root_directory)
+    }
+
+    fn effective(&self) -> Result<Document> {
+        containerd::dump(&self.layout.program, &self.layout.config)
+    }
+
+    fn settings(&self) -> Result<CriSettings> {
+        Ok(CriSettings::of(&self.effective()?))
+    }
+
+    fn with_api<T>(&self, work: impl AsyncFnOnce(&Api) -> Result<T>) -> Result<T> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async { work(&Api::connect_when_up(&self.layout.socket).await?).await })
+    }
+}

@@ -1,0 +1,272 @@
+//! `d7y uninstall`: switches new pods back at once, and removes d7y when no container needs it any more.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use d7y_fuse::mounts;
+
+use super::files::{Content, Edit, Journal, remove_tree, unmount_below};
+use super::paths::{PACKAGED_PROGRAMS, PROGRAM_DIRECTORIES, TMPFILES_PATHS, UNIT_DIRECTORY};
+use super::plan::{self, UNITS};
+use super::report::{Outcome, Report, progress};
+use super::request::{LOCALHOST, host};
+use super::state;
+use super::switch::Switch;
+use super::systemd::{self, UNINSTALL_UNIT, systemctl};
+use crate::containerd::{Layout, Record, Stage};
+use crate::doctor::settings::Settings;
+use crate::output::Output;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const DIRECTORIES: [&str; 5] = ["/run/d7y", "/var/lib/private/d7y", "/var/lib/d7y", "/etc/d7y", "/opt/d7y"];
+
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Example:\n  d7y uninstall --dry-run")]
+pub struct Args {
+    /// Confirm that the manager's database and the cluster's secret on this host are deleted
+    #[arg(long)]
+    delete_cluster: bool,
+    /// Print what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Text)]
+    output: Output,
+    /// Wait for the last container, as d7y-uninstall.service does
+    #[arg(long, hide = true, conflicts_with = "dry_run")]
+    finish: bool,
+}
+
+pub fn run(args: &Args) -> Result<ExitCode> {
+    let mut report = Report::new(args.dry_run);
+    let done = if args.finish { finish(&mut report) } else { begin(args, &mut report) };
+    report.finish(done, args.output)
+}
+
+fn begin(args: &Args, report: &mut Report) -> Result<()> {
+    let _lock = (!args.dry_run).then(state::lock).transpose()?;
+    let host = Host::find()?;
+    ensure!(
+        args.delete_cluster || !host.manages_others(),
+        "this host runs the cluster's manager; uninstall the other hosts first, then add --delete-cluster"
+    );
+    if let Some(switch) = &host.switch {
+        report.distribution.clone_from(&switch.layout.distribution);
+        let mut edits = host.own_program()?;
+        edits.extend(switch.edits(Stage::Draining, &mut Vec::new())?);
+        if args.dry_run {
+            edits.iter().for_each(|edit| report.change(edit));
+            switch.to_restart(&edits).iter().for_each(|service| report.restart(service));
+        } else {
+            drain(switch, &edits, report)?;
+        }
+    }
+    let count = host.containers_in_use()?;
+    if args.dry_run {
+        report.outcome = if count == 0 { Outcome::Removed } else { Outcome::Draining };
+        host.files().iter().for_each(|edit| report.change(edit));
+        directories().for_each(|directory| report.change(format_args!("remove {directory}")));
+        report.message = format!("Nothing was changed (--dry-run). Containers that use d7y: {count}.");
+        return Ok(());
+    }
+    if count == 0 {
+        return host.remove(report);
+    }
+    host.schedule(report)?;
+    report.outcome = Outcome::Draining;
+    report.message = format!(
+        "New pods no longer use d7y. Containers that still use it: {count}. {UNINSTALL_UNIT} removes d7y when they are gone."
+    );
+    Ok(())
+}
+
+fn drain(switch: &Switch, edits: &[Edit], report: &mut Report) -> Result<()> {
+    let mut journal = Journal::default();
+    let done = switch.take(Stage::Draining, edits, &mut journal, report);
+    if done.is_err() {
+        let restored = journal.roll_back().and_then(|()| systemctl(&["daemon-reload"]));
+        let restored =
+            restored.and_then(|()| report.restarted().iter().try_for_each(|unit| systemd::restart(unit)));
+        match restored.and_then(|()| switch.repair()) {
+            Ok(()) => report.rolled_back = true,
+            Err(error) => report.warn(format_args!("the previous state was not fully restored: {error:#}")),
+        }
+    }
+    done
+}
+
+/// systemd runs this again after a failure.
+fn finish(report: &mut Report) -> Result<()> {
+    let mut last_count = 0;
+    loop {
+        let lock = state::lock()?;
+        let is_selected = Record::load(Path::new("/"))?.is_some_and(|record| record.stage == Stage::Selected);
+        if is_selected || !unit_path().exists() {
+            report.message = "The uninstall was cancelled by d7y setup.".into();
+            return Ok(());
+        }
+        let host = Host::find()?;
+        let count = host.containers_in_use()?;
+        if count == 0 {
+            return host.remove(report);
+        }
+        if count != last_count {
+            progress(format_args!("Containers that still use d7y: {count}"));
+        }
+        last_count = count;
+        drop(lock);
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+struct Host {
+    settings: Settings,
+    /// None if containerd does not know d7y.
+    switch: Option<Switch>,
+    programs: PathBuf,
+}
+
+impl Host {
+    fn find() -> Result<Self> {
+        let root = Path::new("/");
+        let (settings, _) =
+            Settings::load(Path::new("/etc/d7y/peer.yaml"), Path::new("/etc/d7y/snapshotter.yaml"));
+        let own = std::env::current_exe().context("cannot find the path of d7y")?;
+        let programs = plan::program_directory(root, own.parent().unwrap_or(root));
+        let switch = |layout| Switch::new(layout, settings.snapshotter.clone(), root, programs.join("d7y"));
+        let switch = match (Record::load(root)?, Layout::detect(root)) {
+            (Some(record), _) => Some(switch(record.layout)),
+            // Earlier releases of setup kept no record.
+            (None, Ok(layout)) => {
+                let switch = switch(layout);
+                switch.has_plugin()?.then_some(switch)
+            }
+            (None, Err(_)) => None,
+        };
+        Ok(Self { settings, switch, programs })
+    }
+
+    fn manages_others(&self) -> bool {
+        Path::new("/etc/d7y/manager.yaml").exists() && host(&self.settings.peer.manager.address) != LOCALHOST
+    }
+
+    /// Counts mounts too, for clients that d7y's setup did not configure.
+    fn containers_in_use(&self) -> Result<usize> {
+        let root = &self.settings.snapshotter.root_directory;
+        let mut overlays = mounts::mount_points_below(Path::new("/"))?;
+        overlays.retain(|mount| mount.stacked.iter().any(|directory| directory.starts_with(root)));
+        let containers = self.switch.as_ref().map(Switch::containers_in_use).transpose()?;
+        Ok(containers.filter(|count| *count > 0).unwrap_or(overlays.len()))
+    }
+
+    /// The installed `d7y` may be too old to finish the uninstall.
+    fn own_program(&self) -> Result<Vec<Edit>> {
+        Edit::needed(vec![Edit::new(self.programs.join("d7y"), Content::Program(std::env::current_exe()?))])
+    }
+
+    fn schedule(&self, report: &mut Report) -> Result<()> {
+        let after = self.switch.as_ref().map_or("containerd", |switch| &switch.layout.unit);
+        let text = format!(
+            "[Unit]\nDescription=Removes d7y when its last container is gone\nAfter={after}.service\nStartLimitIntervalSec=0\n\n\
+             [Service]\nExecStart={}/d7y uninstall --finish\nRestart=on-failure\nRestartSec=10\n\n\
+             [Install]\nWantedBy=multi-user.target\n",
+            self.programs.display()
+        );
+        for edit in self
+            .own_program()?
+            .into_iter()
+            .chain(Edit::needed(vec![Edit::new(unit_path(), Content::Text(text))])?)
+        {
+            report.change(&edit);
+            Journal::default().apply(&edit)?;
+        }
+        systemctl(&["daemon-reload"])?;
+        systemctl(&["enable", "--now", UNINSTALL_UNIT])
+    }
+
+    fn remove(&self, report: &mut Report) -> Result<()> {
+        let mut journal = Journal::default();
+        if let Some(switch) = &self.switch {
+            if switch.has_plugin()? {
+                switch.purge()?.iter().for_each(|line| report.change(line));
+            }
+            switch.take(
+                Stage::Removed,
+                &switch.edits(Stage::Removed, &mut Vec::new())?,
+                &mut journal,
+                report,
+            )?;
+            switch.image_fs_link()?.map_or(Ok(()), |link| remove_tree(&link))?;
+        }
+        if systemd::is_running() {
+            systemd::shut_down(&UNITS.map(|(unit, _, _)| unit))?;
+        }
+        self.warn_of_leftovers(report);
+        unmount_below(&self.settings.snapshotter.run_directory.join("m"))?;
+        unmount_below(&self.settings.snapshotter.run_directory.join("fuse"))?;
+        unmount_below(Path::new("/run/d7y"))?;
+        for directory in directories() {
+            report.change(format_args!("remove {directory}"));
+            remove_tree(Path::new(directory))?;
+        }
+        if unit_path().exists() {
+            systemctl(&["disable", UNINSTALL_UNIT])?;
+        }
+        for edit in self.files() {
+            report.change(&edit);
+            journal.apply(&edit)?;
+        }
+        if systemd::is_running() {
+            systemctl(&["daemon-reload"])?;
+        }
+        report.outcome = Outcome::Removed;
+        report.message = match self.is_packaged() {
+            true => "d7y is removed from this host. Its package can now be uninstalled.".into(),
+            false => "d7y is removed from this host.".into(),
+        };
+        Ok(())
+    }
+
+    /// The units and programs that exist and belong to no package.
+    fn files(&self) -> Vec<Edit> {
+        let units = UNITS.iter().map(|(unit, _, _)| *unit).chain([UNINSTALL_UNIT]);
+        let units = units.map(|unit| format!("/{UNIT_DIRECTORY}/{unit}"));
+        let tmpfiles =
+            TMPFILES_PATHS.iter().skip(usize::from(self.is_packaged())).map(|path| format!("/{path}"));
+        let programs = UNITS[1..].iter().map(|(_, daemon, _)| *daemon).chain(["d7y"]);
+        let programs = programs.map(|name| format!("/{}/{name}", PROGRAM_DIRECTORIES[0]));
+        let existing = units.chain(tmpfiles).chain(programs).filter(|path| Path::new(path).exists());
+        existing.map(|path| Edit::new(path, Content::Absent)).collect()
+    }
+
+    fn is_packaged(&self) -> bool {
+        Path::new("/").join(PACKAGED_PROGRAMS).join("d7y").exists()
+    }
+
+    fn warn_of_leftovers(&self, report: &mut Report) {
+        let Settings { peer, snapshotter, .. } = &self.settings;
+        for directory in [&peer.store.directory, &snapshotter.root_directory] {
+            if directory.exists() && !DIRECTORIES.iter().any(|own| directory.starts_with(own)) {
+                report.warn(format_args!(
+                    "{} was chosen by you and is kept; delete it by hand",
+                    directory.display()
+                ));
+            }
+        }
+        if peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists() {
+            report
+                .next
+                .push("Next, on the manager's host, free this host's name: d7y cluster revoke NAME".into());
+        }
+    }
+}
+
+fn directories() -> impl Iterator<Item = &'static str> {
+    DIRECTORIES.into_iter().filter(|directory| Path::new(directory).exists())
+}
+
+fn unit_path() -> PathBuf {
+    Path::new("/").join(UNIT_DIRECTORY).join(UNINSTALL_UNIT)
+}
