@@ -23,7 +23,7 @@ export MODELSCOPE_API_TOKEN=ms_good
 check() {
     random "www/$1" $bytes
     "${@:2}" | cmp - "www/$1"
-    is "$(awk -v name="/$1\$" '$1 ~ name && $2 < 300 {n += $3} END {print n}' origin.log)" -lt $((bytes * ${COPIES:-3} / 2))
+    is "$(awk -v name="/$1\$" '$1 ~ name && $2 < 300 {n += $3} END {print n}' origin.log)" -lt $((bytes * 3 / 2))
 }
 get() { at "$1" get -o - "${@:2}"; }
 mounted() { at "$1" mount "$2" "m-${2##*/}" && cat "m-${2##*/}/${2##*/}"; }
@@ -35,13 +35,14 @@ from_gateway() {
 check hf get one hf://org/model/hf --disable-back-to-source
 check ms get one ms://org/model/ms --disable-back-to-source
 check s3 get one s3://bucket/s3 --disable-back-to-source
+# Only here does the node know one URL at a time. With parallel readers it may learn a new one just after the seed was refused, and read that itself.
+is "$(received one origin)" = 0
 check hub-endpoint curl -fsS 127.0.0.1:4201/org/model/resolve/main/hub-endpoint
 check ms-endpoint curl -fsS -b m_session_id=ms_good '127.0.0.1:4201/-/modelscope/api/v1/models/org/model/repo?FilePath=ms-endpoint'
 check gateway from_gateway gateway
 check hf-mount mounted one hf://org/model/hf-mount
 check hf-preheat preheated hf://org/model/hf-preheat
 check s3-preheat preheated s3://bucket/s3-preheat
-is "$(received one origin)" = 0
 
 check s3-alone get alone s3://bucket/s3-alone
 check s3-mount-alone mounted alone s3://bucket/s3-mount-alone
