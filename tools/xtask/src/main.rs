@@ -35,6 +35,7 @@ cargo xtask COMMAND
       --client nerdctl|api   what drives containerd, default nerdctl where it could be built
       --keep                 leave everything running until Ctrl-C, and print the console's address
       --models               instead, two nodes load a model from `d7y mount`
+      --kubernetes           instead, install the chart on a two-node Kubernetes cluster, start pods, upgrade and uninstall (micromamba, cgroup v1)
   test [PACKAGE [FILTER]]    run every check and test, or the tests of one package whose name contains FILTER
       --unprivileged         skip the tests that need root
       --full                 give the slow tests their full inputs, as nightly does
@@ -61,7 +62,13 @@ cargo xtask COMMAND
   nightly                    what is too long for test: audit, test --full, demo, judges, matrix, upgrade-test, chaos and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
-  dist [--sbom-only]         release programs, units, checksums and an SBOM as one tar, in target/dist
+  dist [OPTIONS]             build the release artifacts and their checksums (npm, micromamba)
+      --only KIND,...        tarball, symbols, deb, rpm, image, chart or sbom; default all
+      --arch ARCH,...        amd64 or arm64; default this machine's
+      --programs DIR         pack the programs in DIR instead of building them
+      --extra-ca FILE        make the image also trust the certificates in this PEM file
+      --quick                for tests: do not compress, and accept programs that need a new glibc
+      --output DIR           default target/dist
   tidy                       check what holds the house: crate directions, sizes, circles, promises, documents
   setup                      install what the demo and the tests need (root), and nothing else
 ";
@@ -82,6 +89,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     };
     match command.as_str() {
+        "demo" if rest.iter().any(|arg| arg == "--kubernetes") => rig::kubernetes_demo(rest),
         "demo" | "bench" | "chaos" | "matrix" => rig::run(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(&test::Plan::parse(rest)?),

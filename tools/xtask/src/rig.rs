@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::cache::Dependencies;
 use crate::{console, packages, progress, run, sbom, setup};
@@ -33,6 +33,25 @@ pub fn run(command: &str, args: &[String]) -> Result<ExitCode> {
     }
     let error = bench.args(args).exec();
     Err(error).context("failed to start d7y-bench")
+}
+
+/// Replaces this process with the scenario that the tests run on a Kubernetes cluster.
+///
+/// # Errors
+/// Another option is given, the user is not root, or an installation or the build fails.
+pub fn kubernetes_demo(args: &[String]) -> Result<ExitCode> {
+    ensure!(args.len() == 1, "cargo xtask demo --kubernetes takes no other option");
+    ensure!(run::is_root(), "cargo xtask demo creates network namespaces and mounts: run it as root");
+    packages::ensure(&[packages::BUILD, packages::RIG, packages::KUBERNETES].concat())?;
+    let tools = setup::kubernetes()?;
+    // Programs that are already built can be named as for the scenario itself.
+    let programs = std::env::var_os("BIN").map_or_else(build_for_demo, |built| Ok(built.into()))?;
+    let scripts = run::workspace().join("tests/kubernetes");
+    let mut cluster = Command::new(scripts.join("cluster.sh"));
+    cluster.args(["run", "bash"]).arg(scripts.join("scenario.sh"));
+    cluster.env("BIN", programs).env("KUBERNETES_TOOLS", tools).env("XTASK", std::env::current_exe()?);
+    eprintln!("==> start a Kubernetes cluster with two nodes");
+    Err(cluster.exec()).context("failed to start tests/kubernetes/cluster.sh")
 }
 
 fn bench(programs: &Path) -> Command {

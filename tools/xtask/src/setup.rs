@@ -1,10 +1,10 @@
 //! Everything between a fresh Debian and a running demo.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::{cache, console, packages, run};
 
@@ -21,6 +21,16 @@ const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
 const OF_CONDA: [(&str, &str); 5] =
     [("crane", "0.21"), ("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];
+
+/// The programs of tests/kubernetes/cluster.sh, from conda-forge.
+const KUBERNETES: [&str; 6] = [
+    "kubernetes-server=1.34.3",
+    "kubernetes-client=1.34.3",
+    "kubernetes-helm=4.2.0",
+    "etcd=3.4.16",
+    "cni-plugins=1.3.0",
+    "coredns=1.8.4",
+];
 
 /// cargo-deny, from conda-forge or else from its crate.
 pub const CARGO_DENY: &str = "0.19.0";
@@ -45,7 +55,7 @@ pub fn for_tests(as_root: bool) -> Result<()> {
     let _lock = lock_tools()?;
     packages::ensure(&[packages::WEB, packages::LINTERS].concat())?;
     if as_root {
-        packages::ensure(&[packages::RIG, packages::AS_ROOT].concat())?;
+        packages::ensure(&[packages::RIG, packages::AS_ROOT, packages::KUBERNETES].concat())?;
         console::browser();
         nerdctl(Priority::Normal);
         containerd();
@@ -53,6 +63,9 @@ pub fn for_tests(as_root: bool) -> Result<()> {
     }
     databases();
     judges();
+    if let Err(error) = kubernetes() {
+        eprintln!("The tests that need Kubernetes or helm will be skipped: {error:#}");
+    }
     if console::has_node() {
         let _ = run::step("build the console", console::build);
     }
@@ -181,6 +194,35 @@ pub fn conda_package(name: &str, version: &str) {
         run::to_end(create.arg("--prefix").arg(std::fs::canonicalize(run::tools_dir())?.join(name)))?;
         Ok(std::fs::write(&installed, version)?)
     });
+}
+
+/// Installs Kubernetes and helm, and returns `target/kubernetes`, which links to them.
+///
+/// # Errors
+/// Those of [`conda_environment`].
+pub fn kubernetes() -> Result<PathBuf> {
+    let link = run::target_dir().join("kubernetes");
+    cache::replace_with_link(&link, &conda_environment("kubernetes", &KUBERNETES.map(str::to_owned))?)?;
+    Ok(link)
+}
+
+/// Installs packages of conda-forge into a cache directory of their own, and returns it.
+///
+/// # Errors
+/// micromamba is missing or fails, or the cache is not writable.
+pub fn conda_environment(group: &str, packages: &[String]) -> Result<PathBuf> {
+    let (prefix, _lock) = cache::tool_group(group, packages)?;
+    let installed = prefix.join("installed");
+    if !installed.exists() {
+        let list = packages.join(" ");
+        ensure!(run::in_path("micromamba"), "install micromamba, which is needed to get {list}");
+        std::fs::remove_dir_all(&prefix)?;
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]).arg(&prefix);
+        run::step(&format!("micromamba create {list}"), || run::to_end(create.args(packages)))?;
+        std::fs::write(installed, list)?;
+    }
+    Ok(prefix)
 }
 
 /// Gets the servers of PostgreSQL and MariaDB without their services. Tests that lack one are counted as skipped.

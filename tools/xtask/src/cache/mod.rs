@@ -7,7 +7,7 @@ mod dependencies;
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -28,7 +28,19 @@ pub fn link_tools(versions: impl Hash) -> Result<File> {
     Ok(lock)
 }
 
-fn replace_with_link(link: &Path, directory: &Path) -> std::io::Result<()> {
+/// Returns the cache's directory for these versions of a group of tools, and a lock on it. A group is separate from `target/tools`, so a
+/// change in one does not discard the other.
+///
+/// # Errors
+/// The cache is not writable.
+pub fn tool_group(group: &str, versions: impl Hash) -> Result<(PathBuf, File)> {
+    let directory = run::cache_dir().join(group).join(key(versions));
+    lock(&directory).map(|lock| (directory, lock))
+}
+
+/// # Errors
+/// The link's directory is not writable.
+pub fn replace_with_link(link: &Path, directory: &Path) -> std::io::Result<()> {
     if fs::read_link(link).is_ok_and(|current| current == directory) {
         return Ok(());
     }

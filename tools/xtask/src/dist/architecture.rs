@@ -1,0 +1,121 @@
+//! The architectures of a release, and the toolchain for each: conda-forge's gcc with an old glibc.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::files;
+use crate::{packages, run, setup};
+
+const PROFILE: &str = "shipped";
+const GCC: &str = "14.3.0";
+/// The glibc that programs are linked with. It is the newest one of conda-forge that Ubuntu 20.04 can run.
+const SYSROOT: &str = "2.28";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Architecture {
+    Amd64,
+    Arm64,
+}
+
+impl Architecture {
+    pub const ALL: [Self; 2] = [Self::Amd64, Self::Arm64];
+
+    pub fn of_host() -> Result<Self> {
+        let found = Self::ALL.into_iter().find(|each| each.machine() == std::env::consts::ARCH);
+        found.context("packages can be built only on amd64 and arm64")
+    }
+
+    pub fn of_program(path: &Path) -> Result<Self> {
+        let mut header = [0; 20];
+        let read = File::open(path).and_then(|mut file| file.read_exact(&mut header));
+        read.with_context(|| format!("failed to read the program {}", path.display()))?;
+        // The last two bytes are ELF's e_machine.
+        match header {
+            [0x7f, b'E', b'L', b'F', .., 62, 0] => Ok(Self::Amd64),
+            [0x7f, b'E', b'L', b'F', .., 183, 0] => Ok(Self::Arm64),
+            _ => bail!("{} is not a Linux program for amd64 or arm64", path.display()),
+        }
+    }
+
+    /// The name that Debian and OCI use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Amd64 => "amd64",
+            Self::Arm64 => "arm64",
+        }
+    }
+
+    /// The name that `uname -m` and RPM use.
+    pub fn machine(self) -> &'static str {
+        match self {
+            Self::Amd64 => "x86_64",
+            Self::Arm64 => "aarch64",
+        }
+    }
+
+    /// The path at which programs expect glibc's loader, without the leading slash.
+    pub fn loader(self) -> &'static str {
+        match self {
+            Self::Amd64 => "lib64/ld-linux-x86-64.so.2",
+            Self::Arm64 => "lib/ld-linux-aarch64.so.1",
+        }
+    }
+
+    /// Debian's `objcopy` or `readelf` for this architecture.
+    pub fn binutil(self, name: &str) -> Result<Command> {
+        let tool = format!("{}-linux-gnu-{name}", self.machine());
+        if !run::in_path(&tool) {
+            packages::ensure(&[&format!("binutils-{}-linux-gnu", self.machine().replace('_', "-"))])?;
+        }
+        Ok(Command::new(tool))
+    }
+
+    /// The directory with Debian's glibc and libgcc for this architecture.
+    pub fn libraries(self) -> Result<PathBuf> {
+        if self == Self::of_host()? {
+            return Ok(format!("/usr/lib/{}-linux-gnu", self.machine()).into());
+        }
+        let name = self.name();
+        packages::ensure(&[&format!("libc6-{name}-cross"), &format!("libgcc-s1-{name}-cross")])?;
+        Ok(format!("/usr/{}-linux-gnu/lib", self.machine()).into())
+    }
+
+    /// Fails unless Rust has the standard library for this architecture.
+    pub fn check_rust_target(self) -> Result<()> {
+        let target = self.rust_target();
+        let directory =
+            files::output(Command::new("rustc").args(["--print", "target-libdir", "--target", &target]))?;
+        ensure!(
+            Path::new(directory.trim()).exists(),
+            "Rust has no standard library for {}; run: rustup target add {target}",
+            self.name()
+        );
+        Ok(())
+    }
+
+    /// Builds what `selection` names, and returns the directory of the programs.
+    pub fn build(self, selection: &[&str]) -> Result<PathBuf> {
+        let platform = if self == Self::Amd64 { "linux-64" } else { "linux-aarch64" };
+        let toolchain = [format!("gcc_impl_{platform}={GCC}"), format!("sysroot_{platform}={SYSROOT}")];
+        let bin = setup::conda_environment("toolchains", &toolchain)?.join("bin");
+        let tool = |name| bin.join(format!("{}-conda-linux-gnu-{name}", self.machine()));
+        let target = self.rust_target();
+        let suffix = target.replace('-', "_");
+        let mut cargo = run::cargo();
+        cargo
+            .args(["build", "--profile", PROFILE, "--locked", "--bins", "--target", &target])
+            .args(selection);
+        cargo.env(format!("CC_{suffix}"), tool("gcc")).env(format!("AR_{suffix}"), tool("ar"));
+        cargo.env(format!("CARGO_TARGET_{}_LINKER", suffix.to_uppercase()), tool("gcc"));
+        run::to_end(&mut cargo)?;
+        Ok(run::target_dir().join(target).join(PROFILE))
+    }
+
+    fn rust_target(self) -> String {
+        format!("{}-unknown-linux-gnu", self.machine())
+    }
+}
