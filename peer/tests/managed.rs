@@ -14,6 +14,7 @@ fn peer(place: &Path, manager: &str, more: &[&str]) -> Command {
     let settings = [
         format!("manager.address={manager}"),
         format!("store.directory={at}/store"),
+        "store.keepFreePercent=0".to_owned(),
         format!("local.socket={at}/peer.sock"),
         "transfer.listen=127.0.0.1:0".to_owned(),
         "observability.listen=[]".to_owned(),

@@ -38,8 +38,8 @@ impl Place {
         if !config.exists() {
             let at = self.0.path().display();
             let text = format!(
-                "peerId: test\nstandalone: true\nstore:\n  directory: {at}/store\nlocal:\n  socket: {at}/run/peer.sock\n\
-                 transfer:\n  listen: 127.0.0.1:0\nobservability:\n  listen: []\n"
+                "peerId: test\nstandalone: true\nstore:\n  directory: {at}/store\n  keepFreePercent: 0\n\
+                 local:\n  socket: {at}/run/peer.sock\ntransfer:\n  listen: 127.0.0.1:0\nobservability:\n  listen: []\n"
             );
             fs::write(&config, text).unwrap();
         }

@@ -36,7 +36,7 @@ rm -rf "$root/etc/systemd/system" "$root/etc/d7y" "$root"/usr/local/bin/d7y*
 mkdir -p "$root/etc/systemd/system" "$root/etc/d7y" "$root/srv/d7y"
 cp "$programs"/d7y "$programs"/d7y-{peer,snapshotter,scheduler,manager} "$root/srv/d7y/"
 # Settings that are there stay.
-echo 'store: {limit: 3GiB}' > "$root/etc/d7y/peer.yaml"
+echo 'store: {limit: 3GiB, keepFreePercent: 0}' > "$root/etc/d7y/peer.yaml"
 
 cat > "$root/etc/systemd/system/look.service" <<'UNIT'
 [Unit]

@@ -41,7 +41,7 @@ $([[ $1 != seed* ]] || echo "role: seed")
 $([[ $1 = seed && ! -v SEEDS ]] || echo "seeds: [${SEEDS:-127.0.0.1:4100}]")
 $CLUSTER
 indexTrust: {signingKeyFile: $HOME/$([[ $1 != seed* ]] || echo keys/)index.key}
-store: {directory: $HOME/$1, limit: ${STORE:-8GiB}}
+store: {directory: $HOME/$1, limit: ${STORE:-8GiB}, keepFreePercent: 0}
 local: {socket: $HOME/$1.sock}
 transfer: {listen: 127.0.0.1:${PORT[$1]}00}
 observability: {listen: [127.0.0.1:${PORT[$1]}02]}

@@ -44,6 +44,7 @@ pub const PEER: Daemon = Daemon {
         "local.socket=@/socket/peer.sock",
         "transfer.listen=127.0.0.1:0",
         "observability.listen=[\"127.0.0.1:0\"]",
+        "store.keepFreePercent=0",
     ],
     listens: &[("transfer.listen", "ADDRESS"), ("observability.listen", "[\"ADDRESS\"]")],
     serves_members: Some("transfer.listen"),

@@ -38,7 +38,7 @@ until port=$(grep -oE 'port [0-9]+' http.log | grep -oE '[0-9]+'); do sleep 0.1;
 cat > peer.yaml <<Y
 peerId: cut
 standalone: true
-store: {directory: $work/disk/store}
+store: {directory: $work/disk/store, keepFreePercent: 0}
 local: {socket: $work/peer.sock}
 transfer: {listen: "127.0.0.1:0"}
 observability: {listen: []}

@@ -58,6 +58,8 @@ impl Cluster {
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config = Config { peer_id: name.into(), standalone: true, ..Config::default() };
         config.store.directory = self.directory.path().join(name);
+        // Tests must not depend on how full this machine's disk is.
+        config.store.keep_free_percent = Some(0);
         config.local.socket = self.directory.path().join(format!("{name}.sock"));
         config.transfer.listen = any;
         config.observability.listen = vec![any];

@@ -4,6 +4,7 @@
 # Starts the programs in the directory PROGRAMS on the files that RELEASE wrote, and runs one of the cases below.
 # shellcheck source=tests/upgrade/host.sh
 . "$(dirname "$0")/host.sh"
+export D7Y_PEER__STORE__KEEP_FREE_PERCENT=0
 release=$2
 expected=/var/lib/expected
 tar -C / -xJf "fixtures/$release.tar.xz" --numeric-owner

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use d7y_bench::rig::command::{command, output};
 
-use crate::daemon::{MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
+use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
 use facts::Facts;
 
 /// Names the checkout of a release. The tests then record that release before they compare.
@@ -43,7 +43,9 @@ fn rest_routes_are_kept() {
 
 #[test]
 fn http_routes_are_kept() {
-    check("http", |tree| http::describe(&tree.programs(), vec![PEER, SCHEDULER, MANAGER]));
+    // The last release does not know the last setting, `store.keepFreePercent`.
+    let peer = || Daemon { settings: &PEER.settings[..PEER.settings.len() - 1], ..PEER };
+    check("http", |tree| http::describe(&tree.programs(), vec![peer(), SCHEDULER, MANAGER]));
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn without_peer(site: &Site, origin: &Value) {
 async fn assert_silent(site: &Site, script: &str, secrets: &str) {
     let config = json!({
         "peerId": "loud", "standalone": true, "log": {"level": "trace"}, "cluster": crate::rig::in_cluster(),
-        "store": {"directory": site.path("loud")}, "local": {"socket": site.path("loud.sock")},
+        "store": {"directory": site.path("loud"), "keepFreePercent": 0}, "local": {"socket": site.path("loud.sock")},
         "transfer": {"listen": "127.0.0.1:0"}, "observability": {"listen": ["127.0.0.1:0"]},
         "indexTrust": {"signingKeyFile": site.path("loud.key")},
     });

@@ -11,6 +11,8 @@ use super::node::Containerd;
 pub struct Places {
     /// d7y's daemons, as built beside the program that runs.
     pub binaries: PathBuf,
+    /// True when `binaries` holds an earlier release, which refuses newer configuration keys.
+    pub is_release: bool,
     /// nerdctl and other tools that `cargo xtask setup` builds.
     pub tools: PathBuf,
     /// Images that are costly to build; survives between runs.
@@ -39,6 +41,7 @@ impl Places {
         };
         Ok(Self {
             binaries: binaries.to_path_buf(),
+            is_release: false,
             tools: target.join("tools"),
             cache: target.join("demo"),
             results: target.join("bench"),

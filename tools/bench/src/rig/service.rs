@@ -151,6 +151,8 @@ fn launch(
     command.arg("--config").arg(file).args(&plan.arguments);
     if plan.program == "d7y-peer" {
         command.envs(allocator_of(PEER_UNIT));
+        // Results must not depend on how full this machine's disk is. A test can override it with `--set`.
+        command.envs((!lab.places.is_release).then_some(("D7Y_PEER__STORE__KEEP_FREE_PERCENT", "0")));
     }
     if let Some(clock) = clock {
         clock.give_to(&mut command);

@@ -52,7 +52,7 @@ pub fn run(options: &Options) -> Result<()> {
     let Some(old) = options.old_programs.as_ref().filter(|_| !options.print_order) else { return Ok(()) };
     let binaries = old.canonicalize().with_context(|| format!("cannot open {}", old.display()))?;
     let new = Places::find()?;
-    let mut lab = Lab::open(Places { binaries, ..new.clone() })?;
+    let mut lab = Lab::open(Places { binaries, is_release: true, ..new.clone() })?;
     let table = upgrade(&mut lab, new, &order);
     println!("\n{}\nAll {} daemons were upgraded.", lab.keep_logs(table)?, order.len());
     Ok(())

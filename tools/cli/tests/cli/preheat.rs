@@ -91,6 +91,7 @@ impl Site {
             ..d7y_peer::Config::default()
         };
         config.store.directory = self.store(name);
+        config.store.keep_free_percent = Some(0);
         config.local.socket = self.directory.path().join(format!("{name}.sock"));
         config.transfer.listen = any;
         config.observability.listen = vec![any];

@@ -51,6 +51,7 @@ impl Node {
         let mut config =
             d7y_peer::Config { peer_id: "watched".into(), standalone: true, ..d7y_peer::Config::default() };
         config.store.directory = self.path("store");
+        config.store.keep_free_percent = Some(0);
         config.local.socket = self.path("peer.sock");
         config.transfer.listen = ([127, 0, 0, 1], 0).into();
         config.observability.listen = vec![self.peer];
