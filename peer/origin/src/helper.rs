@@ -3,6 +3,7 @@ use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::fs::StatVfsMountFlags;
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
@@ -41,6 +42,12 @@ pub enum HelperError {
     Start { helper: String, kind: io::ErrorKind },
     #[error("docker-credential-{helper} failed ({status}){stderr}")]
     Failed { helper: String, status: ExitStatus, stderr: Detail },
+    #[error(
+        "docker-credential-{helper} failed ({status}){stderr}; the home directory {home} is read-only for this daemon. If the helper \
+         writes there, run `systemctl edit d7y-peer`, add its directory under [Service] (for gcloud: \
+         `ReadWritePaths={home}/.config/gcloud`), and restart the peer"
+    )]
+    ReadOnlyHome { helper: String, status: ExitStatus, stderr: Detail, home: String },
     #[error("docker-credential-{helper} took longer than timeouts.credentialHelper ({limit:?})")]
     Timeout { helper: String, limit: Duration },
     #[error("docker-credential-{helper} answered with something other than credentials")]
@@ -85,10 +92,10 @@ impl Helpers {
         if !status.success() {
             let none = String::from_utf8_lossy(&output).contains(NOT_FOUND);
             let stderr = safe_to_print(&String::from_utf8_lossy(&errors));
-            return if none {
-                Ok(None)
-            } else {
-                Err(HelperError::Failed { helper: helper(), status, stderr })
+            return match self.read_only_home() {
+                _ if none => Ok(None),
+                Some(home) => Err(HelperError::ReadOnlyHome { helper: helper(), status, stderr, home }),
+                None => Err(HelperError::Failed { helper: helper(), status, stderr }),
             };
         }
         let answer: HelperOutput =
@@ -99,6 +106,13 @@ impl Helpers {
         } else {
             Credentials::Password { user: answer.username, password: secret }
         }))
+    }
+
+    /// The helpers' home directory, if it is on a read-only mount, as under systemd's `ProtectHome=read-only`.
+    fn read_only_home(&self) -> Option<String> {
+        let (_, home) = self.environment.iter().find(|(key, _)| key == "HOME")?;
+        let flags = rustix::fs::statvfs(home.as_os_str()).ok()?.f_flag;
+        flags.contains(StatVfsMountFlags::RDONLY).then(|| home.to_string_lossy().into_owned())
     }
 
     fn command(&self, name: &HelperName) -> Command {

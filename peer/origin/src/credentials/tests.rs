@@ -191,6 +191,41 @@ async fn helpers() {
     }
 }
 
+/// The test runs itself again, in a mount namespace in which its home directory is read-only.
+#[tokio::test]
+async fn a_helper_that_cannot_write_to_its_home_is_explained() {
+    const INSIDE: &str = "D7Y_TEST_READ_ONLY_HOME";
+    if let Ok(home) = std::env::var(INSIDE) {
+        let environment =
+            vec![("PATH".into(), format!("{home}:/usr/bin:/bin").into()), ("HOME".into(), (&home).into())];
+        let helpers = Helpers::new(Duration::from_secs(60), environment);
+        let store = CredentialStore::new(Some(Path::new(&home).join("gcloud.json")), helpers);
+        let Err(CredentialError::Helper(error)) = store.find("a").await else {
+            panic!("the helper has not failed")
+        };
+        return println!("{error}");
+    }
+    if !rustix::process::geteuid().is_root() {
+        return d7y_skip::test("root");
+    }
+    let home = tempfile::tempdir().unwrap();
+    install_helper(home.path(), "gcloud", "mkdir ~/.config");
+    let script = format!(
+        r#"mount --bind -o ro "${INSIDE}" "${INSIDE}" && exec "$0" --nocapture cannot_write_to_its_home"#
+    );
+    let mut inside = std::process::Command::new("unshare");
+    inside
+        .args(["--mount", "sh", "-c", &script])
+        .arg(std::env::current_exe().unwrap())
+        .env(INSIDE, home.path());
+    let output = inside.output().unwrap();
+    let (said, remedy) = (
+        String::from_utf8_lossy(&output.stdout),
+        format!("ReadWritePaths={}/.config/gcloud", home.path().display()),
+    );
+    assert!(said.contains("is read-only for this daemon") && said.contains(&remedy), "{output:?}");
+}
+
 #[tokio::test]
 async fn a_helper_that_hangs_is_ended() {
     let dir = tempfile::tempdir().unwrap();
