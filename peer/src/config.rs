@@ -135,7 +135,7 @@ pub struct StoreConfig {
     /// Whatever it is, layers go before less than 256 MiB of the file system are free, and one that a container needs and nobody else has is
     /// kept beyond it when all others are mounted.
     pub limit: ByteSize,
-    /// Percent of the file system that cached files and preheated layers leave free, 0 to 90. Keep it 5 above the kubelet's eviction
+    /// Percent of the file system that the cache, preheats and background downloads leave free, 0 to 90. Keep it 5 above the kubelet's eviction
     /// threshold, or set 0 on a disk of its own. Default: 20 on a node, 0 on a seed.
     pub keep_free_percent: Option<u8>,
     pub scrub: ScrubConfig,

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
-use d7y_types::{Content, FailureCode, FileRef, LayerRef, Sha256Digest};
+use d7y_types::{FailureCode, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
     ACCEPT, AGE, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER, WARNING,
@@ -26,7 +26,6 @@ use crate::front::web::{self, WebAnswer, value, whole};
 use crate::services::Services;
 use d7y_peer_engine::blocklist::BLOCKED;
 use d7y_peer_engine::failure::of_origin;
-use d7y_peer_engine::reader;
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 /// The headers of a registry's answer that are passed on to the client as they are.
@@ -53,6 +52,15 @@ enum Heard<T> {
     Answer(PassedOn),
     /// The registry is away, and this was kept for the client.
     Kept(T),
+}
+
+/// The outcome of a HEAD for a kept manifest.
+enum Revalidation {
+    Confirmed(WebAnswer),
+    /// The GET is needed this time, for example because the tag has moved.
+    Unconfirmed,
+    /// The registry refused the HEAD, or named no digest.
+    HeadUnusable,
 }
 
 impl Mirror {
@@ -112,12 +120,14 @@ impl Mirror {
     ) -> Result<WebAnswer, WebAnswer> {
         let client = &asked.client;
         let kept = || self.manifests.find(client, name, &request.method, &request.headers);
-        if request.method == Method::GET
-            && kept().is_some()
-            && let Some(answer) = self.revalidate(asked, name, request).await?
-        {
+        let revalidation = match request.method == Method::GET && kept().is_some() {
+            true if !self.manifests.lacks_head(client) => self.revalidate(asked, name, request).await?,
+            _ => Revalidation::Unconfirmed,
+        };
+        if let Revalidation::Confirmed(answer) = revalidation {
             return Ok(answer);
         }
+        let lacks_head = matches!(revalidation, Revalidation::HeadUnusable);
         let passed = match self.ask(client, &question(asked, request), kept).await? {
             Heard::Answer(passed) => passed,
             Heard::Kept(manifest) => {
@@ -129,6 +139,10 @@ impl Mirror {
             self.admit(client);
             self.admissions.note_sizes(client, &passed.body);
             self.manifests.keep(client, name, &request.method, &passed);
+            // Only now: a HEAD that fails as the GET does says nothing about the registry.
+            if lacks_head {
+                self.manifests.note_lack_of_head(client);
+            }
         } else if passed.status == StatusCode::NOT_FOUND
             && self.admissions.holds_offline(client, &self.config.offline)
             && self.manifests.find(client, name, &Method::HEAD, &request.headers).is_some()
@@ -140,13 +154,12 @@ impl Mirror {
     }
 
     /// Answers a GET of a kept manifest after a HEAD with the client's login, which Docker Hub does not count as a pull.
-    /// `None` if the GET is needed: the tag has moved, or the registry does not answer a HEAD as it would a GET.
     async fn revalidate(
         &self,
         asked: &MirrorRequest<'_>,
         name: &str,
         request: &Parts,
-    ) -> Result<Option<WebAnswer>, WebAnswer> {
+    ) -> Result<Revalidation, WebAnswer> {
         let client = &asked.client;
         let kept = || self.manifests.find(client, name, &Method::GET, &request.headers);
         let head = PassthroughRequest { head: true, ..question(asked, request) };
@@ -154,7 +167,7 @@ impl Mirror {
             Heard::Answer(passed) => passed,
             Heard::Kept(manifest) => {
                 manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
-                return Ok(Some(stale(manifest)));
+                return Ok(Revalidation::Confirmed(stale(manifest)));
             }
         };
         if matches!(passed.status.as_u16(), 401 | 429 | 502..=504) {
@@ -162,14 +175,18 @@ impl Mirror {
         }
         let digest =
             web::text(&passed.headers, CONTENT_DIGEST).and_then(|text| text.parse::<Sha256Digest>().ok());
-        let Some(digest) = digest.filter(|_| passed.status == StatusCode::OK) else { return Ok(None) };
+        let is_usable = passed.status == StatusCode::OK && passed.headers.contains_key(CONTENT_LENGTH);
+        let Some(digest) = digest.filter(|_| is_usable) else {
+            let is_passing = is_outage(passed.status);
+            return Ok(if is_passing { Revalidation::Unconfirmed } else { Revalidation::HeadUnusable });
+        };
         self.manifests.keep(client, name, &Method::HEAD, &passed);
         let Some(body) = kept().filter(|kept| kept.digest == digest).and_then(|kept| kept.body) else {
-            return Ok(None);
+            return Ok(Revalidation::Unconfirmed);
         };
         self.admit(client);
         self.admissions.note_sizes(client, &body);
-        Ok(Some(pass_back(PassedOn { body: body.into(), ..passed }, asked, request)))
+        Ok(Revalidation::Confirmed(pass_back(PassedOn { body: body.into(), ..passed }, asked, request)))
     }
 
     /// The login of an admitted client opens the blobs that he is about to ask for. Seeds are brought tokens, and are to have
@@ -208,7 +225,7 @@ impl Mirror {
             let is_gone = match &heard {
                 None => !origin.budgets().holds_requests_back(),
                 Some(Ok(passed)) => {
-                    passed.status.is_server_error() || passed.status == StatusCode::TOO_MANY_REQUESTS
+                    is_outage(passed.status) || passed.status == StatusCode::TOO_MANY_REQUESTS
                 }
                 Some(Err(error)) => error.is_transient(),
             };
@@ -287,16 +304,19 @@ impl Mirror {
             compression: d7y_types::Compression::None,
             format: d7y_types::Format::Tar,
         };
-        let parts =
-            reader::bytes(self.services.engine.clone(), Content::File(FileRef::of_blob(&blob)), range);
+        let failed = |error: std::io::Error| refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string());
+        let parts = self.services.engine.mirrored(&blob, range).await.map_err(failed)?;
         let parts = parts
             .inspect_err(move |error| tracing::warn!(%digest, %error, "a blob was not given to its end"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
-        match web::begun(parts.boxed()).await {
-            Ok(body) => Ok(head.map(|_| body)),
-            Err(error) => Err(refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string())),
-        }
+        let body = web::begun(parts.boxed()).await.map_err(failed)?;
+        Ok(head.map(|_| body))
     }
+}
+
+/// 501 is none: a registry that is well answers so to a HEAD that it does not implement.
+fn is_outage(status: StatusCode) -> bool {
+    status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
 }
 
 fn question(asked: &MirrorRequest<'_>, request: &Parts) -> PassthroughRequest {

@@ -15,7 +15,7 @@ use d7y_origin::{PullToken, TreeProtocol};
 use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_peer_core::{Attempts, Lack, Login, Standstill, TaskEvent, is_preheat_over};
 use d7y_proto::scheduler::{LayerProgress, Preheat, PreheatState, PullGrant};
-use d7y_store::{Layer, Staging};
+use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{Content, FailureCode, Moment};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -222,6 +222,9 @@ impl Preheater {
     /// Opens the layer and waits for all of it; returns how many bytes that are.
     async fn attempt(&self, layer: &Content, teller: &Teller<'_>) -> Result<u64, Missing> {
         self.services.engine.blocklist().admit(layer)?;
+        if !self.fits_above_floor(layer).await {
+            return Err(Missing { lack: Lack::Lasting, why: StoreError::Full(Shortage::Floor).to_string() });
+        }
         let ready = match self.services.engine.open(layer, Asker::Local).await.map_err(Missing::from)? {
             Open::Ready(ready) => ready,
             Open::Following(progress) => follow(progress, teller).await?,
@@ -233,6 +236,15 @@ impl Preheater {
             tracing::warn!(layer = %layer.task(), error = failure.message, "a preheated layer is not for its image");
         }
         self.complete(&ready, teller).await
+    }
+
+    /// Checked before a layer is opened, because a node that reads a layer from its registry stores all of it.
+    async fn fits_above_floor(&self, content: &Content) -> bool {
+        let store = self.services.store.clone();
+        let Some(bytes) = content.bytes().filter(|_| !store.has(content.task())) else { return true };
+        // A layer is kept both compressed and unpacked.
+        let least = if content.is_verbatim() { bytes } else { bytes.saturating_mul(2) };
+        tokio::task::spawn_blocking(move || store.make_room_above_floor(least)).await.unwrap_or(true)
     }
 
     /// Wants what is missing, and waits for it.
@@ -278,7 +290,12 @@ impl Preheater {
     /// not come to it yet, or has found other chunks there: then only who held the layer could help, and nobody has come back.
     fn stalled(&self, full_before: u64, failure: Option<OpenFailure>) -> Missing {
         let why = match failure {
-            _ if self.services.metrics.store_full.get() > full_before => NO_ROOM.to_owned(),
+            _ if self.services.metrics.store_full.get() > full_before => {
+                match self.services.store.last_shortage() {
+                    Shortage::Limit => NO_ROOM.to_owned(),
+                    shortage => StoreError::Full(shortage).to_string(),
+                }
+            }
             Some(failure) => failure.message,
             None => return Missing::yet("no peer gives what is missing"),
         };

@@ -240,7 +240,7 @@ impl Transfer<'_> {
         let chunk = &layer.chunk(number)?;
         let frame = self.frame(chunk)?;
         let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());
-        store.make_room(chunk.bytes() + frame_bytes as u64, layer.digest())?;
+        store.make_room_for(chunk.bytes() + frame_bytes as u64, layer.reference(), layer.digest())?;
 
         if let Some(frame) = &frame {
             layer.keep_frame(number, &frame.encoded)?;

@@ -1,6 +1,6 @@
 //! The store's share of its disk, and the room that is left there for others.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ pub enum Shortage {
     Limit,
     /// The file system has too little left, whoever has filled it.
     Disk,
-    /// The file would take the free space too near to the kubelet's eviction threshold.
+    /// The data would take the free space too near to the kubelet's eviction threshold.
     Floor,
 }
 
@@ -111,6 +111,8 @@ pub(crate) struct OfImages {
     pub bytes: Arc<AtomicU64>,
     /// The part of the file system that the cache leaves free, or 0.
     pub keep_free_percent: AtomicU64,
+    /// The number of containers' reads that wait for each layer.
+    pub waited_for: Mutex<HashMap<Sha256Digest, usize>>,
 }
 
 impl OfImages {

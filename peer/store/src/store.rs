@@ -415,7 +415,7 @@ impl Store {
 
 mod commit;
 mod evict;
-mod images;
+pub(crate) mod images;
 pub(crate) mod outlook;
 mod quotas;
 pub(crate) mod scratch;

@@ -132,7 +132,17 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
         assert!(matches!(refused, Some((150.., StoreError::Full(Shortage::Floor)))), "{refused:?}");
         let stat = rustix::fs::statvfs(&scratch.mounted).unwrap();
         assert!(stat.f_bavail * 100 / stat.f_blocks >= 16, "a download stops above the kubelet's threshold");
-        assert!(store.holds(&large(3)), "a container's layer is still stored");
+
+        let layer = fixture(3);
+        let stored = commit(&store, &layer, 0);
+        let keep = || store.keep(&stored, 0, &layer.frames[0], &layer.data[0]);
+        for images in [vec![], vec![stored.digest()]] {
+            store.set_images(images.into_iter().chain([of_image.digest()]));
+            assert!(matches!(keep(), Err(StoreError::Full(Shortage::Floor))), "no container waits for it");
+        }
+        assert!(!store.make_room_above_floor(100 << 20));
+        let _waiting = store.waited_for(stored.digest());
+        keep().expect("a container's layer is still stored");
     }
 }
 

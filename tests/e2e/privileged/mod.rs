@@ -16,6 +16,7 @@ mod export;
 mod fallback;
 mod faults;
 mod fixtures;
+mod floor;
 mod formats;
 mod full;
 mod gone;

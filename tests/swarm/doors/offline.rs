@@ -219,16 +219,20 @@ async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
         )
     });
     let registry = registry.await;
-    let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
-    for (body, head_status, methods) in [
-        ("old", "200", "GET"),
-        ("new", "200", "HEAD GET"),
-        ("old", "200", "HEAD"),
-        ("new", "405", "HEAD GET"),
-    ] {
-        *state.lock() = (body, head_status);
-        let answer = door.ask("GET /v2/app/manifests/1").await;
-        assert_eq!((&*answer.text(), &*registry.methods()), (body, methods));
+    for refusal in ["405", "501"] {
+        let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
+        for (body, head_status, methods) in [
+            ("old", "200", "GET"),
+            ("new", "200", "HEAD GET"),
+            ("old", "200", "HEAD"),
+            ("new", refusal, "HEAD GET"),
+            ("new", refusal, "GET"),
+            ("old", refusal, "GET"),
+        ] {
+            *state.lock() = (body, head_status);
+            let answer = door.ask("GET /v2/app/manifests/1").await;
+            assert_eq!((&*answer.text(), &*registry.methods()), (body, methods), "{refusal}");
+        }
     }
 }
 

@@ -5,6 +5,7 @@ mod file;
 pub mod key;
 mod layer;
 mod local;
+mod mirrored;
 mod published;
 pub mod ranges;
 mod seekable;

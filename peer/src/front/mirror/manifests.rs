@@ -3,7 +3,7 @@
 //! Kept in memory, by repository. Who may have them is for `admission` to say.
 
 use std::num::NonZeroUsize;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d7y_origin::PassedOn;
@@ -24,6 +24,8 @@ const MAX_NAMES: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 const MAX_BYTES: usize = 32 << 20;
 /// Of a tag (distribution specification, "Pulling manifests"), and of a media type (RFC 6838, section 4.2).
 const MAX_WORD_BYTES: usize = 255;
+/// After this time a registry that did not answer a HEAD is tried with one again. The fault may have been temporary, and GETs count as pulls.
+const LACK_OF_HEAD_STANDS: Duration = Duration::from_secs(3600);
 
 pub struct Manifests(Mutex<Kept>);
 
@@ -31,6 +33,8 @@ struct Kept {
     /// By registry, repository, and tag or digest. A body lies under its digest alone, so that a tag ends with what it stands for.
     by_name: LruCache<(String, String, String), Manifest>,
     bytes: usize,
+    /// The registries that answered a GET but not the HEAD before it, and when.
+    without_head: LruCache<String, Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -46,7 +50,20 @@ pub struct Manifest {
 
 impl Manifests {
     pub fn new() -> Self {
-        Self(Mutex::new(Kept { by_name: LruCache::new(MAX_NAMES), bytes: 0 }))
+        Self(Mutex::new(Kept {
+            by_name: LruCache::new(MAX_NAMES),
+            bytes: 0,
+            without_head: LruCache::new(MAX_NAMES),
+        }))
+    }
+
+    /// True when a HEAD at the client's registry would only add to the GET.
+    pub fn lacks_head(&self, client: &Client) -> bool {
+        self.0.lock().without_head.get(&client.registry).is_some_and(|at| at.elapsed() < LACK_OF_HEAD_STANDS)
+    }
+
+    pub fn note_lack_of_head(&self, client: &Client) {
+        self.0.lock().without_head.put(client.registry.clone(), Instant::now());
     }
 
     /// Takes the registry's 200 to a GET or HEAD of `name`. One that cannot be kept still ends what was known of a tag.

@@ -1,0 +1,77 @@
+//! A node whose disk is fuller than `store.keepFreePercent` allows stores only what containers wait for, and fails nothing.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use d7y_bench::rig::cluster::MIRROR;
+use d7y_bench::rig::command::{command, run};
+use d7y_bench::rig::image::Content;
+use d7y_bench::rig::lab::Lab;
+use d7y_bench::rig::places::make_dir;
+
+use crate::images::{noise, over_busybox};
+use crate::stage::{in_lab, metric, node, start, wait_until, warm};
+use crate::tar::Tar;
+
+/// One percent of it is 20 MiB, and the cache that is never given up is half of that.
+const DISK_BYTES: u64 = 2 << 30;
+const FILE_BYTES: usize = 24 << 20;
+
+#[test]
+fn a_disk_below_the_floor_stays_above_the_kubelets_threshold_and_fails_no_pull() -> Result<()> {
+    in_lab(|lab| {
+        let content = noise(7, FILE_BYTES);
+        let image = over_busybox(lab, "large", Content::Tar(&Tar::default().file(b"noise", &content).end()))?;
+        let (cluster, wanted, _warm) = warm(lab, &image)?;
+        let disk = disk_with_16_percent_free(lab)?;
+        let directory = format!("store.directory={}", disk.join("peer").display());
+        let node = node(&cluster, lab, "node", &[&directory, "store.keepFreePercent=20", MIRROR], &[])?;
+        let is_safe = || -> Result<bool> {
+            let (free, total) = space(&disk)?;
+            Ok(free * 100 > total * 15)
+        };
+
+        node.pull_whole(lab, &wanted.reference.to_string())?;
+        ensure!(is_safe()?, "the mirror has filled the disk");
+        run(&mut node.node.ctr(&["images", "remove", "--sync", &wanted.reference.to_string()]))?;
+
+        let (digest, _) = &image.layers[1];
+        let (url, copy) =
+            (format!("http://{}/v2/app/blobs/{digest}", cluster.registry.name()), lab.dir().join("copy"));
+        let mut get = node.node.host.command(lab.places.daemon("d7y")?);
+        run(get
+            .args(["get", &url, "--digest", digest, "-o"])
+            .arg(&copy)
+            .arg("--peer")
+            .arg(node.peer.service.config_file()))?;
+        ensure!(is_safe()?, "a download has filled the disk");
+
+        let refused = || metric(&node.peer.service, "d7y_peer_store_full_total", &[]);
+        let before = refused()?;
+        let (started, line) = start(&node, &wanted, "first")?;
+        ensure!(line == "up", "the container said {line}");
+        wait_until("background downloads are refused", || Ok(refused()? > before))?;
+        ensure!(is_safe()?, "background downloads have filled the disk");
+        ensure!(fs::read(started.rootfs.join("noise"))? == content, "the container read other bytes");
+        Ok(())
+    })
+}
+
+fn disk_with_16_percent_free(lab: &Lab) -> Result<PathBuf> {
+    let (file, mounted) = (lab.dir().join("disk.img"), lab.dir().join("disk"));
+    make_dir(&mounted)?;
+    File::create(&file)?.set_len(DISK_BYTES)?;
+    run(command("mkfs.ext4", ["-q", "-m", "0", "-O", "^has_journal"]).arg(&file))?;
+    run(command("mount", ["-o", "loop"]).arg(&file).arg(&mounted))?;
+    let (free, total) = space(&mounted)?;
+    let filler = File::create(mounted.join("filler"))?;
+    rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, free - total * 16 / 100)?;
+    Ok(mounted)
+}
+
+/// The free and the total bytes of a file system.
+fn space(path: &Path) -> Result<(u64, u64)> {
+    let stat = rustix::fs::statvfs(path)?;
+    Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
+}
