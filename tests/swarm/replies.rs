@@ -41,21 +41,34 @@ async fn one_bad_reply_is_read_again_and_nobody_notices() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_bad_in_every_reply_is_given_up_after_three() {
+async fn what_is_bad_in_every_reply_is_given_up_after_two_copies() {
     for turn in 0..4 {
         let registry = FakeRegistry::start().await;
         let reference = TestLayer::random(3, 40_000).push(&registry);
         let turn = bad(&reference)[turn].clone();
-        // Only whole replies of the right length prove that it is the content.
-        let expected = if matches!(turn, Turn::Flip(_)) { Reason::Misnamed } else { Reason::BadReply };
+        // A wrong length shows in the reply's head, and costs no copy.
+        let requests = if matches!(turn, Turn::Flip(_)) { 2 } else { 3 };
         registry.always(turn.clone());
         let cluster = Cluster::new();
         let node = cluster.start("node", Role::Node, &[]).await;
         let (reason, message) = refused(node.client.open_layer(&reference, SOON).await);
-        assert_eq!(reason, expected, "{turn:?}: {message}");
-        assert_eq!(blob_requests(&registry), 3, "{turn:?}");
+        assert_eq!(reason, Reason::BadReply, "{turn:?}: {message}");
+        assert_eq!(blob_requests(&registry), requests, "{turn:?}");
         assert_eq!(node.client.status(SOON).await.unwrap().layers, []);
     }
+}
+
+/// The node's verdict on the layer holds for its blob, which it would otherwise read three times more to share it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_layer_that_is_bad_for_a_node_without_a_seed_is_not_read_again_as_a_shared_blob() {
+    let registry = FakeRegistry::start().await;
+    let reference = TestLayer::noise(2, 600_000).push(&registry);
+    registry.always(Turn::Flip(5000));
+    let cluster = Cluster::new();
+    let node = cluster.start("node", Role::Node, &[]).await;
+    refused(node.client.open_layer(&reference, SOON).await);
+    node.client.read_blob(&reference, SOON).await.unwrap().read_to_end(&mut Vec::new()).await.unwrap();
+    assert_eq!(blob_requests(&registry), 3, "two for the layer, and containerd's");
 }
 
 /// The seed's path to the registry may be at fault, so containerd has the last word. Its pull is all that a node adds.
@@ -74,7 +87,7 @@ async fn a_layer_that_is_bad_for_the_seed_costs_each_node_one_read() {
         let mut blob = Vec::new();
         node.client.read_blob(&reference, SOON).await.unwrap().read_to_end(&mut blob).await.unwrap();
         assert_eq!(blob.len() as u64, reference.size);
-        assert_eq!(blob_requests(&registry), 3 + nodes);
+        assert_eq!(blob_requests(&registry), 2 + nodes);
     }
 }
 

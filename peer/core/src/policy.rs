@@ -116,6 +116,9 @@ pub(crate) const ASK_AFTER: Duration = Duration::from_secs(1);
 /// mirror, two from the same cache; when a third one, as whole as the others, has another digest too, the registry has
 /// nothing else. More would only cost it more: containerd then tries for itself.
 pub const REPLIES: u32 = 3;
+/// The same for a layer that containerd pulls when d7y fails, so that each bad reply adds to the load of plain pulls. With one, a single
+/// damaged reply would make every node pull the layer.
+pub const LAYER_REPLIES: u32 = 2;
 
 /// A pause that is made now; the next one is twice as long, up to `most`.
 pub(crate) fn doubling(pause: &mut Duration, most: Duration) -> Duration {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
 use d7y_store::{Layer, Store, Visibility};
 use d7y_transfer::AccessKey;
-use d7y_types::{Content, Moment, PackId, TaskId};
+use d7y_types::{ChunkHash, Content, Moment, PackId, TaskId};
 use lru::LruCache;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::clock;
-use crate::content::{blob_of, is_guarded, key, plain_file};
+use crate::content::key::{self, KeyKind};
+use crate::content::{blob_of, is_guarded, plain_file};
 use crate::failure::{OpenFailure, chain, of_origin};
 use crate::names::Names;
 use crate::progress::Provenance;
@@ -38,6 +39,8 @@ pub struct Access {
     pub asks_for_tickets: bool,
     /// By name, and never by task: anybody can name a task at a registry of his own.
     probed: Answers<AccessKey>,
+    /// The digest of a blob's end, by name as well.
+    ends: Answers<Vec<ChunkHash>>,
     /// Or the time at which the registry gave none.
     public: Answers<Result<Visibility, Moment>>,
     /// By table.
@@ -67,7 +70,7 @@ impl Access {
         private_content: PrivateContent,
     ) -> Arc<Self> {
         let (origin, store, names) = (origin.clone(), store.clone(), names.clone());
-        let (probed, public, indexed, probing, repositories) = Default::default();
+        let (probed, ends, public, indexed, probing, repositories) = Default::default();
         let (asks_for_tickets, small_public) =
             (private_content == PrivateContent::Proven, LruCache::new(MAX_REMEMBERED).into());
         let opening_urls = LruCache::new(MAX_REMEMBERED).into();
@@ -79,6 +82,7 @@ impl Access {
             checking_urls: Answers::default(),
             asks_for_tickets,
             probed,
+            ends,
             public,
             indexed,
             probing,
@@ -88,14 +92,56 @@ impl Access {
     }
 
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.
-    pub async fn key_by(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
+    pub async fn key_by(&self, name: &Content, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
+        let end = self.ends.cell(id_of(name));
+        if kind == KeyKind::End {
+            return key::of_parts(
+                end.get_or_try_init(|| key::at_registry(&self.origin, name, kind, None)).await?,
+            );
+        }
         let probe = || async {
             match plain_file(name) {
                 Some(file) => key::at_origin(&self.origin, file, &self.access_for(name)).await,
-                None => key::at_registry(&self.origin, name).await,
+                None => {
+                    let end = end.get().and_then(|parts| parts.last().copied());
+                    key::of_parts(&key::at_registry(&self.origin, name, kind, end).await?)
+                }
             }
         };
         self.probed.cell(id_of(name)).get_or_try_init(probe).await.copied()
+    }
+
+    /// The key that peers of every release accept.
+    pub async fn key_for_all(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
+        self.key_by(name, KeyKind::MiddleAndEnd).await
+    }
+
+    /// True when `fits` accepts a key that the registry of this name gives.
+    pub async fn is_key_by(
+        &self,
+        name: &Content,
+        fits: impl Fn(AccessKey) -> bool,
+    ) -> Result<bool, OpenFailure> {
+        for kind in KeyKind::of(name) {
+            if fits(self.key_by(name, *kind).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The same for a task that is here.
+    pub async fn is_key_of(
+        &self,
+        layer: &Arc<Layer>,
+        fits: impl Fn(AccessKey) -> bool,
+    ) -> Result<bool, OpenFailure> {
+        for kind in KeyKind::of(layer.reference()) {
+            if fits(self.key_of(layer, *kind).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// True when the URL in another peer's request opens the guarded file that this peer holds under the name `held`. A URL that
@@ -133,7 +179,7 @@ impl Access {
             return true;
         }
         let own = key::at_origin(&self.origin, file, &self.access_for(asked)).await;
-        matches!((own, self.key_of(held).await), (Ok(own), Ok(held)) if own.0 == held.0)
+        matches!((own, self.key_of(held, KeyKind::MiddleAndEnd).await), (Ok(own), Ok(held)) if own.0 == held.0)
     }
 
     /// The origin's refusal of a file's URL, if it refuses it now.
@@ -161,27 +207,39 @@ impl Access {
         }
     }
 
-    /// The same, where the registry has been asked before.
-    pub fn known_key(&self, name: &Content) -> Option<AccessKey> {
-        self.probed.cell(id_of(name)).get().copied()
+    /// The key for which the registry has been asked before. All peers accept the one of two parts.
+    pub fn known_key(&self, name: &Content) -> Option<(KeyKind, AccessKey)> {
+        let end = || Some((KeyKind::End, key::of_parts(self.ends.cell(id_of(name)).get()?).ok()?));
+        self.probed.cell(id_of(name)).get().map(|key| (KeyKind::MiddleAndEnd, *key)).or_else(end)
+    }
+
+    /// Notes that a parent wants a ticket for a blob. That parent has just requested it without a login in vain, so this peer need not.
+    pub fn note_ticket_wanted(&self, name: &Content) {
+        let _ = self.public.cell(id_of(name)).set(Ok(Visibility::Private));
+    }
+
+    /// True when the registry or a parent has said since this peer's start that the blob needs a login.
+    pub(super) fn is_known_private(&self, name: &Content) -> bool {
+        self.public.cell(id_of(name)).get() == Some(&Ok(Visibility::Private))
     }
 
     /// The registry may have sent a wrong byte.
     pub fn forget_key(&self, name: &Content) {
         self.probed.forget(id_of(name));
+        self.ends.forget(id_of(name));
     }
 
     /// The key of a task that is here. The index of a seekable layer does not have it.
-    pub async fn key_of(&self, layer: &Arc<Layer>) -> Result<AccessKey, OpenFailure> {
+    async fn key_of(&self, layer: &Arc<Layer>, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
         let read = || async {
             let layer = layer.clone();
-            let key = tokio::task::spawn_blocking(move || key::in_index(&layer)).await;
+            let key = tokio::task::spawn_blocking(move || key::in_index(&layer, kind)).await;
             key.map_err(|panic| OpenFailure::internal(&panic))?.map_err(|error| OpenFailure::internal(&error))
         };
-        let id = blake3::keyed_hash(&layer.pack().table.0, &layer.digest().0);
+        let id = blake3::keyed_hash(&layer.pack().table.0, &[&layer.digest().0[..], &[kind as u8]].concat());
         match self.indexed.cell(id).get_or_try_init(read).await? {
             Some(key) => Ok(*key),
-            None => self.key_by(layer.reference()).await,
+            None => self.key_by(layer.reference(), kind).await,
         }
     }
 

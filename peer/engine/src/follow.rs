@@ -406,7 +406,7 @@ impl Upstream {
             stream.await.map_err(unreachable)?.next(IDLE_TIMEOUT).await.map_err(unreachable)
         };
         let answer = match ask(None).await? {
-            Opened::TicketWanted => ask(Some(self.access.key_by(layer.reference()).await?)).await?,
+            Opened::TicketWanted => ask(Some(self.access.key_for_all(layer.reference()).await?)).await?,
             answer => answer,
         };
         let sealed = match answer {

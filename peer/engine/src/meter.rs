@@ -14,6 +14,7 @@ pub struct Meter {
     bytes: AtomicU64,
     is_waiting: AtomicBool,
     bad_replies: Notify,
+    had_bad_reply: AtomicBool,
     workers: TaskTracker,
 }
 
@@ -45,7 +46,13 @@ impl Meter {
     }
 
     pub fn bad_reply(&self) {
+        self.had_bad_reply.store(true, Ordering::Relaxed);
         self.bad_replies.notify_one();
+    }
+
+    /// True when any read of this opening got a bad reply, also one that has ended since.
+    pub fn had_bad_reply(&self) -> bool {
+        self.had_bad_reply.load(Ordering::Relaxed)
     }
 
     pub async fn next_bad_reply(&self) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_chassis::tasks::OnEnd;
-use d7y_peer_core::policy::{INTAKE_EVERY, REPLIES, ROOM_LOOK_BYTES};
+use d7y_peer_core::policy::{INTAKE_EVERY, LAYER_REPLIES, REPLIES, ROOM_LOOK_BYTES};
 use d7y_peer_core::{Headway, Order, Parent, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
@@ -11,7 +11,8 @@ use d7y_types::{Content, FailureCode};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use crate::content::{containerd_can_pull, is_local};
+use crate::content::key::KeyKind;
+use crate::content::{OriginReads, containerd_can_pull, is_local};
 use crate::entry::Engine;
 use crate::failure::OpenFailure;
 use crate::follow::{NotReceived, Rights, gives_up};
@@ -43,7 +44,7 @@ impl Engine {
                 Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
                     Ok(ready) => return Ok(ready),
                     Err(refusal) => {
-                        bad_replies = self.left_to_containerd(content, &refusal).or(bad_replies);
+                        bad_replies = self.left_to_containerd(content, &refusal, reporter).or(bad_replies);
                         Some(Headway::Refused(refusal))
                     }
                 },
@@ -82,11 +83,33 @@ impl Engine {
     }
 
     /// The failure to report when a parent got only bad replies for a layer. A read by this node would come on top of containerd's.
-    fn left_to_containerd(&self, content: &Content, refusal: &Refusal) -> Option<OpenFailure> {
+    /// A seed checks the parent's verdict with one read, unless it has had a bad reply itself.
+    fn left_to_containerd(
+        &self,
+        content: &Content,
+        refusal: &Refusal,
+        reporter: &Reporter,
+    ) -> Option<OpenFailure> {
         let Refusal::Failed(failure) = refusal else { return None };
-        let is_left =
-            failure.code == FailureCode::BadReply && !self.config.seed && containerd_can_pull(content);
-        is_left.then(|| failure.clone())
+        let checks = self.config.seed && !reporter.meter.had_bad_reply();
+        (failure.code == FailureCode::BadReply && !checks && containerd_can_pull(content))
+            .then(|| failure.clone())
+    }
+
+    /// The origin's client for a first read, and the number of replies that this read may take of the `ordered` ones.
+    fn first_read(&self, content: &Content, reporter: &Reporter, ordered: u32) -> (OriginReads, u32) {
+        let inherited = self.openings.inherited();
+        let is_inherited_blob = inherited.layer_of(content.task()).is_some();
+        let mut reads = self.origin_reads.clone();
+        // The core makes a seed read again, and gives an inherited lease back to the seed.
+        if self.config.seed || is_inherited_blob || inherited.has_layer(content.task()) {
+            reads.origin = Arc::new(reads.origin.for_retrying_caller());
+        }
+        let most = match is_inherited_blob || containerd_can_pull(content) {
+            true => LAYER_REPLIES - u32::from(reporter.meter.had_bad_reply()),
+            false => REPLIES,
+        };
+        (reads, ordered.min(most))
     }
 
     async fn ask(
@@ -111,25 +134,31 @@ impl Engine {
         received
     }
 
-    /// Asks a parent once more with a ticket when it wants one, and with a token when it lacks a login.
+    /// Asks a parent again with each kind of ticket while it wants one, and with a token when it lacks a login.
     async fn receive_with_rights(
         &self,
         parent: &Parent,
         content: &Content,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, Refusal> {
-        let mut rights = Rights { key: self.access.known_key(content), grant: None };
+        let known = self.access.known_key(content);
+        let mut rights = Rights { key: known.map(|(_, key)| key), grant: None };
+        let mut untried = KeyKind::of(content).iter();
+        if let Some((tried, _)) = known {
+            let _ = untried.position(|kind| *kind == tried);
+        }
         loop {
             match self.upstream.receive(parent, content, rights.clone(), reporter).await {
                 Ok(ready) => return Ok(ready),
-                Err(NotReceived::TicketWanted) if rights.key.is_none() => {
-                    let key = reporter.while_working(self.access.key_by(content)).await;
-                    rights.key = Some(key.map_err(Refusal::Failed)?);
-                }
                 Err(NotReceived::TicketWanted) => {
-                    self.access.forget_key(content);
-                    let problem = "the parent has other content than this peer's origin";
-                    return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
+                    self.access.note_ticket_wanted(content);
+                    let Some(kind) = untried.next() else {
+                        self.access.forget_key(content);
+                        let problem = "the parent has other content than this peer's origin";
+                        return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
+                    };
+                    let key = reporter.while_working(self.access.key_by(content, *kind)).await;
+                    rights.key = Some(key.map_err(Refusal::Failed)?);
                 }
                 Err(NotReceived::Refused(
                     refusal @ Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. }),
@@ -175,12 +204,17 @@ impl Engine {
                 self.metrics.opened(opened::RECEIVED);
                 return Ok(ready);
             }
+            if let Some(failure) = self.failure_of_inherited_blob(&name.content) {
+                refused.get_or_insert(failure);
+                continue;
+            }
+            let (reads, replies) = self.first_read(content, reporter, replies);
             let work = async {
                 let _slot = self.slots.opening(&name.content).await;
                 let _under_way = self.under_way();
                 reporter.meter.reset();
                 tokio::select! {
-                    read = self.origin_reads.read(&name, reporter, replies) => read,
+                    read = reads.read(&name, reporter, replies) => read,
                     never = self.report_intake(content, reporter) => match never {},
                 }
             };

@@ -199,13 +199,14 @@ impl Openings {
         &self.inherited
     }
 
-    /// True while the task's last opening stands as failed because of bad replies.
-    pub fn had_bad_replies(&self, task: Sha256Digest) -> bool {
-        self.table.lock().get(&task).is_some_and(|opening| {
-            let outcome = &opening.progress.borrow().outcome;
-            opening.failed_until > Some(Instant::now())
-                && matches!(outcome, Some(Outcome::Failed(OpenFailure { code: FailureCode::BadReply, .. })))
-        })
+    /// The failure of the task's last opening, while it stands.
+    pub fn failure(&self, task: Sha256Digest) -> Option<OpenFailure> {
+        let openings = self.table.lock();
+        let opening = openings.get(&task).filter(|opening| opening.failed_until > Some(Instant::now()))?;
+        match &opening.progress.borrow().outcome {
+            Some(Outcome::Failed(failure)) => Some(failure.clone()),
+            _ => None,
+        }
     }
 
     /// True from the beginning of an opening to its outcome.

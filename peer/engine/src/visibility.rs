@@ -66,6 +66,9 @@ impl Engine {
 
     /// The layers of a private repository share one request. Each public layer needs its own, because other peers may have it then.
     async fn ask_repository(&self, name: &Content) -> Option<Visibility> {
+        if self.access.is_known_private(name) {
+            return Some(Visibility::Private);
+        }
         let answers = &self.access.repositories;
         let id = blake3::hash(format!("{}/{}", name.host(), name.repository()).as_bytes());
         let is_stale = |asked| clock::now().since(asked) >= ASK_REPOSITORY_EVERY;

@@ -124,7 +124,7 @@ pub const TABLE: &[Row] = &[
     row(ALL, Answer::TooLong, Verdict::Resolve, "a bad response or a wrong manifest; three attempts decide"),
     row(ALL, Answer::Short, Verdict::Again, "the connection broke; the read resumes at its offset"),
     row(ALL, Answer::IgnoresRange, Verdict::NextHost, "every read would download the blob again"),
-    row(ALL, Answer::RedirectLoop, Verdict::NextHost, "each attempt costs ten requests"),
+    row(ALL, Answer::RedirectLoop, Verdict::NextHost, "another attempt would follow the same redirects"),
     row(ALL, Answer::RedirectNowhere, Verdict::NextHost, "the redirect has no usable URL"),
     row(
         ALL,

@@ -19,6 +19,8 @@ use crate::transport::{Ask, Lane, Reply, Transport, host_and_port};
 
 /// containerd follows this many, and stops at the tenth.
 const MAX_REDIRECTS: usize = 9;
+/// A URL may redirect to itself once, for example to get a `Referer`. A third request would only continue the loop.
+const MAX_VISITS: usize = 2;
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
 
@@ -231,7 +233,7 @@ impl Fetcher {
         let want = ask.want;
         let mut url = target.endpoint.url(target.repository, ask.object);
         let mut speaker = Speaker::Registry;
-        let mut referer = None;
+        let (mut referer, mut visited) = (None, Vec::new());
         for _ in 0..=MAX_REDIRECTS {
             let mut headers = want.headers();
             if speaker == Speaker::Registry {
@@ -276,7 +278,10 @@ impl Fetcher {
                 speaker = Speaker::Storage;
             }
             referer = self::referer(&url);
-            url = next;
+            visited.push(std::mem::replace(&mut url, next));
+            if visited.iter().filter(|earlier| **earlier == url).count() >= MAX_VISITS {
+                break;
+            }
         }
         Err(OriginError::Redirect { host: host_and_port(&url), fault: RedirectFault::TooMany })
     }

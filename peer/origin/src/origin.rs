@@ -42,6 +42,7 @@ pub struct Origin {
     pub(crate) is_for_strangers: bool,
     /// Of blobs, as in `Patience`.
     pub(crate) bulk_expense: Expense,
+    pub(crate) caller_retries: bool,
     pub(crate) known_manifests: Option<Arc<crate::image::known::KnownManifests>>,
 }
 
@@ -109,6 +110,7 @@ impl Origin {
             proxied: Arc::default(),
             is_for_strangers: false,
             bulk_expense: Expense::Download,
+            caller_retries: false,
             known_manifests: None,
         })
     }
@@ -123,6 +125,13 @@ impl Origin {
     #[must_use]
     pub fn for_containers(&self) -> Self {
         Self { bulk_expense: Expense::Request, ..self.clone() }
+    }
+
+    /// The same origin for a caller that retries failed reads itself. A registry's server error before the first byte is not retried
+    /// here, because the two loops would multiply the requests.
+    #[must_use]
+    pub fn for_retrying_caller(&self) -> Self {
+        Self { caller_retries: true, ..self.clone() }
     }
 
     /// The cluster's budgets, which all that this origin asks by itself keeps to.
@@ -344,7 +353,7 @@ impl Origin {
         let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
         registries.refresh().await;
         let mut patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
-        patience.bulk_expense = self.bulk_expense;
+        (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
         let mut endpoints = registries.endpoints(registry)?;
         let itself = endpoints.pop();
         endpoints.retain(|mirror| mirror.capabilities.has(capability));

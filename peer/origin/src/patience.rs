@@ -21,6 +21,8 @@ const WORTHWHILE_BYTES: u64 = 4 << 10;
 pub(crate) struct Patience {
     /// The cost of a request for a whole body in the cluster's budget.
     pub bulk_expense: Expense,
+    /// The caller retries a read that a server error ends before its first byte.
+    pub caller_retries: bool,
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,
@@ -38,6 +40,7 @@ impl Patience {
     pub fn new(retry: RetryConfig, no_progress: Duration) -> Self {
         Self {
             bulk_expense: Expense::Download,
+            caller_retries: false,
             retry,
             no_progress,
             waited: Duration::ZERO,
@@ -104,6 +107,10 @@ impl Patience {
     /// The delay before the next attempt after one that failed with `error`; none when there should be no
     /// further one. `jitter` is in `0.0..1.0`.
     pub fn next_delay(&self, error: &OriginError, jitter: f64) -> Option<Duration> {
+        let is_server_error = matches!(error, OriginError::Refused { status, retry_after: None, .. } if status.is_server_error());
+        if is_server_error && self.caller_retries && !self.has_advanced {
+            return None;
+        }
         let attempts = match error.verdict()? {
             Verdict::Again if matches!(error, OriginError::Connect { .. }) => self.most_attempts(),
             Verdict::Again => self.retry.attempts.get(),
@@ -227,6 +234,20 @@ mod tests {
                 patience.next_delay(&error, 0.0)
             });
             assert_eq!(delays.sum::<Duration>().as_millis(), least_ms);
+        }
+    }
+
+    #[test]
+    fn a_caller_that_retries_gets_the_first_server_error_unless_bytes_would_be_lost() {
+        for (error, received, retries) in [
+            (refused(503, None), 0, false),
+            (refused(503, Some(1)), 0, true),
+            (refused(503, None), 1 << 20, true),
+        ] {
+            let mut patience = Patience { caller_retries: true, ..patience() };
+            patience.begin("registry.example").unwrap();
+            patience.advanced(received);
+            assert_eq!(patience.next_delay(&error, 0.0).is_some(), retries, "{error}");
         }
     }
 

@@ -10,14 +10,16 @@ use anyhow::{Result, ensure};
 use d7y_bench::rig::client::{Client, Wanted};
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::counter::{Answer, Asked, Traffic};
-use d7y_bench::rig::image::{Content, assemble, busybox};
+use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::{Node, Snapshotter};
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode};
+use tokio::sync::Barrier;
 
+use self::Bound::{Copies, Plain};
 use crate::images::{STAY, noise};
-use crate::stage::{SOON, UNLIMITED, node, push, with_nerdctl};
+use crate::stage::{SOON, UNLIMITED, node, push, wait_until, with_nerdctl};
 use crate::tar::Tar;
 
 /// Large enough for nodes to share the layer's blob.
@@ -34,51 +36,64 @@ struct Request<'a> {
 struct Fault {
     name: &'static str,
     answer: fn(&Request<'_>) -> Answer,
-    excess: Excess,
+    bound: Bound,
 }
 
-/// The load by which d7y is known to exceed plain pulls, for the whole cluster. Each is listed in `docs/reference/limitations.md`.
+/// The most that d7y may cost the registry. `docs/explanation/guarantees.md` says why some faults cost more than plain pulls.
 #[derive(Clone, Copy)]
-struct Excess {
-    copies: u64,
-    requests: u64,
+enum Bound {
+    /// No more than plain pulls.
+    Plain,
+    /// That, and no more than this many copies of the layer.
+    Copies(f64),
+    /// Plain pulls, and the seed's failed attempts: so many copies and requests for the cluster, with any number of nodes.
+    PlainAnd { copies: u64, requests: u64 },
 }
 
-const NONE: Excess = Excess { copies: 0, requests: 0 };
-/// The seed reads three bad replies before containerd pulls.
-const BAD_REPLIES: Excess = Excess { copies: 3, requests: 3 };
+/// The seed reads two bad replies before containerd pulls.
+const BAD_REPLIES: Bound = Bound::PlainAnd { copies: 2, requests: 2 };
 
-const fn requests(requests: u64) -> Excess {
-    Excess { copies: 0, requests }
+const fn requests(requests: u64) -> Bound {
+    Bound::PlainAnd { copies: 0, requests }
 }
 
-const fn fault(name: &'static str, excess: Excess, answer: fn(&Request<'_>) -> Answer) -> Fault {
-    Fault { name, answer, excess }
+const fn fault(name: &'static str, bound: Bound, answer: fn(&Request<'_>) -> Answer) -> Fault {
+    Fault { name, answer, bound }
 }
 
 /// CI runs the first [`IN_CI`].
 const FAULTS: &[Fault] = &[
-    fault("none", NONE, |_| Answer::Pass),
-    fault("503 for the seed", requests(5), |it| when(it.is_seed, status(503))),
+    fault("none", Plain, |_| Answer::Pass),
+    fault("503 for the seed", requests(2), |it| when(it.is_seed, status(503))),
     fault("wrong byte always", BAD_REPLIES, |_| Answer::Flip(500_000)),
-    fault("cut once", NONE, |it| when(it.earlier == 0, Answer::Break(500_000))),
-    fault("cut always", NONE, |_| Answer::Break(400_000)),
-    fault("cut once, no ranges", NONE, |it| match it.earlier {
-        0 => Answer::Break(500_000),
-        _ => Answer::IgnoreRange,
-    }),
-    fault("wrong byte once", NONE, |it| when(it.earlier == 0, Answer::Flip(500_000))),
-    fault("wrong byte for the seed", BAD_REPLIES, |it| when(it.is_seed, Answer::Flip(500_000))),
-    fault("503 once", NONE, |it| when(it.earlier == 0, status(503))),
-    fault("429 once", NONE, |it| when(it.earlier == 0, status(429))),
-    fault("404", NONE, |_| status(404)),
-    fault("slow first byte", NONE, |_| Answer::Late(Duration::from_secs(2))),
-    fault("redirect loop", requests(10), |it| {
+    fault("cut once", Plain, |it| when(it.earlier == 0, Answer::Break(500_000))),
+    fault("redirect loop", requests(2), |it| {
         let to = HeaderValue::from_str(&it.asked.path).expect("a path fits in a header");
         Answer::Refuse(StatusCode::TEMPORARY_REDIRECT, vec![(LOCATION, to)])
     }),
+    fault("connections refused for 5 s", Copies(1.2), |it| {
+        when(it.earlier == 0, Answer::Outage(500_000, Duration::from_secs(5)))
+    }),
+    fault("two stalls of 3 s", Copies(1.3), |it| match it.earlier {
+        0 => Answer::Stall(&[300_000, 900_000], Duration::from_secs(3)),
+        // The seed has left the first connection during its stall.
+        1 if it.is_seed => Answer::Stall(&[300_000], Duration::from_secs(3)),
+        _ => Answer::Pass,
+    }),
+    fault("cut always", Plain, |_| Answer::Break(400_000)),
+    fault("cut once, no ranges", Plain, |it| match it.earlier {
+        0 => Answer::Break(500_000),
+        _ => Answer::IgnoreRange,
+    }),
+    fault("wrong byte once", Plain, |it| when(it.earlier == 0, Answer::Flip(500_000))),
+    fault("wrong byte for the seed", BAD_REPLIES, |it| when(it.is_seed, Answer::Flip(500_000))),
+    fault("503 once", Plain, |it| when(it.earlier == 0, status(503))),
+    fault("429 once", Plain, |it| when(it.earlier == 0, status(429))),
+    fault("404", requests(1), |_| status(404)),
+    fault("slow first byte", Plain, |_| Answer::Late(Duration::from_secs(2))),
+    fault("503 always", requests(20), |_| status(503)),
 ];
-const IN_CI: usize = 4;
+const IN_CI: usize = 5;
 
 fn when(is_faulty: bool, answer: Answer) -> Answer {
     if is_faulty { answer } else { Answer::Pass }
@@ -116,19 +131,36 @@ fn compare(lab: &Lab, client: &dyn Client, nodes: usize, faults: &[Fault]) -> Re
             assemble(lab, &format!("row{number}"), &STAY, &[Content::Tar(&base), Content::Tar(&tar)])?;
         let (wanted, (layer, layer_bytes)) = (push(&cluster, &image)?, &image.layers[1]);
         let run = |nodes: &[Node], snapshotter| {
-            inject(&cluster, layer, fault);
-            start_all(&cluster, client, nodes, &Wanted { snapshotter, ..wanted.clone() })
+            inject(&cluster, &image, fault, nodes.len());
+            let outcome = start_all(&cluster, client, nodes, &Wanted { snapshotter, ..wanted.clone() });
+            wait_until("the registry is back", || Ok(!cluster.registry.counter.is_down())).map(|()| outcome)
         };
-        let (expected, limit) = run(&plain, Snapshotter::Overlayfs);
-        let (started, cost) = run(&lazy, Snapshotter::D7y);
+        let (expected, limit) = run(&plain, Snapshotter::Overlayfs)?;
+        let (started, cost) = run(&lazy, Snapshotter::D7y)?;
+        let copies = |sent: &Traffic| {
+            sent.blobs.get(layer).map_or(0, |blob| blob.body_bytes) as f64 / *layer_bytes as f64
+        };
         let row = format!(
-            "{}, {nodes} nodes: d7y started {started} for {} bytes in {} requests, containerd {expected} for {} in {}",
-            fault.name, cost.body_bytes, cost.requests, limit.body_bytes, limit.requests
+            "{}, {nodes} nodes: d7y started {started} for {:.2} copies in {} requests, containerd {expected} for {:.2} in {}",
+            fault.name,
+            copies(&cost),
+            cost.requests,
+            copies(&limit),
+            limit.requests
         );
         eprintln!("    {row}");
         ensure!(number > 0 || expected == nodes, "containerd fails without a fault: {row}");
-        let is_cheap = cost.body_bytes <= limit.body_bytes + fault.excess.copies * layer_bytes
-            && cost.requests <= limit.requests + fault.excess.requests;
+        let has_asked = |sent: &Traffic| sent.blobs.get(layer).is_some_and(|blob| blob.requests > 0);
+        ensure!(has_asked(&cost) && has_asked(&limit), "the layer was not requested: {row}");
+        let (more_copies, more_requests) = match fault.bound {
+            Bound::PlainAnd { copies, requests } => (copies, requests),
+            Plain | Copies(_) => (0, 0),
+        };
+        // A plain node that failed where d7y started would pull again, which is at least one more request for the layer.
+        let pulls_again = started.saturating_sub(expected) as u64;
+        let is_cheap = cost.body_bytes <= limit.body_bytes + more_copies.max(pulls_again) * layer_bytes
+            && cost.requests <= limit.requests + more_requests.max(pulls_again)
+            && !matches!(fault.bound, Copies(most) if started < nodes || copies(&cost) > most);
         if started < expected || !is_cheap {
             failed.push(row);
         }
@@ -137,12 +169,16 @@ fn compare(lab: &Lab, client: &dyn Client, nodes: usize, faults: &[Fault]) -> Re
     Ok(())
 }
 
-fn inject(cluster: &Cluster, layer: &str, fault: &Fault) {
-    let (layer, answer, count) = (layer.to_owned(), fault.answer, AtomicU32::new(0));
+fn inject(cluster: &Cluster, image: &Image, fault: &Fault, nodes: usize) {
+    let (base, layer) = (image.layers[0].0.clone(), image.layers[1].0.clone());
+    let (answer, count, all) = (fault.answer, AtomicU32::new(0), Arc::new(Barrier::new(nodes)));
     let seed: IpAddr = cluster.seed.address();
     cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
-        if asked.blob.as_ref() != Some(&layer) {
-            return Answer::Pass;
+        match &asked.blob {
+            Some(blob) if *blob == layer => {}
+            // The config. Nodes get it together, so that a fault of the layer finds all of them past the manifest.
+            Some(blob) if *blob != base => return Answer::Together(all.clone()),
+            _ => return Answer::Pass,
         }
         answer(&Request {
             asked,

@@ -20,11 +20,11 @@ async fn c4_a_layer_that_a_seed_calls_corrupt_is_left_to_containerd() {
     let seed = Peer::seed("seed", knows, &[]).await;
     let node = Peer::node("node", knows, &[]).await;
     // As many as make the seed sure.
-    registry.then(vec![Turn::Flip(5000); 3]);
+    registry.then(vec![Turn::Flip(5000); 2]);
     let refused = node.client.open_layer(&layer.reference, crate::running::PATIENCE).await.unwrap_err();
     assert_eq!(refused.reason(), d7y_proto::local::Reason::BadReply);
-    assert_eq!((seed.metric(BAD_REPLIES), node.metric(BAD_REPLIES)), (3, 0));
-    assert_eq!((requests(&registry), node.metric(FROM_ORIGIN)), (3, 0));
+    assert_eq!((seed.metric(BAD_REPLIES), node.metric(BAD_REPLIES)), (2, 0));
+    assert_eq!((requests(&registry), node.metric(FROM_ORIGIN)), (2, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,7 @@
 
 mod bob;
 mod cache;
+mod keys;
 mod outage;
 
 use std::path::PathBuf;
@@ -94,7 +95,7 @@ async fn assert_gives_bob_nothing(holder: &Peer, content: impl Into<Content>, se
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alices_nodes_have_one_copy_of_her_layer_for_two_small_requests_each() {
+async fn alices_nodes_have_one_copy_of_her_layer_for_one_small_request_each() {
     let tenants = Tenants::new().await;
     let layer = TestLayer::random(80, 50_000);
     let reference = layer.push(&tenants.registry);
@@ -102,13 +103,15 @@ async fn alices_nodes_have_one_copy_of_her_layer_for_two_small_requests_each() {
     let one = tenants.node("one", &[&seed]).await;
     one.assert_reads(&reference, &layer).await;
     seed.crash().await;
-    let before = tenants.given().len();
+    let (before, all_before) = (tenants.given().len(), tenants.registry.seen().len());
     let two = tenants.node("two", &[&one]).await;
     two.assert_reads(&reference, &layer).await;
     assert_eq!(one.metric(FROM_ORIGIN).await + two.metric(FROM_ORIGIN).await, 0.0);
     let given = tenants.given();
     assert_eq!(given.iter().filter(|range| range.is_none()).count(), 1, "{given:?}");
-    assert_eq!(given.len() - before, 2, "the holder has the key in its index: {given:?}");
+    assert_eq!(given.len() - before, 1, "the holder has the key in its index: {given:?}");
+    cache::wait_for_marks(&two, &reference, "private.", 1).await;
+    assert_eq!(tenants.registry.seen().len() - all_before, 3, "a challenge, a token and that request");
     assert_eq!(one.metric(REFUSED).await, 0.0);
 }
 
@@ -314,7 +317,7 @@ async fn one_request_without_a_login_says_that_a_layer_is_public_and_tickets_do_
     let reference = layer.push(&tenants.registry);
     let mut seed = tenants.seed().await;
     seed.client.open_layer(&reference, SOON).await.unwrap();
-    for (round, (turn, requests)) in [(Turn::Serve, 1), (Turn::status(404), 3)].into_iter().enumerate() {
+    for (round, (turn, requests)) in [(Turn::Serve, 1), (Turn::status(404), 2)].into_iter().enumerate() {
         let mark = seed.file_of(&reference, "public");
         seed.stop().await;
         std::fs::remove_file(mark).unwrap();

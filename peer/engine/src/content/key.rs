@@ -1,4 +1,4 @@
-//! The key of a blob, made of the digests of two parts of it (`docs/adr/0023`). Who has the index has those digests; all others ask the
+//! The key of a blob, made of the digests of one or two parts of it (`docs/adr/0023`). Who has the index has those digests; all others ask the
 //! registry for the parts, with their own login.
 
 use d7y_image::{LayerIndex, Samples};
@@ -16,20 +16,51 @@ use crate::failure::{self, OpenFailure};
 const FEW_BYTES: u64 = 32;
 /// Parts within this many bytes are read in one request, because registries limit requests more than bytes.
 const ONE_REQUEST_BYTES: u64 = 256 << 10;
+/// The length of an uncompressed tar or an EROFS image is a multiple of this.
+const TAR_BLOCK_BYTES: u64 = 512;
 
-pub async fn at_registry(origin: &Origin, name: &Content) -> Result<AccessKey, OpenFailure> {
-    // Whatever else is wrong there, this peer finds out when it reads the origin itself.
-    let denied = |why: &str| {
-        OpenFailure::new(
-            FailureCode::Unauthorized,
-            format!("peers give it only to who can read it at its registry: {why}"),
-        )
-    };
+/// The parts of a blob that a key is made of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyKind {
+    /// The end alone, which takes one request. Peers of release 7c55f28 refuse it.
+    End,
+    MiddleAndEnd,
+}
+
+impl KeyKind {
+    /// The kinds that open this content, the cheapest first.
+    ///
+    /// The end is enough for a compressed layer, where it holds a checksum of all content. The length tells which layers are compressed,
+    /// because the registry confirms it. The compression in a name is only the asker's claim.
+    pub fn of(content: &Content) -> &'static [Self] {
+        match content {
+            Content::Layer(layer)
+                if layer.size > ONE_REQUEST_BYTES && !layer.size.is_multiple_of(TAR_BLOCK_BYTES) =>
+            {
+                &[Self::End, Self::MiddleAndEnd]
+            }
+            _ => &[Self::MiddleAndEnd],
+        }
+    }
+}
+
+/// The digests of a key's parts, read at the registry. `end` is the digest of the last part, if that was read before.
+pub async fn at_registry(
+    origin: &Origin,
+    name: &Content,
+    kind: KeyKind,
+    end: Option<ChunkHash>,
+) -> Result<Vec<ChunkHash>, OpenFailure> {
     let blob = blob_of(name).filter(|blob| blob.size > 0).ok_or_else(|| denied("none is named"))?;
-    let parts = match name {
+    let mut parts = match name {
         Content::Layer(_) => Samples::key_parts(blob.size),
         Content::File(file) => key_pieces(file),
     };
+    if kind == KeyKind::End {
+        parts.drain(..parts.len() - 1);
+    } else if end.is_some() {
+        parts.pop();
+    }
     let parts =
         read_parts(origin, &blob, &parts).await.map_err(|error| match failure::of_origin(&error) {
             failure if failure.code == FailureCode::Unavailable => failure,
@@ -39,7 +70,20 @@ pub async fn at_registry(origin: &Origin, name: &Content) -> Result<AccessKey, O
         Content::Layer(_) => ChunkHash(blake3::hash(&part).into()),
         Content::File(_) => key_piece_hash(part),
     });
-    key_from(&hashes.collect::<Vec<_>>()).ok_or_else(|| denied("the parts that would prove it are zeros"))
+    Ok(hashes.chain(end).collect())
+}
+
+/// The key of the parts that a registry has sent.
+pub fn of_parts(parts: &[ChunkHash]) -> Result<AccessKey, OpenFailure> {
+    key_from(parts).ok_or_else(|| denied("the parts that would prove it are zeros"))
+}
+
+/// Whatever else is wrong at the registry, this peer finds out when it reads the origin itself.
+fn denied(why: &str) -> OpenFailure {
+    OpenFailure::new(
+        FailureCode::Unauthorized,
+        format!("peers give it only to who can read it at its registry: {why}"),
+    )
 }
 
 /// Reads ascending ranges of a blob, in one request when they are close together.
@@ -81,8 +125,8 @@ pub async fn at_origin(
 }
 
 /// Nothing of a seekable layer, and of an index from before 2026-12-19.
-pub fn in_index(layer: &Layer) -> Result<Option<AccessKey>, StoreError> {
-    let hashes = match layer.reference().is_verbatim() {
+pub fn in_index(layer: &Layer, kind: KeyKind) -> Result<Option<AccessKey>, StoreError> {
+    let hashes: Vec<_> = match layer.reference().is_verbatim() {
         true => {
             let chunks = layer.chunks()?;
             let numbers = key_numbers(layer.reference().bytes().unwrap_or_default(), chunks.len() as u64);
@@ -90,7 +134,8 @@ pub fn in_index(layer: &Layer) -> Result<Option<AccessKey>, StoreError> {
         }
         false => LayerIndex::samples_in(&layer.shared_index()?).key_hashes(),
     };
-    Ok(key_from(&hashes))
+    let first = if kind == KeyKind::End { hashes.len().saturating_sub(1) } else { 0 };
+    Ok(key_from(&hashes[first..]))
 }
 
 /// Nothing where all parts are zeros, which anybody knows.

@@ -34,6 +34,15 @@ impl Engine {
         Some(self.openings.inherited().add(layer.task(), FileRef::of_blob(layer).task()))
     }
 
+    /// The registry's failure for the blob of an inherited layer. Reading the same bytes as a layer would only repeat it.
+    pub(crate) fn failure_of_inherited_blob(&self, content: &Content) -> Option<OpenFailure> {
+        let Content::Layer(layer) = content else { return None };
+        let failure = self.openings.failure(FileRef::of_blob(layer).task())?;
+        let is_of_registry =
+            failure.passing || matches!(failure.code, FailureCode::BadReply | FailureCode::NotFound);
+        (is_of_registry && self.openings.inherited().has_layer(content.task())).then_some(failure)
+    }
+
     /// Has a layer's blob as a file of the cluster, which one peer reads from the registry for all, and makes the layer's table of it: for those
     /// who do not believe each other's. The layer's digest proves what comes. Nothing where that is not worth it or fails.
     pub async fn read_shared(self: &Arc<Self>, content: &Content, reporter: &Reporter) -> Option<Arc<Layer>> {
@@ -96,7 +105,8 @@ impl Engine {
     /// True when a layer's blob may be had as a file of the cluster under this name: a copy may be here, or come, by somebody else's login.
     async fn may_share(self: &Arc<Self>, layer: &LayerRef) -> bool {
         // The seed would get the same bad replies again for the blob.
-        if !self.is_worth_sharing(layer) || self.openings.had_bad_replies(layer.task()) {
+        let failure = self.openings.failure(layer.task());
+        if !self.is_worth_sharing(layer) || failure.is_some_and(|it| it.code == FailureCode::BadReply) {
             return false;
         }
         // Of other formats the task does not show that anybody has had the blob.

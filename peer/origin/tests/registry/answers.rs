@@ -124,7 +124,7 @@ async fn check(speaker: Speaker, answer: Answer, verdict: Verdict, turn: Turn) {
         Verdict::Renew | Verdict::Resolve => FEW,
         Verdict::NextHost => 1,
     };
-    let hops = if answer == Answer::RedirectLoop { 10 } else { 1 };
+    let hops = if answer == Answer::RedirectLoop { 2 } else { 1 };
     assert_eq!(site.asked(), attempts * hops, "{name}, always: {}", kind(&outcome));
 
     let (mirror, site) = (Site::start(speaker).await, Site::start(speaker).await);

@@ -66,7 +66,7 @@ async fn where_a_redirect_may_not_lead() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let to = |url: &str| Turn::Redirect(url.to_owned());
     let cases = [
-        (Turn::RedirectToSelf, "redirect TooMany", 10),
+        (Turn::RedirectToSelf, "redirect TooMany", 2),
         (Turn::status(307), "redirect Location", 1),
         (to("ftp://storage.example/blob"), "redirect Location", 1),
         (to("file:///etc/passwd"), "redirect Location", 1),

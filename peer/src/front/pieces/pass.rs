@@ -69,7 +69,7 @@ impl Pass {
         let is_open = async {
             access.is_opened_by(layer.reference(), &check.asked).await || access.is_public(layer).await
         };
-        check.admit(access.key_of(layer), is_open, send).await
+        check.admit(access.is_key_of(layer, |key| check.has_ticket_of(key)), is_open, send).await
     }
 
     /// True when the asker may have staged pieces and their seals; false while it is not known how they have come.
@@ -90,7 +90,8 @@ impl Pass {
             }
             let is_open =
                 async { access.is_opened_by(name, &check.asked).await || access.are_public(pieces).await };
-            let admitting = check.admit(access.key_by(name), is_open, send);
+            let admitting =
+                check.admit(access.is_key_by(name, |key| check.has_ticket_of(key)), is_open, send);
             // The index has the key, and may be there before a slow registry has answered.
             let admitted = tokio::select! {
                 admitted = admitting => admitted,
@@ -109,18 +110,22 @@ impl Pass {
 }
 
 impl Check {
+    fn has_ticket_of(&self, key: AccessKey) -> bool {
+        self.ticket.is_some_and(|ticket| key.has_made(ticket, self.task, self.channel))
+    }
+
     /// The key is worked out only for who has a ticket, and the registry asked as anybody only for who has no right one.
     async fn admit(
         &self,
-        key: impl Future<Output = Result<AccessKey, OpenFailure>>,
+        is_valid: impl Future<Output = Result<bool, OpenFailure>>,
         is_open: impl Future<Output = bool>,
         send: &Feeder,
     ) -> Result<(), Opening> {
         let mut refusal = Opening::TicketWanted;
-        if let Some(ticket) = self.ticket {
-            match while_asked(key, send).await? {
-                Ok(key) if key.has_made(ticket, self.task, self.channel) => return Ok(()),
-                Ok(_) => {}
+        if self.ticket.is_some() {
+            match while_asked(is_valid, send).await? {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
                 // A seed without a login is brought a token for this.
                 Err(failure) => refusal = failed(failure),
             }

@@ -2,11 +2,8 @@
 //! and misbehaves on request.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,12 +12,20 @@ use http::header::{HOST, RANGE};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Barrier, watch};
+
+use self::body::counted;
+
+mod body;
+
+/// The longest that [`Answer::Together`] waits for the other requests.
+const GATHERING: Duration = Duration::from_secs(60);
 
 /// What left the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,6 +107,12 @@ pub enum Answer {
     Flip(u64),
     /// The whole blob with status 200, whatever range was asked for.
     IgnoreRange,
+    /// As [`Self::Break`], and the registry then refuses all connections and requests for this long.
+    Outage(u64, Duration),
+    /// As the registry does, but the body pauses for this long soon after each of these offsets.
+    Stall(&'static [u64], Duration),
+    /// As the registry does, once as many requests wait as the barrier is for.
+    Together(Arc<Barrier>),
 }
 
 /// Decides how a request is answered.
@@ -117,6 +128,8 @@ pub struct Counter {
 struct Shared {
     clients: Mutex<BTreeMap<IpAddr, Traffic>>,
     rule: Mutex<Option<Rule>>,
+    /// The length of the outage, while there is one.
+    outage: watch::Sender<Option<Duration>>,
     upstream: SocketAddr,
     http: Client<HttpConnector, Incoming>,
 }
@@ -139,6 +152,7 @@ impl Counter {
         let shared = Arc::new(Shared {
             clients: Mutex::default(),
             rule: Mutex::default(),
+            outage: watch::Sender::new(None),
             upstream,
             http: Client::builder(TokioExecutor::new()).build_http(),
         });
@@ -159,6 +173,11 @@ impl Counter {
         total
     }
 
+    /// True during an [`Answer::Outage`].
+    pub fn is_down(&self) -> bool {
+        self.shared.outage.borrow().is_some()
+    }
+
     /// Replaces the rule for new requests; `None` passes everything.
     pub fn set_rule(&self, rule: Option<Rule>) {
         *lock(&self.shared.rule) = rule;
@@ -177,9 +196,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn serve(listener: std::net::TcpListener, shared: Arc<Shared>) {
-    let listener =
-        TcpListener::from_std(listener).expect("the listener does not block and a runtime is here");
+async fn serve(socket: std::net::TcpListener, shared: Arc<Shared>) {
+    let mut outages = shared.outage.subscribe();
+    loop {
+        let listener = socket.try_clone().and_then(TcpListener::from_std);
+        let listener = listener.expect("the listener does not block and a runtime is here");
+        let outage = tokio::select! {
+            () = accept(listener, &shared) => None,
+            outage = outages.wait_for(Option::is_some) => outage.ok().and_then(|time| *time),
+        };
+        // Linux refuses connections to a listener that is shut down. One that was bound to a given port keeps it.
+        rustix::net::shutdown(&socket, rustix::net::Shutdown::Read).expect("the socket listens");
+        tokio::time::sleep(outage.unwrap_or_default()).await;
+        rustix::net::listen(&socket, 128).expect("the socket has kept its port");
+        shared.outage.send_replace(None);
+    }
+}
+
+async fn accept(listener: TcpListener, shared: &Arc<Shared>) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => drop(tokio::spawn(connection(stream, peer.ip(), shared.clone()))),
@@ -193,7 +227,10 @@ async fn connection(stream: TcpStream, client: IpAddr, shared: Arc<Shared>) {
     let _ = stream.set_nodelay(true);
     let service = service_fn(move |request| {
         let shared = shared.clone();
-        async move { Ok::<_, Infallible>(answer(request, client, shared).await) }
+        let is_down = shared.outage.borrow().is_some();
+        async move {
+            if is_down { Err("the registry is down") } else { Ok(answer(request, client, shared).await) }
+        }
     });
     // Clients hang up as they like; there is nobody to tell.
     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
@@ -217,7 +254,10 @@ async fn answer(mut request: Request<Incoming>, client: IpAddr, shared: Arc<Shar
         Answer::Refuse(status, headers) => return refuse(*status, headers),
         Answer::Late(delay) => tokio::time::sleep(*delay).await,
         Answer::IgnoreRange => drop(request.headers_mut().remove(RANGE)),
-        Answer::Pass | Answer::Break(_) | Answer::Flip(_) => {}
+        Answer::Together(all) => {
+            let _ = tokio::time::timeout(GATHERING, all.wait()).await;
+        }
+        Answer::Pass | Answer::Break(_) | Answer::Flip(_) | Answer::Outage(..) | Answer::Stall(..) => {}
     }
     match shared.forward(request).await {
         Ok(response) => response.map(|body| counted(body, asked, &answer, shared).boxed()),
@@ -272,93 +312,6 @@ fn refuse(status: StatusCode, headers: &[(HeaderName, HeaderValue)]) -> Reply {
 
 fn full(bytes: Bytes) -> BoxBody<Bytes, BoxedError> {
     Full::new(bytes).map_err(|never| match never {}).boxed()
-}
-
-fn counted(body: Incoming, asked: Asked, answer: &Answer, shared: Arc<Shared>) -> Counted {
-    let (breaks_at, flips_at) = match answer {
-        Answer::Break(offset) => (Some(*offset), None),
-        Answer::Flip(offset) => (None, Some(*offset)),
-        _ => (None, None),
-    };
-    Counted { body, asked, shared, sent: 0, breaks_at, flips_at, breaking: Breaking::No }
-}
-
-/// A response body on its way to the client.
-struct Counted {
-    body: Incoming,
-    asked: Asked,
-    shared: Arc<Shared>,
-    sent: u64,
-    breaks_at: Option<u64>,
-    flips_at: Option<u64>,
-    breaking: Breaking,
-}
-
-/// How far a break on request has come.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Breaking {
-    No,
-    Flush,
-    Now,
-}
-
-impl Counted {
-    fn pass(&mut self, data: Bytes) -> Result<Bytes, BoxedError> {
-        let data = match self.breaks_at.and_then(|offset| offset.checked_sub(self.sent)) {
-            Some(left) if left < data.len() as u64 => {
-                self.breaking = Breaking::Flush;
-                data.slice(..usize::try_from(left)?)
-            }
-            _ => data,
-        };
-        let length = data.len() as u64;
-        let end = self.sent + length;
-        let data = match self.flips_at.and_then(|offset| offset.checked_sub(self.sent)) {
-            Some(offset) if offset < length => {
-                let mut changed = data.to_vec();
-                changed[usize::try_from(offset)?] ^= 1;
-                changed.into()
-            }
-            _ => data,
-        };
-        self.sent = end;
-        self.shared.count(&self.asked, |_, bytes| *bytes += length);
-        Ok(data)
-    }
-}
-
-impl Body for Counted {
-    type Data = Bytes;
-    type Error = BoxedError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut TaskContext<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxedError>>> {
-        match self.breaking {
-            Breaking::No => {}
-            // What came before the break goes out first: hyper flushes while a body is pending.
-            Breaking::Flush => {
-                self.breaking = Breaking::Now;
-                context.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            Breaking::Now => return Poll::Ready(Some(Err("broken on request".into()))),
-        }
-        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(context));
-        Poll::Ready(frame.map(|frame| match frame?.into_data() {
-            Ok(data) => self.pass(data).map(Frame::data),
-            Err(other) => Ok(other),
-        }))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.breaking == Breaking::No && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }
 
 #[cfg(test)]

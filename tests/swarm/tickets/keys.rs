@@ -1,0 +1,51 @@
+//! The two kinds of keys: of a blob's end, and of its middle and end, which is the only kind that release 7c55f28 knows.
+
+use d7y_transfer::{AccessKey, Open};
+
+use super::bob::key_of;
+use super::{Bob, Tenants};
+use crate::SOON;
+use crate::layer::TestLayer;
+
+const PART_BYTES: usize = 64 << 10;
+
+/// The key of the end, and that of the middle and the end, of a blob of at most 2 MiB.
+fn keys(blob: &[u8]) -> [AccessKey; 2] {
+    let end = &blob[blob.len() - PART_BYTES..];
+    [key_of(&[end]), key_of(&[&blob[..PART_BYTES], end])]
+}
+
+/// The reference of each layer claims gzip.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_alone_opens_only_a_compressed_layer_and_both_parts_open_any() {
+    let tenants = Tenants::new().await;
+    let seed = tenants.seed().await;
+    for (layer, expected) in
+        [(TestLayer::noise(4, 100_000), [true, true]), (TestLayer::plain(1), [false, true])]
+    {
+        let reference = layer.push(&tenants.registry);
+        seed.client.open_layer(&reference, SOON).await.unwrap();
+        for (key, opens) in keys(&layer.blob).into_iter().zip(expected) {
+            assert_eq!(
+                Bob::called("alice").gets_by_open(&seed, &Open::new(&reference), Some(key)).await,
+                opens
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parent_that_refuses_the_key_of_the_end_gets_that_of_both_parts_for_one_more_request() {
+    let tenants = Tenants::new().await;
+    let layer = TestLayer::noise(4, 100_000);
+    let reference = layer.push(&tenants.registry);
+    let [_, both] = keys(&layer.blob);
+    let (address, mut heard, _listening) = Bob::called("seed").listens_for(Some(both)).await;
+    let node = tenants.alices("node", &[], |config| config.seeds = vec![address.to_string()]).await;
+    tokio::select! {
+        biased;
+        heard = heard.wait_for(|heard| heard.open.is_some()) => drop(heard.unwrap()),
+        opened = node.client.open_layer(&reference, SOON) => panic!("the key was not shown: {opened:?}"),
+    }
+    assert_eq!(tenants.given().iter().flatten().count(), 2, "{:?}", tenants.given());
+}
