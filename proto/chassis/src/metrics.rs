@@ -325,12 +325,14 @@ impl Server {
         match (request.method(), path, self.views.0.get(path)) {
             (&Method::GET, "/metrics", _) => self.metrics(),
             (&Method::GET, "/healthy", _) => self.healthy(),
+            // For liveness probes. A restart does not repair what fails `/healthy`, such as a full disk.
+            (&Method::GET, "/alive", _) => text(StatusCode::OK, "ok\n"),
             (_, _, Some(_)) if !is_here => text(
                 StatusCode::FORBIDDEN,
                 format!("{path} is shown only to who asks on the machine itself\n"),
             ),
             (&Method::GET, _, Some(view)) => document(view.clone()).await,
-            (_, "/metrics" | "/healthy", _) | (_, _, Some(_)) => {
+            (_, "/metrics" | "/healthy" | "/alive", _) | (_, _, Some(_)) => {
                 text(StatusCode::METHOD_NOT_ALLOWED, "GET only\n")
             }
             _ => text(StatusCode::NOT_FOUND, self.not_here()),
@@ -339,7 +341,7 @@ impl Server {
 
     fn not_here(&self) -> String {
         let paths: Vec<_> =
-            ["/metrics", "/healthy"].into_iter().chain(self.views.0.keys().copied()).collect();
+            ["/alive", "/metrics", "/healthy"].into_iter().chain(self.views.0.keys().copied()).collect();
         format!("only these are served here: {}\n", paths.join(", "))
     }
 

@@ -133,6 +133,7 @@ async fn metrics_and_health_answer_until_the_tasks_stop() {
         ("GET /metrics", "200 OK", "d7y_test_build_info{version=\"1.2.3\"} 1"),
         ("GET /metrics", "200 OK", "# EOF"),
         ("GET /healthy", "200 OK", "ok"),
+        ("GET /alive", "200 OK", "ok"),
         ("GET /answers", "200 OK", "[42]"),
         ("POST /answers", "405 Method Not Allowed", ""),
         ("GET /", "404 Not Found", "/metrics, /healthy, /answers"),
@@ -147,6 +148,7 @@ async fn metrics_and_health_answer_until_the_tasks_stop() {
     health.fail("store", "disk full");
     assert!(get(address, healthy).await.contains("503 Service Unavailable"));
     assert!(get(address, healthy).await.ends_with("store: disk full\n"));
+    assert!(get(address, &healthy.replace("healthy", "alive")).await.contains("200 OK"));
     health.recover("store");
     let guard = tasks.shutdown().drain_guard();
     tasks.shutdown().begin("test");
