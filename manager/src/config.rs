@@ -119,11 +119,17 @@ pub struct JobsConfig {
 pub struct HostsConfig {
     /// The life of the certificates of hosts that have joined with a token, up to 90 days; they renew them after two thirds of it.
     pub certificate_life: HumanDuration,
+    /// `NAMESPACE/NAME` of the Kubernetes service account whose pods may join as their Nodes. The manager must run in a pod of that
+    /// cluster, and revokes a host whose Node is deleted. The Helm chart sets this key.
+    pub kubernetes_service_account: String,
 }
 
 impl Default for HostsConfig {
     fn default() -> Self {
-        Self { certificate_life: HumanDuration::from_secs(24 * 3600) }
+        Self {
+            certificate_life: HumanDuration::from_secs(24 * 3600),
+            kubernetes_service_account: String::new(),
+        }
     }
 }
 
@@ -200,6 +206,10 @@ impl Validate for Config {
         }
         if !(LIFE_LIMITS.0..=LIFE_LIMITS.1).contains(&self.hosts.certificate_life.get()) {
             faults.push(Fault::new("hosts.certificateLife", "must be from 3s to 90d"));
+        }
+        let account = &self.hosts.kubernetes_service_account;
+        if !account.is_empty() && account.split('/').map(str::is_empty).ne([false, false]) {
+            faults.push(Fault::new("hosts.kubernetesServiceAccount", "must be NAMESPACE/NAME"));
         }
         let listens = [("grpc.listen", &self.grpc), ("metrics.listen", &self.metrics)];
         for (key, other) in listens {

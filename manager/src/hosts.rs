@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
 use crate::identity::token_hash;
+use crate::kubernetes::{Kubernetes, ReviewError};
 use crate::manager::{App, KEEP_AUDITS};
 use crate::members::internal;
 use crate::metrics::ByOutcome;
@@ -38,6 +39,10 @@ enum Refusal {
     Unadmitted(#[from] Unadmitted),
     #[error("{NAMES}")]
     Name,
+    #[error("service account tokens are not accepted; set hosts.kubernetesServiceAccount")]
+    NoKubernetes,
+    #[error(transparent)]
+    Review(#[from] ReviewError),
     #[error("its database failed; its log says how")]
     Database(#[from] DbError),
     #[error(transparent)]
@@ -123,6 +128,35 @@ impl Hosts {
         Ok(found.inspect(|_| tracing::info!(name, "a host is revoked")))
     }
 
+    /// Revokes each Kubernetes Node that is deleted, for as long as it is polled.
+    pub async fn keep_revoking_deleted_nodes(self) {
+        let Some(kubernetes) = &self.0.kubernetes else { return std::future::pending().await };
+        let mut is_failing = false;
+        loop {
+            let result = self.revoke_deleted_nodes(kubernetes).await;
+            if let (Err(error), false) = (&result, is_failing) {
+                tracing::warn!("cannot revoke the hosts of deleted Nodes: {error:#}");
+            }
+            is_failing = result.is_err();
+            tokio::time::sleep(self.0.settings.refresh).await;
+        }
+    }
+
+    async fn revoke_deleted_nodes(&self, kubernetes: &Kubernetes) -> anyhow::Result<()> {
+        // In this order, a Node that joins meanwhile is not taken for a deleted one.
+        let joined = self.0.db.kubernetes_nodes().await?;
+        let existing = kubernetes.node_names().await?;
+        for host in joined.iter().filter(|host| !existing.contains(&host.name)) {
+            if self.0.db.revoke_host_by_id(host.id, self.0.clock.wall()).await? {
+                self.0.issuing.list_revoked(&self.0.db).await?;
+                tracing::info!(name = host.name, "revoked a host whose Node was deleted");
+                let by = Actor { name: "Kubernetes", credential: "deleted Node".to_owned(), address: None };
+                self.record(by, "Revoke", json!({ "before": audited_host(host) })).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn certify(self, application: Application, from: IpAddr) -> Result<Admission, Refusal> {
         let (manager, key) = (&self.0, application.key.to_string());
         let now = manager.clock.wall();
@@ -146,24 +180,29 @@ impl Hosts {
     async fn admit(
         &self,
         token: &str,
-        Application { key, name, .. }: &Application,
+        application: &Application,
         from: IpAddr,
         life: Range<Timestamp>,
     ) -> Result<host::Model, Refusal> {
+        let Application { key, name, .. } = application;
         if !is_host_name(name) {
             return Err(Refusal::Name);
         }
-        let gone_before = self.0.issuing.gone_before();
-        let new = NewHost { token_hash: &token_hash(token), key: &key.to_string(), name, life, gone_before };
-        let host = self.0.db.admit_host(new).await??;
+        let key = &key.to_string();
+        let (host, credential) = if let Some(token) = application.service_account_token() {
+            self.0.kubernetes.as_ref().ok_or(Refusal::NoKubernetes)?.review(token, name).await?;
+            (self.0.db.admit_node(key, name, life).await??, "service account token".to_owned())
+        } else {
+            let gone_before = self.0.issuing.gone_before();
+            let new = NewHost { token_hash: &token_hash(token), key, name, life, gone_before };
+            let host = self.0.db.admit_host(new).await??;
+            let credential = format!("join token {}", host.token_id);
+            (host, credential)
+        };
         self.0.issuing.list_revoked(&self.0.db).await?;
         self.count("joined");
         tracing::info!(name = host.name, roles = host.roles, %from, "a host has joined");
-        let by = Actor {
-            name: &host.name,
-            credential: format!("join token {}", host.token_id),
-            address: Some(from),
-        };
+        let by = Actor { name: &host.name, credential, address: Some(from) };
         self.record(by, "Join", json!({ "after": audited_host(&host) })).await?;
         Ok(host)
     }

@@ -17,6 +17,7 @@ mod groups;
 mod hosts;
 mod identity;
 mod issuing;
+mod kubernetes;
 mod ldap;
 mod manager;
 mod members;
@@ -133,6 +134,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let (metrics_listener, metrics_address) = open(config.metrics.listen, "metrics.listen").await?;
     let identity = open_identity(&config)?;
     let (origin, location) = (open_origin(&config)?, secrets::database(&config)?);
+    let kubernetes = kubernetes::Kubernetes::open(&config.hosts.kubernetes_service_account)?;
     let (web, vault) = (secrets::web(&config, &identity)?, secrets::vault(&config)?);
     let mut registry = d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version);
     let (metrics, health) = (metrics::Metrics::register(&mut registry), Health::new());
@@ -148,6 +150,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {
         issuing: Issuing::new(config.hosts.certificate_life.get(), identity.clone(), clock.clone()),
+        kubernetes,
         clock,
         survey: survey::Survey::new(identity.clone()),
         changes: changes::Changes::default(),
@@ -241,6 +244,7 @@ fn serve_grpc(tasks: &Tasks, manager: Arc<Manager>, listener: TcpListener) {
     let interval = manager.settings.interval;
     let identity = manager.identity.clone();
     let hosts = Hosts(manager.clone());
+    keep(tasks, "deleted nodes", tasks.shutdown().closing(), hosts.clone().keep_revoking_deleted_nodes());
     let warm_ups = WarmUpsServer::new(preheat::WarmUps(manager.clone()));
     let warm_ups = Gated::new(warm_ups.max_decoding_message_size(MAX_COMMAND_BYTES), QUESTIONS);
     let members = Members::new(manager, tasks.clone());

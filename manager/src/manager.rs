@@ -34,6 +34,8 @@ pub(crate) struct Manager {
     pub clock: Clock,
     pub identity: Identity,
     pub issuing: Issuing,
+    /// Set if Kubernetes Nodes may join.
+    pub kubernetes: Option<crate::kubernetes::Kubernetes>,
     pub db: Database,
     pub pulse: Pulse,
     pub vault: Vault,

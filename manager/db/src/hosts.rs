@@ -18,6 +18,9 @@ const KEEP_HOSTS: Duration = Duration::from_secs(400 * 24 * 3600);
 /// A revoked key is told to all until this long after that, and after its last certificate has ended: their clocks may be behind,
 /// and connections outlive certificates.
 const KEEP_REVOKED: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The `token_id` of a host that has joined as a Kubernetes Node. Ids of join tokens begin at 1.
+const KUBERNETES: i64 = 0;
+const NODE_ROLE: &str = "node";
 
 /// A host that wants to join.
 #[derive(Debug, Clone)]
@@ -38,6 +41,8 @@ pub enum Unadmitted {
     Token,
     #[error("another host has the name {0}; revoke that, or join with a token that was made with --name {0}")]
     Taken(String),
+    #[error("a seed or a scheduler has the name {0}")]
+    NotANode(String),
     #[error("this host has been revoked; it can join again with a new token")]
     Revoked,
     #[error("this host is unknown here; it has to join again with a new token")]
@@ -87,26 +92,48 @@ impl Database {
         if is_taken && token.name.is_none() {
             return Ok(Err(Unadmitted::Taken(name.to_owned())));
         }
-        revoke(&transaction, name, now).await?;
-        let is_forgotten = host::Column::ExpiresAt.lt(now.minus(KEEP_HOSTS).0);
-        // One for each that comes, and no more: the clock may be wrong.
-        if let Some(old) = host::Entity::find().filter(is_forgotten).one(&transaction).await? {
-            host::Entity::delete_by_id(old.id).exec(&transaction).await?;
-        }
-        let row = host::ActiveModel {
-            name: Set(name.to_owned()),
-            key: Set(key.to_owned()),
-            roles: Set(token.roles.clone()),
-            token_id: Set(token.id),
-            created_at: Set(now.0),
-            expires_at: Set(life.end.0),
-            ..Default::default()
-        };
-        let admitted = host::Entity::insert(row).exec_with_returning(&transaction).await?;
+        let admitted = replace(&transaction, name, key, (token.id, &token.roles), life).await?;
         let uses_left = Set(token.uses_left - 1);
         join_token::ActiveModel { uses_left, ..token.into_active_model() }.update(&transaction).await?;
         transaction.commit().await?;
         Ok(Ok(admitted))
+    }
+
+    /// Admits a host that has proved to be the Kubernetes Node `name`. An earlier node with that name is revoked.
+    /// The name of a seed or a scheduler is refused.
+    pub async fn admit_node(
+        &self,
+        key: &str,
+        name: &str,
+        life: Range<Timestamp>,
+    ) -> Result<Result<host::Model, Unadmitted>, DbError> {
+        let transaction = self.begin().await?;
+        let member = member::Entity::find().filter(member::Column::Name.eq(name)).one(&transaction).await?;
+        let holder = named(name).one(&transaction).await?;
+        if member.is_some() || holder.is_some_and(|holder| holder.roles != NODE_ROLE) {
+            return Ok(Err(Unadmitted::NotANode(name.to_owned())));
+        }
+        let admitted = replace(&transaction, name, key, (KUBERNETES, NODE_ROLE), life).await?;
+        transaction.commit().await?;
+        Ok(Ok(admitted))
+    }
+
+    /// The hosts that have joined as Kubernetes Nodes and are not revoked.
+    pub async fn kubernetes_nodes(&self) -> Result<Vec<host::Model>, DbError> {
+        let nodes = host::Entity::find().filter(host::Column::TokenId.eq(KUBERNETES));
+        Ok(nodes.filter(host::Column::RevokedAt.is_null()).all(&self.connection).await?)
+    }
+
+    /// Revokes exactly this host, and not a later one with its name. Returns false if it was revoked already.
+    pub async fn revoke_host_by_id(&self, id: i64, now: Timestamp) -> Result<bool, DbError> {
+        let transaction = self.begin().await?;
+        let found = host::Entity::find_by_id(id).filter(host::Column::RevokedAt.is_null());
+        let Some(found) = found.one(&transaction).await? else { return Ok(false) };
+        host::ActiveModel { revoked_at: Set(Some(now.0)), ..found.into_active_model() }
+            .update(&transaction)
+            .await?;
+        transaction.commit().await?;
+        Ok(true)
     }
 
     /// Notes that the host with this key is given a certificate until then, however long ago its last one has ended.
@@ -175,6 +202,33 @@ fn usable(now: Timestamp) -> sea_orm::Select<join_token::Entity> {
 
 fn named(name: &str) -> sea_orm::Select<host::Entity> {
     host::Entity::find().filter(host::Column::Name.eq(name)).filter(host::Column::RevokedAt.is_null())
+}
+
+/// Adds a host, and revokes the one that had its name.
+async fn replace(
+    on: &impl ConnectionTrait,
+    name: &str,
+    key: &str,
+    (token_id, roles): (i64, &str),
+    life: Range<Timestamp>,
+) -> Result<host::Model, DbErr> {
+    let now = life.start;
+    revoke(on, name, now).await?;
+    let is_forgotten = host::Column::ExpiresAt.lt(now.minus(KEEP_HOSTS).0);
+    // One for each that comes, and no more: the clock may be wrong.
+    if let Some(old) = host::Entity::find().filter(is_forgotten).one(on).await? {
+        host::Entity::delete_by_id(old.id).exec(on).await?;
+    }
+    let row = host::ActiveModel {
+        name: Set(name.to_owned()),
+        key: Set(key.to_owned()),
+        roles: Set(roles.to_owned()),
+        token_id: Set(token_id),
+        created_at: Set(now.0),
+        expires_at: Set(life.end.0),
+        ..Default::default()
+    };
+    host::Entity::insert(row).exec_with_returning(on).await
 }
 
 async fn revoke(on: &impl ConnectionTrait, name: &str, now: Timestamp) -> Result<Option<host::Model>, DbErr> {

@@ -54,6 +54,7 @@ impl Api {
         let (interval, refresh) = (Duration::from_secs(5), Duration::from_secs(30));
         let settings = Settings { interval, refresh, keep_for: Duration::from_secs(3600), keep_most: 100 };
         let manager = Manager {
+            kubernetes: None,
             issuing: crate::issuing::Issuing::new(
                 Duration::from_secs(3600),
                 Identity::unencrypted("manager"),

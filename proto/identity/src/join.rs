@@ -34,6 +34,8 @@ const MAX_ANSWER_BYTES: u32 = 64 << 10;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// So that scanners for leaked secrets, and people, know it when they see it.
 const TOKEN_PREFIX: &str = "d7yj_";
+/// Marks [`Application::token`] as the token of a Kubernetes service account.
+const SERVICE_ACCOUNT_PREFIX: &str = "kubernetes:";
 
 /// A join token: the authority by which the host knows its manager, and a secret by which the manager knows the host.
 #[derive(Clone, PartialEq, Eq)]
@@ -48,7 +50,7 @@ pub struct Application {
     pub key: PublicKey,
     /// The name that it wants; counts only when it joins.
     pub name: String,
-    /// [`JoinToken::secret`], when it joins.
+    /// [`JoinToken::secret`] or a marked service account token, when it joins.
     pub token: Option<String>,
 }
 
@@ -81,6 +83,12 @@ pub enum JoinError {
 pub trait Registrar: Send + Sync + 'static {
     /// The applicant has shown that it has the key.
     fn decide(&self, application: Application, from: IpAddr) -> BoxFuture<'_, Result<Admission, String>>;
+}
+
+impl Application {
+    pub fn service_account_token(&self) -> Option<&str> {
+        self.token.as_deref()?.strip_prefix(SERVICE_ACCOUNT_PREFIX)
+    }
 }
 
 impl JoinToken {
@@ -123,8 +131,29 @@ pub async fn join(
     name: &str,
     key: HostKey,
 ) -> Result<ClusterFile, JoinError> {
-    let application = Application { key: key.public(), name: name.to_owned(), token: Some(token.secret()) };
-    let Admission { membership, index_keys } = apply(manager, &[token.authority], &key, application).await?;
+    join_with(manager, &[token.authority], token.secret(), name, key).await
+}
+
+/// Joins as the Kubernetes Node `name`, with the service account token of a pod on it. A key that the manager knows is renewed.
+pub async fn join_as_node(
+    manager: &str,
+    authorities: &[PublicKey],
+    token: &str,
+    name: &str,
+    key: HostKey,
+) -> Result<ClusterFile, JoinError> {
+    join_with(manager, authorities, format!("{SERVICE_ACCOUNT_PREFIX}{token}"), name, key).await
+}
+
+async fn join_with(
+    manager: &str,
+    authorities: &[PublicKey],
+    token: String,
+    name: &str,
+    key: HostKey,
+) -> Result<ClusterFile, JoinError> {
+    let application = Application { key: key.public(), name: name.to_owned(), token: Some(token) };
+    let Admission { membership, index_keys } = apply(manager, authorities, &key, application).await?;
     let index_keys = index_keys.into_iter().map(|key| key.0).collect();
     Ok(ClusterFile { secrets: Vec::new(), host: Some(Host { key, membership }), index_keys })
 }

@@ -42,7 +42,7 @@ pub use grpc::{caller, channel, incoming, incoming_with_door, lazy_channel, only
 pub use history::{History, mark_secured};
 pub use host_key::{HostKey, PublicKey, SecretError};
 pub use identity::{Caller, Identity};
-pub use join::{Admission, Application, JoinError, JoinToken, Registrar, join};
+pub use join::{Admission, Application, JoinError, JoinToken, Registrar, join, join_as_node};
 pub use keys::IdentityError;
 pub use membership::Membership;
 pub use secret::ClusterSecret;

@@ -47,7 +47,7 @@ impl ClusterSecret {
     }
 
     /// The authority's public key.
-    pub(crate) fn public(&self) -> PublicKey {
+    pub fn public(&self) -> PublicKey {
         self.key().public()
     }
 

@@ -13,6 +13,7 @@ pub struct Model {
     pub key: String,
     /// Those of its token, with commas between them.
     pub roles: String,
+    /// 0 for a Kubernetes Node, which joins with a service account token.
     pub token_id: i64,
     pub created_at: i64,
     /// The latest end of a certificate that it was given.

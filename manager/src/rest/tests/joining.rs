@@ -69,3 +69,31 @@ async fn join_tokens_that_cannot_be_are_refused() {
         assert_eq!(api.ask(Method::POST, TOKENS, Some(by), &body).await.0, expected, "{body}");
     }
 }
+
+#[tokio::test]
+async fn kubernetes_node_replaces_only_a_node_of_its_name() {
+    let mut api = Api::new().await;
+    api.become_an_authority();
+    let root = api.token(1, &["hosts"]).await;
+    let made = api.ask(Method::POST, TOKENS, Some(&root), &json!({ "roles": ["seed"] })).await.1;
+    assert!(api.lets_join("seed", 1, &made).await);
+    let (db, now) = (&api.manager.db, api.manager.clock.wall());
+    let admit = async |key, name| db.admit_node(key, name, now..now).await.unwrap();
+    assert!(admit("thief", "seed").await.is_err());
+    let (first, second) = (admit("first", "n1").await.unwrap(), admit("second", "n1").await.unwrap());
+    assert_eq!(db.revoked_keys(now).await.unwrap(), ["first"]);
+    // The deletion of the first Node is noticed only after its successor has joined.
+    assert!(!db.revoke_host_by_id(first.id, now).await.unwrap());
+    assert_eq!(db.kubernetes_nodes().await.unwrap(), [second]);
+}
+
+#[tokio::test]
+async fn kubernetes_tokens_are_refused_unless_configured() {
+    let mut api = Api::new().await;
+    api.become_an_authority();
+    let token = Some("kubernetes:token".to_owned());
+    let application = Application { key: PublicKey([1; 32]), name: "n1".into(), token };
+    let hosts = crate::hosts::Hosts(api.manager.clone());
+    let refusal = hosts.decide(application, [127, 0, 0, 1].into()).await.unwrap_err();
+    assert!(refusal.contains("hosts.kubernetesServiceAccount"), "{refusal}");
+}

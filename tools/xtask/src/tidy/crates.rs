@@ -11,6 +11,7 @@ const USES: &[(&str, &[&str])] = &[
     ("proto", &["identity", "types"]),
     ("proto/chassis", &["types"]),
     ("proto/image", &["types"]),
+    ("proto/kubernetes", &["chassis", "identity"]),
     ("snapshotter/fuse", &["types"]),
     ("peer/core", &["types"]),
     ("peer/transfer", &["chassis", "identity", "types"]),
@@ -55,7 +56,7 @@ const USES: &[(&str, &[&str])] = &[
         ],
     ),
     ("scheduler", &["chassis", "identity", "manager-client", "proto", "scheduler-core", "types"]),
-    ("manager", &["chassis", "identity", "manager-db", "origin", "proto", "types"]),
+    ("manager", &["chassis", "identity", "kubernetes", "manager-db", "origin", "proto", "types"]),
     (
         "tools/cli",
         &[
@@ -63,6 +64,7 @@ const USES: &[(&str, &[&str])] = &[
             "fuse",
             "identity",
             "image",
+            "kubernetes",
             "manager-client",
             "origin",
             "peer",

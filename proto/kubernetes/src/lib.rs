@@ -1,0 +1,258 @@
+//! A small client of the Kubernetes API, authenticated as the pod's service account (`docs/adr/0042`).
+//!
+//! Objects are plain JSON values. Each request uses its own HTTP/1.0 connection, so a response is never chunked.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use d7y_chassis::Backoff;
+use d7y_identity::{Component, Stream, connect_to_web};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// The directory in which the kubelet puts a pod's `token` and `ca.crt`.
+pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// With the pauses between them, these attempts cover about a minute: a restart of the API server.
+const ATTEMPTS: usize = 20;
+/// The longest watch. The timeout also ends a connection that was lost silently.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// Objects in one page of a list.
+const PAGE: usize = 250;
+/// The largest response: a page of objects of 256 KiB each.
+const MAX_RESPONSE_BYTES: u64 = 64 << 20;
+const JSON: &str = "application/json";
+const METADATA_ONLY: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+/// The address of the API server, and the credentials for it.
+#[derive(Debug, Clone)]
+pub struct Client {
+    host: String,
+    port: u16,
+    account: PathBuf,
+    attempts: usize,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0} is missing or invalid; outside a pod, set it to reach the Kubernetes API")]
+    Environment(&'static str),
+    #[error("cannot read {0}: {1}")]
+    Token(PathBuf, io::Error),
+    #[error("cannot reach the Kubernetes API: {0}")]
+    Unreachable(io::Error),
+    #[error("the Kubernetes API returned {code}: {message}")]
+    Status { code: u16, message: String },
+}
+
+/// The format of a patch.
+#[derive(Debug, Clone, Copy)]
+pub enum Patch {
+    /// RFC 6902.
+    Json,
+    /// Merges lists by their keys, such as a condition's type. A null removes a field.
+    Strategic,
+}
+
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    method: &'a str,
+    path: &'a str,
+    accept: &'a str,
+    /// The media type and the content.
+    body: Option<(&'a str, &'a Value)>,
+}
+
+impl Client {
+    /// Finds the API server in the environment. `account` is usually [`SERVICE_ACCOUNT`].
+    pub fn from_environment(account: &Path) -> Result<Self, Error> {
+        const HOST: &str = "KUBERNETES_SERVICE_HOST";
+        const PORT: &str = "KUBERNETES_SERVICE_PORT";
+        let port = std::env::var(PORT).ok().and_then(|port| port.parse().ok());
+        let port = port.ok_or(Error::Environment(PORT))?;
+        let host = std::env::var(HOST).map_err(|_| Error::Environment(HOST))?;
+        Ok(Self { host, port, account: account.to_owned(), attempts: 1 })
+    }
+
+    /// Retries transient failures for about a minute. A repeated create may then find its own object.
+    pub fn retrying(self) -> Self {
+        Self { attempts: ATTEMPTS, ..self }
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Value, Error> {
+        self.send(Request::get(path)).await
+    }
+
+    /// Returns `None` if the object does not exist.
+    pub async fn find(&self, path: &str) -> Result<Option<Value>, Error> {
+        unless(404, self.get(path).await)
+    }
+
+    /// Returns every object of a collection that matches the label selector, which may be empty.
+    pub async fn list(&self, collection: &str, labels: &str) -> Result<Vec<Value>, Error> {
+        self.list_as(JSON, collection, labels).await
+    }
+
+    /// Like [`Self::list`], but the objects have only their metadata.
+    pub async fn list_metadata(&self, collection: &str, labels: &str) -> Result<Vec<Value>, Error> {
+        self.list_as(METADATA_ONLY, collection, labels).await
+    }
+
+    /// Returns `None` if an object with this name exists already.
+    pub async fn create(&self, collection: &str, object: &Value) -> Result<Option<Value>, Error> {
+        let request = Request { method: "POST", body: Some((JSON, object)), ..Request::get(collection) };
+        unless(409, self.send(request).await)
+    }
+
+    pub async fn patch(&self, path: &str, format: Patch, patch: &Value) -> Result<Value, Error> {
+        let media_type = match format {
+            Patch::Json => "application/json-patch+json",
+            Patch::Strategic => "application/strategic-merge-patch+json",
+        };
+        self.send(Request { method: "PATCH", body: Some((media_type, patch)), ..Request::get(path) }).await
+    }
+
+    /// Deletes an object of the collection, unless it has changed or gone since it was read.
+    pub async fn delete(&self, collection: &str, object: &Value) -> Result<(), Error> {
+        let metadata = &object["metadata"];
+        let path = format!("{collection}/{}", metadata["name"].as_str().unwrap_or("-"));
+        let options = json!({
+            "preconditions": { "uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"] },
+        });
+        let request = Request { method: "DELETE", body: Some((JSON, &options)), ..Request::get(&path) };
+        unless(409, unless(404, self.send(request).await)).map(drop)
+    }
+
+    /// Returns true if the named object satisfies `test`. Otherwise waits for its next change, for two minutes at most.
+    pub async fn check_or_wait(
+        &self,
+        collection: &str,
+        name: &str,
+        test: fn(&Value) -> bool,
+    ) -> Result<bool, Error> {
+        let selected = format!("{collection}?fieldSelector=metadata.name%3D{name}");
+        let list = self.get(&selected).await?;
+        if test(&list["items"][0]) {
+            return Ok(true);
+        }
+        // The list's version is current. The object's own may be too old to watch from.
+        let version = list["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+        let path = format!("{selected}&watch=true&resourceVersion={version}");
+        let first_event = async {
+            let (_, mut body) = self.open(Request::get(&path)).await?;
+            body.fill_buf().await.map(drop).map_err(Error::Unreachable)
+        };
+        timeout(WATCH_TIMEOUT, first_event).await.unwrap_or(Ok(())).map(|()| false)
+    }
+
+    async fn list_as(&self, accept: &str, collection: &str, labels: &str) -> Result<Vec<Value>, Error> {
+        let labels = utf8_percent_encode(labels, NON_ALPHANUMERIC).to_string();
+        let (mut all, mut next) = (Vec::new(), String::new());
+        loop {
+            let path = format!("{collection}?limit={PAGE}&labelSelector={labels}&continue={next}");
+            let mut page = self.send(Request { accept, ..Request::get(&path) }).await?;
+            if let Some(items) = page["items"].as_array_mut() {
+                all.append(items);
+            }
+            match page["metadata"]["continue"].as_str() {
+                None | Some("") => return Ok(all),
+                Some(token) => next = utf8_percent_encode(token, NON_ALPHANUMERIC).to_string(),
+            }
+        }
+    }
+
+    async fn send(&self, request: Request<'_>) -> Result<Value, Error> {
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+        for _ in 1..self.attempts {
+            match self.send_once(request).await {
+                Err(error) if error.is_transient() => tokio::time::sleep(backoff.next_delay()).await,
+                result => return result,
+            }
+        }
+        self.send_once(request).await
+    }
+
+    async fn send_once(&self, request: Request<'_>) -> Result<Value, Error> {
+        let exchange = async {
+            let (code, body) = self.open(request).await?;
+            let mut bytes = Vec::new();
+            // A connection that ends early leaves incomplete JSON, which is rejected below.
+            let _ = body.take(MAX_RESPONSE_BYTES).read_to_end(&mut bytes).await;
+            Ok::<_, Error>((code, serde_json::from_slice::<Value>(&bytes).unwrap_or_default()))
+        };
+        let response = timeout(REQUEST_TIMEOUT, exchange).await;
+        match response.map_err(|elapsed| Error::Unreachable(elapsed.into()))?? {
+            (200..300, body) if body.is_object() => Ok(body),
+            (200..300, _) => Err(Error::Unreachable(io::Error::other("its response is incomplete"))),
+            (code, body) => {
+                let message = body["message"].as_str().unwrap_or("no message").to_owned();
+                Err(Error::Status { code, message })
+            }
+        }
+    }
+
+    /// Sends the request, and returns the response's status and its unread body.
+    async fn open(&self, request: Request<'_>) -> Result<(u16, BufReader<Stream>), Error> {
+        let [token, authority] = ["token", "ca.crt"].map(|file| self.account.join(file));
+        // The kubelet renews the token, so it is read for each request.
+        let token = std::fs::read_to_string(&token).map_err(|error| Error::Token(token.clone(), error))?;
+        let exchange = async {
+            let dial = || TcpStream::connect((self.host.as_str(), self.port));
+            let mut stream = connect_to_web(&self.host, Component::Manager, Some(&authority), dial).await?;
+            stream.write_all(request.text(&self.host, token.trim()).as_bytes()).await?;
+            stream.flush().await?;
+            let (mut head, mut text) = (BufReader::new(stream).take(MAX_RESPONSE_BYTES), String::new());
+            while head.read_line(&mut text).await? > "\r\n".len() {}
+            let code = text.split(' ').nth(1).and_then(|code| code.parse::<u16>().ok());
+            let code = code.ok_or_else(|| io::Error::other("its response is not HTTP"))?;
+            Ok::<_, io::Error>((code, head.into_inner()))
+        };
+        exchange.await.map_err(Error::Unreachable)
+    }
+}
+
+impl<'a> Request<'a> {
+    fn get(path: &'a str) -> Self {
+        Self { method: "GET", path, accept: JSON, body: None }
+    }
+
+    fn text(self, host: &str, token: &str) -> String {
+        let Self { method, path, accept, body } = self;
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        let content = body.map_or("\r\n".to_owned(), |(media_type, body)| {
+            let body = body.to_string();
+            format!("Content-Type: {media_type}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        });
+        format!(
+            "{method} {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: d7y\r\nAccept: {accept}\r\n\
+             Authorization: Bearer {token}\r\n{content}"
+        )
+    }
+}
+
+impl Error {
+    /// Returns true if the same request may succeed later.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::Status { code: 429 | 500.., .. })
+    }
+}
+
+/// Returns true if `name` can be the name of a Node, and so is safe in a request's path.
+pub fn is_node_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-".contains(letter))
+}
+
+/// Turns one status code into `None`.
+fn unless<T>(expected: u16, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Status { code, .. }) if code == expected => Ok(None),
+        other => other.map(Some),
+    }
+}
