@@ -43,19 +43,9 @@ pub async fn send_over<S: AsyncRead + AsyncWrite + Unpin>(
     host: &str,
     request: &Request<'_>,
 ) -> Result<Answer> {
-    send_as("application/json", connecting, host, request).await
-}
-
-/// The same with another media type of the body.
-pub async fn send_as<S: AsyncRead + AsyncWrite + Unpin>(
-    media_type: &str,
-    connecting: impl Future<Output = Result<S>>,
-    host: &str,
-    request: &Request<'_>,
-) -> Result<Answer> {
     let exchange = async {
         let mut stream = connecting.await?;
-        stream.write_all(text(host, media_type, request).as_bytes()).await?;
+        stream.write_all(text(host, request).as_bytes()).await?;
         stream.flush().await?;
         let mut answer = Vec::new();
         stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer).await?;
@@ -68,12 +58,12 @@ pub async fn send_as<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// HTTP/1.0: the answer's body ends with the connection, no chunks.
-fn text(host: &str, media_type: &str, request: &Request<'_>) -> String {
+fn text(host: &str, request: &Request<'_>) -> String {
     let Request { method, path, authorization, json } = request;
     let authorization = authorization.map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default();
     let body = json.unwrap_or_default();
     let content = match json {
-        Some(body) => format!("Content-Type: {media_type}\r\nContent-Length: {}\r\n", body.len()),
+        Some(body) => format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len()),
         None => String::new(),
     };
     format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\n{authorization}{content}\r\n{body}")

@@ -13,11 +13,13 @@ mod get;
 mod http;
 mod image;
 mod image_name;
+mod kubernetes;
 mod login;
 mod manager;
 mod manuals;
 mod mirror;
 mod mount;
+mod node;
 mod node_peer;
 mod output;
 mod preheat;
@@ -74,6 +76,9 @@ enum Command {
     Doctor(doctor::Args),
     #[command(flatten)]
     Quick(QuickCommand),
+    /// Run a step of the Helm chart
+    #[command(subcommand, hide = true)]
+    Kubernetes(kubernetes::Command),
     /// Log in to a manager, for preheats; the token is kept in a file that only you can read
     Login(login::Args),
     /// Write a manual page for each command
@@ -86,6 +91,8 @@ enum Command {
     Mirror(mirror::OfAll),
     /// Mount a model, or any files, and read them before they have arrived
     Mount(Box<mount::Args>),
+    /// Keep d7y installed on this Kubernetes Node; the Helm chart's DaemonSet runs this agent
+    Node(Box<node::Args>),
     /// Have Podman, Buildah and skopeo pull through this node's peer
     #[command(subcommand)]
     Podman(mirror::OfOne),
@@ -157,6 +164,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Dfdaemon(args) => dfdaemon::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Quick(QuickCommand::Get(args)) => get::run(&args),
+        Command::Kubernetes(command) => kubernetes::run(&command),
         Command::Login(args) => login::run(&args),
         Command::MetricsReference => reference::print(reference::METRICS),
         Command::Mirror(args) => mirror::of_all(args),
@@ -164,6 +172,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Docker(args) => mirror::of_one(mirror::Client::Docker, args),
         Command::Podman(args) => mirror::of_one(mirror::Client::Podman, args),
         Command::Mount(args) => mount::run(&args),
+        Command::Node(args) => node::run(&args),
         Command::Preheat(args) => preheat::run(&args),
         Command::Proxy(args) => proxy::run(&args),
         Command::Task(args) => task::run(&args),

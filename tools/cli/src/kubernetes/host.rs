@@ -1,0 +1,35 @@
+//! Runs a program on the host from a privileged pod with `hostPID`. The image has no `nsenter`.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Context, Result, anyhow};
+
+/// Includes both directories in which `d7y setup` installs programs.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/d7y/bin";
+/// The mount namespace is last, because entering it replaces `/proc`.
+const NAMESPACES: [&str; 5] = ["cgroup", "ipc", "uts", "net", "mnt"];
+
+/// Replaces this process, which must have one thread. Returns only if that fails.
+pub fn exec(words: &[OsString]) -> anyhow::Error {
+    let Some((program, arguments)) = words.split_first() else { return anyhow!("no program is named") };
+    if let Err(error) = enter_host() {
+        return error
+            .context("cannot enter the host's namespaces; the pod must be privileged and have hostPID");
+    }
+    let mut command = Command::new(program);
+    let error = command.args(arguments).env_clear().env("PATH", PATH).env("HOME", "/root").exec();
+    anyhow!(error).context(format!("cannot run {} on the host", program.display()))
+}
+
+fn enter_host() -> Result<()> {
+    for name in NAMESPACES {
+        let path = format!("/proc/1/ns/{name}");
+        let namespace = File::open(&path).with_context(|| path.clone())?;
+        rustix::thread::move_into_link_name_space(namespace.as_fd(), None).context(path)?;
+    }
+    Ok(())
+}

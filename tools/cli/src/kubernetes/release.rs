@@ -1,0 +1,130 @@
+//! The objects of the Helm release through which its Jobs and agents talk to each other.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use d7y_identity::PublicKey;
+use d7y_kubernetes::{Client, Patch, SERVICE_ACCOUNT};
+use serde_json::{Value, json};
+
+/// The type of the Node condition that an agent keeps.
+pub const CONDITION: &str = "D7yReady";
+/// That condition's reason on a node from which d7y could not be removed.
+pub const UNINSTALL_FAILED: &str = "UninstallFailed";
+/// The ConfigMap with the cluster's public keys and the request to uninstall.
+const CONFIG_MAP: &str = "d7y-cluster";
+const MANAGER_SERVICE: &str = "d7y-manager";
+/// The pause between two watches, so that a failing one is not repeated at full speed.
+const WATCH_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args, Debug)]
+#[group(id = "release")]
+pub struct Args {
+    /// Namespace of the Helm release
+    #[arg(long, value_name = "NAME", env = "POD_NAMESPACE")]
+    namespace: String,
+    /// Directory with `token` and `ca.crt` for the API server at KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT
+    #[arg(long, value_name = "PATH", default_value = SERVICE_ACCOUNT)]
+    service_account: PathBuf,
+}
+
+/// The release's namespace, and a client for it.
+pub struct Release {
+    client: Client,
+    namespace: String,
+}
+
+impl Args {
+    pub fn open(&self) -> Result<Release> {
+        let client = Client::from_environment(&self.service_account)?.retrying();
+        Ok(Release { client, namespace: self.namespace.clone() })
+    }
+}
+
+impl Release {
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The path of a collection of the core API, such as `secrets`.
+    pub fn collection(&self, resource: &str) -> String {
+        format!("/api/v1/namespaces/{}/{resource}", self.namespace)
+    }
+
+    pub fn leases(&self) -> String {
+        format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", self.namespace)
+    }
+
+    /// The manager's gRPC address. It is the Service's IP address, because hosts cannot resolve the names of Services.
+    pub async fn manager(&self) -> Result<String> {
+        let service = self.client.get(&format!("{}/{MANAGER_SERVICE}", self.collection("services"))).await?;
+        let ip = service["spec"]["clusterIP"].as_str().and_then(|ip| ip.parse().ok());
+        let ip = ip.with_context(|| format!("the Service {MANAGER_SERVICE} has no cluster IP"))?;
+        Ok(std::net::SocketAddr::new(ip, crate::cluster::MANAGER_PORT).to_string())
+    }
+
+    /// Publishes the keys by which nodes recognise the manager, and withdraws an earlier release's request to uninstall.
+    pub async fn publish(&self, authorities: &[PublicKey], pem: &str) -> Result<()> {
+        let authorities: Vec<_> = authorities.iter().map(PublicKey::to_string).collect();
+        let mut data = json!({ "authorities": authorities.join("\n"), "ca.crt": pem });
+        let object = json!({ "metadata": metadata(CONFIG_MAP), "data": data });
+        if self.client.create(&self.collection("configmaps"), &object).await?.is_none() {
+            data["uninstall"] = Value::Null;
+            self.set(data).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn authorities(&self) -> Result<Vec<PublicKey>> {
+        let object = self.client.get(&self.config_map()).await?;
+        let keys = object["data"]["authorities"].as_str();
+        keys.and_then(|keys| {
+            keys.lines().map(|key| key.parse::<PublicKey>().ok()).collect::<Option<Vec<_>>>()
+        })
+        .with_context(|| format!("the ConfigMap {CONFIG_MAP} is damaged; helm upgrade writes it again"))
+    }
+
+    pub async fn request_uninstall(&self) -> Result<()> {
+        self.set(json!({ "uninstall": "true" })).await
+    }
+
+    pub async fn is_uninstalling(&self) -> Result<bool> {
+        Ok(requests_uninstall(&self.client.get(&self.config_map()).await?))
+    }
+
+    pub async fn wait_for_uninstall(&self) {
+        let collection = self.collection("configmaps");
+        loop {
+            match self.client.check_or_wait(&collection, CONFIG_MAP, requests_uninstall).await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => eprintln!("d7y: cannot watch the ConfigMap {CONFIG_MAP}: {error}"),
+            }
+            tokio::time::sleep(WATCH_PAUSE).await;
+        }
+    }
+
+    async fn set(&self, data: Value) -> Result<()> {
+        self.client.patch(&self.config_map(), Patch::Strategic, &json!({ "data": data })).await?;
+        Ok(())
+    }
+
+    fn config_map(&self) -> String {
+        format!("{}/{CONFIG_MAP}", self.collection("configmaps"))
+    }
+}
+
+/// The metadata of an object that d7y creates itself.
+pub fn metadata(name: &str) -> Value {
+    json!({ "name": name, "labels": { "app.kubernetes.io/name": "d7y" } })
+}
+
+/// Finds a Node's condition by its type.
+pub fn condition<'a>(node: &'a Value, kind: &str) -> Option<&'a Value> {
+    node["status"]["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
+}
+
+fn requests_uninstall(config_map: &Value) -> bool {
+    config_map["data"]["uninstall"] == "true"
+}

@@ -1,0 +1,296 @@
+//! The agent in host mode. It brings its host to the release's revision, watches it, and uninstalls on request.
+
+use std::future::pending;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use d7y_chassis::Backoff;
+use serde_json::Value;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
+
+use super::host::{self, Report, Staging};
+use super::leases::{Leases, Turn};
+use super::membership::{self, Membership};
+use super::status::{State, Status};
+use crate::kubernetes::release::Release;
+
+/// The revision under which nodes take Leases to uninstall.
+const UNINSTALL: &str = "uninstall";
+/// The first and the longest pause before a step is tried again. A thousand waiting nodes send about 150 requests a second.
+const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(20));
+
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Name of the wanted state; a failure halts the agents with the same revision
+    #[arg(long, value_name = "TEXT", default_value = "1")]
+    revision: String,
+    /// Number of nodes that may change at the same time
+    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    parallel: u16,
+    /// The peer's settings
+    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_json)]
+    peer_config: Value,
+    /// YAML file with further settings of the peer, which take precedence
+    #[arg(long, value_name = "PATH")]
+    peer_config_file: Option<PathBuf>,
+    /// The snapshotter's settings
+    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_json)]
+    snapshotter_config: Value,
+    /// Taint to remove after the warm-up
+    #[arg(long, value_name = "KEY", default_value = "startup-taint.cluster-autoscaler.kubernetes.io/d7y")]
+    startup_taint: String,
+    /// Time after the agent's start at which the taint is removed in any case
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
+    warm_up_timeout: Duration,
+}
+
+pub struct Agent<'a> {
+    release: &'a Release,
+    membership: Membership<'a>,
+    status: Status<'a>,
+    options: &'a Options,
+    /// Held while the host changes. A signal and a request to uninstall wait for it.
+    changing: Mutex<()>,
+}
+
+impl<'a> Agent<'a> {
+    pub fn new(
+        release: &'a Release,
+        membership: Membership<'a>,
+        status: Status<'a>,
+        options: &'a Options,
+    ) -> Self {
+        Self { release, membership, status, options, changing: Mutex::default() }
+    }
+
+    /// Runs until a signal arrives. The host's daemons keep running after that.
+    pub async fn run(&self, check_interval: Duration) -> Result<()> {
+        let signal = async {
+            crate::signals::ended().await?;
+            drop(self.changing.lock().await);
+            anyhow::Ok(())
+        };
+        let uninstall_requested = async {
+            self.release.wait_for_uninstall().await;
+            drop(self.changing.lock().await);
+        };
+        let work = async {
+            let (settled, outcome) = watch::channel(None);
+            let serve = async { tokio::join!(self.serve(settled, check_interval), self.warm_up(outcome)) };
+            tokio::select! {
+                biased;
+                () = uninstall_requested => {}
+                _ = serve => {}
+            }
+            self.persist(|| self.status.remove_taint(&self.options.startup_taint)).await;
+            self.persist(|| self.uninstall()).await;
+            pending::<Result<()>>().await
+        };
+        tokio::select! {
+            biased;
+            result = signal => result,
+            result = work => result,
+        }
+    }
+
+    /// Installs d7y, sends the outcome, and keeps the Node's condition current. Never returns.
+    async fn serve(&self, settled: watch::Sender<Option<State>>, interval: Duration) {
+        let report = self.persist(|| self.install()).await;
+        let state = match (report.has_failed(), report.is_unsupported()) {
+            (true, _) => State::Failed,
+            (_, true) => State::Unsupported,
+            _ => State::Ready,
+        };
+        for warning in report.warnings() {
+            self.status.warn("SetupWarning", warning).await;
+        }
+        self.status.report(state, &report.message()).await;
+        settled.send_replace(Some(state));
+        loop {
+            sleep(interval).await;
+            // After a failed upgrade, the earlier version still runs with its key.
+            if membership::read(&host::key_file()).is_some_and(|file| file.host.is_some())
+                && let Err(error) = self.renew_key().await
+            {
+                eprintln!("d7y: cannot confirm this node's membership: {error:#}");
+            }
+            let fault = if state == State::Ready { host::diagnose().await } else { None };
+            match fault {
+                Some(fault) => self.status.report(State::Unhealthy, &fault).await,
+                None => self.status.report(state, &report.message()).await,
+            }
+        }
+    }
+
+    /// An error means that the host is unchanged and that the attempt can be repeated.
+    async fn install(&self) -> Result<Report> {
+        self.status.announce().await?;
+        if self.release.is_uninstalling().await? {
+            return pending().await;
+        }
+        if !host::has_systemd() {
+            return Ok(Report::unsupported("This host does not run systemd. Use the chart's mirror mode."));
+        }
+        let key = membership::read(&host::key_file());
+        if key.as_ref().is_some_and(|file| !file.secrets.is_empty()) {
+            let message =
+                "d7y was installed on this host with a cluster's secret. Run `d7y uninstall` on it first.";
+            return Ok(Report::unsupported(message));
+        }
+        let (node, manager) = (self.status.node().await?, self.release.manager().await?);
+        let (staging, [peer, snapshotter]) = match self.stage().await {
+            Ok(staged) => staged,
+            Err(error) => return Ok(Report::failed(&error)),
+        };
+        let name = node["metadata"]["name"].as_str().unwrap_or_default();
+        let configs = ["--peer-config", &peer, "--snapshotter-config", &snapshotter];
+        let setup = [&["setup", "node", "--manager", &manager, "--name", name][..], &configs].concat();
+        let plan = staging.run(&[&setup[..], &["--dry-run"]].concat()).await;
+        if plan.has_failed() || plan.is_unsupported() {
+            return Ok(plan);
+        }
+        // A host that has a key does not depend on the manager for an upgrade.
+        let new_key = match key {
+            Some(_) => self.membership.confirm(&host::key_file()).await.unwrap_or_default(),
+            None => self.persist(|| self.join()).await,
+        };
+        let leases = Leases::new(self.release, &node, &self.options.revision);
+        // A new node that still has its startup taint runs no workloads, and its autoscaler waits for it.
+        let is_changing = plan.has_changes() || new_key.is_some();
+        if is_changing && !self.status.has_taint(&self.options.startup_taint).await? {
+            self.persist(|| self.take_turn(&leases)).await;
+        }
+        let _changing = self.changing.lock().await;
+        if is_changing {
+            self.status.report(State::Installing, "Installing d7y on this node.").await;
+        }
+        let report = match new_key.as_deref().map_or(Ok(()), host::write_key) {
+            Ok(()) => staging.run(&setup).await,
+            Err(error) => Report::failed(&error),
+        };
+        // Without a change, only the host's checks can have failed, as they may while it boots.
+        ensure!(is_changing || !report.has_failed(), "{}", report.message());
+        if report.is_rolled_back() && key.is_none() {
+            host::remove_key();
+        }
+        self.persist(|| finish_turn(&leases, &report)).await;
+        Ok(report)
+    }
+
+    async fn uninstall(&self) -> Result<()> {
+        // `d7y setup` has refused such a host, or was never run on it.
+        if membership::read(&host::key_file()).is_none_or(|file| file.host.is_none()) {
+            let node = self.status.node().await?;
+            Leases::new(self.release, &node, UNINSTALL).release().await?;
+            return self.status.clear().await;
+        }
+        let (node, staging) = (self.status.node().await?, Staging::new().await?);
+        let leases = Leases::new(self.release, &node, UNINSTALL);
+        self.take_turn(&leases).await?;
+        let _changing = self.changing.lock().await;
+        self.status.report(State::Uninstalling, "Switching this node back.").await;
+        let report = staging.run(&["uninstall"]).await;
+        drop(staging);
+        self.persist(|| finish_turn(&leases, &report)).await;
+        match report.has_failed() {
+            true => self.status.report(State::UninstallFailed, &report.message()).await,
+            false => self.persist(|| self.status.clear()).await,
+        }
+        Ok(())
+    }
+
+    /// Removes the startup taint after the warm-up. It does so after any failure too: a cold node is better than none.
+    async fn warm_up(&self, mut outcome: watch::Receiver<Option<State>>) {
+        let limit = self.options.warm_up_timeout;
+        let warm = async {
+            let state = outcome.wait_for(Option::is_some).await.map_or(None, |state| *state);
+            state != Some(State::Ready) || host::warm_up(limit).await
+        };
+        let is_warm = timeout(limit, warm).await.unwrap_or(false);
+        let taint = &self.options.startup_taint;
+        if !is_warm && self.status.has_taint(taint).await.unwrap_or(true) {
+            self.status.warn("WarmUpFailed", "The warm-up failed or timed out; see the agent's log.").await;
+        }
+        while let Err(error) = self.status.remove_taint(taint).await {
+            eprintln!("d7y: cannot remove the taint {taint}: {error:#}");
+            sleep(RETRY.1).await;
+        }
+    }
+
+    /// Returns the staged programs, and the paths of the peer's and the snapshotter's settings on the host.
+    async fn stage(&self) -> Result<(Staging, [String; 2])> {
+        let mut peer = self.options.peer_config.clone();
+        if let Some(path) = &self.options.peer_config_file {
+            let text =
+                std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+            // The parser's message would quote the file, which holds secrets.
+            let settings = serde_saphyr::from_str::<Value>(&text).ok().filter(Value::is_object);
+            merge(&mut peer, settings.with_context(|| format!("{} is not a YAML mapping", path.display()))?);
+        }
+        let staging = Staging::new().await?;
+        let peer = staging.write("peer.json", &peer)?;
+        let snapshotter = staging.write("snapshotter.json", &self.options.snapshotter_config)?;
+        Ok((staging, [peer, snapshotter]))
+    }
+
+    async fn join(&self) -> Result<Option<String>> {
+        self.membership.confirm(&host::key_file()).await.context("cannot join the cluster yet")
+    }
+
+    /// The peer reads a new key without a restart.
+    async fn renew_key(&self) -> Result<()> {
+        self.membership.confirm(&host::key_file()).await?.as_deref().map_or(Ok(()), host::write_key)
+    }
+
+    async fn take_turn(&self, leases: &Leases<'_>) -> Result<()> {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        loop {
+            let (state, message) = match leases.try_take(self.options.parallel.into()).await? {
+                Turn::Taken => return Ok(()),
+                Turn::Busy(holders) => {
+                    eprintln!("d7y: waiting for {holders}");
+                    (State::Waiting, "Other nodes are changing; `kubectl get leases` names them.".to_owned())
+                }
+                Turn::Halted(node) => {
+                    (State::Halted, format!("The rollout has stopped, because {node} failed."))
+                }
+            };
+            self.status.report(state, &message).await;
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Repeats a step until it succeeds, and reports why the node waits.
+    async fn persist<T, F: Future<Output = Result<T>>>(&self, step: impl Fn() -> F) -> T {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        loop {
+            match step().await {
+                Ok(value) => return value,
+                Err(error) => self.status.report(State::Waiting, &format!("{error:#}")).await,
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+}
+
+async fn finish_turn(leases: &Leases<'_>, report: &Report) -> Result<()> {
+    if report.has_failed() { leases.mark_failed().await } else { leases.release().await }
+}
+
+fn parse_json(text: &str) -> Result<Value> {
+    Ok(serde_json::from_str(text)?)
+}
+
+/// Merges mappings key by key. Any other value of `over` replaces that of `base`.
+fn merge(base: &mut Value, over: Value) {
+    match (base, over) {
+        (Value::Object(base), Value::Object(over)) => {
+            for (key, value) in over {
+                merge(base.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (base, over) => *base = over,
+    }
+}

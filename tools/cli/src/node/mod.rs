@@ -1,0 +1,71 @@
+//! `d7y node`: the agent in the Helm chart's DaemonSet.
+//!
+//! On a host, [`agent::Agent`] joins the cluster, takes a Lease, runs `d7y setup node` and reports the result on the Node.
+//! With `--mirror`, the peer is a container of the same pod, and the agent only keeps its key and containerd's mirror entry.
+
+mod agent;
+mod host;
+mod leases;
+mod membership;
+mod mirror;
+mod status;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use d7y_chassis::{DaemonName, Health, Shutdown, ShutdownConfig, Tasks, metrics};
+
+use crate::kubernetes::release;
+use membership::Membership;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Name of this Node
+    #[arg(long, value_name = "NAME", env = "NODE_NAME")]
+    node: String,
+    #[command(flatten)]
+    release: release::Args,
+    /// File with this pod's service account token for the audience d7y
+    #[arg(long, value_name = "PATH", default_value = "/var/run/secrets/d7y/token")]
+    token_file: PathBuf,
+    /// Time between two checks of the node's health and membership
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+    check_interval: Duration,
+    /// Address of /healthy and /alive
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:4005")]
+    listen: SocketAddr,
+    /// Leave the host alone, and write the key of a peer in this pod to PATH
+    #[arg(long, value_name = "PATH", help_heading = "Mirror mode")]
+    mirror: Option<PathBuf>,
+    /// Directory whose containerd/certs.d names the mirror while the agent runs
+    #[arg(long, value_name = "PATH", requires = "mirror", help_heading = "Mirror mode")]
+    mirror_etc: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Host mode")]
+    options: agent::Options,
+}
+
+pub fn run(args: &Args) -> Result<ExitCode> {
+    ensure!(d7y_kubernetes::is_node_name(&args.node), "{:?} is not the name of a Node", args.node);
+    let release = args.release.open()?;
+    let membership = Membership::new(&release, &args.node, &args.token_file);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let (tasks, health) = (Tasks::new(Shutdown::new(ShutdownConfig::default())), Health::new());
+        health.fail(status::HEALTH, "starting");
+        let listener = tokio::net::TcpListener::bind(args.listen).await;
+        let listener = listener.with_context(|| format!("cannot listen on {}", args.listen))?;
+        let registry = metrics::registry(DaemonName::new("d7y-node"), env!("CARGO_PKG_VERSION"));
+        metrics::serve(&tasks, vec![listener], Arc::new(registry), health.clone());
+        if let Some(key_file) = &args.mirror {
+            let etc = args.mirror_etc.as_deref();
+            return mirror::run(&membership, key_file, etc, args.check_interval, &health).await;
+        }
+        let status = status::Status::new(release.client(), &args.node, health);
+        agent::Agent::new(&release, membership, status, &args.options).run(args.check_interval).await
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
