@@ -1,0 +1,35 @@
+groups:
+  - name: d7y
+    rules:
+      - alert: D7yReadsFail
+        expr: increase(d7y_snapshotter_reads_total{result="Failed"}[10m]) > 0
+        labels: {severity: critical}
+        annotations: {summary: "Containers on {{ $labels.instance }} got I/O errors. Run d7y doctor on that node."}
+      - alert: D7yStartsFail
+        expr: increase(d7y_snapshotter_stranded_starts_total[10m]) > 0
+        labels: {severity: critical}
+        annotations: {summary: "Containers on {{ $labels.instance }} could not get their layers. Run d7y doctor on that node."}
+      - alert: D7yNodeNotReady
+        # This metric comes from kube-state-metrics.
+        expr: kube_node_status_condition{condition="D7yReady", status="false"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "d7y is not ready on {{ $labels.node }}. kubectl describe node shows why."}
+      - alert: D7yPeerWithoutScheduler
+        expr: d7y_peer_scheduler_connected == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The peer on {{ $labels.instance }} has no scheduler, so it cannot find other nodes."}
+      - alert: D7yMemberMissing
+        expr: max by (kind) (d7y_manager_members) == 0 or absent(d7y_manager_members)
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The manager is down, or no scheduler or no seed reports to it."}
+      - alert: D7yStoreFull
+        expr: increase(d7y_peer_store_full_total[15m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "The store on {{ $labels.instance }} is full. Raise store.limit or add disk space."}
+      - alert: D7yCorruptData
+        expr: increase(d7y_peer_damaged_chunks_total[1h]) > 0 or increase(d7y_scheduler_quarantines_total[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has found corrupt data. Check the disk and memory of the peer in its log."}

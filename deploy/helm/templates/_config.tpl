@@ -1,0 +1,57 @@
+{{/* Each daemon's settings in JSON: the chart's defaults, then `origin`, then the user's. */}}
+
+{{- define "d7y.config.manager" -}}
+{{- $manager := .Values.manager }}
+{{- $own := dict "cluster" (dict "plaintext" false) "secrets" (dict "keyFile" "/etc/d7y/secrets.key") "origin" (deepCopy .Values.origin) }}
+{{- $_ := set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
+{{- if $manager.database.existingSecret }}{{ $_ = set $own "database" (dict "urlFile" "/etc/d7y/database-url") }}{{ end }}
+{{- if $manager.tlsSecret }}{{ $_ = set $own "rest" (dict "certificate" "/etc/d7y/tls.crt" "key" "/etc/d7y/tls.key") }}{{ end }}
+{{- mergeOverwrite $own (deepCopy $manager.config) | toJson }}
+{{- end }}
+
+{{- define "d7y.config.member" -}}
+cluster: {plaintext: false}
+manager: {address: "d7y-manager.{{ .Release.Namespace }}.svc:65003"}
+{{- end }}
+
+{{- define "d7y.config.scheduler" -}}
+{{- mergeOverwrite (include "d7y.config.member" . | fromYaml) (deepCopy .Values.scheduler.config) | toJson }}
+{{- end }}
+
+{{/* A cache in an emptyDir shares the node's disk, and must not make the kubelet evict pods. */}}
+{{- define "d7y.config.sharedDisk" -}}
+store: {limit: 10GiB, keepFreePercent: 20}
+{{- end }}
+
+{{- define "d7y.config.seed" -}}
+{{- $own := merge (dict "role" "seed" "origin" (deepCopy .Values.origin)) (include "d7y.config.member" . | fromYaml) }}
+{{- if not (include "d7y.persistent" .) }}{{ $own = merge $own (include "d7y.config.sharedDisk" . | fromYaml) }}{{ end }}
+{{- mergeOverwrite $own (deepCopy .Values.seed.config) | toJson }}
+{{- end }}
+
+{{- define "d7y.config.peer" -}}
+{{- $own := dict "origin" (deepCopy .Values.origin) }}
+{{- range $endpoint, $enabled := .Values.node.endpoints }}
+  {{- if $enabled }}{{ $_ := set $own $endpoint (dict "listen" "0.0.0.0:4006") }}{{ end }}
+{{- end }}
+{{- if eq .Values.mode "mirror" }}
+  {{- $own = merge $own (include "d7y.config.member" . | fromYaml) (include "d7y.config.sharedDisk" . | fromYaml) }}
+  {{- $_ := set $own "mirror" (dict "listen" "127.0.0.1:4001") }}
+  {{- $_ = set $own.cluster "secretFile" "/run/d7y/cluster.secret" }}
+{{- else }}
+  {{- /* The manager may see a node under a translated address. */}}
+  {{- $_ := set $own "transfer" (dict "advertise" "@NODE_IP@:4000") }}
+{{- end }}
+{{- mergeOverwrite $own (deepCopy .Values.node.peer) | toJson }}
+{{- end }}
+
+{{- define "d7y.config.snapshotter" -}}
+{{- $own := dict }}
+{{- if .Values.monitoring.serviceMonitor }}{{ $own = dict "metrics" (dict "listen" "0.0.0.0:4004") }}{{ end }}
+{{- mergeOverwrite $own (deepCopy .Values.node.snapshotter) | toJson }}
+{{- end }}
+
+{{/* Makes JSON a container's argument, in which Kubernetes expands $(NAME). */}}
+{{- define "d7y.argument" -}}
+{{ . | replace "$" "$$" | replace "@NODE_IP@" "$(NODE_IP)" | toJson }}
+{{- end }}

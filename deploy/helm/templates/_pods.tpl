@@ -1,0 +1,212 @@
+{{/* Objects have fixed names, because a cluster's nodes can belong to one release only. */}}
+
+{{/* Takes the component's name. */}}
+{{- define "d7y.selector" -}}
+app.kubernetes.io/name: d7y
+app.kubernetes.io/component: {{ . }}
+{{- end }}
+
+{{/* Takes a list of the root context, the object's name and the component's name. Ends within `labels`. */}}
+{{- define "d7y.metadata" -}}
+{{- $root := first . -}}
+name: {{ index . 1 }}
+namespace: {{ $root.Release.Namespace }}
+labels:
+  {{- include "d7y.selector" (index . 2) | nindent 2 }}
+  app.kubernetes.io/instance: {{ $root.Release.Name | quote }}
+  app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+{{- end }}
+
+{{- define "d7y.secret" -}}
+{{ .Values.existingSecret | default "d7y" }}
+{{- end }}
+
+{{- define "d7y.image" -}}
+{{- $tag := .Values.image.tag }}
+{{- if kindIs "float64" $tag }}{{ $tag = int64 $tag }}{{ end -}}
+image: "{{ .Values.image.repository }}:{{ toString $tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{/* The fields that every pod has. */}}
+{{- define "d7y.pod" -}}
+enableServiceLinks: false
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* With d7y.restrictedContainer, this meets the `restricted` Pod Security Standard. */}}
+{{- define "d7y.restrictedPod" -}}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "d7y.restrictedContainer" -}}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/*
+Takes a list of the root context and a component's values.
+The pod tolerates the startup taint: in a new cluster every node has it, and needs the manager to lose it.
+*/}}
+{{- define "d7y.placement" -}}
+{{- $values := index . 1 -}}
+nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") $values.nodeSelector | toJson }}
+tolerations: {{ append $values.tolerations (dict "key" (first .).Values.warmUp.taint "operator" "Exists") | toJson }}
+{{- with $values.priorityClassName }}
+priorityClassName: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the fields of `httpGet` for the metrics port. /healthy also fails for faults that a restart does not repair. */}}
+{{- define "d7y.liveness" -}}
+startupProbe:
+  httpGet: {path: /alive, {{ . }}}
+  periodSeconds: 2
+  timeoutSeconds: 5
+  failureThreshold: 300
+livenessProbe:
+  httpGet: {path: /alive, {{ . }}}
+  periodSeconds: 20
+  timeoutSeconds: 10
+  failureThreshold: 6
+{{- end }}
+
+{{/* Takes the fields of `httpGet`. */}}
+{{- define "d7y.readiness" -}}
+readinessProbe:
+  httpGet: {path: /healthy, {{ . }}}
+  periodSeconds: 3
+  timeoutSeconds: 10
+{{- end }}
+
+{{/* Prints "true" if the manager and the seeds have volumes. An upgrade keeps the choice that `auto` made at the installation. */}}
+{{- define "d7y.persistent" -}}
+{{- $enabled := toString .Values.persistence.enabled }}
+{{- if ne $enabled "auto" }}
+  {{- if eq $enabled "true" }}true{{ end }}
+{{- else if .Values.persistence.storageClass }}true
+{{- else if not (lookup "v1" "Namespace" "" "kube-system") }}true
+{{- else }}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "d7y-seed" }}
+    {{- if .spec.volumeClaimTemplates }}true{{ end }}
+  {{- else }}
+    {{- $found := "" }}
+    {{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
+      {{- if eq (dig "metadata" "annotations" "storageclass.kubernetes.io/is-default-class" "" .) "true" }}{{ $found = "true" }}{{ end }}
+    {{- end }}
+    {{- $found }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a list of the root context and the size. */}}
+{{- define "d7y.claim" -}}
+accessModes: [ReadWriteOnce]
+resources:
+  requests: {storage: {{ index . 1 }}}
+{{- with (first .).Values.persistence.storageClass }}
+storageClassName: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/*
+The pod template of the manager, a scheduler or a seed. Takes a dict:
+root, name (the component), command, ports (by name), readiness, secrets (keys of the cluster's Secret),
+sources (more files for /etc/d7y), and data (the volume for /var/lib/d7y, or nothing for a StatefulSet's claim).
+*/}}
+{{- define "d7y.daemon" -}}
+{{- $values := get .root.Values .name -}}
+metadata:
+  labels:
+    {{- include "d7y.selector" .name | nindent 4 }}
+  annotations: {{ merge (dict "d7y.io/config" (include (print "d7y.config." .name) .root | sha256sum)) $values.podAnnotations | toJson }}
+spec:
+  serviceAccountName: d7y-{{ .name }}
+  automountServiceAccountToken: {{ eq .name "manager" }}
+  {{- include "d7y.pod" .root | nindent 2 }}
+  {{- include "d7y.restrictedPod" . | nindent 2 }}
+  {{- include "d7y.placement" (list .root $values) | nindent 2 }}
+  {{- if $values.affinity }}
+  affinity: {{ toJson $values.affinity }}
+  {{- else }}
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels:
+                {{- include "d7y.selector" .name | nindent 16 }}
+  {{- end }}
+  containers:
+    - name: {{ .name }}
+      {{- include "d7y.image" .root | nindent 6 }}
+      command: {{ concat .command (list "--config" "/etc/d7y/config.yaml") | toJson }}
+      env:
+        - name: POD_IP
+          valueFrom: {fieldRef: {fieldPath: status.podIP}}
+        # For `d7y login` in this container.
+        - {name: HOME, value: /run/d7y}
+        {{- if eq .name "manager" }}
+        - name: D7Y_MANAGER__INITIAL_ROOT_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ include "d7y.secret" .root }}, key: root-password}}
+        {{- end }}
+        {{- range $values.extraEnv }}
+        - {{ toJson . }}
+        {{- end }}
+      ports:
+        {{- range $name, $port := .ports }}
+        - {name: {{ $name }}, containerPort: {{ $port }}}
+        {{- end }}
+      {{- include "d7y.liveness" "port: metrics" | nindent 6 }}
+      {{- include "d7y.readiness" .readiness | nindent 6 }}
+      resources: {{ toJson $values.resources }}
+      {{- include "d7y.restrictedContainer" . | nindent 6 }}
+      volumeMounts:
+        - {name: config, mountPath: /etc/d7y, readOnly: true}
+        - {name: data, mountPath: /var/lib/d7y}
+        - {name: run, mountPath: /run/d7y}
+        {{- range $values.extraVolumeMounts }}
+        - {{ toJson . }}
+        {{- end }}
+  volumes:
+    - name: config
+      projected:
+        defaultMode: 288 # 0440
+        sources:
+          - configMap:
+              name: d7y-config
+              items: [{key: {{ .name }}.yaml, path: config.yaml}]
+          - secret:
+              name: {{ include "d7y.secret" .root }}
+              items:
+                {{- range .secrets }}
+                - {key: {{ . }}, path: {{ . }}}
+                {{- end }}
+          {{- range .sources }}
+          - {{ toJson . }}
+          {{- end }}
+    - {name: run, emptyDir: {}}
+    {{- with .data }}
+    - {{ merge (dict "name" "data") . | toJson }}
+    {{- end }}
+    {{- range $values.extraVolumes }}
+    - {{ toJson . }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,55 @@
+{{- $manager := .Values.manager }}
+{{- $database := $manager.database }}
+{{- $hasVolume := and (not $database.existingSecret) (include "d7y.persistent" .) }}
+{{- $pod := dict "root" . "name" "manager" "command" (list "d7y-manager") "secrets" (list "cluster.secret" "secrets.key") }}
+{{- $_ := set $pod "ports" (dict "grpc" 65003 "https" 8080 "metrics" 8001) }}
+{{- /* The metrics port's /healthy would fail on all replicas at once when the database does. */}}
+{{- $_ = set $pod "readiness" "port: https, scheme: HTTPS" }}
+{{- $_ = set $pod "data" ($hasVolume | empty | ternary (dict "emptyDir" dict) (dict "persistentVolumeClaim" (dict "claimName" "d7y-manager"))) }}
+{{- $sources := list }}
+{{- with $database.existingSecret }}
+  {{- $sources = append $sources (dict "secret" (dict "name" . "items" (list (dict "key" $database.key "path" "database-url")))) }}
+{{- end }}
+{{- with $manager.tlsSecret }}
+  {{- $sources = append $sources (dict "secret" (dict "name" .)) }}
+{{- end }}
+{{- $_ = set $pod "sources" $sources -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-manager" "manager") | nindent 2 }}
+spec:
+  replicas: {{ $manager.replicas }}
+  strategy:
+    {{- if $database.existingSecret }}
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+    {{- else }}
+    type: Recreate
+    {{- end }}
+  selector:
+    matchLabels:
+      {{- include "d7y.selector" "manager" | nindent 6 }}
+  template:
+    {{- include "d7y.daemon" $pod | nindent 4 }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-manager" "manager") | nindent 2 }}
+spec:
+  selector:
+    {{- include "d7y.selector" "manager" | nindent 4 }}
+  ports:
+    - {name: grpc, port: 65003}
+    - {name: https, port: 8080}
+{{- if $hasVolume }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-manager" "manager") | nindent 2 }}
+  annotations: {helm.sh/resource-policy: keep}
+spec:
+  {{- include "d7y.claim" (list . $manager.volumeSize) | nindent 2 }}
+{{- end }}

@@ -1,0 +1,181 @@
+{{- $node := .Values.node }}
+{{- $isMirror := eq .Values.mode "mirror" }}
+{{- $hasEndpoints := has true (values $node.endpoints) }}
+{{- $agentProbe := "host: 127.0.0.1, port: 4005" }}
+{{- define "d7y.agent" -}}
+name: agent
+{{ include "d7y.image" . }}
+env:
+  {{- range $name, $field := dict "NODE_NAME" "spec.nodeName" "NODE_IP" "status.hostIP" "POD_NAMESPACE" "metadata.namespace" "REVISION" "metadata.labels['controller-revision-hash']" }}
+  - name: {{ $name }}
+    valueFrom: {fieldRef: {fieldPath: {{ quote $field }}}}
+  {{- end }}
+resources: {{ toJson .Values.node.resources }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end -}}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-node" "node") | nindent 2 }}
+    d7y.io/mode: {{ .Values.mode }}
+spec:
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: {{ $node.parallel }}}
+  selector:
+    matchLabels:
+      {{- include "d7y.selector" "node" | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "d7y.selector" "node" | nindent 8 }}
+      annotations: {{ merge (dict "d7y.io/config" (include "d7y.config.peer" . | sha256sum)) $node.podAnnotations | toJson }}
+    spec:
+      serviceAccountName: d7y-node
+      hostNetwork: true
+      {{- include "d7y.pod" . | nindent 6 }}
+      {{- include "d7y.placement" (list . $node) | nindent 6 }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  {{- if not $node.controlPlane }}
+                  - {key: node-role.kubernetes.io/control-plane, operator: DoesNotExist}
+                  {{- end }}
+      {{- if $isMirror }}
+      dnsPolicy: ClusterFirstWithHostNet
+      securityContext:
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - {{ include "d7y.agent" . | indent 10 | trim }}
+          # A sidecar. The peer starts once this container has its key.
+          restartPolicy: Always
+          command:
+            - d7y
+            - node
+            - --check-interval={{ $node.checkInterval }}
+            - --mirror=/run/d7y/cluster.secret
+            {{- if .Values.mirror.certsDirectory }}
+            - --mirror-etc=/host
+            {{- end }}
+          startupProbe:
+            httpGet: {path: /healthy, {{ $agentProbe }}}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 300
+          securityContext:
+            {{- if .Values.mirror.certsDirectory }}
+            runAsUser: 0
+            {{- end }}
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: token, mountPath: /var/run/secrets/d7y, readOnly: true}
+            - {name: run, mountPath: /run/d7y}
+            {{- if .Values.mirror.certsDirectory }}
+            - {name: certs, mountPath: /host/containerd/certs.d}
+            {{- end }}
+      containers:
+        - name: peer
+          {{- include "d7y.image" . | nindent 10 }}
+          command: [d7y-peer, --config, /etc/d7y/peer.yaml, --set, "transfer.advertise=$(NODE_IP):4000"]
+          env:
+            - name: NODE_IP
+              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+            {{- range .Values.mirror.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - {name: pieces, containerPort: 4000}
+            - {name: metrics, containerPort: 4002}
+          {{- include "d7y.liveness" "port: metrics" | nindent 10 }}
+          {{- include "d7y.readiness" "port: metrics" | nindent 10 }}
+          resources: {{ toJson .Values.mirror.resources }}
+          {{- include "d7y.restrictedContainer" . | nindent 10 }}
+          volumeMounts:
+            - {name: config, mountPath: /etc/d7y, readOnly: true}
+            - {name: data, mountPath: /var/lib/d7y}
+            - {name: run, mountPath: /run/d7y}
+      {{- else }}
+      hostPID: true
+      # An agent that is changing its host finishes or rolls back first. Otherwise it stops at once.
+      terminationGracePeriodSeconds: 600
+      containers:
+        - {{ include "d7y.agent" . | indent 10 | trim }}
+          command:
+            - d7y
+            - node
+            - --revision=$(REVISION)
+            - --parallel={{ $node.parallel }}
+            - --check-interval={{ $node.checkInterval }}
+            - --startup-taint={{ .Values.warmUp.taint }}
+            - --warm-up-timeout={{ .Values.warmUp.timeout }}
+            - --peer-config
+            - {{ include "d7y.argument" (include "d7y.config.peer" .) }}
+            - --snapshotter-config
+            - {{ include "d7y.argument" (include "d7y.config.snapshotter" .) }}
+            {{- if $node.configSecret }}
+            - --peer-config-file=/etc/d7y/peer.yaml
+            {{- end }}
+          # The host's daemons listen on these ports.
+          ports:
+            - {name: metrics, containerPort: 4002}
+            - {name: snapshotter, containerPort: 4004}
+          {{- include "d7y.liveness" $agentProbe | nindent 10 }}
+          {{- include "d7y.readiness" $agentProbe | nindent 10 }}
+          securityContext: {privileged: true, runAsUser: 0, runAsGroup: 0, readOnlyRootFilesystem: true}
+          volumeMounts:
+            - {name: token, mountPath: /var/run/secrets/d7y, readOnly: true}
+            {{- if $node.configSecret }}
+            - {name: config, mountPath: /etc/d7y, readOnly: true}
+            {{- end }}
+      {{- end }}
+      volumes:
+        - name: token
+          projected:
+            sources:
+              - serviceAccountToken: {audience: d7y, expirationSeconds: 3600, path: token}
+        {{- if $isMirror }}
+        - {name: config, configMap: {name: d7y-config, items: [{key: peer.yaml, path: peer.yaml}]}}
+        - {name: data, emptyDir: {}}
+        - {name: run, emptyDir: {}}
+        {{- with .Values.mirror.certsDirectory }}
+        - {name: certs, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
+        {{- end }}
+        {{- else if $node.configSecret }}
+        - {name: config, secret: {secretName: {{ $node.configSecret }}}}
+        {{- end }}
+{{- if $hasEndpoints }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-peer" "node") | nindent 2 }}
+spec:
+  # A client reaches the peer of its own node, even while that node's agent waits for an upgrade.
+  internalTrafficPolicy: Local
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "d7y.selector" "node" | nindent 4 }}
+  ports:
+    - {name: http, port: 4006}
+{{- end }}
+{{- if and (hasPrefix "system-" $node.priorityClassName) (contains "-gke." .Capabilities.KubeVersion.Version) }}
+---
+# GKE admits pods of a system priority class only in namespaces that have a quota for it.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-node" "node") | nindent 2 }}
+spec:
+  hard: {pods: "100000"}
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [{{ $node.priorityClassName }}]}
+{{- end }}

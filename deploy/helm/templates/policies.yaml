@@ -1,0 +1,45 @@
+{{- $policy := .Values.networkPolicy }}
+{{- $own := list (dict "podSelector" (dict "matchLabels" (dict "app.kubernetes.io/name" "d7y"))) }}
+{{- range $name, $port := dict "manager" "grpc" "scheduler" "grpc" "seed" "pieces" }}
+{{- if $.Values.podDisruptionBudgets.enabled }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "d7y.metadata" (list $ (print "d7y-" $name) $name) | nindent 2 }}
+spec:
+  # A single replica does not block a drain: nodes keep working without it.
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      {{- include "d7y.selector" $name | nindent 6 }}
+{{- end }}
+{{- if $policy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "d7y.metadata" (list $ (print "d7y-" $name) $name) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "d7y.selector" $name | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: {{ $port }}}]
+      {{- with $policy.nodeCIDRs }}
+      from:
+        - {{ first $own | toJson }}
+        {{- range . }}
+        - ipBlock: {cidr: {{ quote . }}}
+        {{- end }}
+      {{- end }}
+    - ports: [{port: metrics}]
+      from: {{ concat $own $policy.metricsFrom | toJson }}
+    {{- if eq $name "manager" }}
+    - ports: [{port: https}]
+      from: {{ concat $own $policy.consoleFrom | toJson }}
+    {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,56 @@
+{{- $isHost := eq .Values.mode "host" }}
+{{- range list "manager" "scheduler" "seed" "node" }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "d7y.metadata" (list $ (print "d7y-" .) .) | nindent 2 }}
+{{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: d7y-manager}
+rules:
+  - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: d7y-manager}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: d7y-manager}
+subjects: [{kind: ServiceAccount, name: d7y-manager, namespace: {{ .Release.Namespace }}}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-node" "node") | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [d7y-cluster], verbs: [get, list, watch]}
+  - {apiGroups: [""], resources: [services], resourceNames: [d7y-manager], verbs: [get]}
+  {{- if $isHost }}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, create, patch, delete]}
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-node" "node") | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: d7y-node}
+subjects: [{kind: ServiceAccount, name: d7y-node, namespace: {{ .Release.Namespace }}}]
+{{- if $isHost }}
+---
+# A role cannot be limited to the pod's own Node.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: d7y-node}
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: d7y-node}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: d7y-node}
+subjects: [{kind: ServiceAccount, name: d7y-node, namespace: {{ .Release.Namespace }}}]
+{{- end }}

@@ -1,0 +1,86 @@
+{{/*
+Rejects values that values.schema.json cannot, and renders nothing.
+The daemons' keys and types are read from the tables of the configuration reference, so that they cannot go out of date.
+*/}}
+
+{{/* Takes a dict: value, key (in the daemon's file), types (by key) and path (in the values). */}}
+{{- define "d7y.check" }}
+  {{- $type := get .types .key }}
+  {{- if kindIs "invalid" .value }}
+  {{- else if and (eq $type "section") (kindIs "map" .value) }}
+    {{- range $name, $value := .value }}
+      {{- $key := print $.key "." $name }}
+      {{- if not (hasKey $.types $key) }}{{ fail (printf "%s.%s is not a setting; see docs/reference/configuration.md" $.path $name) }}{{ end }}
+      {{- template "d7y.check" (dict "value" $value "key" $key "types" $.types "path" (print $.path "." $name)) }}
+    {{- end }}
+  {{- else if and (hasPrefix "list of " $type) (kindIs "slice" .value) }}
+    {{- $_ := set .types (print .key "[]") (trimPrefix "list of " $type) }}
+    {{- range $index, $value := .value }}
+      {{- template "d7y.check" (dict "value" $value "key" (print $.key "[]") "types" $.types "path" (printf "%s[%d]" $.path $index)) }}
+    {{- end }}
+  {{- else }}
+    {{- /* Patterns for a value in JSON. */}}
+    {{- $patterns := dict "boolean" `true|false` "integer" `\d+` "number" `[\d.e-]+` "text" `".*"` "secret" `".*"` }}
+    {{- $_ := set $patterns "size" `\d+|"[\d.]+ *(?i)([kmgtp]i?)?b?"` }}
+    {{- $_ = set $patterns "duration" `"([\d.]+ *[a-zA-Zµ]+ *)+"` }}
+    {{- $pattern := get $patterns $type }}
+    {{- if hasPrefix "`" $type }}{{ $pattern = $type | replace "`" `"` | replace ", " "|" }}{{ end }}
+    {{- if not (regexMatch (printf "^(%s)$" $pattern) (toJson .value)) }}
+      {{- fail (printf "%s is invalid; its type is: %s" .path $type) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- $types := dict }}
+{{- $daemon := "" }}
+{{- range .Files.Lines "files/configuration.txt" }}
+  {{- if hasPrefix "## " . }}
+    {{- $daemon = trimPrefix "## " . }}
+  {{- else if hasPrefix "| `" . }}
+    {{- $key := $daemon }}
+    {{- range splitList "." (index (splitList "`" .) 1) }}
+      {{- $_ := set $types $key "section" }}
+      {{- $key = print $key "." . }}
+    {{- end }}
+    {{- $_ := set $types $key (index (splitList " | " .) 1) }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values }}
+  {{- range list
+    (list .origin "origin" "d7y-peer.origin")
+    (list .manager.config "manager.config" "d7y-manager")
+    (list .scheduler.config "scheduler.config" "d7y-scheduler")
+    (list .seed.config "seed.config" "d7y-peer")
+    (list .node.peer "node.peer" "d7y-peer")
+    (list .node.snapshotter "node.snapshotter" "d7y-snapshotter")
+  }}
+    {{- template "d7y.check" (dict "value" (index . 0) "path" (index . 1) "key" (index . 2) "types" $types) }}
+  {{- end }}
+
+  {{- if and (gt (int .manager.replicas) 1) (not .manager.database.existingSecret) }}
+    {{- fail "manager.replicas can exceed 1 only with manager.database.existingSecret, because replicas cannot share SQLite" }}
+  {{- end }}
+  {{- if and (eq .mode "mirror") .node.configSecret }}
+    {{- fail "node.configSecret works only in host mode; use mirror.extraEnv" }}
+  {{- end }}
+  {{- if not (or .node.configSecret .mirror.extraEnv) }}
+    {{- if and .node.endpoints.proxy (not (or (dig "proxy" "login" "" .node.peer) (dig "proxy" "open" false .node.peer))) }}
+      {{- fail "node.endpoints.proxy needs proxy.login or proxy.open in node.peer or node.configSecret" }}
+    {{- end }}
+    {{- if and .node.endpoints.s3 (not (and (dig "s3" "keys" list .node.peer) (dig "s3" "stores" list .node.peer))) }}
+      {{- fail "node.endpoints.s3 needs s3.keys and s3.stores in node.peer or node.configSecret" }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "d7y-node" }}
+  {{- if ne (dig "metadata" "labels" "d7y.io/mode" "" .) $.Values.mode }}
+    {{- fail "mode cannot change in an upgrade; run helm uninstall first" }}
+  {{- end }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "d7y-seed" }}
+  {{- if ne (empty .spec.volumeClaimTemplates) (empty (include "d7y.persistent" $)) }}
+    {{- fail (printf "to change persistence.enabled, first run: kubectl -n %s delete statefulset d7y-seed" $.Release.Namespace) }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,143 @@
+# The guide is docs/how-to/kubernetes.md. Every `config` takes the keys of docs/reference/configuration.md.
+# Values are visible in pod specs and ConfigMaps. Pass passwords with `extraEnv` or `node.configSecret`.
+
+image:
+  # No public image exists. Push your own, or load it into each node under this name.
+  repository: localhost/d7y
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of image pull secrets in the release's namespace.
+  pullSecrets: []
+
+# `host` installs the peer and the snapshotter on each node, and containers start lazily.
+# `mirror` runs only the peer, in a pod, and containerd pulls whole images through it.
+mode: host
+
+# A Secret with cluster.secret, index.key, secrets.key and root-password. If empty, a Job generates the Secret `d7y` once.
+existingSecret: ""
+
+# The `origin` section of the manager, the seeds and the nodes' peers: registries, mirrors and proxies.
+origin: {}
+
+persistence:
+  # `auto` gives the manager and the seeds volumes, unless `helm install` finds no default StorageClass.
+  enabled: auto
+  # Default: the cluster's default StorageClass.
+  storageClass: ""
+
+manager:
+  # More than one needs `database.existingSecret`.
+  replicas: 1
+  database:
+    # A Secret that holds a PostgreSQL or MySQL URL under `key`. If empty, the manager uses SQLite on its volume.
+    existingSecret: ""
+    key: url
+  # A kubernetes.io/tls Secret for the console and the REST API. If empty, the cluster's own authority signs the certificate.
+  tlsSecret: ""
+  volumeSize: 2Gi
+  config: {}
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []
+  # Default: replicas prefer different nodes.
+  affinity: {}
+
+scheduler:
+  replicas: 1
+  config: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+
+seed:
+  replicas: 1
+  # Without persistence, the cache is on the node's disk and is limited to 10 GiB unless `config` sets store.limit.
+  volumeSize: 50Gi
+  config: {}
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+
+node:
+  # The number of nodes that may be installed, upgraded or uninstalled at the same time.
+  parallel: 3
+  # Also run on the nodes of Kubernetes' control plane. A cluster with one node needs this.
+  controlPlane: false
+  # The settings of each node's peer and snapshotter.
+  peer: {}
+  snapshotter: {}
+  # A Secret whose key peer.yaml is merged over `peer`, in host mode. Restart the DaemonSet after you change it.
+  configSecret: ""
+  # Lets pods reach their node's peer at http://d7y-peer.NAMESPACE:4006. Other hosts on the nodes' network can reach it too.
+  endpoints:
+    hub: false
+    # Needs proxy.login or proxy.open in the peer's settings.
+    proxy: false
+    # Needs s3.keys and s3.stores in the peer's settings.
+    s3: false
+  # The time between two checks of a node's health and membership.
+  checkInterval: 2m
+  # For the agent. In host mode, the peer and the snapshotter run outside of pods.
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+  podAnnotations: {}
+  priorityClassName: system-node-critical
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+
+mirror:
+  # containerd's `config_path` on the nodes. If empty, the chart writes nothing there; list http://127.0.0.1:4001 as a mirror yourself.
+  certsDirectory: /etc/containerd/certs.d
+  # For the peer's container. Its cache is on the node's disk and is limited to 10 GiB unless `node.peer` sets store.limit.
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  extraEnv: []
+
+warmUp:
+  # Images that each node downloads before its startup taint is removed, in host mode. If empty, the manager's list stays as it is.
+  images: []
+  taint: startup-taint.cluster-autoscaler.kubernetes.io/d7y
+  # The taint is removed after this time, even if the node is not ready.
+  timeout: 10m
+
+podDisruptionBudgets:
+  enabled: true
+
+networkPolicy:
+  enabled: false
+  # The source addresses of the nodes, as pods see them. If empty, any address may reach the ports that require a d7y certificate.
+  nodeCIDRs: []
+  # NetworkPolicy peers that may reach the console and the REST API, and the metrics. The release's own pods always may.
+  consoleFrom: []
+  metricsFrom: []
+
+monitoring:
+  # These two need the Prometheus Operator.
+  serviceMonitor: false
+  alertRules: false
+  # A ConfigMap with the label grafana_dashboard, which Grafana's sidecar loads.
+  dashboard: false
+  # Labels by which Prometheus selects the ServiceMonitor and the PrometheusRule.
+  labels: {}

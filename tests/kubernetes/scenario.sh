@@ -1,0 +1,53 @@
+#!/bin/bash
+# Installs the chart with no values, starts a Deployment lazily on two nodes, upgrades and uninstalls. No running pod is restarted.
+# shellcheck source=steps.sh
+source "$(dirname "$0")/steps.sh"
+
+step "Push d7y's image, and start a Deployment without d7y"
+publish
+for image in old first app; do make_image $image; done
+deploy old old
+old=$(containers old)
+
+step "helm install d7y CHART -n d7y --create-namespace"
+release install
+rolled_out
+for node in n1 n2; do is "$(condition $node status)" = True; done
+await_swarm n1 n2
+has '^n1 +node +valid' in_manager d7y cluster hosts
+
+step "A Deployment starts lazily on both nodes"
+deploy first first
+first=$(containers first)
+is "$(layers first | grep -c 'lowerdir=/run/d7y/')" = 2
+
+# On a busy machine, a node would otherwise give up on the seed after 10 s and read the registry itself.
+step "helm upgrade, with other settings for the nodes' peers"
+release upgrade --set node.peer.store.limit=2GiB,node.peer.fetch.originFallbackAfter=5m
+rolled_out
+for node in n1 n2; do has '^d7y_peer_store_limit_bytes 2147483648$' metrics $node; done
+reads first first
+
+step "Another image starts lazily on both nodes, with one copy from the registry"
+await_swarm n1 n2
+deploy app app
+app=$(containers app)
+is "$(layers app | grep -c 'lowerdir=/run/d7y/')" = 2
+reads app app
+await served_once app
+served_once app
+
+step "helm uninstall"
+uninstall
+for node in n1 n2; do is -z "$(condition $node status)"; done
+reads app app
+reads old old
+is "$(containers old) $(containers first) $(containers app)" = "$old $first $app"
+
+step "Start the same image without d7y, and delete the pods that use d7y"
+deploy new app
+is "$(layers new | grep -vc /d7y/)" = 2
+kubectl delete deployment first app >/dev/null
+for node in n1 n2; do await is_clean $node; done
+reads new app
+step "Nothing of d7y is left on the nodes"

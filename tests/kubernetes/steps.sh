@@ -1,0 +1,152 @@
+# shellcheck shell=bash
+# Steps and checks that the chart's scenarios share. A scenario sources this file first, and then runs in a new cluster.
+set -Eeuo pipefail
+HERE=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+[ -n "${LAB:-}" ] || exec "$HERE/cluster.sh" run bash "$(realpath "$0")" "$@"
+
+# No step asserts a time. This deadline, in seconds, only ends a scenario that is stuck.
+export TIMEOUT=${TIMEOUT:-600}
+CHART=$LAB/d7y.tgz
+DATA_BYTES=$((8 << 20))
+cd "$LAB"
+trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO (from ${BASH_LINENO[*]}): $BASH_COMMAND" >&2' ERR
+trap '[ $? = 0 ] || kubectl -n d7y logs --prefix --all-containers --ignore-errors --tail 30 -l app.kubernetes.io/name=d7y >&2' EXIT
+
+step() { printf '%4d s  %s\n' "$SECONDS" "$*"; }
+
+is() { test "$@" || { echo "expected: $*" >&2 && return 1; }; }
+
+# has PATTERN COMMAND...: the command succeeds and prints a line that matches.
+has() {
+    local output
+    output=$("${@:2}" 2>&1) && grep -qE -- "$1" <<<"$output" && return
+    echo "expected $1 from ${*:2}: $output" >&2
+    return 1
+}
+
+# fails PATTERN COMMAND...: the command fails and prints a line that matches.
+fails() {
+    local output
+    ! output=$("${@:2}" 2>&1) && grep -qE -- "$1" <<<"$output" && return
+    echo "expected a failure with $1 from ${*:2}: $output" >&2
+    return 1
+}
+
+# Like `cluster await`, but also for shell functions.
+await() {
+    local deadline=$((SECONDS + TIMEOUT)) output
+    until output=$("$@" 2>&1); do
+        [ "$SECONDS" -lt "$deadline" ] || { echo "timed out waiting for $*: $output" >&2 && return 1; }
+        sleep 1
+    done
+}
+
+# Pushes d7y's image, and packages the chart with that image as its default, as the guide describes.
+publish() {
+    cluster image 0.1.0
+    cp -rL "$HERE/../../deploy/helm" chart
+    sed -i 's|localhost/d7y|registry.test/d7y|' chart/values.yaml
+    helm package chart --app-version 0.1.0 --destination packaged >/dev/null
+    mv packaged/*.tgz "$CHART"
+}
+
+# release install|upgrade [FLAG...]
+release() { helm "$1" d7y "$CHART" -n d7y --create-namespace --timeout "${TIMEOUT}s" "${@:2}" >"$LAB/log/helm"; }
+
+rolled_out() {
+    local workload
+    for workload in deployment/d7y-manager statefulset/d7y-{scheduler,seed} daemonset/d7y-node; do
+        kubectl -n d7y rollout status "$workload" --timeout "${TIMEOUT}s" >/dev/null
+    done
+}
+
+uninstall() {
+    helm uninstall d7y -n d7y --timeout "${TIMEOUT}s" >"$LAB/log/helm"
+    await has '^No resources found' kubectl -n d7y get pods
+}
+
+# condition NODE FIELD: prints a field of the agent's condition.
+condition() { kubectl get node "$1" -o "jsonpath={.status.conditions[?(@.type=='D7yReady')].$2}"; }
+
+await_state() { await has "^$2\$" condition "$1" reason; }
+
+metrics() { curl -sSf --max-time 60 "http://192.0.2.1${1#n}:4002/metrics"; }
+
+# Waits until the nodes' peers and one seed have a scheduler. A pull before that would go to the registry.
+await_swarm() {
+    local node
+    await has '^d7y_manager_members\{kind="seed"\} 1' pod_metrics manager 8001
+    await has '^d7y_scheduler_peers\{role="seed"\} 1' pod_metrics scheduler 8000
+    for node; do await has '^d7y_peer_scheduler_connected 1' metrics "$node"; done
+}
+
+# pod_metrics COMPONENT PORT
+pod_metrics() {
+    curl -sSf --max-time 60 "http://$(kubectl -n d7y get pods -l "app.kubernetes.io/component=$1" -o 'jsonpath={.items[0].status.podIP}'):$2/metrics"
+}
+
+in_manager() { kubectl -n d7y exec -i deployment/d7y-manager -- "$@"; }
+
+# make_image NAME: pushes registry.test/NAME:1, which is busybox and a random file /data.
+make_image() {
+    mkdir -p "images/$1"
+    head -c "$DATA_BYTES" /dev/urandom >"images/$1/data"
+    cp -a base/. "images/$1"
+    cluster push "$1:1" "images/$1"
+}
+
+# deploy NAME IMAGE [REPLICAS]: runs registry.test/IMAGE:1 on that many different nodes.
+deploy() {
+    kubectl apply -f - >/dev/null <<END
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: $1}
+spec:
+  replicas: ${3:-2}
+  selector: {matchLabels: {app: $1}}
+  template:
+    metadata: {labels: {app: $1}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: $1}}}
+      containers: [{name: app, image: "registry.test/$2:1", command: [sleep, inf]}]
+END
+    kubectl rollout status "deployment/$1" --timeout "${TIMEOUT}s" >/dev/null
+}
+
+# reads NAME IMAGE: every pod of the Deployment reads the right /data.
+reads() {
+    local pods pod expected
+    pods=$(kubectl get pods -l "app=$1" -o name)
+    expected=$(sha256sum <"images/$2/data")
+    is -n "$pods"
+    # The kubelet may just have been restarted.
+    for pod in $pods; do await has "^${expected%% *} " kubectl exec "$pod" -- sha256sum /data; done
+}
+
+# Prints the ids of a Deployment's containers, which change if one is restarted.
+containers() { kubectl get pods -l "app=$1" -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'; }
+
+# layers NAME: prints the root mount of each pod of the Deployment, which names its snapshotter's directories.
+layers() {
+    local pod
+    for pod in $(kubectl get pods -l "app=$1" -o name); do kubectl exec "$pod" -- grep ' / overlay ' /proc/mounts; done
+}
+
+# served_once IMAGE: the registry has sent the image's layer completely, and only once.
+served_once() {
+    local layer served
+    layer=$(skopeo inspect --raw "docker://registry.test/$1:1" | python3 -c 'import json, sys; print(json.load(sys.stdin)["layers"][0]["size"])')
+    served=$(cluster served "$1")
+    echo "        the registry sent $served bytes for a layer of $layer bytes"
+    is "$served" -ge "$layer" -a "$served" -lt "$((layer * 11 / 10))"
+}
+
+is_clean() {
+    # shellcheck disable=SC2016 # The node's shell expands the patterns.
+    is -z "$(cluster on "$1" bash -c 'ls -d /{etc,run,var/lib}/d7y /usr/local/bin/d7y* /etc/systemd/system/d7y*
+        grep -l d7y /etc/containerd/config.toml /var/lib/kubelet/config.yaml /proc/mounts' 2>/dev/null)"
+}

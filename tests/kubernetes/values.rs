@@ -1,0 +1,95 @@
+//! `helm template` and `helm lint`. They contact no cluster.
+
+use std::path::Path;
+use std::process::Command;
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const EVERYTHING: &str = "networkPolicy.enabled=true,networkPolicy.nodeCIDRs={10.0.0.0/16},monitoring.serviceMonitor=true,\
+    monitoring.alertRules=true,monitoring.dashboard=true,monitoring.labels.release=prometheus,manager.replicas=2,\
+    manager.database.existingSecret=database,manager.tlsSecret=tls,warmUp.images={registry.example/app:1},\
+    node.endpoints.hub=true,image.pullSecrets={pull},existingSecret=own";
+
+/// Returns Helm's output, or its errors.
+fn helm(program: &Path, command: &str, values: &str) -> Result<String, String> {
+    let mut helm = Command::new(program);
+    helm.env_clear().current_dir(ROOT).args(command.split(' ')).args(["deploy/helm", "--namespace", "d7y"]);
+    let output = helm.args(["--kube-version", "1.34.0", "--set", values]).output().expect("helm starts");
+    let [out, errors] =
+        [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+    if output.status.success() { Ok(out) } else { Err(errors + &out) }
+}
+
+#[test]
+fn chart_passes_lint_and_renders_deterministically() {
+    let Some(program) = crate::tool("helm") else { return };
+    for values in ["", "mode=mirror", "persistence.enabled=false", EVERYTHING] {
+        helm(&program, "lint --strict", values).unwrap();
+        let rendered = helm(&program, "template d7y", values).unwrap();
+        assert_eq!(rendered, helm(&program, "template d7y", values).unwrap());
+        assert!(!rendered.contains("\nkind: Secret\n"), "{values}");
+    }
+}
+
+#[test]
+fn values_select_what_is_rendered() {
+    let Some(program) = crate::tool("helm") else { return };
+    let optional =
+        ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
+    let table: [(&str, &[&str], &[&str]); 6] = [
+        ("", &["kind: PodDisruptionBudget", "volumeClaimTemplates", "type: Recreate", "hostPID"], &optional),
+        (EVERYTHING, &optional, &["type: Recreate", "claimName", "\"configmaps\",\"secrets\""]),
+        ("mode=mirror", &["--mirror=", "hostPath"], &["privileged", "hostPID", "pre-delete"]),
+        ("mode=mirror,mirror.certsDirectory=", &["--mirror="], &["hostPath", "runAsUser: 0"]),
+        ("persistence.enabled=false", &["10GiB"], &["PersistentVolumeClaim"]),
+        ("image.tag=20270101,node.peer.proxy.block={a$(B)}", &["d7y:20270101\"", "a$$(B)"], &[]),
+    ];
+    for (values, present, absent) in table {
+        let rendered = helm(&program, "template d7y", values).unwrap();
+        present.iter().for_each(|text| assert!(rendered.contains(text), "{values} renders no {text}"));
+        absent.iter().for_each(|text| assert!(!rendered.contains(text), "{values} renders {text}"));
+    }
+}
+
+#[test]
+fn bad_values_fail_with_their_key() {
+    let Some(program) = crate::tool("helm") else { return };
+    for (values, key) in [
+        ("mode=pods", "/mode"),
+        ("seeds.replicas=2", "'seeds'"),
+        ("seed.replicas=0", "/seed/replicas"),
+        ("seed.volumeSize=50GiB", "/seed/volumeSize"),
+        ("node.parallel=many", "/node/parallel"),
+        ("warmUp.timeout=10", "/warmUp/timeout"),
+        ("manager.replicas=2", "manager.database.existingSecret"),
+        ("node.endpoints.proxy=true", "node.endpoints.proxy"),
+        ("node.endpoints.s3=true", "node.endpoints.s3"),
+        ("mode=mirror,node.configSecret=peer", "node.configSecret"),
+        ("node.peer.store.limits=1GiB", "node.peer.store.limits"),
+        ("node.peer.store.limit=large", "node.peer.store.limit"),
+        ("node.peer.store=1GiB", "node.peer.store"),
+        ("node.snapshotter.driver=overlay", "node.snapshotter.driver"),
+        ("scheduler.config.settle=3", "scheduler.config.settle"),
+        ("manager.config.rest.plaintext=maybe", "manager.config.rest.plaintext"),
+        ("origin.registries[0].hostname=a", "origin.registries[0].hostname"),
+        ("seed.config.seeds=a:1", "seed.config.seeds"),
+    ] {
+        let error = helm(&program, "template d7y", values).expect_err(values);
+        assert!(error.contains(key), "{values}: {error}");
+    }
+    let valid = "node.peer.store.limit=1.5GB,seed.config.store.limit=1073741824,node.snapshotter.driver=fuse,\
+        scheduler.config.settle=1m 30s,origin.registries[0].host=a,origin.registries[0].mirrors={b},\
+        node.peer.tracing.otlp.sampleRatio=1,node.endpoints.proxy=true,node.peer.proxy.open=true";
+    helm(&program, "template d7y", valid).unwrap();
+}
+
+#[test]
+fn alerts_use_metrics_that_exist() {
+    let read = |path| std::fs::read_to_string(Path::new(ROOT).join(path)).unwrap();
+    let (alerts, reference) = (read("deploy/helm/files/alerts.yaml"), read("docs/reference/metrics.md"));
+    let words = alerts.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let metrics: Vec<_> = words.filter(|word| word.starts_with("d7y_")).collect();
+    assert!(metrics.len() >= 5, "{metrics:?}");
+    for metric in metrics {
+        assert!(reference.contains(&format!("`{metric}`")), "{metric}");
+    }
+}
