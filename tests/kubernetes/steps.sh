@@ -10,7 +10,7 @@ CHART=$LAB/d7y.tgz
 DATA_BYTES=$((8 << 20))
 cd "$LAB"
 trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO (from ${BASH_LINENO[*]}): $BASH_COMMAND" >&2' ERR
-trap '[ $? = 0 ] || kubectl -n d7y logs --prefix --all-containers --ignore-errors --tail 30 -l app.kubernetes.io/name=d7y >&2' EXIT
+trap '[ $? = 0 ] || kubectl -n d7y logs --prefix --all-containers --ignore-errors --tail 30 -l app.kubernetes.io/name=d7y | sed /sea_orm/d >&2' EXIT
 
 step() { printf '%4d s  %s\n' "$SECONDS" "$*"; }
 
@@ -58,6 +58,8 @@ rolled_out() {
     for workload in deployment/d7y-manager statefulset/d7y-{scheduler,seed} daemonset/d7y-node; do
         kubectl -n d7y rollout status "$workload" --timeout "${TIMEOUT}s" >/dev/null
     done
+    # A kubelet that restarts may show its pods as Ready for a moment.
+    await has '^(Ready *)*$' kubectl get nodes -o "jsonpath={.items[*].status.conditions[?(@.type=='D7yReady')].reason}"
 }
 
 uninstall() {
@@ -148,5 +150,6 @@ served_once() {
 is_clean() {
     # shellcheck disable=SC2016 # The node's shell expands the patterns.
     is -z "$(cluster on "$1" bash -c 'ls -d /{etc,run,var/lib}/d7y /usr/local/bin/d7y* /etc/systemd/system/d7y*
-        grep -l d7y /etc/containerd/config.toml /var/lib/kubelet/config.yaml /proc/mounts' 2>/dev/null)"
+        grep -l d7y /etc/containerd/config.toml /var/lib/kubelet/config.yaml
+        grep -E "/(run|var/lib)/d7y[/ ]" /proc/mounts' 2>/dev/null)"
 }
