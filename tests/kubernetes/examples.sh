@@ -70,6 +70,7 @@ kubectl -n app create secret generic d7y-preheat --from-literal "token=$token" -
 app() { helm upgrade --install app "$EXAMPLES/preheat-hook" -n app --timeout "${TIMEOUT}s" --set "d7yImage=registry.test/d7y:0.1.0,image=registry.test/$1:1" >/dev/null; }
 app first
 fails app-preheat app missing
+has missing kubectl -n app logs job/app-preheat
 has 'first:1$' kubectl -n app get deployment app -o 'jsonpath={.spec.template.spec.containers[0].image}'
 app second
 has 'registry.test/second' in_manager d7y preheat stat

@@ -14,6 +14,7 @@ spec:
       restartPolicy: Never
       securityContext:
         runAsNonRoot: true
+        runAsUser: 65532
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: preheat
