@@ -1,6 +1,7 @@
 //! The whole life of a process, so that a daemon's `main.rs` only says who it is.
 
 use std::ffi::OsString;
+use std::io::{ErrorKind, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -153,6 +154,10 @@ impl Daemon {
             Ok(level) => level,
             Err(error) => return self.refuse(&error.into()),
         };
+        let installed = self.name.installed_config();
+        if args.config.is_none() && installed.exists() {
+            tracing::warn!("{0} is not used; pass --config {0} to use it", installed.display());
+        }
         let (reloader, reloads) = Reloader::new(self.name, args, level, config.clone());
         match self.serve(config.shutdown().clone(), reloader, |tasks| start(config, tasks, reloads)) {
             Ok(()) => ExitCode::SUCCESS,
@@ -175,7 +180,7 @@ impl Daemon {
             return None;
         }
         let args = self.parse(std::env::args_os()).ok()?;
-        let done = config::load(self.name, &args).map_err(anyhow::Error::from).and_then(|loaded| {
+        let done = config::load_own(self.name, &args).map_err(anyhow::Error::from).and_then(|loaded| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(work(loaded.config))
         });
@@ -253,19 +258,21 @@ impl Daemon {
             Err(error) => vec![error.into()],
         };
         let codes: Vec<_> = errors.iter().map(|error| self.refuse(error)).collect();
-        codes.first().copied().unwrap_or_else(|| {
-            println!("ok");
-            ExitCode::SUCCESS
-        })
+        codes.first().copied().unwrap_or_else(|| self.write("ok\n"))
     }
 
     fn print<C: Serialize>(self, loaded: &Loaded<C>) -> ExitCode {
         match loaded.to_yaml() {
-            Ok(yaml) => {
-                print!("{yaml}");
-                ExitCode::SUCCESS
-            }
+            Ok(yaml) => self.write(&yaml),
             Err(error) => self.refuse(&error.into()),
+        }
+    }
+
+    /// A reader that closes the pipe early, as `head` does, is not a failure.
+    fn write(self, text: &str) -> ExitCode {
+        match std::io::stdout().write_all(text.as_bytes()) {
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => self.refuse(&error.into()),
+            _ => ExitCode::SUCCESS,
         }
     }
 

@@ -7,16 +7,16 @@ use super::overlay::{Given, Override, Source};
 /// The command line that all daemons share.
 #[derive(Debug, Clone, Default, Args)]
 pub struct DaemonArgs {
-    /// YAML configuration file; without it the defaults hold
+    /// YAML configuration file. Without it, the daemon reads no file and uses the defaults
     #[arg(long, value_name = "PATH")]
     pub config: Option<PathBuf>,
-    /// Print "ok" or every error that would stop the start, and stop; without --config, check the daemon's file in /etc/d7y
+    /// Check the configuration, print "ok" or every error, and exit. Without --config, check the daemon's file in /etc/d7y
     #[arg(long)]
     pub check_config: bool,
-    /// Print the effective configuration as YAML, secrets masked, each value with where it comes from, and stop
+    /// Print the effective configuration and the source of each value as YAML, and exit. Secrets are masked
     #[arg(long)]
     pub print_config: bool,
-    /// Set one key, over the file and the environment; may be given many times
+    /// Set one key, overriding the file and the environment. Can be repeated
     #[arg(long = "set", value_name = "KEY.PATH=VALUE", value_parser = parse_assignment)]
     pub assignments: Vec<Assignment>,
     /// Log filter, the same as --set log.level=FILTER

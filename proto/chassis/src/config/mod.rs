@@ -5,6 +5,7 @@
 
 mod args;
 mod fault;
+mod from_file;
 mod managed;
 mod overlay;
 mod print;
@@ -40,7 +41,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("there is no configuration file {}; one with {{}} in it is enough, and without --config the defaults hold", path.display())]
+    #[error("there is no configuration file {}; create it (a file with {{}} in it is enough), or omit --config to use the defaults", path.display())]
     Missing { path: PathBuf },
     #[error("cannot read the configuration file {}: {}", path.display(), advice(.source))]
     Read { path: PathBuf, source: std::io::Error },
@@ -84,8 +85,19 @@ pub fn check_value<T: DeserializeOwned + Validate>(text: &str) -> Result<(), Str
     value.validate().first().map_or(Ok(()), |fault| Err(fault.to_string()))
 }
 
-/// Reads, merges and validates a daemon's configuration.
+/// Reads, merges and validates a daemon's configuration for a command.
+///
+/// Its user may be unable to read the `fromFile` values. Those are then masked, and the values are not validated.
 pub fn load<T>(name: DaemonName, args: &DaemonArgs) -> Result<Loaded<T>, ConfigError>
+where
+    T: Serialize + DeserializeOwned + Default + Validate,
+{
+    let environment = overlay::utf8(name, std::env::vars_os()).map_err(ConfigError::Faults)?;
+    merge(name, args, read_file(args)?, environment, &Managed::new())
+}
+
+/// [`load`] for the daemon itself, which needs every `fromFile` value.
+pub(crate) fn load_own<T>(name: DaemonName, args: &DaemonArgs) -> Result<Loaded<T>, ConfigError>
 where
     T: Serialize + DeserializeOwned + Default + Validate,
 {
@@ -102,7 +114,7 @@ pub(crate) fn load_managed<C: DaemonConfig>(
     args: &DaemonArgs,
     said: Option<&Managed>,
 ) -> Result<Loaded<C>, ConfigError> {
-    let local: Loaded<C> = load(name, args)?;
+    let local: Loaded<C> = load_own(name, args)?;
     let mut managed = match (said, local.config.kept_settings()) {
         (Some(said), _) => said.clone(),
         (None, Some(path)) => managed::kept(&path),
@@ -145,14 +157,26 @@ fn load_layers<T>(
 where
     T: Serialize + DeserializeOwned + Default + Validate,
 {
-    merge(name, args, read_file(args)?, environment, managed)
+    let file = read_file(args)?;
+    if !file.unread.is_empty() {
+        return Err(ConfigError::Faults(file.unread));
+    }
+    merge(name, args, file, environment, managed)
 }
 
-/// What the text of the file, if there is one, and the others make together.
+/// A parsed configuration file.
+#[derive(Default)]
+struct ConfigFile {
+    tree: Option<Tree>,
+    /// The `fromFile` values that could not be read.
+    unread: Vec<Fault>,
+}
+
+/// Lays the file, the environment and the flags over the manager's values.
 fn merge<T>(
     name: DaemonName,
     args: &DaemonArgs,
-    file: Option<String>,
+    ConfigFile { tree, unread }: ConfigFile,
     environment: impl IntoIterator<Item = (String, String)>,
     managed: &Managed,
 ) -> Result<Loaded<T>, ConfigError>
@@ -160,8 +184,6 @@ where
     T: Serialize + DeserializeOwned + Default + Validate,
 {
     let path = args.config.clone().unwrap_or_default();
-    let tree = file.filter(|text| !is_blank(text)).map(|text| parse_tree(&text)).transpose();
-    let tree = tree.map_err(|problem| ConfigError::Syntax { path: path.clone(), problem })?;
     if tree.as_ref().is_some_and(|tree| !matches!(tree, Tree::Map(_))) {
         let problem = "line 1, column 1: a configuration is keys and values".to_owned();
         return Err(ConfigError::Syntax { path, problem });
@@ -176,36 +198,46 @@ where
     faults.extend(misspelt);
     let config: T = serde_json::from_value(value)
         .map_err(|error| ConfigError::Faults(vec![Fault::new("configuration", error.to_string())]))?;
-    faults.extend(config.validate().into_iter().map(|fault| origins.locate(fault)));
+    if unread.is_empty() {
+        faults.extend(config.validate().into_iter().map(|fault| origins.locate(fault)));
+    }
     if faults.is_empty() { Ok(Loaded { config, origins }) } else { Err(ConfigError::Faults(faults)) }
 }
 
 // These two are not generic, so that the YAML parser is compiled here and not again in every daemon.
-fn parse_tree(text: &str) -> Result<Tree, String> {
-    serde_saphyr::from_str_with_options(text, yaml_options()).map_err(|error| error.to_string())
+fn parse_tree(text: &str) -> Result<Option<Tree>, String> {
+    let tree = (!is_blank(text)).then(|| serde_saphyr::from_str_with_options(text, yaml_options()));
+    tree.transpose().map_err(|error| error.to_string())
 }
 
 fn parse_value(text: &str) -> Option<serde_json::Value> {
     serde_saphyr::from_str_with_options(text, yaml_options()).ok()
 }
 
-fn read_file(args: &DaemonArgs) -> Result<Option<String>, ConfigError> {
-    let Some(path) = args.config.clone() else { return Ok(None) };
+fn read_file(args: &DaemonArgs) -> Result<ConfigFile, ConfigError> {
+    let Some(path) = args.config.clone() else { return Ok(ConfigFile::default()) };
     match fs::metadata(&path) {
         Ok(meta) if meta.len() > MAX_FILE_BYTES => return Err(ConfigError::TooLarge { path }),
         Ok(_) => {}
         Err(source) if source.kind() == ErrorKind::NotFound => return Err(ConfigError::Missing { path }),
         Err(source) => return Err(ConfigError::Read { path, source }),
     }
-    fs::read_to_string(&path).map(Some).map_err(|source| ConfigError::Read { path, source })
+    let text =
+        fs::read_to_string(&path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
+    let mut tree =
+        parse_tree(&text).map_err(|problem| ConfigError::Syntax { path: path.clone(), problem })?;
+    let unread = tree.as_mut().map(|tree| from_file::expand(tree, &path)).unwrap_or_default();
+    Ok(ConfigFile { tree, unread })
 }
 
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::PermissionDenied => "not permitted; let the daemon's user read it",
+        ErrorKind::PermissionDenied => {
+            "permission denied; run a command with sudo, and for a daemon let the daemon's user read it"
+        }
         ErrorKind::IsADirectory => "it is a directory; name a file",
-        ErrorKind::NotADirectory => "a part of the path is no directory; name a file",
-        _ => "the system refused",
+        ErrorKind::NotADirectory => "a part of the path is not a directory; name a file",
+        _ => "the read failed",
     }
 }
 
@@ -232,7 +264,9 @@ pub fn exercise<T>(name: DaemonName, text: &str)
 where
     T: Serialize + DeserializeOwned + Default + Validate,
 {
-    let merged = merge::<T>(name, &DaemonArgs::default(), Some(text.to_owned()), [], &Managed::new());
+    let Ok(tree) = parse_tree(text) else { return };
+    let file = ConfigFile { tree, unread: Vec::new() };
+    let merged = merge::<T>(name, &DaemonArgs::default(), file, [], &Managed::new());
     if let Ok(loaded) = merged {
         loaded.to_yaml().expect("a configuration is plain data");
     }

@@ -274,3 +274,35 @@ fn sizes_and_durations() {
         assert!(bad.parse::<HumanDuration>().is_err(), "{bad:?}");
     }
 }
+
+#[test]
+fn from_file_gives_a_daemon_its_secret_and_a_command_a_mask() {
+    let directory = tempfile::tempdir().unwrap();
+    let (config, secret) = (directory.path().join("test.yaml"), directory.path().join("secret"));
+    let args = DaemonArgs { config: Some(config.clone()), ..DaemonArgs::default() };
+    let name = |path: &std::path::Path| {
+        let value = format!("{{fromFile: {}}}", path.display());
+        fs::write(&config, format!("label: a\ntoken: {value}\nmirrors: [{{host: {value}}}]\n")).unwrap();
+    };
+    let fault = || load_from::<Config>(NAME, &args, []).unwrap_err().to_string();
+    name(&secret);
+    assert!(fault().contains("line 2, column 9: fromFile: cannot read "), "{}", fault());
+    let command = load::<Config>(NAME, &args).unwrap().config;
+    assert_eq!((command.label.as_str(), command.token.expose()), ("a", "***"));
+
+    fs::write(&secret, "\n").unwrap();
+    assert!(fault().contains("secret is empty"), "{}", fault());
+    fs::write(&secret, "12345\n").unwrap();
+    let daemon = load_from::<Config>(NAME, &args, []).unwrap().config;
+    assert_eq!((daemon.token.expose(), daemon.mirrors[0].host.as_str()), ("12345", "12345"));
+    let setting = format!("{{fromFile: {}}}", secret.display());
+    fs::write(&config, "{}").unwrap();
+    let managed = Managed::from([("label".to_owned(), setting.clone())]);
+    let told = load_layers::<Config>(NAME, &args, [], &managed).unwrap().config;
+    assert_eq!(told.label, setting, "a manager cannot name a file");
+
+    for (path, problem) in [(directory.path(), "not a regular file"), ("secret".as_ref(), "absolute path")] {
+        name(path);
+        assert!(fault().contains(problem), "{}", fault());
+    }
+}

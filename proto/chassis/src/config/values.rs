@@ -190,7 +190,7 @@ macro_rules! named_schema {
 
 named_schema!(ByteSize: "size", HumanDuration: "duration", Secret: "secret");
 
-const MASK: &str = "***";
+pub(super) const MASK: &str = "***";
 
 /// Text that never appears in logs, errors or printed configuration.
 #[derive(Clone, PartialEq, Eq, Default)]

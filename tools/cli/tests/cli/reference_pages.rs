@@ -18,6 +18,10 @@ overrides the manager's values.
 A *size* is `64MiB`, `1.5GB` or a number of bytes. A *duration* has a unit: `500ms`, `30s`, `5m`. A *secret* is quoted text
 that is never shown. A running daemon applies the keys marked *SIGHUP* when it is reloaded (`systemctl reload`). All other keys
 need a restart, and the log lists those that have changed.
+
+In the YAML file, a secret can be read from a file of its own: `secretAccessKey: {fromFile: /etc/d7y/s3.secret}`. The path is
+absolute, the file has at most 64 KiB, and a final newline is dropped. Only the daemon's user needs to read that file, so the YAML
+file can stay readable for users who run `d7y`.
 ";
 
 const METRICS: &str = "\
