@@ -12,7 +12,7 @@ const AGAIN_WHEN_FULL_MS = 30_000;
 /** The paths that each event is about. `lost` is the listening tab's own. */
 const TOPICS: Record<string, RegExp | undefined> = {
   survey: /^(live\/|schedulers|seed-peers|peers)/,
-  jobs: /^(jobs|schedules|preheats)/,
+  jobs: /^(jobs|schedules|preheat)/,
   everything: /^/,
   lost: /^/,
 };

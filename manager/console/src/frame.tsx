@@ -23,7 +23,7 @@ import { AuditPage } from "./pages/audit";
 import { ClusterPage, WhichClusterPage } from "./pages/cluster";
 import { HostsPage } from "./pages/hosts";
 import { ImagesPage } from "./pages/images";
-import { OverviewPage } from "./pages/overview";
+import { ClustersPage, OverviewPage } from "./pages/overview";
 import { PeerPage, PeersPage } from "./pages/peers";
 import { AccountPage, TokensPage, UserPage, UsersPage } from "./pages/people";
 import { NewPreheatPage, PreheatPage, PreheatsPage } from "./pages/preheats";
@@ -36,21 +36,42 @@ import { Contained, Dot, Note, Page, Section } from "./parts/layout";
 import { ProviderButtons } from "./parts/providers";
 import logo from "./logo.svg";
 
-/** Each for who has the permission. */
-const LINKS = [
-  ["/", t("Overview"), "read peers"],
-  ["/peers", t("Peers"), "read peers"],
-  ["/images", t("Images"), "read tasks"],
-  ["/preheats", t("Preheats"), "read jobs"],
-  ["/tokens", t("Tokens"), "keep own personal-access-tokens"],
-  ["/hosts", t("Hosts"), "read hosts"],
-  ["/registries", t("Registries"), "read registry-credentials"],
-  ["/users", t("Users"), "read users"],
-  ["/roles", t("Roles"), "read roles"],
-  ["/providers", t("Providers"), "read oidc-providers"],
-  ["/audit", t("Audit"), "read audits"],
-  ["/settings", t("Settings"), "read support"],
-  ["/account", t("Account"), "keep own users"],
+/** The menu's groups. A link is shown to users who have its permission. */
+const MENU: [heading: string, links: [href: string, label: string, permission: string][]][] = [
+  [
+    t("Status"),
+    [
+      ["/", t("Overview"), "read peers"],
+      ["/clusters", t("Clusters"), "read peers"],
+      ["/peers", t("Peers"), "read peers"],
+      ["/hosts", t("Hosts"), "read hosts"],
+    ],
+  ],
+  [
+    t("Content"),
+    [
+      ["/images", t("Images and models"), "read tasks"],
+      ["/preheats", t("Preheats"), "read jobs"],
+      ["/registries", t("Registries"), "read registry-credentials"],
+    ],
+  ],
+  [
+    t("Access"),
+    [
+      ["/users", t("Users"), "read users"],
+      ["/roles", t("Roles"), "read roles"],
+      ["/tokens", t("Tokens"), "keep own personal-access-tokens"],
+      ["/providers", t("Providers"), "read oidc-providers"],
+      ["/audit", t("Audit"), "read audits"],
+    ],
+  ],
+  [
+    t("System"),
+    [
+      ["/settings", t("Settings"), "read support"],
+      ["/account", t("Account"), "keep own users"],
+    ],
+  ],
 ];
 
 function Brand() {
@@ -111,8 +132,11 @@ export function SignIn() {
 export function Frame() {
   const [[path], [isOpen, menu], overview, { data: user, error }] = [useLocation(), useDisclosure(), useOverview(), useOneself()];
   const isNarrow = useMediaQuery("(max-width: 47.99em)");
-  const links = LINKS.filter(([, , permission]) => user?.permissions.includes(permission));
-  const here = `/${path.split("/")[1]}`.replace("/clusters", "/");
+  const groups = MENU.map(([heading, all]) => ({
+    heading,
+    links: all.filter(([, , permission]) => user?.permissions.includes(permission)),
+  })).filter(({ links }) => links.length > 0);
+  const [home, here] = [groups[0]?.links[0][0] ?? "/", `/${path.split("/")[1]}`];
   const signOut = () => request("DELETE", `sessions/${session?.id}`).finally(() => setSession(null));
   const trouble = (useOutage() ?? error)?.message ?? overview.data?.problems[0]?.detail;
   const isLive = useIsLive();
@@ -135,19 +159,27 @@ export function Frame() {
         </Group>
       </AppShell.Header>
       <AppShell.Navbar p="xs" style={{ overflowY: "auto" }} inert={isNarrow && !isOpen}>
-        {links.map(([href, label]) => (
-          <NavLink
-            key={href}
-            component={Link}
-            href={href}
-            label={label}
-            aria-current={href === here ? "page" : undefined}
-            onClick={menu.close}
-            bdrs="md"
-          />
+        {groups.map(({ heading, links }) => (
+          <Box key={heading} role="group" aria-label={heading} mb="xs">
+            <Text size="xs" fw={600} c="dimmed" tt="uppercase" px="sm" py={4}>
+              {heading}
+            </Text>
+            {links.map(([href, label]) => (
+              <NavLink
+                key={href}
+                component={Link}
+                href={href}
+                label={label}
+                aria-current={href === here ? "page" : undefined}
+                onClick={menu.close}
+                bdrs="md"
+                py={6}
+              />
+            ))}
+          </Box>
         ))}
         <Box mt="auto" px="xs">
-          <Dot tone={isLive ? "node" : "step"}>{isLive ? t("Live") : t("Asking every 3 s")}</Dot>
+          <Dot tone={isLive ? "node" : "step"}>{isLive ? t("Live") : t("Refreshing every 3 s")}</Dot>
         </Box>
         <Text size="xs" c="dimmed" p="xs">
           {user?.name} · d7y {overview.data?.version}
@@ -156,17 +188,18 @@ export function Frame() {
       <AppShell.Main>
         {trouble && (
           <Alert color="red" mb="md" title={trouble}>
-            {t("What is shown may be old. Containers start without the manager.")}
+            {t("This page may be out of date. Containers start without the manager.")}
           </Alert>
         )}
         <Contained key={path}>
           <Switch>
-            {user && links[0][0] !== "/" && (
+            {home !== "/" && (
               <Route path="/">
-                <Redirect to={links[0][0]} replace />
+                <Redirect to={home} replace />
               </Route>
             )}
             <Route path="/" component={OverviewPage} />
+            <Route path="/clusters" component={ClustersPage} />
             <Route path="/clusters/which" component={WhichClusterPage} />
             <Route path="/clusters/:id" component={ClusterPage} />
             <Route path="/peers" component={PeersPage} />

@@ -8,6 +8,7 @@ export type Trouble =
   | "no_scheduler"
   | "scheduler_unreachable"
   | "no_seed"
+  | "peers_offline"
   | "unhealthy"
   | "untrusted_seed"
   | "damaged_disk"
@@ -19,6 +20,7 @@ export type LiveCluster = {
   schedulers: { name: string; address: string; version: string }[];
   seeds: Sum;
   nodes: Sum;
+  offline: number;
   problems: Problem[];
   problem_count: number;
 };
@@ -69,6 +71,7 @@ export type Peer = {
     cold_starts: number[];
   } | null;
 };
+export type OfflinePeer = { name: string; role: "node" | "seed"; address: string; cluster_id: number; offline_since: string };
 export type Tenure = { kept: string; idle_seconds: number; room_bytes: number | null };
 export type Task = Tenure & {
   id: string;
@@ -106,7 +109,7 @@ export type Start = {
   };
 };
 
-export type Layer = { task: string; digest: string; size: number };
+export type Layer = { task: string; digest: string; size: number; name?: string | null; tracked?: boolean };
 export type Image = { name: string; manifest: string; layers: Layer[] };
 export type Holders = {
   holders: { cluster_id: number; name: string; is_seed: boolean; complete: number[]; partial: number[] }[];
@@ -131,9 +134,19 @@ export type Job = {
   note: string;
   created_at: string;
   updated_at: string;
-  args: { url: string; platform: string; scope: string; percentage?: number; count?: number; ips?: string[] };
+  args: { url: string; type?: "file"; platform: string; scope: string; percentage?: number; count?: number; ips?: string[] };
   scheduler_clusters: { id: number }[];
-  progress?: { layers: Layer[]; placements: Placement[] };
+  progress?: { layers: Layer[]; placements: Placement[]; missed: Missed[] };
+};
+export type Missed = { scheduler_cluster_id: number; peer: string; offline_since: string | null };
+export type Preheated = {
+  url: string;
+  cluster: string;
+  job_id: number;
+  preheated_at: string;
+  whole: number;
+  partial: number;
+  silent: string | null;
 };
 
 /** Clusters are null for a user of all. */

@@ -47,7 +47,7 @@ export async function keepClusters({ page, dialog, role, see, follow, press, sub
   await press("Review changes");
   await see("scopes.cidrs: not set → 10.7.0.0/16");
   await press("Apply");
-  await see("Somebody else has changed this cluster");
+  await see("Another user has changed this cluster");
   await see("scopes.cidrs: 10.9.0.0/16 → 10.7.0.0/16");
   await judge("cluster-difference");
   await press("Apply");

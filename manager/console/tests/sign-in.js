@@ -174,14 +174,14 @@ async function inABrowser() {
   await judge("users");
   await press("New user");
   await dialog.getByLabel("Name").fill("corporal");
-  await dialog.getByLabel("Reach").selectOption("Tenant of some");
+  await dialog.getByLabel("Cluster access").selectOption("Selected clusters (tenant)");
   await dialog.getByLabel("default").check();
   await press("Create");
   await dialog.locator("code").waitFor();
   await press("Close");
   await page.getByRole("row", { name: "corporal guest default" }).waitFor();
   await page.getByRole("link", { name: "corp:cat" }).click();
-  await page.getByText("This one").waitFor();
+  await page.getByText("Current session").waitFor();
   await page.getByRole("link", { name: "Tokens" }).click();
   await press("New token");
   await dialog.getByLabel("Name").fill("ci");

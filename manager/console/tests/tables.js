@@ -18,7 +18,7 @@ export async function pageThroughAThousandRows({ page, role, see, follow, press,
     await work();
     console.error(`${ROWS} rows: ${what} in ${Math.round(performance.now() - began)} ms`);
   };
-  await timed("shown", () => follow("Hosts").then(() => see("1,000 in all", tokens)));
+  await timed("shown", () => follow("Hosts").then(() => see("1,000 in total", tokens)));
   const first = await rows.first().elementHandle();
   assert.equal(await rows.count(), PER_PAGE);
   await timed("the last page", () => press(String(ROWS / PER_PAGE), tokens).then(() => first.waitForElementState("hidden")));

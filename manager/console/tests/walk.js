@@ -104,28 +104,30 @@ async function signInByADeepLink() {
 
 async function seeWhyAStartWasSlow() {
   await follow("node-1");
-  await see("Not examined yet, which is no fault", role("region", "Its host"));
+  await see("This host has not been checked yet", role("region", "Host checks"));
   await page.goBack();
   await follow("node-2");
   await see(/\d+ reads waited.*; 0 failed/);
   await see(/^\/\S+ ((node|seed) · [\d.]+:\d+|origin)/);
-  await see(/MB since its start/);
-  await see("Good", row("Snapshotter"));
-  for (const check of ["kernel.erofs", "containerd.running", /^registry/]) await see("Good", row(check));
-  await see("In use: it stays", role("region", "Layers and files"));
+  await see(/MB since it started/);
+  await see("OK", row("Snapshotter"));
+  for (const check of ["kernel.erofs", "containerd.running", /^registry/]) await see("OK", row(check));
+  await see("Kept while in use", role("region", "Layers and files"));
   await visit("peer");
   await role("region", "Layers and files").getByRole("link").first().click();
-  await see("node-1", role("region", "Who has it"));
-  await see("In use: it stays", role("region", "Until when"));
+  await see("node-1", role("region", "Peers that have it"));
+  await see("Kept while in use", role("region", "Eviction"));
   await visit("task");
 }
 
 async function preheat() {
-  await follow("Images");
+  await follow("Images and models");
+  await see("Nothing has been preheated yet.");
+  await see(/\/app$/, role("region", "Cached"));
   await submit(page, { name: `${image}-absent` });
   await page.getByRole("alert").waitFor();
   await submit(page, { name: image });
-  await see("all of it: 0,");
+  await see("complete: 0,");
   await judge("image");
   await follow("Preheat it");
   await press("Estimate");
@@ -135,10 +137,13 @@ async function preheat() {
   await see("3 / 3");
   await see("Done", role("group", "State"));
   await visit("preheat");
-  await follow("Who has it now");
-  await see("all of it: 3,");
-  await row(/node-1.* ago([\d.]+ [kMGT]?B more has come|It may go now)/).waitFor();
+  await follow("Show current copies");
+  await see("complete: 3,");
+  await row(/node-1.* ago(Evicted after [\d.]+ [kMGT]?B of new data|May be evicted at any time)/).waitFor();
   await visit("preheated");
+  await follow("Images and models");
+  await see(image, role("region", "Preheated"));
+  await visit("contents");
   await follow("Preheats");
   await see("Done", row(image));
   await visit("preheats");
@@ -155,6 +160,10 @@ async function retryAndSchedule() {
   await page.getByLabel("Addresses or names").fill("nobody");
   await press("Start");
   await see("is not the name of an image");
+  await page.getByPlaceholder("registry.example/app:1.2").fill("s3://bucket/model");
+  await page.getByText("is not the name of an image").waitFor({ state: "hidden" });
+  await press("Start");
+  await see("the manager can look up only hf://ORG/NAME");
   await begin(image.replace(/[^/]*$/, "absent:1"), "count");
   await press("Start");
   await see("1 of the nodes");
@@ -174,7 +183,7 @@ async function retryAndSchedule() {
 async function configure() {
   await follow("Overview");
   await see(/^[\d.]+ MB to nodes for [\d.]+ MB/, role("group", "Registry traffic saved"));
-  await see(/^2 in all; median [≤>] \d/, role("region", "Cold starts"));
+  await see(/^2 in total; median [≤>] \d/, role("region", "Cold starts"));
   await visit("overview");
   await follow("The slowest nodes");
   await see(/^[≤>] \d/, page.locator("tbody tr").first());
@@ -238,14 +247,21 @@ async function outliveFaults() {
   await page.evaluate(() => (window.isTheSamePage = true));
   await rig("kill the manager");
   await see("The manager does not answer.");
-  await see("Asking every 3 s");
+  await see("Refreshing every 3 s");
   await judge("no-manager");
   await rig("start the manager");
   await see(/^Live$/);
   await rig("kill the seed");
   await see("Start d7y-peer with role: seed");
   await see(/for [\d.]+ MB from origins/);
+  await see(/offline since 2/);
   await judge("no-seed");
+  await follow("Peers");
+  await see("Offline since", role("region", "Offline"));
+  await judge("offline");
+  await press("Forget");
+  await press("Forget", dialog);
+  await role("region", "Offline").waitFor({ state: "hidden" });
   assert(await page.evaluate(() => window.isTheSamePage));
 }
 
@@ -257,6 +273,8 @@ async function lookInChineseInTheDarkOnAPhone() {
   for (const [name, url] of visited) {
     await page.goto(url);
     await judge(`${name}-phone`);
+    const isCut = () => [...document.querySelectorAll(".scroll:has(.stacked)")].some((box) => box.scrollWidth > box.clientWidth);
+    if (await page.evaluate(isCut)) faults.push(`a table of ${name} is wider than a phone`);
   }
   await press("English");
   await role("button", "中文").waitFor();
@@ -293,13 +311,13 @@ try {
     await see(`${verb}d`, row("ann"));
   }
   await visit("users");
-  for (const name of ["Roles", "Providers"]) {
+  for (const name of ["Clusters", "Roles", "Providers"]) {
     await follow(name);
     await role("heading", name).waitFor();
     await visit(name.toLowerCase());
   }
   await follow("Account");
-  await see("This one");
+  await see("Current session");
   await visit("account");
   await readTheAudit();
   await lookInChineseInTheDarkOnAPhone();

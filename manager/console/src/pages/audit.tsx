@@ -16,15 +16,11 @@ export function AuditPage() {
   };
   const exported = (
     <Ask label={t("Export")} verb={t("Download")} look={QUIET} submit={save}>
-      <Text>{t("Records: {0}, a line of JSON each.", records.total ?? 0)}</Text>
+      <Text>{t("{0} records, one JSON object per line.", records.total ?? 0)}</Text>
     </Ask>
   );
   return (
-    <Page
-      title={t("Audit")}
-      about={t("Every change that was asked for, and who was refused.")}
-      actions={records.data && exported}
-    >
+    <Page title={t("Audit")} about={t("Every requested change and every refused request.")} actions={records.data && exported}>
       <Section>
         <Group>
           <Search hint={t("User, address, path or value")} />
@@ -49,7 +45,7 @@ export function AuditPage() {
                 ],
                 [t("Request"), (row) => `${row.method} ${row.path.replace("/api/v1/", "")}`],
                 [
-                  t("Answer"),
+                  t("Result"),
                   ({ status }) => <Dot tone={!status ? "step" : status < 400 ? "node" : "failed"}>{status ?? t("Unknown")}</Dot>,
                 ],
                 [

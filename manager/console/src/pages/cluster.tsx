@@ -23,11 +23,11 @@ export function ClusterPage({ params }: { params: { id: string } }) {
       actions={
         <>
           <Button component={Link} href={`/peers?cluster=${id}`} {...QUIET}>
-            {t("Its peers")}
+            {t("Show peers")}
           </Button>
           {mayWrite && cluster.data?.is_default === false && (
             <Ask verb={t("Delete cluster")} look={QUIET} danger submit={remove}>
-              <Text>{t("{0} and its settings are gone for good. Stop its schedulers and seeds first.", name)}</Text>
+              <Text>{t("This permanently deletes {0} and its settings. Stop its schedulers and seeds first.", name)}</Text>
             </Ask>
           )}
         </>
@@ -92,7 +92,7 @@ export function WhichClusterPage() {
   return (
     <Page
       title={t("Which cluster would a node get?")}
-      about={t("A node that names no cluster is sent to the one that fits best.")}
+      about={t("A node without a configured cluster joins the one that matches best.")}
     >
       <Section>
         <Form verb={t("Look up")} submit={async (fields) => navigate(`/clusters/which?${query(fields)}`, { replace: true })}>
@@ -103,14 +103,14 @@ export function WhichClusterPage() {
           </SimpleGrid>
         </Form>
       </Section>
-      <Section title={t("Points")}>
+      <Section title={t("Scores")}>
         <Loaded of={fits}>
           {(rows) => (
             <Rows
               rows={rows}
               columns={[
                 [t("Cluster"), (row) => (row.chosen ? <Dot tone="node">{t("{0} (chosen)", row.cluster)}</Dot> : row.cluster)],
-                [t("Sum"), (row) => <b>{points(row.sum)}</b>],
+                [t("Total"), (row) => <b>{points(row.sum)}</b>],
                 [labels.ip, (row) => points(row.cidr)],
                 [labels.hostname, (row) => points(row.hostname)],
                 [labels.idc, (row) => points(row.idc)],

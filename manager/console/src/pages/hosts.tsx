@@ -4,7 +4,8 @@ import { date } from "../format";
 import { t } from "../i18n";
 import { Ask, type Fields, IN_ROW } from "../parts/forms";
 import { Dot, Loaded, Note, Page, Rows, Search, Section } from "../parts/layout";
-import type { Host, JoinToken } from "../types";
+import { OfflineSince, useOffline } from "../parts/offline";
+import type { Host, JoinToken, OfflinePeer } from "../types";
 
 export function HostsPage() {
   return (
@@ -19,17 +20,21 @@ export function HostsPage() {
   );
 }
 
-function stateOf({ revoked_at, expired_at }: Host) {
+function stateOf({ revoked_at, expired_at }: Host, offline?: OfflinePeer) {
   if (revoked_at) return <Dot tone="failed">{t("Revoked")}</Dot>;
+  if (offline) return <OfflineSince at={offline.offline_since} />;
   return Date.parse(expired_at) < Date.now() ? <Dot tone="step">{t("Expired")}</Dot> : <Dot tone="node">{t("Valid")}</Dot>;
 }
 
 function Joined() {
   const mayWrite = useMay("write hosts");
+  const offline = useOffline().data ?? [];
   const hosts = usePaged<Host[]>("hosts", { search: useParam("search")[0], sort: "name" });
   const revoke = ({ name }: Host) => (
     <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `hosts/${encodeURIComponent(name)}`)}>
-      <Text>{t("All daemons refuse {0} from now on. Its containers run on, and it reads registries itself.", name)}</Text>
+      <Text>
+        {t("All daemons will refuse {0}. Its containers keep running, and it downloads from registries directly.", name)}
+      </Text>
     </Ask>
   );
   return (
@@ -42,13 +47,21 @@ function Joined() {
           <Rows
             rows={rows}
             total={hosts.total}
+            empty={t("No host has joined with a token, or none matches the search.")}
             columns={[
               [t("Name"), (row) => row.name],
-              [t("State"), stateOf],
+              [
+                t("State"),
+                (row) =>
+                  stateOf(
+                    row,
+                    offline.find(({ name }) => name === row.name),
+                  ),
+              ],
               [t("Role"), (row) => row.roles],
               [t("Joined at"), (row) => date(row.created_at)],
               [t("Join token"), (row) => `#${row.token_id}`],
-              [t("Certificate until"), (row) => date(row.expired_at)],
+              [t("Certificate expires"), (row) => date(row.expired_at)],
               [t("Actions"), (row) => mayWrite && !row.revoked_at && revoke(row)],
             ]}
           />
@@ -63,18 +76,19 @@ function JoinTokens() {
   const tokens = useLive<JoinToken[]>("join-tokens?per_page=1000");
   const revoke = ({ id }: JoinToken) => (
     <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `join-tokens/${id}`)}>
-      <Text>{t("Nobody joins with it any more. Its hosts stay.")}</Text>
+      <Text>{t("No more hosts can join with this token. Hosts that have joined are not affected.")}</Text>
     </Ask>
   );
   return (
     <Section title={t("Join tokens")}>
       <Note>
-        {t("On the new host:")} <Code>d7y cluster join {location.hostname} TOKEN</Code>
+        {t("On the new host:")} <Code>d7y setup node --manager {location.hostname} --token TOKEN</Code>
       </Note>
       <Loaded of={tokens}>
         {(rows) => (
           <Rows
             rows={rows}
+            empty={t("There is no usable join token.")}
             columns={[
               ["#", (row) => row.id],
               [t("Role"), (row) => row.roles],
@@ -99,11 +113,11 @@ function NewJoinToken() {
     <Ask label={t("New join token")} verb={t("Create")} submit={make}>
       <NativeSelect name="role" label={t("Role")} data={["node", "seed", "scheduler", "seed,scheduler"]} data-autofocus />
       <TextInput name="uses" type="number" min={1} label={t("Number of hosts")} defaultValue={1} required />
-      <TextInput name="ttl" label={t("Good for")} description={t("Such as {0}", "2h, 7d")} defaultValue="1h" required />
+      <TextInput name="ttl" label={t("Valid for")} description={t("Such as {0}", "2h, 7d")} defaultValue="1h" required />
       <TextInput
         name="name"
         label={t("Host name")}
-        description={t("Only for one host that is installed anew: who has this name now is revoked.")}
+        description={t("Only for reinstalling one host. The host that has this name now will be revoked.")}
       />
     </Ask>
   );

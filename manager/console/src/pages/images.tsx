@@ -1,25 +1,37 @@
-import { Alert, Button, Group, TextInput, type TextInputProps } from "@mantine/core";
+import { Alert, Button, Group, TextInput, type TextInputProps, Title } from "@mantine/core";
 import { useState } from "react";
-import { Link } from "wouter";
-import { query, request, useMay, usePaged, useParam } from "../api";
+import { Link, useLocation } from "wouter";
+import { query, request, useLive, useMay, usePaged, useParam } from "../api";
 import { bytes, short, sum } from "../format";
 import { t } from "../i18n";
 import { roleOf } from "./peers";
+import { CachedContent, MAX_TASKS, PreheatedContent } from "../parts/contents";
 import { type Fields, Form } from "../parts/forms";
 import { Loaded, Note, Page, Rows, Section, ToPeer } from "../parts/layout";
 import { TENURE } from "../parts/tenure";
 import { Strip } from "../parts/traffic";
-import type { Holders, Image, Layer } from "../types";
+import type { Holders, Image, Job, Layer } from "../types";
+
+/** Harbor names an image by the URL of its manifest. */
+export const namesFiles = (name: string) =>
+  name.includes("://") && !name.startsWith("oci://") && !/\/v2\/.+\/manifests\//.test(name);
 
 /** Only a click asks a registry: a link that somebody else has made does not. */
 export function ImagesPage() {
-  const [[name, setName], mayWrite] = [useParam("name"), useMay("write jobs")];
+  const [[name], [job], [tasks], [title], [, navigate]] = [
+    useParam("name"),
+    useParam("job"),
+    useParam("tasks"),
+    useParam("title"),
+    useLocation(),
+  ];
+  const [mayWrite, mayReadJobs, mayReadPeers] = [useMay("write jobs"), useMay("read jobs"), useMay("read peers")];
   const [found, setFound] = useState<{ asked: string; platform: string; image: Image }>();
   const areTasks = (name: string) => name.startsWith("sha256:");
   const lookUp = async (fields: Fields) => {
     const asked = fields.name.trim();
-    setName(asked);
-    if (!areTasks(asked))
+    navigate(`/images?${query({ name: asked })}`, { replace: true });
+    if (mayWrite && !areTasks(asked) && !namesFiles(asked))
       setFound({
         asked,
         platform: fields.platform,
@@ -27,12 +39,24 @@ export function ImagesPage() {
       });
   };
   const image = found?.asked === name ? found.image : undefined;
+  const content = () => {
+    if (job) return <OfJob key={job} id={Number(job)} />;
+    if (tasks || areTasks(name)) return <WhoHas key={tasks || name} tasks={(tasks || name).split(",")} />;
+    if (image) return <WhoHas key={image.manifest} tasks={image.layers.map((layer) => layer.task)} layers={image.layers} />;
+    return (
+      <>
+        {mayReadJobs && <PreheatedContent name={name} />}
+        {mayReadPeers && !name && <CachedContent />}
+      </>
+    );
+  };
   return (
     <Page
-      title={t("Images")}
-      about={t("Who has an image, a layer or a file now.")}
+      title={t("Images and models")}
+      about={title || t("What the clusters hold, and which peers have it.")}
       actions={
-        image && (
+        mayWrite &&
+        (image || namesFiles(name)) && (
           <Button component={Link} href={`/preheats/new?${query({ image: name, platform: found?.platform ?? "" })}`}>
             {t("Preheat it")}
           </Button>
@@ -44,8 +68,8 @@ export function ImagesPage() {
           <Group>
             <TextInput
               name="name"
-              label={mayWrite ? t("Image or task") : t("Task")}
-              placeholder={mayWrite ? "registry.example/app:1.2" : "sha256:…"}
+              label={t("Image, model, URL or task digest")}
+              placeholder="registry.example/app:1.2"
               defaultValue={name}
               required
               flex="1 1 16rem"
@@ -54,57 +78,82 @@ export function ImagesPage() {
           </Group>
         </Form>
       </Section>
-      {areTasks(name) ? (
-        <WhoHas key={name} tasks={name.split(",")} />
-      ) : (
-        image && <WhoHas key={image.manifest} tasks={image.layers.map((layer) => layer.task)} layers={image.layers} />
-      )}
+      {content()}
     </Page>
   );
 }
 
+/** The content of a preheat, under its name. */
+function OfJob({ id }: { id: number }) {
+  const live = useLive<Job>(`jobs/${id}`, { refreshInterval: 0 });
+  return (
+    <Loaded of={live}>
+      {({ args, progress }) => {
+        const all = progress?.layers ?? [];
+        const tracked = all.filter((layer) => layer.tracked);
+        const shown = tracked.slice(0, MAX_TASKS);
+        return (
+          <>
+            <Title order={2} size="h4" className="wrap">
+              {args.url}
+            </Title>
+            {tracked.length < all.length && (
+              <Note>{t("Files of up to 64 KiB are not tracked, and are left out here: {0}.", all.length - tracked.length)}</Note>
+            )}
+            {shown.length < tracked.length && (
+              <Note>{t("Only the first {0} of {1} files are shown.", shown.length, tracked.length)}</Note>
+            )}
+            {shown.length > 0 && <WhoHas tasks={shown.map((layer) => layer.task)} layers={shown} />}
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}
+
 export function PlatformInput(props: TextInputProps) {
-  return <TextInput name="platform" label={t("Platform")} placeholder={t("as the manager's")} {...props} />;
+  return <TextInput name="platform" label={t("Platform")} placeholder={t("same as the manager")} {...props} />;
 }
 
 function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
   const live = usePaged<Holders>("live/holders", { tasks: tasks.join() });
+  const parts = layers?.[0]?.name ? t("Files") : t("Layers");
   return (
     <Loaded of={live}>
       {({ holders, count, whole, copies, silent, tenures }) => (
         <>
           {silent.map((why) => (
             <Alert key={why} color="red">
-              {t("A scheduler cannot be asked")}: {why}
+              {t("A scheduler is unreachable")}: {why}
             </Alert>
           ))}
           {layers && (
-            <Section title={t("Layers")} aside={<Note>{bytes(sum(layers, (layer) => layer.size))}</Note>}>
+            <Section title={parts} aside={<Note>{bytes(sum(layers, (layer) => layer.size))}</Note>}>
               <Rows
                 rows={layers}
                 columns={[
-                  [t("Digest"), (row) => short(row.digest)],
+                  [layers[0]?.name ? t("Name") : t("Digest"), (row) => row.name ?? short(row.digest)],
                   [t("Size"), (row) => bytes(row.size)],
-                  [t("Whole copies"), (_, place) => copies[place]],
+                  [t("Complete copies"), (_, place) => copies[place]],
                 ]}
               />
             </Section>
           )}
-          <Section title={t("Who has it")} aside={<Note>{t("all of it: {0}, a part: {1}", whole, count - whole)}</Note>}>
+          <Section title={t("Peers that have it")} aside={<Note>{t("complete: {0}, partial: {1}", whole, count - whole)}</Note>}>
             <Rows
               rows={holders}
               total={count}
-              empty={silent.length > 0 ? t("Unknown") : t("Nobody: the first start reads the registry.")}
+              empty={silent.length > 0 ? t("Unknown") : t("No peer has it. The first use downloads it from the origin.")}
               columns={[
                 [t("Name"), (row) => <ToPeer cluster={row.cluster_id} name={row.name} />],
                 [t("Role"), roleOf],
-                [t("Whole layers"), (row) => `${row.complete.length} / ${tasks.length}`],
+                [t("Complete"), (row) => `${row.complete.length} / ${tasks.length}`],
                 [
-                  t("Layers"),
+                  parts,
                   (row) => (
                     <Strip
                       cells={tasks.map((_, place) => (row.complete.includes(place) ? 1 : row.partial.includes(place) ? 0.25 : 0))}
-                      label={t("all of it: {0}, a part: {1}", row.complete.length, row.partial.length)}
+                      label={t("complete: {0}, partial: {1}", row.complete.length, row.partial.length)}
                     />
                   ),
                 ],
@@ -112,16 +161,14 @@ function WhoHas({ tasks, layers }: { tasks: string[]; layers?: Layer[] }) {
             />
           </Section>
           {count > 0 && (
-            <Section title={t("Until when")} aside={<Note>{t("on the five holders with the least room")}</Note>}>
+            <Section title={t("Eviction")} aside={<Note>{t("on the five peers with the least free space")}</Note>}>
               <Rows
                 rows={tenures}
                 empty={t("Unknown")}
                 columns={[[t("Name"), (row) => <ToPeer cluster={row.cluster_id} name={row.peer} />], ...TENURE]}
               />
               <Note>
-                {t(
-                  "Nothing expires by time. When a cache needs room, what was used longest ago goes first; each use moves it to the back.",
-                )}
+                {t("Content does not expire. When a cache needs space, the least recently used content is evicted first.")}
               </Note>
             </Section>
           )}

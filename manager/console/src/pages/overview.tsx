@@ -7,6 +7,7 @@ import { Ask } from "../parts/forms";
 import { Loaded, Note, Page, Rows, Section, To } from "../parts/layout";
 import { Health, Problems } from "../parts/problems";
 import { Dashboard, Shares, received } from "../parts/traffic";
+import type { LiveCluster } from "../types";
 
 /** Clusters whose problems are spelt out; the table has the worst of each other one. */
 const TROUBLED = 5;
@@ -36,34 +37,54 @@ export function OverviewPage() {
                 <Problems key={cluster.id} cluster={cluster} />
               ))}
             <Dashboard clusters={clusters} />
-            <Section
-              title={t("Clusters")}
-              aside={
-                <Note>
-                  <To href="/clusters/which">{t("Which cluster would a node get?")}</To>
-                </Note>
-              }
-            >
-              <Rows
-                rows={clusters}
-                columns={[
-                  [t("Name"), (row) => <To href={`/clusters/${row.id}`}>{row.name}</To>],
-                  [
-                    t("State"),
-                    (row) => (row.schedulers.length + row.problem_count > 0 ? <Health problems={row.problems} /> : t("Unknown")),
-                  ],
-                  [t("Schedulers"), (row) => row.schedulers.length],
-                  [t("Seeds"), (row) => row.seeds.count],
-                  [t("Nodes"), (row) => row.nodes.count],
-                  [t("Received by nodes"), (row) => bytes(received(row.nodes.traffic))],
-                  [t("From"), (row) => <Shares traffic={row.nodes.traffic} />],
-                ]}
-              />
-            </Section>
+            <Clusters clusters={clusters} />
           </>
         )}
       </Loaded>
     </Page>
+  );
+}
+
+export function ClustersPage() {
+  const overview = useOverview();
+  return (
+    <Page
+      title={t("Clusters")}
+      about={t("Each cluster has its own schedulers, seeds and nodes.")}
+      actions={useMayMakeClusters() && <NewCluster />}
+    >
+      <Loaded of={overview}>{({ clusters }) => <Clusters clusters={clusters} />}</Loaded>
+    </Page>
+  );
+}
+
+function Clusters({ clusters }: { clusters: LiveCluster[] }) {
+  return (
+    <Section
+      title={t("Clusters")}
+      aside={
+        <Note>
+          <To href="/clusters/which">{t("Which cluster would a node get?")}</To>
+        </Note>
+      }
+    >
+      <Rows
+        rows={clusters}
+        columns={[
+          [t("Name"), (row) => <To href={`/clusters/${row.id}`}>{row.name}</To>],
+          [
+            t("State"),
+            (row) => (row.schedulers.length + row.problem_count > 0 ? <Health problems={row.problems} /> : t("Unknown")),
+          ],
+          [t("Schedulers"), (row) => row.schedulers.length],
+          [t("Seeds"), (row) => row.seeds.count],
+          [t("Nodes"), (row) => row.nodes.count],
+          [t("Offline"), (row) => row.offline],
+          [t("Received by nodes"), (row) => bytes(received(row.nodes.traffic))],
+          [t("From"), (row) => <Shares traffic={row.nodes.traffic} />],
+        ]}
+      />
+    </Section>
   );
 }
 
@@ -73,7 +94,7 @@ function NewCluster() {
       <TextInput
         name="name"
         label={t("Name")}
-        description={t("Its daemons name it in manager.cluster.")}
+        description={t("Daemons join it by setting manager.cluster to this name.")}
         required
         data-autofocus
       />

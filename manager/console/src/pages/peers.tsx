@@ -5,6 +5,7 @@ import { t } from "../i18n";
 import { Checks, Doctor } from "../parts/checks";
 import { SlowestStart } from "../parts/cold-starts";
 import { Dot, Figures, Loaded, Note, Page, Rows, Search, Section, To, ToPeer, useCut } from "../parts/layout";
+import { OfflinePeers } from "../parts/offline";
 import { Health, Problems } from "../parts/problems";
 import { TENURE } from "../parts/tenure";
 import { Legend, Shares, Strip, received } from "../parts/traffic";
@@ -32,7 +33,8 @@ export function PeersPage() {
     cold_start: t("Slowest start"),
   };
   return (
-    <Page title={t("Peers")} about={t("Nodes and seeds that are connected to a scheduler.")} actions={<Legend />}>
+    <Page title={t("Peers")} about={t("Nodes and seeds, connected or offline.")} actions={<Legend />}>
+      <OfflinePeers search={search} cluster={cluster} />
       <Section>
         <Group>
           <Search hint={t("Name, address or version")} />
@@ -69,7 +71,7 @@ export function PeersPage() {
                   t("Version"),
                   ({ vitals }) =>
                     vitals?.version && version && vitals.version !== version ? (
-                      <Dot tone="origin">{t("{0}, not the manager's", vitals.version)}</Dot>
+                      <Dot tone="origin">{t("{0} (differs from the manager)", vitals.version)}</Dot>
                     ) : (
                       vitals?.version
                     ),
@@ -111,12 +113,12 @@ export function PeerPage() {
                   [
                     t("Receiving now"),
                     rate(received(peer.per_second)),
-                    t("{0} since its start", bytes(received(vitals.traffic))),
+                    t("{0} since it started", bytes(received(vitals.traffic))),
                   ],
                   [
                     t("Sending now"),
                     rate(peer.per_second.uploaded_bytes),
-                    t("{0} since its start", bytes(vitals.traffic?.uploaded_bytes)),
+                    t("{0} since it started", bytes(vitals.traffic?.uploaded_bytes)),
                   ],
                   [t("Cache"), bytes(vitals.store_bytes), t("limit {0}", bytes(vitals.store_limit_bytes))],
                   [t("Waiting reads"), vitals.waiting_reads],
@@ -136,7 +138,7 @@ export function PeerPage() {
             ) : (
               <>
                 {(peer.starts || !peer.is_seed) && (
-                  <Section title={t("Starts of containers")}>
+                  <Section title={t("Container starts")}>
                     <Starts starts={peer.starts} />
                   </Section>
                 )}
@@ -161,7 +163,7 @@ function Starts({ starts }: { starts: Start[] | null }) {
   const start = starts.find((start) => key(start) === chosen) ?? starts[0];
   return (
     <>
-      {chosen && chosen !== key(start) && <Alert>{t("That start is remembered no more; this is the last one.")}</Alert>}
+      {chosen && chosen !== key(start) && <Alert>{t("That start is no longer recorded. The latest one is shown.")}</Alert>}
       <NativeSelect
         aria-label={t("Container")}
         data={starts.map((start) => ({ value: key(start), label: label(start) }))}
@@ -177,13 +179,13 @@ function Tasks({ tasks, count }: { tasks: Task[]; count: number }) {
   return (
     <Section
       title={t("Layers and files")}
-      aside={count > tasks.length && <Note>{t("the {0} of {1} that were used last", tasks.length, count)}</Note>}
+      aside={count > tasks.length && <Note>{t("the {0} most recently used of {1}", tasks.length, count)}</Note>}
     >
       <Rows
         {...useCut(tasks)}
         columns={[
           [t("Task"), (row) => <To href={`/images?${query({ name: row.id })}`}>{short(row.id)}</To>],
-          [t("Origin"), (row) => (row.is_layer ? row.name : t("a file of {0}", row.name))],
+          [t("Origin"), (row) => (row.is_layer ? row.name : t("file from {0}", row.name))],
           [t("Size"), (row) => bytes(row.bytes)],
           [
             t("Pieces"),

@@ -23,7 +23,7 @@ export function UsersPage() {
     >
       <TextInput name="name" label={t("Name")} required data-autofocus />
       <PlacingFields />
-      <Note>{t("A password is made up, and shown once.")}</Note>
+      <Note>{t("A password is generated and shown once.")}</Note>
     </Ask>
   );
   // Each sets one thing: what somebody else has changed meanwhile stays.
@@ -69,7 +69,7 @@ export function UsersPage() {
               columns={[
                 [t("Name"), (row) => <To href={`/users/${row.id}`}>{row.name}</To>],
                 [t("Role"), (row) => row.role],
-                [t("Reach"), (row) => reach(row.clusters)],
+                [t("Cluster access"), (row) => reach(row.clusters)],
                 [t("State"), (row) => <Dot tone={row.state === "enable" ? "node" : "step"}>{states[row.state]}</Dot>],
                 [t("Created"), (row) => date(row.created_at)],
                 [t("Actions"), (row) => mayWrite && edit(row)],
@@ -103,7 +103,7 @@ export function TokensPage() {
               columns={[
                 ["#", (row) => row.id],
                 [t("Name"), (row) => row.name],
-                [t("Begins with"), (row) => row.prefix && <Code>{row.prefix}</Code>],
+                [t("Prefix"), (row) => row.prefix && <Code>{row.prefix}</Code>],
                 [t("User"), (row) => users.find((user) => user?.id === row.user_id)?.name ?? `#${row.user_id}`],
                 [t("Scopes"), (row) => <div className="wrap">{row.scopes.join(", ") || t("All")}</div>],
                 [t("Last used"), (row) => (row.last_used_at ? date(row.last_used_at) : t("Unused"))],
@@ -118,7 +118,7 @@ export function TokensPage() {
                         danger
                         submit={() => change("DELETE", `personal-access-tokens/${row.id}`)}
                       >
-                        <Text>{t("{0} is refused from now on, and so are the tokens that were made with it.", row.name)}</Text>
+                        <Text>{t("{0} will stop working, and so will the tokens that were created with it.", row.name)}</Text>
                       </Ask>
                     ),
                 ],
@@ -170,8 +170,8 @@ export function AccountPage() {
         data-autofocus
       />
       <TextInput type="password" name="new_password" label={t("New password")} autoComplete="new-password" required />
-      <TextInput type="password" name="again" label={t("Once more")} autoComplete="new-password" required />
-      <Note>{t("All your sessions end; tokens stay good.")}</Note>
+      <TextInput type="password" name="again" label={t("Repeat the new password")} autoComplete="new-password" required />
+      <Note>{t("All your sessions will end. Your tokens stay valid.")}</Note>
     </Ask>
   );
   return (
@@ -212,7 +212,7 @@ function Sessions({ path, mayEnd }: { path: string; mayEnd: boolean }) {
                 t("Actions"),
                 (row) =>
                   row.id === session?.id
-                    ? t("This one")
+                    ? t("Current session")
                     : mayEnd && (
                         <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `sessions/${row.id}`)}>
                           <Text>{t("The browser at {0} is signed out.", row.address)}</Text>

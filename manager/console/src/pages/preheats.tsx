@@ -4,11 +4,12 @@ import { Link, useLocation } from "wouter";
 import { ONCE, change, query, useMay, useLive, useOverview, usePaged, useParam } from "../api";
 import { bytes, date, duration, percent, sum } from "../format";
 import { t } from "../i18n";
-import { PlatformInput } from "./images";
+import { PlatformInput, namesFiles } from "./images";
 import { useClusterChoices } from "./peers";
 import { Schedules } from "./schedules";
 import { Ask, Form, QUIET } from "../parts/forms";
 import { Dot, Figures, Loaded, Page, Rows, Section, To, ToPeer, type Tone, useCut } from "../parts/layout";
+import { OfflineSince } from "../parts/offline";
 import { Strip } from "../parts/traffic";
 import type { Image, Job, LiveCluster, Placement } from "../types";
 
@@ -21,7 +22,7 @@ const SCOPES: Record<string, string> = {
   ips: t("Named peers"),
 };
 const STATES: Record<Job["state"], [Tone, string]> = {
-  PENDING: ["seed", t("Under way")],
+  PENDING: ["seed", t("Running")],
   SUCCESS: ["node", t("Done")],
   FAILURE: ["failed", t("Failed")],
 };
@@ -47,7 +48,7 @@ export function PreheatsPage() {
   return (
     <Page
       title={t("Preheats")}
-      about={t("Images on the disks before a rollout.")}
+      about={t("Download images, models and files to the nodes before they are needed.")}
       actions={
         useMay("write jobs") && (
           <Button component={Link} href="/preheats/new">
@@ -63,10 +64,11 @@ export function PreheatsPage() {
             <Rows
               rows={rows}
               total={jobs.total}
+              empty={t("Nothing has been preheated yet.")}
               columns={[
                 ["#", (row) => row.id],
                 [
-                  t("Image"),
+                  t("Content"),
                   (row) => (
                     <div className="wrap">
                       <To href={`/preheats/${row.id}`}>{row.args.url}</To>
@@ -76,7 +78,7 @@ export function PreheatsPage() {
                 [t("State"), stateOf],
                 [t("Where"), scopeOf],
                 [t("Created"), (row) => date(row.created_at)],
-                [t("Took"), tookOf],
+                [t("Duration"), tookOf],
               ]}
             />
           )}
@@ -105,6 +107,8 @@ export function NewPreheatPage() {
   });
   const [[listed, setListed], [cron, setCron], [, navigate]] = [useState(""), useState(""), useLocation()];
   const { url, platform, cluster, scope, share, count } = fields;
+  const isFiles = namesFiles(url);
+  const isScheduled = !isFiles && cron.trim() !== "";
   const ips = listed.split(/[\s,]+/).filter(Boolean);
   const aim = { share: { scope: `${share}%` }, count: { count: Number(count) }, ips: { ips } }[scope] ?? { scope };
   const [begin, image] = [useBegin(), useLive<Image>(named, ONCE)];
@@ -126,7 +130,7 @@ export function NewPreheatPage() {
     return (
       <Alert>
         {t(
-          "Layers: {0}, {1}. Peers: {2}. About {3} cross the network, less what they have already.",
+          "Layers: {0}, {1}. Peers: {2}. Up to about {3} will be transferred; cached data is skipped.",
           layers.length,
           bytes(size),
           peers,
@@ -140,17 +144,25 @@ export function NewPreheatPage() {
       <Box maw={640}>
         <Section>
           <Form
-            verb={cron.trim() ? t("Schedule") : t("Start")}
-            submit={cron.trim() ? schedule : () => begin({ url, platform, ...aim }, cluster ? [Number(cluster)] : [])}
+            verb={isScheduled ? t("Schedule") : t("Start")}
+            submit={
+              isScheduled
+                ? schedule
+                : () => begin({ url, type: isFiles ? "file" : "image", platform, ...aim }, cluster ? [Number(cluster)] : [])
+            }
           >
             <TextInput
-              label={t("Image")}
+              label={t("Image, model or URL")}
               placeholder="registry.example/app:1.2"
-              description={t("A private one needs a login under Registries.")}
+              description={
+                isFiles
+                  ? t("Models (hf://ORG/NAME) and URLs must be public. For private ones, run d7y preheat.")
+                  : t("An image, hf://ORG/NAME or an https:// URL. A private image needs a login on the Registries page.")
+              }
               required
               {...bound("url")}
             />
-            <PlatformInput {...bound("platform")} />
+            {!isFiles && <PlatformInput {...bound("platform")} />}
             <NativeSelect label={t("Cluster")} data={useClusterChoices()} {...bound("cluster")} />
             <NativeSelect
               label={t("Where")}
@@ -174,14 +186,15 @@ export function NewPreheatPage() {
             <TextInput
               label={t("Times (UTC)")}
               placeholder="0 3 * * *"
-              description={t("Five fields of a crontab; empty for once, now.")}
+              description={t("A five-field cron schedule, for images only. Leave it empty to preheat once, now.")}
+              disabled={isFiles}
               value={cron}
               onChange={({ target }) => setCron(target.value)}
             />
             {named ? (
               <Loaded of={image}>{estimate}</Loaded>
             ) : (
-              <Button {...QUIET} disabled={!url} onClick={() => setNamed(`images?${query({ name: url, platform })}`)}>
+              <Button {...QUIET} disabled={!url || isFiles} onClick={() => setNamed(`images?${query({ name: url, platform })}`)}>
                 {t("Estimate")}
               </Button>
             )}
@@ -215,7 +228,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   const path = `jobs/${Number(id)}`;
   const live = useLive<Job>(path, { refreshInterval: whileUnderWay });
   const [job, begin, mayWrite] = [live.data, useBegin(), useMay("write jobs")];
-  const progress = job?.progress ?? { layers: [], placements: [] };
+  const progress = job?.progress ?? { layers: [], placements: [], missed: [] };
   const [peers, size] = [byPeer(progress), sum(progress.layers, (layer) => layer.size)];
   const page = useCut(peers);
   const [, navigate] = useLocation();
@@ -230,7 +243,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   const action =
     job?.state === "PENDING" ? (
       <Ask key="stop" verb={t("Stop")} look={QUIET} danger submit={() => change("DELETE", path)}>
-        <Text>{t("Peers keep what has come.")}</Text>
+        <Text>{t("Peers keep what they have downloaded.")}</Text>
       </Ask>
     ) : (
       job && (
@@ -254,7 +267,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   return (
     <Page
       title={t("Preheat {0}", id)}
-      about={job && `${job.args.url} · ${job.args.platform}`}
+      about={job && (job.args.type ? job.args.url : `${job.args.url} · ${job.args.platform}`)}
       actions={
         mayWrite && (
           <Group gap="xs">
@@ -267,7 +280,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
       <Loaded of={live}>
         {(job) => (
           <>
-            {job.note && job.state !== "SUCCESS" && <Alert color={job.state === "FAILURE" ? "red" : undefined}>{job.note}</Alert>}
+            {job.note && <Alert color={job.state === "FAILURE" ? "red" : undefined}>{job.note}</Alert>}
             <Figures
               figures={[
                 [
@@ -278,19 +291,36 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
                     size * peers.length,
                   ),
                 ],
-                [t("Peers done"), `${peers.filter((peer) => peer.done).length} / ${peers.length}`, scopeOf(job)],
-                [t("Size"), bytes(size), t("layers: {0}", progress.layers.length)],
-                [t("Took"), tookOf(job), date(job.created_at)],
+                [
+                  t("Peers done"),
+                  `${peers.filter((peer) => peer.done).length} / ${peers.length + progress.missed.length}`,
+                  scopeOf(job),
+                ],
+                [t("Size"), bytes(size), t(job.args.type ? "files: {0}" : "layers: {0}", progress.layers.length)],
+                [t("Duration"), tookOf(job), date(job.created_at)],
               ]}
             />
+            {progress.missed.length > 0 && (
+              <Section title={t("Not reached")}>
+                <Rows
+                  rows={progress.missed}
+                  columns={[
+                    [t("Name"), (row) => row.peer],
+                    [
+                      t("State"),
+                      (row) =>
+                        row.offline_since ? <OfflineSince at={row.offline_since} /> : t("Connected after the preheat began"),
+                    ],
+                  ]}
+                />
+              </Section>
+            )}
             <Section
               title={t("Progress")}
               aside={
                 size > 0 && (
                   <Text size="sm">
-                    <To href={`/images?${query({ name: progress.layers.map((layer) => layer.task).join() })}`}>
-                      {t("Who has it now")}
-                    </To>
+                    <To href={`/images?job=${job.id}`}>{t("Show current copies")}</To>
                   </Text>
                 )
               }
@@ -301,7 +331,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
                   [t("Name"), ({ rows: [first] }) => <ToPeer cluster={first.scheduler_cluster_id} name={first.peer} />],
                   [t("State"), (peer) => stateOf({ state: peer.failed ? "FAILURE" : peer.done ? "SUCCESS" : job.state })],
                   [
-                    t("Layers"),
+                    job.args.type ? t("Files") : t("Layers"),
                     ({ rows }) => (
                       <Strip cells={rows.map(shareOf)} label={rows.map((row) => percent(shareOf(row), 1)).join(", ")} />
                     ),

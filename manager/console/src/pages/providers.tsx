@@ -38,7 +38,7 @@ export function ProvidersPage() {
         {(rows) =>
           rows.length === 0 ? (
             <Section>
-              <Note>{t("Nothing here.")}</Note>
+              <Note>{t("No entries.")}</Note>
             </Section>
           ) : (
             rows.map((row) => <OneProvider key={row.id} provider={row} />)
@@ -78,7 +78,7 @@ function OneProvider({ provider }: { provider: Provider }) {
         columns={[
           [t("Group"), (row) => row.group],
           [t("Role"), (row) => row.role],
-          [t("Reach"), (row) => reach(row.clusters)],
+          [t("Cluster access"), (row) => reach(row.clusters)],
         ]}
       />
     </Section>
@@ -109,7 +109,7 @@ function ClientFields({ given }: { given?: Provider }) {
         <TextInput name="scopes" label={t("Scopes")} defaultValue={given?.scopes.join(" ") ?? "profile email"} />
         <TextInput name="groups_claim" label={t("Groups claim")} defaultValue={given?.groups_claim ?? "groups"} required />
       </Group>
-      <Note>{t("The first group that fits counts; * is everybody. Who is in none is refused.")}</Note>
+      <Note>{t("The first matching group applies, and * matches everyone. Users who match no group are refused.")}</Note>
       {places.map((place) => (
         <Fieldset key={place} p="sm">
           <Stack gap="xs">

@@ -13,7 +13,7 @@ export function RegistriesPage() {
       <TextInput
         name="registry"
         label={t("Registry")}
-        description={t("As image names have it. Replaces its earlier login.")}
+        description={t("The registry's host as it appears in image names. This replaces any stored login for it.")}
         placeholder="registry.example:5000"
         required
         data-autofocus
@@ -25,7 +25,7 @@ export function RegistriesPage() {
   return (
     <Page
       title={t("Registries")}
-      about={t("Logins for preheats of private images. They are sealed, and never shown again.")}
+      about={t("Logins for preheating private images. They are stored encrypted and never shown again.")}
       actions={useMay("write registry-credentials") && add}
     >
       <Section>
@@ -46,7 +46,7 @@ export function RegistriesPage() {
                       danger
                       submit={() => change("DELETE", `registry-credentials/${row.id}`)}
                     >
-                      <Text>{t("Preheats ask {0} without this login from now on.", row.registry)}</Text>
+                      <Text>{t("Preheats will access {0} without this login.", row.registry)}</Text>
                     </Ask>
                   ),
                 ],

@@ -37,7 +37,7 @@ export function RolesPage() {
     </Group>
   );
   return (
-    <Page title={t("Roles")} about={t("Nobody can give more than they have themselves.")} actions={mayWrite && add}>
+    <Page title={t("Roles")} about={t("You can grant only the permissions that you have yourself.")} actions={mayWrite && add}>
       <Section>
         <Loaded of={roles}>
           {(rows) => (

@@ -22,7 +22,7 @@ function Actions({ id, paused, image }: Schedule) {
   return (
     <Group gap="xs" justify="end" wrap="nowrap">
       <Ask verb={paused ? t("Resume") : t("Pause")} look={IN_ROW} submit={() => change("PATCH", path, { paused: !paused })}>
-        <Text>{t("Times that pass during a pause are not made up for.")}</Text>
+        <Text>{t("Runs that fall within the pause are skipped.")}</Text>
       </Ask>
       <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", path)}>
         <Text className="wrap">{t("{0} is no longer preheated at these times.", image)}</Text>

@@ -13,7 +13,7 @@ export function SettingsPage() {
     </Anchor>
   );
   return (
-    <Page title={t("Settings")} about={t("Of the manager that answers, as at its start.")} actions={<SupportBundle />}>
+    <Page title={t("Settings")} about={t("The settings that this manager was started with.")} actions={<SupportBundle />}>
       <Loaded of={replica}>
         {({ version, database, configuration }) => (
           <>
@@ -36,7 +36,7 @@ function Keys({ configuration }: { configuration: object }) {
   const search = useParam("search")[0].toLowerCase();
   const found = flatten(configuration).filter((pair) => pair.join(" ").toLowerCase().includes(search));
   return (
-    <Section title={t("Configuration")} aside={<Note>{t("*** stands for a secret, set or not.")}</Note>}>
+    <Section title={t("Configuration")} aside={<Note>{t("Secrets are shown as ***, whether or not they are set.")}</Note>}>
       <div>
         <Search hint={t("Key or value")} />
       </div>

@@ -17,7 +17,7 @@ export function Checks({ peer }: { peer: Inspected }) {
   const others = [...new Set([overview.version, ...(cluster?.schedulers ?? []).map(({ version }) => version)])];
   const checks: Check[] = [
     [t("Health"), !vitals.unhealthy, vitals.unhealthy],
-    [t("Scheduler"), !silent, silent ?? t("connected, and answers")],
+    [t("Scheduler"), !silent, silent ?? t("connected and responding")],
     [
       t("Seeds"),
       seeds > 0 && !vitals.untrusted_seed,
@@ -36,7 +36,7 @@ export function Checks({ peer }: { peer: Inspected }) {
   ];
   // A node may well have none.
   if (!peer.is_seed)
-    checks.push([t("Snapshotter"), peer.starts ? true : undefined, peer.starts ? t("connected, and answers") : ""]);
+    checks.push([t("Snapshotter"), peer.starts ? true : undefined, peer.starts ? t("connected and responding") : ""]);
   return (
     <Section title={t("Checks")}>
       <Rows
@@ -44,7 +44,7 @@ export function Checks({ peer }: { peer: Inspected }) {
         columns={[
           [t("Name"), ([name]) => name],
           [t("State"), ([, isGood]) => stateOf(isGood)],
-          [t("Found"), ([, , found]) => <div className="wrap narrow">{found}</div>],
+          [t("Details"), ([, , found]) => <div className="wrap narrow">{found}</div>],
         ]}
       />
     </Section>
@@ -52,22 +52,20 @@ export function Checks({ peer }: { peer: Inspected }) {
 }
 
 const STATES: Record<Finding["state"], [Tone, string]> = {
-  ok: ["node", t("Good")],
-  warning: ["origin", t("Look at it")],
+  ok: ["node", t("OK")],
+  warning: ["origin", t("Warning")],
   failed: ["failed", t("Failed")],
 };
 
 /** The lines that the last `d7y doctor` has left on its host. */
 export function Doctor({ said }: { said: Inspected["doctor"] }) {
   return (
-    <Section title={t("Its host")}>
+    <Section title={t("Host checks")}>
       {said ? (
         <Findings {...said} />
       ) : (
         <Note>
-          {t(
-            "Not examined yet, which is no fault. A peer sees neither kernel nor containerd, least of all from a pod: sudo d7y doctor on its host leaves its lines here.",
-          )}
+          {t("This host has not been checked yet. Run sudo d7y doctor on it to see the kernel and containerd checks here.")}
         </Note>
       )}
     </Section>
@@ -83,14 +81,14 @@ function Findings({ at, checks }: { at: string; checks: Finding[] }) {
   if (typeof at !== "string" || Number.isNaN(Date.parse(at)) || !Array.isArray(checks)) return <Note>{t("Unknown")}</Note>;
   return (
     <>
-      <Note>{t("As d7y doctor found it on {0}. Run it there again for news.", date(at))}</Note>
+      <Note>{t("Results of d7y doctor from {0}. Run it on the host again to update them.", date(at))}</Note>
       <Rows
         rows={checks.filter(isFinding)}
         columns={[
           [t("Name"), (row) => row.name],
           [t("State"), ({ state }) => <Dot tone={STATES[state][0]}>{STATES[state][1]}</Dot>],
           [
-            t("Found"),
+            t("Details"),
             (row) => (
               <div className="wrap">
                 <div>{row.detail}</div>
@@ -106,5 +104,5 @@ function Findings({ at, checks }: { at: string; checks: Finding[] }) {
 
 function stateOf(isGood?: boolean) {
   if (isGood === undefined) return <Dot tone="step">{t("Unknown")}</Dot>;
-  return isGood ? <Dot tone="node">{t("Good")}</Dot> : <Dot tone="failed">{t("Look at it")}</Dot>;
+  return isGood ? <Dot tone="node">{t("OK")}</Dot> : <Dot tone="failed">{t("Warning")}</Dot>;
 }

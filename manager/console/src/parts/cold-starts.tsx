@@ -24,7 +24,7 @@ export function ColdStarts({ clusters, only }: { clusters: LiveCluster[]; only?:
     <Section title={t("Cold starts")} aside={all > 0 && slowest}>
       {all > 0 ? (
         <>
-          <Text size="sm">{t("{0} in all; median {1}, 95th percentile {2}", all, within(0.5), within(0.95))}</Text>
+          <Text size="sm">{t("{0} in total; median {1}, 95th percentile {2}", all, within(0.5), within(0.95))}</Text>
           <div
             className="histogram"
             role="img"
@@ -38,7 +38,11 @@ export function ColdStarts({ clusters, only }: { clusters: LiveCluster[]; only?:
               </div>
             ))}
           </div>
-          <Note>{t("Up to so many seconds an image's first container on a node waited for pull, mount and reads.")}</Note>
+          <Note>
+            {t(
+              "Seconds that an image's first container on a node waited for the pull, the mount and reads. Each bar is labelled with its upper bound.",
+            )}
+          </Note>
         </>
       ) : (
         <Note>{t("No node has started a container of a new image yet.")}</Note>

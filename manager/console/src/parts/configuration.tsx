@@ -16,8 +16,8 @@ const HINTS: Record<string, string> = {
   "rates.upload": perSecond,
   "store.scrub.rate": perSecond,
   "shedding.delay": t("Such as {0}", "50ms"),
-  applications: t("Rates, room and priority of the programs that give this name."),
-  originBudgets: t("The most that all peers together ask of one host."),
+  applications: t("Rate limits, cache quota and priority for each application name."),
+  originBudgets: t("Limits on the combined load that all peers put on one origin host."),
   "proxy.block": t("Regular expressions of URLs and images that peers refuse."),
   "store.limit": t("Such as {0}", "200GiB"),
   "store.scrub.interval": t("Such as {0}", "24h"),
@@ -90,7 +90,9 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
       const theirs = await request<Cluster>("GET", path);
       setDraft({ cluster: theirs.data, etag: theirs.etag, edits });
       throw new Error(
-        t("Somebody else has changed this cluster meanwhile. Above is the difference to that: look, and apply again."),
+        t(
+          "Another user has changed this cluster. The differences from that version are shown above. Review them and apply again.",
+        ),
       );
     }
   };
@@ -120,21 +122,24 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
             />
             <Checkbox
               mt="xs"
-              label={t("Schedulers take peers")}
+              label={t("Schedulers accept peers")}
               disabled={readOnly}
               checked={shown.schedule}
               onChange={({ target }) => edit({ schedule: target.checked })}
             />
           </div>
           <Lines
-            label={t("Images that a new node takes before it is ready")}
+            label={t("Images to download on a new node before it is ready")}
             readOnly={readOnly}
             value={shown.warm_up}
             onChange={(warm_up) => edit({ warm_up })}
           />
         </SimpleGrid>
       </Section>
-      <Section title={t("Its nodes")} aside={<Note>{t("A node that names no cluster is sent to the one that fits best.")}</Note>}>
+      <Section
+        title={t("Node selection")}
+        aside={<Note>{t("A node without a configured cluster joins the one that matches best.")}</Note>}
+      >
         <SimpleGrid cols={{ base: 1, sm: 2 }}>
           <Lines
             label={t("Networks")}
@@ -181,7 +186,7 @@ export function Configuration({ path, ...now }: Version & { path: string }) {
               <div>
                 <Difference before={compared(cluster)} after={compared(shown)} />
               </div>
-              <Note>{t("Daemons take it over while they run. What a host sets itself comes first.")}</Note>
+              <Note>{t("Daemons apply the change without a restart. A host's own configuration takes precedence.")}</Note>
             </Ask>
           </Group>
         </Paper>

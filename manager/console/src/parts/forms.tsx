@@ -12,7 +12,7 @@ type FormProps = {
   children?: ReactNode;
 };
 
-/** What was typed stays when the manager refuses it. */
+/** What was typed stays when the manager refuses it. The error stays until the next edit. */
 export function Form({ verb, danger, submit, children }: FormProps) {
   const [state, setState] = useState<{ busy?: boolean; error?: Error }>({});
   const send = (all: FormData) => {
@@ -24,6 +24,7 @@ export function Form({ verb, danger, submit, children }: FormProps) {
   };
   return (
     <form
+      onChange={() => setState(({ busy }) => ({ busy }))}
       onSubmit={(event) => {
         event.preventDefault();
         send(new FormData(event.currentTarget));

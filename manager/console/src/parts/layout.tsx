@@ -164,10 +164,10 @@ export function Rows<T extends object>({
   return (
     <>
       {rows.length === 0 ? (
-        <Note>{empty ?? t("Nothing here.")}</Note>
+        <Note>{empty ?? t("No entries.")}</Note>
       ) : (
         <div className="scroll" tabIndex={0}>
-          <Table highlightOnHover>
+          <Table highlightOnHover className="stacked">
             <Table.Thead>
               <Table.Tr>
                 {columns.map(([heading]) => (
@@ -181,7 +181,9 @@ export function Rows<T extends object>({
               {rows.slice(skipped, skipped + PER_PAGE).map((row, place) => (
                 <Table.Tr key={"id" in row ? String(row.id) : place}>
                   {columns.map(([heading, cell]) => (
-                    <Table.Td key={heading}>{cell(row, skipped + place)}</Table.Td>
+                    <Table.Td key={heading} data-label={heading}>
+                      {cell(row, skipped + place)}
+                    </Table.Td>
                   ))}
                 </Table.Tr>
               ))}
@@ -191,7 +193,7 @@ export function Rows<T extends object>({
       )}
       {(pages > 1 || page > 1) && (
         <Group justify="space-between">
-          <Note>{t("{0} in all", count)}</Note>
+          <Note>{t("{0} in total", count)}</Note>
           <Pagination size="sm" withControls={false} value={page} total={pages} onChange={setPage} />
         </Group>
       )}

@@ -15,7 +15,7 @@ export function Lines({ value, onChange, ...look }: Editor<string[]>) {
       rows={3}
       resize="vertical"
       spellCheck={false}
-      placeholder={t("One on each line")}
+      placeholder={t("One per line")}
       value={typed ?? value.join("\n")}
       onBlur={() => setTyped(undefined)}
       onChange={({ target }) => {

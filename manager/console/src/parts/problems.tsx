@@ -5,25 +5,29 @@ import type { LiveCluster, Problem, Trouble } from "../types";
 
 /** What is wrong, and what to do. */
 export const TROUBLES: Record<Trouble, [string, string]> = {
-  unhealthy_manager: [t("Unhealthy"), t("What is shown may be old. Containers start without the manager.")],
+  unhealthy_manager: [t("Unhealthy"), t("This page may be out of date. Containers start without the manager.")],
   no_scheduler: [
     t("No scheduler"),
     t(
-      "Nodes go on with the seeds that they know, and are not seen here. Start d7y-scheduler with manager.address and manager.cluster set.",
+      "Nodes keep using the seeds that they know, but appear offline here. Start d7y-scheduler with manager.address and manager.cluster set.",
     ),
   ],
   scheduler_unreachable: [
-    t("A scheduler cannot be asked"),
-    t("Its peers are missing here. Check its key advertise, its version, and that the manager may reach its port."),
+    t("A scheduler is unreachable"),
+    t("Its peers are not shown. Check its advertise setting, its version, and that the manager can reach its port."),
   ],
-  no_seed: [t("No seed"), t("Nodes read registries themselves. Start d7y-peer with role: seed.")],
+  no_seed: [t("No seed"), t("Nodes download from registries directly. Start d7y-peer with role: seed.")],
+  peers_offline: [
+    t("Nodes or seeds are offline"),
+    t("Preheats do not reach them. Run d7y doctor on each host. If one was removed on purpose, forget it on the Peers page."),
+  ],
   unhealthy: [t("Unhealthy"), t("Run d7y doctor on its host.")],
   untrusted_seed: [
     t("Does not trust a seed"),
-    t("It takes layers apart itself, and starts slower. d7y doctor on its host names the key that is missing."),
+    t("This node indexes layers itself, so containers start more slowly. Run d7y doctor on its host to find the missing key."),
   ],
   damaged_disk: [t("Damaged chunks on its disk"), t("They are fetched again. If the count grows, replace the disk.")],
-  version_skew: [t("Several versions"), t("Finish the upgrade. The search of Peers finds a version.")],
+  version_skew: [t("Several versions"), t("Finish the upgrade. On the Peers page you can search by version.")],
 };
 
 export function Problems({ cluster }: { cluster: Pick<LiveCluster, "id" | "name" | "problems" | "problem_count"> }) {

@@ -19,7 +19,8 @@ async function comeBack(provider: string, answer: URLSearchParams) {
   const begun: { state: string; page: string } | null = JSON.parse(sessionStorage.getItem(BEGUN) ?? "null");
   sessionStorage.removeItem(BEGUN);
   history.replaceState(null, "", begun?.page ?? "/console/");
-  if (!begun || begun.state !== answer.get("state")) throw new Error(t("This sign-in was not begun here. Begin anew."));
+  if (!begun || begun.state !== answer.get("state"))
+    throw new Error(t("This sign-in was not started in this browser. Sign in again."));
   const code = answer.get("code");
   if (!code) throw new Error(t("The provider has refused: {0}", answer.get("error_description") ?? answer.get("error") ?? ""));
   setSession((await request<typeof session>("POST", "sign-in/finish", { provider, code, state: begun.state })).data);

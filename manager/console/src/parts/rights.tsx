@@ -64,12 +64,12 @@ export function PlacingFields({ prefix = "", given }: { prefix?: string; given?:
         />
         <NativeSelect
           name={`${prefix}tenant`}
-          label={t("Reach")}
+          label={t("Cluster access")}
           value={isTenant ? "yes" : ""}
           onChange={({ target }) => setTenant(target.value === "yes")}
           data={[
             { value: "", label: t("All clusters") },
-            { value: "yes", label: t("Tenant of some") },
+            { value: "yes", label: t("Selected clusters (tenant)") },
           ]}
         />
       </Group>

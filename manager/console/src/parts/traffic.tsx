@@ -64,9 +64,10 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
             t("Nodes"),
             sum(clusters, (cluster) => cluster.nodes.count).toLocaleString(),
             t(
-              "seeds: {0}, schedulers: {1}",
+              "seeds: {0}, schedulers: {1}, offline: {2}",
               sum(clusters, (cluster) => cluster.seeds.count),
               sum(clusters, (cluster) => cluster.schedulers.length),
+              sum(clusters, (cluster) => cluster.offline),
             ),
           ],
           [
@@ -89,7 +90,7 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
           </Section>
         </Grid.Col>
         <Grid.Col span={{ base: 12, lg: 4 }}>
-          <Section title={t("Who gave whom")}>
+          <Section title={t("Traffic flow")}>
             <Flow clusters={clusters} />
           </Section>
         </Grid.Col>
@@ -130,7 +131,7 @@ function Throughput({ samples }: { samples: Sample[] }) {
         width="100%"
         height={HEIGHT}
         role="img"
-        aria-label={t("At most {0} since {1}", rate(peak), clock(end - span))}
+        aria-label={t("Peak of {0} since {1}", rate(peak), clock(end - span))}
         onPointerMove={(event) => setPointer(event.clientX - event.currentTarget.getBoundingClientRect().left)}
         onPointerLeave={() => setPointer(undefined)}
       >

@@ -46,7 +46,7 @@ export function Waterfall({ start: { steps, reads } }: { start: Start }) {
       <Text size="sm" mb="xs">
         {!steps.some((step) => step.what === "failed") && t("Mounted after {0}.", duration(endOf(steps)))}{" "}
         {reads.missed
-          ? t("{0} reads waited, {1} together; {2} failed.", reads.missed, duration(reads.waitedMs), reads.failed)
+          ? t("{0} reads waited, {1} in total; {2} failed.", reads.missed, duration(reads.waitedMs), reads.failed)
           : t("No read had to wait.")}
       </Text>
       <div className="waterfall" aria-hidden>

@@ -1,0 +1,41 @@
+import { Text } from "@mantine/core";
+import { change, query, useLive, useMay } from "../api";
+import { date } from "../format";
+import { t } from "../i18n";
+import { Ask, IN_ROW } from "./forms";
+import { Dot, Note, Rows, Section } from "./layout";
+import type { OfflinePeer } from "../types";
+
+/** The first 1,000 offline peers that match. */
+export const useOffline = (filters: Record<string, string> = {}) =>
+  useLive<OfflinePeer[]>(useMay("read peers") ? `peers/offline?${query({ ...filters, per_page: 1000 })}` : null);
+
+export function OfflineSince({ at }: { at: string }) {
+  return <Dot tone="failed">{t("Offline since {0}", date(at))}</Dot>;
+}
+
+/** Shows nothing while all peers are connected. */
+export function OfflinePeers({ search, cluster }: { search: string; cluster: string }) {
+  const [{ data: peers = [], total = 0 }, mayForget] = [useOffline({ search, cluster_id: cluster }), useMay("write hosts")];
+  const forget = ({ name }: OfflinePeer) => (
+    <Ask verb={t("Forget")} look={IN_ROW} submit={() => change("DELETE", `peers/offline/${encodeURIComponent(name)}`)}>
+      <Text>{t("{0} is no longer reported or counted by preheats, until it connects again.", name)}</Text>
+    </Ask>
+  );
+  return (
+    peers.length > 0 && (
+      <Section title={t("Offline")} aside={<Note>{t("{0} in total", total)}</Note>}>
+        <Rows
+          rows={peers}
+          columns={[
+            [t("Name"), (row) => row.name],
+            [t("State"), (row) => <OfflineSince at={row.offline_since} />],
+            [t("Role"), (row) => (row.role === "seed" ? t("Seed") : t("Node"))],
+            [t("Address"), (row) => row.address],
+            [t("Actions"), (row) => mayForget && forget(row)],
+          ]}
+        />
+      </Section>
+    )
+  );
+}
