@@ -24,23 +24,25 @@ pub(crate) const MIN_PASSWORD_CHARS: usize = 8;
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Config {
-    /// Where people, the CLI and Harbor reach the manager (HTTPS, and HTTP from this host).
+    /// The REST API and the console. They speak HTTPS, and HTTP to clients on this host.
     pub rest: RestConfig,
-    /// Where schedulers, seed peers and peers reach it (gRPC).
+    /// The gRPC port for schedulers, seeds and nodes.
     pub grpc: ListenConfig,
     /// Where `/metrics` and `/healthy` are served.
     pub metrics: ListenConfig,
-    /// Holds the database `manager.db` and the key of stored secrets, unless `database` and `secrets` say otherwise.
+    /// Directory for the SQLite database `manager.db` and the encryption key `secrets.key`, unless `database` and `secrets` name other places.
     pub directory: PathBuf,
     pub database: DatabaseConfig,
     pub secrets: SecretsConfig,
-    /// Password of the user `root` that is made at the first start; a random one is made, and printed once, when empty.
+    /// Password for the user `root`, who is created at the first start. If empty, a random password is generated and printed once.
     pub initial_root_password: Secret,
-    /// The directory that checks the passwords of names that no user has here.
+    /// The LDAP directory that checks the passwords of users without a local account.
     pub ldap: LdapConfig,
     pub keep_alive: KeepAliveConfig,
     pub discovery: DiscoveryConfig,
+    pub peers: PeersConfig,
     pub jobs: JobsConfig,
+    pub hub: HubConfig,
     pub hosts: HostsConfig,
     /// With whom schedulers and peers have to share a secret.
     pub cluster: ClusterConfig,
@@ -54,64 +56,90 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ListenConfig {
-    /// IP address and port; port 0 takes a free one.
+    /// IP address and port to listen on. Port 0 picks a free port.
     pub listen: SocketAddr,
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct RestConfig {
-    /// IP address and port; port 0 takes a free one.
+    /// IP address and port of the REST API and the console. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// By which browsers and programs know this host: its certificate and chain, in PEM. Renewed files are taken over. Without one it is a
-    /// certificate that the cluster's secret gives, whose authority `d7y cluster authority` prints.
+    /// PEM file with the HTTPS certificate and its chain. A renewed file is loaded without a restart. If empty, the certificate is signed by
+    /// the cluster's own CA, which `d7y cluster authority` prints.
     pub certificate: PathBuf,
-    /// The certificate's key, in PEM.
+    /// PEM file with the certificate's private key.
     pub key: PathBuf,
-    /// Answer HTTP from other hosts, too: behind a proxy that speaks TLS.
+    /// Accept plain HTTP from other hosts too. Use it only behind a proxy that terminates TLS.
     pub plaintext: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct DatabaseConfig {
-    /// `postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full` or `mysql://...?ssl-mode=verify_identity`: a server that several
-    /// managers can share. SQLite in `directory` when empty.
+    /// URL of a database server that several managers can share: `postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full` or
+    /// `mysql://...?ssl-mode=verify_identity`. If empty, the manager uses SQLite in `directory`.
     pub url: Secret,
-    /// File with the URL.
+    /// File that contains the URL.
     pub url_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct SecretsConfig {
-    /// 32 bytes in hex that seal stored registry credentials.
+    /// Key that encrypts stored registry credentials: 32 bytes in hex.
     pub key: Secret,
-    /// File with the key; `secrets.key` in `directory`, made at the first start, when neither is set.
+    /// File that contains the key. If neither is set, the first start creates `secrets.key` in `directory`.
     pub key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct KeepAliveConfig {
-    /// How often schedulers and seed peers say something; three times this without a word, and they are in no view.
+    /// Interval between heartbeats of schedulers and seeds. After three missed heartbeats, the daemon counts as disconnected.
     pub interval: HumanDuration,
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct DiscoveryConfig {
-    /// How often peers ask again for their scheduler and seed peers.
+    /// Interval at which peers refresh their list of schedulers and seeds.
     pub refresh: HumanDuration,
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct PeersConfig {
+    /// How long an offline node or seed is reported and counted by preheats before it is forgotten. Shorten it if an autoscaler removes nodes.
+    pub forget_after: HumanDuration,
+}
+
+#[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct HubConfig {
+    /// The hub at which the console's `hf://` preheats are looked up. It must equal the peers' `hub.endpoint`, or they will not use the preheated files.
+    pub endpoint: String,
+}
+
+#[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct JobsConfig {
-    /// How long a job that has ended can be looked at.
+    /// How long a finished job is kept.
     pub keep_for: HumanDuration,
-    /// Most ended jobs to keep; the oldest go first.
+    /// Maximum number of finished jobs to keep. The oldest are deleted first.
     pub keep_most: NonZeroU32,
+}
+
+impl Default for PeersConfig {
+    fn default() -> Self {
+        Self { forget_after: HumanDuration::from_secs(24 * 3600) }
+    }
+}
+
+impl Default for HubConfig {
+    fn default() -> Self {
+        Self { endpoint: d7y_origin::HUGGING_FACE.to_owned() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
@@ -154,7 +182,9 @@ impl Default for Config {
             ldap: LdapConfig::default(),
             keep_alive: KeepAliveConfig::default(),
             discovery: DiscoveryConfig::default(),
+            peers: PeersConfig::default(),
             jobs: JobsConfig::default(),
+            hub: HubConfig::default(),
             hosts: HostsConfig::default(),
             cluster: ClusterConfig::default(),
             origin: OriginConfig::default(),
@@ -196,6 +226,10 @@ impl Validate for Config {
         faults.extend(origin_faults(&self.origin.faults()));
         faults.extend(self.ldap.faults());
         faults.extend(self.database.fault());
+        if d7y_origin::Hub::parse(&self.hub.endpoint).is_err() {
+            faults
+                .push(Fault::new("hub.endpoint", "must be an http or https URL without a login or a query"));
+        }
         let (least, most) = INTERVAL_LIMITS;
         let intervals =
             [("keepAlive.interval", self.keep_alive.interval), ("discovery.refresh", self.discovery.refresh)];

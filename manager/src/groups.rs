@@ -12,12 +12,12 @@ const MAX_NAME_CHARS: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupMapping {
-    /// As the provider writes it; `*` for everybody who can sign in there.
+    /// The group's name at the provider, or `*` for every user who can sign in there.
     #[schemars(length(min = 1, max = 255))]
     pub group: String,
     /// The name of a role.
     pub role: String,
-    /// Ids of the clusters that they are tenants of; without it they are users of all.
+    /// Ids of the clusters that the group's users are limited to. Default: all clusters.
     #[serde(default)]
     pub clusters: Option<Vec<i64>>,
 }

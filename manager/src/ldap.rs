@@ -28,21 +28,21 @@ const INVALID_CREDENTIALS: u32 = 49;
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct LdapConfig {
-    /// `ldaps://HOST`, or `ldap://HOST` for StartTLS; that is in clear only on loopback and without `caFile`. None is asked when empty.
+    /// `ldaps://HOST`, or `ldap://HOST` for StartTLS. Only a loopback host without `caFile` is used unencrypted. Empty disables LDAP.
     pub url: String,
-    /// The authorities of its certificate, in PEM; the system's when not set.
+    /// PEM file with the CAs to trust for the server. Default: the system's CAs.
     pub ca_file: Option<PathBuf>,
-    /// The entry that searches; nobody when empty.
+    /// DN to bind as when searching for a user. Empty searches anonymously.
     pub bind_dn: String,
-    /// Its password.
+    /// Password of `bindDn`.
     pub bind_password: Secret,
-    /// The entry below which people are.
+    /// DN under which users are searched.
     pub base_dn: String,
-    /// Finds the one entry of who signs in as `{name}`.
+    /// Search filter that matches exactly one user. `{name}` is replaced by the login name.
     pub filter: String,
-    /// The attribute of that entry that has its groups.
+    /// Attribute of the user's entry that lists their groups.
     pub groups_attribute: String,
-    /// Roles and clusters by group; the first that fits counts, and who fits none is refused.
+    /// Role and clusters for each group. The first match applies, and users without a match are refused.
     pub mappings: Vec<GroupMapping>,
 }
 

@@ -60,8 +60,8 @@ use tonic::transport::Server;
 
 pub use clock::Clock;
 pub use config::{
-    Config, DatabaseConfig, DiscoveryConfig, HostsConfig, JobsConfig, KeepAliveConfig, ListenConfig,
-    RestConfig, SecretsConfig,
+    Config, DatabaseConfig, DiscoveryConfig, HostsConfig, HubConfig, JobsConfig, KeepAliveConfig,
+    ListenConfig, PeersConfig, RestConfig, SecretsConfig,
 };
 pub use groups::GroupMapping;
 use hosts::Hosts;
@@ -76,7 +76,7 @@ pub use secrets::reset_root_password;
 
 pub const DAEMON: Daemon = Daemon {
     name: DaemonName::new("d7y-manager"),
-    about: "Keeps clusters, users and jobs of d7y",
+    about: "Manages the clusters, users and preheat jobs of d7y",
     version: env!("CARGO_PKG_VERSION"),
     shorthands: &[],
     actions: &[RESET_ROOT_PASSWORD],
@@ -84,7 +84,7 @@ pub const DAEMON: Daemon = Daemon {
 
 pub const RESET_ROOT_PASSWORD: Action = Action {
     flag: "reset-root-password",
-    help: "Give the user root a new password, print it once, and stop; a running manager takes it at once",
+    help: "Give the user root a new password, print it once, and exit. A running manager accepts it immediately",
 };
 
 /// The configuration key of the database's place.
@@ -155,6 +155,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         survey: survey::Survey::new(identity.clone()),
         changes: changes::Changes::default(),
         about: about::About::new(&config, registry),
+        hub_endpoint: config.hub.endpoint.clone(),
         identity,
         spans,
         vault,
@@ -164,6 +165,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
             refresh: config.discovery.refresh.get(),
             keep_for: config.jobs.keep_for.get(),
             keep_most: config.jobs.keep_most.get().into(),
+            forget_after: config.peers.forget_after.get(),
         },
         metrics,
         health: health.clone(),

@@ -40,6 +40,8 @@ pub(crate) struct Manager {
     pub pulse: Pulse,
     pub vault: Vault,
     pub origin: Origin,
+    /// Where `hf://` names are listed.
+    pub hub_endpoint: String,
     pub settings: Settings,
     pub metrics: Metrics,
     pub health: Health,
@@ -64,6 +66,8 @@ pub(crate) struct Settings {
     /// How long, and how many, ended jobs are kept.
     pub keep_for: Duration,
     pub keep_most: u64,
+    /// How long an offline peer is remembered.
+    pub forget_after: Duration,
 }
 
 impl Settings {
@@ -84,6 +88,20 @@ impl Manager {
         self.db.peers(self.horizon()).await
     }
 
+    /// Peers that were connected and are not now. `created_at` is the time since which each is offline.
+    pub async fn offline_peers(&self) -> Result<Vec<peer::Model>, DbError> {
+        self.db.offline_peers(self.horizon(), self.clock.wall()).await
+    }
+
+    /// Updates the offline peers in the database, the overview and the metrics.
+    pub async fn survey_offline(&self) -> Result<(), DbError> {
+        self.db.sweep_offline(self.horizon(), self.clock.wall(), self.settings.forget_after).await?;
+        let offline = self.offline_peers().await?;
+        self.metrics.offline_peers.set(i64::try_from(offline.len()).unwrap_or(i64::MAX));
+        self.survey.set_offline(offline);
+        Ok(())
+    }
+
     /// For ever.
     pub async fn keep_surveying(&self) {
         let mut ticks = tokio::time::interval(survey::EVERY);
@@ -97,6 +115,11 @@ impl Manager {
                 (self.alive(Kind::Scheduler).await, self.db.clusters().await)
             {
                 self.survey.look(clusters, schedulers, self.clock.wall()).await;
+            }
+            match self.survey_offline().await {
+                // The pulse reports an outage.
+                Ok(()) | Err(DbError::Unavailable(..)) => {}
+                Err(error) => tracing::warn!("failed to update the list of offline peers: {error}"),
             }
             self.changes.tell([(Topic::Survey, Audience::All)].into());
         }

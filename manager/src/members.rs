@@ -120,7 +120,7 @@ impl Members {
         let member = match self.welcome(&mut inbound, &caller).await {
             Ok(member) => member,
             Err(status) => {
-                tracing::info!(?caller, "a member was refused: {}", status.message());
+                tracing::info!(?caller, "a scheduler or seed was refused: {}", status.message());
                 let _ = answers.send(Err(status)).await;
                 return;
             }
@@ -128,13 +128,13 @@ impl Members {
         let interval_ms = millis(self.manager.settings.interval);
         let welcome = wire::manager_message::Message::Welcome(wire::Welcome { interval_ms });
         let _ = answers.send(Ok(wire::ManagerMessage { message: Some(welcome) })).await;
-        tracing::info!(name = member.name, kind = ?member.kind, address = member.address, "a member is here");
+        tracing::info!(name = member.name, kind = ?member.kind, address = member.address, "a scheduler or seed connected");
         let end = self.listen(&member, &mut inbound, &answers).await;
-        tracing::info!(name = member.name, kind = ?member.kind, "a member is gone: {end}");
+        tracing::info!(name = member.name, kind = ?member.kind, "a scheduler or seed disconnected: {end}");
         // A manager that stops says nothing about those who were with it.
         let draining = self.tasks.shutdown().has_begun();
         if !draining && let Err(error) = self.manager.db.silence(&member).await {
-            tracing::warn!(name = member.name, "cannot note that a member is gone: {error}");
+            tracing::warn!(name = member.name, "failed to record a disconnection: {error}");
         }
         let _ = answers.try_send(Err(Status::unavailable(end)));
     }
@@ -202,7 +202,7 @@ impl Members {
                     let _ = answers.try_send(Ok(wire::ManagerMessage { message: Some(unnoted) }));
                 }
                 Err(error) => {
-                    tracing::warn!(name = member.name, "cannot note that a member is alive: {error}")
+                    tracing::warn!(name = member.name, "failed to record a heartbeat: {error}")
                 }
             }
         }
@@ -236,7 +236,7 @@ impl Members {
         let known = self.manager.db.known_clusters().await.map_err(|error| unavailable(&error))?;
         let name: String = name.chars().take(MAX_NAME_BYTES).collect();
         Err(Status::not_found(format!(
-            "there is no cluster {name:?}, {known}; make it with POST /api/v1/clusters, or mend manager.cluster"
+            "there is no cluster {name:?}, {known}; create it with POST /api/v1/clusters, or correct manager.cluster"
         )))
     }
 }

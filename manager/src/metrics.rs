@@ -69,6 +69,7 @@ impl Labels for ByStatus {
 pub(crate) struct Metrics {
     pub members: Family<ByKind, Gauge>,
     pub jobs: Family<ByState, Gauge>,
+    pub offline_peers: Gauge,
     pub discoveries: Counter,
     pub answers: Family<ByStatus, Counter>,
     pub logins: Family<ByResult, Counter>,
@@ -79,14 +80,19 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register_family("members", "Schedulers and seed peers that keep alive", &metrics.members);
-        registry.register_family("jobs", "Jobs by how far they are", &metrics.jobs);
-        registry.register("discoveries", "Peers' questions for their cluster", metrics.discoveries.clone());
-        registry.register_family("rest_answers", "Answers over REST by status", &metrics.answers);
+        registry.register_family("members", "Connected schedulers and seeds", &metrics.members);
+        registry.register_family("jobs", "Jobs by state", &metrics.jobs);
+        registry.register(
+            "offline_peers",
+            "Known nodes and seeds that are connected to no scheduler",
+            metrics.offline_peers.clone(),
+        );
+        registry.register("discoveries", "Discovery requests from peers", metrics.discoveries.clone());
+        registry.register_family("rest_answers", "REST responses by status code", &metrics.answers);
         registry.register_family("logins", "Logins with user and password by outcome", &metrics.logins);
         registry.register_family(
             "certificates",
-            "Hosts' applications for certificates by outcome",
+            "Certificate requests from hosts by outcome",
             &metrics.certificates,
         );
         registry.register(

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use d7y_identity::Identity;
 use d7y_manager_db::Timestamp;
-use d7y_manager_db::entity::{cluster, member};
+use d7y_manager_db::entity::{cluster, member, peer};
 use d7y_proto::observe::observation_client::ObservationClient;
 use d7y_proto::observe::{
     Census, Holder, InspectRequest, LocateRequest, Peer, Report, SurveyRequest, Traffic, Vitals,
@@ -35,6 +35,7 @@ pub(crate) struct Survey {
     questions: Semaphore,
     began: Instant,
     clusters: Mutex<Arc<Surveyed>>,
+    offline: Mutex<Arc<Vec<peer::Model>>>,
 }
 
 /// The last look: by id, the clusters that have had a scheduler since the start.
@@ -111,6 +112,7 @@ pub(crate) enum Trouble {
     NoScheduler,
     SchedulerUnreachable,
     NoSeed,
+    PeersOffline,
     Unhealthy,
     UntrustedSeed,
     DamagedDisk,
@@ -124,11 +126,21 @@ impl Survey {
             questions: Semaphore::new(QUESTIONS),
             began: Instant::now(),
             clusters: Mutex::default(),
+            offline: Mutex::default(),
         }
     }
 
     pub fn clusters(&self) -> Arc<Surveyed> {
         self.clusters.lock().clone()
+    }
+
+    /// The offline peers at the last survey.
+    pub fn offline(&self) -> Arc<Vec<peer::Model>> {
+        self.offline.lock().clone()
+    }
+
+    pub fn set_offline(&self, peers: Vec<peer::Model>) {
+        *self.offline.lock() = Arc::new(peers);
     }
 
     /// Whether schedulers may still be on their way back to a manager that has just started.

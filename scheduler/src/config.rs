@@ -28,17 +28,16 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// The manager that peers find this scheduler through.
     pub manager: ManagerConfig,
-    /// Unique among the cluster's schedulers and stable over restarts; the host's name when empty.
+    /// The scheduler's name. It must be unique in the cluster and stay the same across restarts. If empty, the host name is used.
     pub name: String,
-    /// host:port under which peers and the manager reach `server.listen`; the manager sees the host when empty.
+    /// The host:port at which peers and the manager reach `server.listen`. If empty, the manager uses the address that the scheduler connects from.
     pub advertise: String,
-    /// How long after the start no node is told to read from an origin itself, so that seeds and holders can
-    /// announce themselves again.
+    /// Time after the start during which no node is sent to an origin, so that seeds and peers with the content can reconnect.
     pub settle: HumanDuration,
-    /// The most that all peers of this scheduler together ask of an origin host. They wait for their turn; a host that is not listed has no
-    /// budget, and none has one while the scheduler is away.
+    /// Limits on the combined load that this scheduler's peers put on an origin host. Peers wait for their turn. Unlisted hosts have no
+    /// limit, and no limit applies while the scheduler is unreachable.
     pub origin_budgets: Vec<OriginBudgetConfig>,
-    /// False to refuse all peers, which go on as without a scheduler. A manager sets it by its cluster's switch of this name.
+    /// Set to false to refuse all peers, which then work as if there were no scheduler. The manager sets it from the cluster's `schedule` switch.
     pub schedule: bool,
     pub log: LogConfig,
     pub tracing: TracingConfig,
@@ -48,14 +47,14 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ListenConfig {
-    /// IP address and port; port 0 takes a free one.
+    /// IP address and port to listen on. Port 0 picks a free port.
     pub listen: SocketAddr,
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct HeartbeatConfig {
-    /// How often a peer sends something; three times this without a word, and it is gone.
+    /// Interval between a peer's heartbeats. After three missed heartbeats, the peer counts as disconnected.
     pub interval: HumanDuration,
 }
 

@@ -150,6 +150,17 @@ impl Database {
         Ok(())
     }
 
+    /// Replaces the arguments of a pending job.
+    pub async fn set_job_args(&self, job: i64, args: &str) -> Result<(), DbError> {
+        let update = Entity::update_many().col_expr(Column::Args, Expr::value(args));
+        update
+            .filter(Column::Id.eq(job))
+            .filter(Column::State.eq(State::Pending))
+            .exec(&self.connection)
+            .await?;
+        Ok(())
+    }
+
     /// Ends a pending job and forgets the credential and the signatures that it brought: `now` for people, `ended` of a clock that only goes
     /// forward.
     pub async fn end_job(

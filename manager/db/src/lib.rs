@@ -24,6 +24,7 @@ mod lease;
 mod location;
 mod members;
 mod migration;
+mod offline;
 mod outage;
 mod providers;
 mod replicas;

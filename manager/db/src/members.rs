@@ -12,6 +12,7 @@ use crate::connection::Transaction;
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::member::{ActiveModel, Column, Entity, Kind, Model};
 use crate::entity::peer;
+use crate::offline;
 use crate::selection::Selection;
 
 /// Rows in one INSERT: SQLite allows 32,766 variables.
@@ -145,9 +146,7 @@ async fn write_difference(
     let fresh: Vec<_> = seen.iter().filter(|peer| !gone.remove(peer)).collect();
     let gone: Vec<_> = gone.into_iter().map(|peer| peer.name.as_str()).collect();
     for gone in gone.chunks(ROWS_PER_INSERT) {
-        let rows = peer::Entity::delete_many().filter(peer::Column::ClusterId.eq(scheduler.cluster_id));
-        let rows = rows.filter(peer::Column::SchedulerId.eq(scheduler.id));
-        rows.filter(peer::Column::Name.is_in(gone.iter().copied())).exec(&transaction).await?;
+        offline::note_departure(&transaction, scheduler, gone, now).await?;
     }
     let row = |peer: &&SeenPeer| peer::ActiveModel {
         cluster_id: Set(scheduler.cluster_id),

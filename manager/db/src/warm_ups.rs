@@ -11,6 +11,7 @@ use sea_orm::{
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::warm_up::{Column, Entity, Model};
 use crate::entity::{peer, placement};
+use crate::offline;
 
 /// Far longer than a node waits.
 const KEEP_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -42,7 +43,7 @@ impl Database {
             return Ok(());
         }
         // One that has given up and gone would keep the wave's jobs pending.
-        let present = peer::Entity::find().filter(peer::Column::ClusterId.eq(node.cluster_id));
+        let present = peers_in(node.cluster_id);
         let waiting = Entity::update_many()
             .col_expr(Column::Wave, Expr::value(now.0))
             .filter(Column::ClusterId.eq(node.cluster_id))
@@ -63,7 +64,7 @@ impl Database {
 
     /// True when a scheduler of the cluster has last said that the peer is with it.
     pub async fn has_peer(&self, cluster: i64, name: &str) -> Result<bool, DbError> {
-        let rows = peer::Entity::find().filter(peer::Column::ClusterId.eq(cluster));
+        let rows = peers_in(cluster);
         Ok(rows.filter(peer::Column::Name.eq(name)).one(&self.connection).await?.is_some())
     }
 
@@ -79,6 +80,12 @@ impl Database {
             .filter(placement::Column::Peer.eq(node.peer.as_str()));
         Ok(rows.all(&self.connection).await?)
     }
+}
+
+/// Without those that have left their scheduler.
+fn peers_in(cluster: i64) -> sea_orm::Select<peer::Entity> {
+    let rows = peer::Entity::find().filter(peer::Column::ClusterId.eq(cluster));
+    rows.filter(peer::Column::SchedulerId.not_in_subquery(offline::holders()))
 }
 
 /// On both sides of `now`: the clocks of two managers are never quite the same.

@@ -113,7 +113,7 @@ impl CarryOn {
                 Ok(jobs) => self.drive_all(jobs),
                 // Another replica may take them over; the pulse tells of the outage.
                 Err(DbError::Unavailable(..)) => self.held.lock().clear(),
-                Err(error) => tracing::error!("cannot look for jobs: {}", chain(&error)),
+                Err(error) => tracing::error!("failed to claim pending jobs: {}", chain(&error)),
             }
             self.show().await;
             let _ = tokio::time::timeout(CLAIM_EVERY, self.manager.new_job.notified()).await;
@@ -165,7 +165,7 @@ impl CarryOn {
     }
 
     async fn drive(&self, id: i64) {
-        tracing::info!(job = id, "carrying on");
+        tracing::info!(job = id, "running a preheat job");
         let mut driver = None;
         while self.held.lock().contains(&id) {
             let stepped = match self.manager.db.job(id).await {
@@ -184,7 +184,11 @@ impl CarryOn {
                 Ok(_) if !is_idle => STEP_EVERY,
                 Ok(_) | Err(DbError::Unavailable(..)) => IDLE_STEP_EVERY,
                 Err(error) => {
-                    tracing::error!(job = id, "a step failed: {}", chain(&error));
+                    tracing::error!(
+                        job = id,
+                        "a step of the job failed and will be retried: {}",
+                        chain(&error)
+                    );
                     IDLE_STEP_EVERY
                 }
             };
@@ -253,7 +257,7 @@ impl CarryOn {
     async fn step(&self, job: &job::Model, driver: &mut Driver) -> Result<Step, DbError> {
         let broken = || Step::Fails("the job's row is malformed; preheat again".to_owned());
         let clusters: Option<Vec<i64>> = serde_json::from_str(&job.clusters).ok();
-        let (Some(Terms { args, chosen, keyring }), Some(clusters)) = (Terms::of(job), clusters) else {
+        let (Some(Terms { args, chosen, keyring, .. }), Some(clusters)) = (Terms::of(job), clusters) else {
             return Ok(broken());
         };
         let reader = Reader { job: job.id, keyring };
@@ -421,7 +425,8 @@ impl CarryOn {
     }
 
     async fn end(&self, job: &job::Model, state: JobState, note: &str) -> Result<(), DbError> {
-        let now = self.manager.clock.wall();
+        let (state, note) = self.manager.conclude(job, state, note).await?;
+        let (now, note) = (self.manager.clock.wall(), note.as_str());
         self.manager.db.end_job(job.id, state, note, (now, self.manager.clock.steady())).await?;
         tracing::info!(job = job.id, ?state, note, "a job has ended");
         self.trace(job, state, (now, note));

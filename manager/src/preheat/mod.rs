@@ -8,6 +8,7 @@
 
 mod access;
 mod carry_on;
+mod coverage;
 mod order;
 mod outcome;
 mod place;

@@ -8,6 +8,7 @@ use d7y_manager_db::{DbError, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_types::Content;
 use serde::{Deserialize, Serialize};
 
+use super::coverage::Missed;
 use super::request::PreheatArgs;
 use crate::manager::Manager;
 use crate::rest::Reach;
@@ -28,6 +29,9 @@ pub(crate) struct Terms {
     pub chosen: Vec<(i64, String)>,
     #[serde(default)]
     pub keyring: Keyring,
+    /// Recorded when the job ends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missed: Vec<Missed>,
 }
 
 /// The logins with which a registry may be asked.
@@ -102,7 +106,7 @@ impl Manager {
             clusters.retain(|cluster| chosen.iter().any(|(of, _)| of == cluster));
         }
         let login = args.image().map(|image| image.registry.to_ascii_lowercase()).zip(login);
-        let terms = Terms { args, chosen, keyring: Keyring::of(reach) };
+        let terms = Terms { args, chosen, keyring: Keyring::of(reach), missed: Vec::new() };
         Ok(NewJob {
             kind: "preheat".to_owned(),
             bio,
@@ -137,14 +141,20 @@ impl Manager {
 
     /// The rest of a job that has failed: the same layers, for the peers that lack some and the clusters in which it never began.
     pub(crate) async fn rest_of(&self, job: &job::Model) -> Result<Wish, Unwished> {
-        let nothing = || Unwished::Conflict(format!("job {} has left nothing to do; preheat anew", job.id));
-        let Terms { args, mut chosen, .. } = Terms::of(job).ok_or_else(nothing)?;
+        let nothing =
+            || Unwished::Conflict(format!("job {} has left nothing to do; start a new preheat", job.id));
+        let Terms { args, mut chosen, missed, .. } = Terms::of(job).ok_or_else(nothing)?;
         let (rows, existing) = (self.db.placements(job.id).await?, self.db.clusters().await?);
         let has_begun = |cluster: i64| rows.iter().any(|row| row.cluster_id == cluster);
         chosen.retain(|(cluster, _)| !has_begun(*cluster));
         let lacking = rows.iter().filter(|row| row.state != PlacementState::Done);
         chosen.extend(lacking.map(|row| (row.cluster_id, row.peer.clone())));
+        chosen.extend(
+            missed.into_iter().filter(|peer| has_begun(peer.cluster)).map(|peer| (peer.cluster, peer.name)),
+        );
         chosen.dedup();
+        // The share was of the whole scope, and says nothing about this part of it.
+        let args = PreheatArgs { min_share: None, ..args };
         let mut clusters = job.cluster_ids();
         clusters.retain(|id| existing.iter().any(|cluster| cluster.id == *id));
         clusters.retain(|id| !has_begun(*id) || chosen.iter().any(|(of, _)| of == id));
@@ -241,7 +251,7 @@ fn named(peers: &[peer::Model], words: &[String]) -> Result<Vec<(i64, String)>, 
         chosen.extend(fitting.map(|(peer, _)| (peer.cluster_id, peer.name.clone())));
         if chosen.len() == before {
             return Err(Unwished::Unknown(format!(
-                "no peer with the address or name {word} is connected in these clusters; GET /api/v1/peers lists them"
+                "no peer with the address or name {word} is connected in these clusters; `d7y peer ls` lists the connected peers, and `d7y peer offline` the others"
             )));
         }
     }

@@ -29,8 +29,8 @@ pub(super) fn outcome(rows: &[&Placement]) -> Step {
 /// Who keeps a job from its end.
 pub(super) fn unfinished(rows: &[Placement]) -> String {
     match rows.iter().find(|row| row.state != PlacementState::Done) {
-        None => "nothing is placed yet".to_owned(),
-        Some(row) if row.error.is_empty() => format!("peer {} is still fetching, or away", row.peer),
+        None => "no peer has been chosen yet".to_owned(),
+        Some(row) if row.error.is_empty() => format!("peer {} is still downloading, or offline", row.peer),
         Some(row) => format!("peer {}: {}", row.peer, row.error),
     }
 }

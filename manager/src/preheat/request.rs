@@ -15,22 +15,25 @@ pub(super) const MAX_PLATFORM_BYTES: usize = 64;
 /// The content of a preheat, and the peers that are to have it. No credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PreheatArgs {
-    /// An image with registry and tag or digest, or the name of files for people.
+    /// An image with its registry and tag or digest, or the display name of the files.
     pub url: String,
     #[serde(rename = "type", default, skip_serializing_if = "Kind::is_image")]
     pub kind: Kind,
     pub platform: String,
     /// single_seed_peer, all_seed_peers or all_peers.
     pub scope: String,
-    /// This share of the nodes.
+    /// The percentage of the nodes to preheat.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub percentage: Option<u32>,
-    /// So many nodes; with all_seed_peers so many seeds.
+    /// The number of nodes to preheat, or of seeds with all_seed_peers.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub count: Option<u32>,
     /// Exactly the peers with these addresses or names.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub ips: Vec<String>,
+    /// The job succeeds if this percentage of the nodes in its scope has the content, offline nodes included.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub min_share: Option<u32>,
 }
 
 /// An image when it is left out.
@@ -76,6 +79,7 @@ impl PreheatArgs {
         };
         // Also where the scope has no use for it.
         self.percentage.map(Scope::share).transpose()?;
+        self.min_share.map(Scope::share).transpose()?;
         let scope = self.parsed_scope()?;
         let is_name = |word: &String| {
             (1..=MAX_NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())
@@ -166,7 +170,7 @@ impl FromStr for Scope {
     fn from_str(text: &str) -> Result<Self, String> {
         let refuse = || {
             let text: String = text.chars().take(32).collect();
-            format!("{text:?} is no scope; it is single-seed, all-seeds, all-peers or a share such as 25%")
+            format!("{text:?} is not a scope; use single-seed, all-seeds, all-peers or a share such as 25%")
         };
         match text {
             "single-seed" | "single_seed_peer" | "single_peer" => Ok(Self::SingleSeed),

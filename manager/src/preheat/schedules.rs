@@ -49,7 +49,10 @@ impl Manager {
             if let Ok(Timestamp(next_at)) = next_time(&row.cron, now.plus(RECALL_EVERY))
                 && next_at < row.next_at
             {
-                tracing::info!(schedule = row.id, "its next time was set by a clock that was ahead");
+                tracing::info!(
+                    schedule = row.id,
+                    "the schedule's next run was set by a clock that was ahead"
+                );
                 self.db.advance_schedule(Timestamp(row.next_at), &schedule::Model { next_at, ..row }).await?;
             }
         }
@@ -65,7 +68,7 @@ impl Manager {
                 Ok(None) => continue,
                 Err(Unwished::Database(error)) if !matches!(error, DbError::TooMany(_)) => return Err(error),
                 Err(why) => {
-                    tracing::warn!(schedule = row.id, "no job was begun: {why}");
+                    tracing::warn!(schedule = row.id, "no job was started: {why}");
                     (row.last_job_id, why.to_string())
                 }
             };
@@ -110,7 +113,7 @@ async fn every<F: Future<Output = Result<(), DbError>>>(pause: Duration, look: i
     loop {
         match look().await {
             Ok(()) | Err(DbError::Unavailable(..)) => {}
-            Err(error) => tracing::error!("cannot look after schedules: {}", chain(&error)),
+            Err(error) => tracing::error!("failed to run the schedules: {}", chain(&error)),
         }
         tokio::time::sleep(pause).await;
     }

@@ -83,7 +83,9 @@ impl Manager {
     fn tell(&self, problem: Option<&str>) {
         match problem {
             Some(problem) => {
-                tracing::error!("nothing can be changed, and peers are told what is known: {problem}");
+                tracing::error!(
+                    "the database is unavailable, so changes are refused and peers get the last known configuration: {problem}"
+                );
                 self.health.fail(DATABASE, problem);
             }
             None => {

@@ -121,8 +121,22 @@ impl Caller {
         if self.until.is_none() && self.rights.cover(rights) {
             return Ok(());
         }
-        let problem = "a user or token can only give what it has itself; ask a root user, or use a token without scopes and end";
+        let problem = match self.until {
+            Some(_) => {
+                "a token that expires cannot create or change users, roles or providers; use the console, or add `--as-user NAME` to use your password"
+            }
+            None => {
+                "you cannot grant permissions that your user or token does not have; ask an administrator"
+            }
+        };
         Err(ApiError::new(StatusCode::FORBIDDEN, problem))
+    }
+
+    /// A token may revoke itself whatever its scopes are, so that `d7y logout` works.
+    fn revokes_own_token(&self, request: &Request) -> bool {
+        let Credential::Token(id) = self.credential else { return false };
+        request.method() == http::Method::DELETE
+            && request.uri().path() == format!("/api/v1/personal-access-tokens/{id}")
     }
 }
 
@@ -190,7 +204,9 @@ impl Guard {
         let caller = Caller::of(&self.app, request.headers(), address).await?;
         let record =
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
-        let (may, payer) = (caller.rights.have(self.permission), caller.payer());
+        let may = caller.rights.have(self.permission) || caller.revokes_own_token(&request);
+        let (payer, is_out_of_scope) =
+            (caller.payer(), !Rights::of_scopes(&caller.scopes).have(self.permission));
         request.extensions_mut().insert(caller);
         if may {
             let pending = PendingRecord { app: self.app.clone(), payer, record };
@@ -205,12 +221,15 @@ impl Guard {
         }
         self.app.logins.pace.admit(payer, Cost::Record)?;
         record.refused(&self.app, StatusCode::FORBIDDEN).await;
+        let cause = match is_out_of_scope {
+            true => {
+                "which is outside this token's scopes; `d7y login --scope all` creates a token with all your permissions"
+            }
+            false => "which your user does not have; ask an administrator",
+        };
         Err(ApiError::new(
             StatusCode::FORBIDDEN,
-            format!(
-                "this needs the permission to {}; ask a root user for a role or a token with it",
-                self.permission
-            ),
+            format!("this needs the permission to {}, {cause}", self.permission),
         ))
     }
 }
@@ -264,7 +283,7 @@ impl Caller {
                     .await;
             }
             return Err(ApiError::unauthorized(
-                "the token is unknown, taken back or expired, or its user is disabled or has to sign in again",
+                "the token is unknown, revoked or expired, or its user is disabled or has to sign in again",
             ));
         };
         Self::note_use(app, &token, now).await;

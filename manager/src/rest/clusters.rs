@@ -170,7 +170,7 @@ pub(super) async fn change(
         cluster = changed.name,
         peers = changed.peer_config,
         schedulers = changed.scheduler_config,
-        "a cluster is set otherwise"
+        "a cluster's settings were changed"
     );
     Ok((audit::changed(audited(&before), audited(&changed)), Tagged((&changed).into())))
 }
@@ -187,7 +187,7 @@ pub(super) async fn delete(
     if before.is_default {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
-            "the default cluster stays: it is of all who name none",
+            "the default cluster cannot be deleted, because daemons without manager.cluster use it",
         ));
     }
     let members = [app.alive(Kind::Scheduler).await?, app.alive(Kind::Seed).await?].concat();

@@ -56,7 +56,7 @@ pub(super) async fn keep(State(app): State<App>, Sent(new): Sent<NewCredential>)
     // A host that can stand in an image's name.
     let host: Result<ImageName, _> = format!("{}/x", new.registry).parse();
     let registry = host.ok().map(|name| name.registry).filter(|host| *host == new.registry);
-    let registry = registry.ok_or_else(|| ApiError::bad("registry is no host or host:port"))?;
+    let registry = registry.ok_or_else(|| ApiError::bad("registry must be a host or host:port"))?;
     if new.username.is_empty() || new.password.is_empty() {
         return Err(ApiError::bad("username and password are needed"));
     }

@@ -83,7 +83,7 @@ pub(super) async fn as_problem(answer: Response) -> Response {
     let (mut head, body) = answer.into_parts();
     let said = to_bytes(body, MAX_REJECTION_BYTES).await.unwrap_or_default();
     let said = match String::from_utf8_lossy(&said) {
-        said if said.is_empty() => "this request is none of the API; see /api/v1/openapi.json".into(),
+        said if said.is_empty() => "the API does not support this request; see /api/v1/openapi.json".into(),
         said => said,
     };
     head.headers.remove(header::CONTENT_LENGTH);
@@ -129,5 +129,5 @@ pub(super) fn internal(error: &dyn std::error::Error) -> ApiError {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let chain = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
     tracing::error!("a request failed: {chain}");
-    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the manager failed; its log says how")
+    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the manager failed; see its log")
 }

@@ -51,11 +51,11 @@ pub(super) async fn listen(
 ) -> Result<EventStream, ApiError> {
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if !accepted.contains(EVENT_STREAM) {
-        let problem = "this answer has no end; ask for it with Accept: text/event-stream";
+        let problem = "this is an event stream; request it with Accept: text/event-stream";
         return Err(ApiError::new(StatusCode::NOT_ACCEPTABLE, problem));
     }
     let place = places.take(&caller.address.into(), 1).ok_or_else(|| {
-        let problem = "too many are listening; ask again and again instead";
+        let problem = "too many event streams are open; poll instead";
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(WHEN_FULL)
     })?;
     let notices = app.changes.listen();

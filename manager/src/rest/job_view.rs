@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, Placement, PlacementState};
-use d7y_types::{Content, Sha256Digest};
+use d7y_types::{Content, Format, Sha256Digest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::files;
 use super::listing::Listed;
 use super::pages::time;
 use crate::preheat::{OUT_OF_TIME, PreheatArgs, Terms};
@@ -35,7 +36,7 @@ pub(super) struct JobView {
     scheduler_clusters: Vec<JobCluster>,
     /// The same again.
     seed_peer_clusters: Vec<JobCluster>,
-    /// One sentence: why it failed, or what it waits for.
+    /// Why the job failed, what it waits for, or which peers it did not reach.
     note: String,
     /// Failed because its time was over.
     overdue: bool,
@@ -45,6 +46,15 @@ pub(super) struct JobView {
     /// Not in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<JobProgress>,
+}
+
+/// A peer in the job's scope on which the job never began.
+#[derive(Serialize, JsonSchema)]
+struct MissedPeer {
+    scheduler_cluster_id: i64,
+    peer: String,
+    /// Null if the peer connected after the job had chosen its peers.
+    offline_since: Option<String>,
 }
 
 impl Listed for JobView {
@@ -107,6 +117,8 @@ struct PeerResult {
 struct JobProgress {
     layers: Vec<JobLayer>,
     placements: Vec<JobPlacement>,
+    /// Known once the job has ended. At most 1000.
+    missed: Vec<MissedPeer>,
 }
 
 /// A layer or a file.
@@ -115,6 +127,10 @@ struct JobLayer {
     task: String,
     digest: Option<String>,
     size: Option<u64>,
+    /// The name of a file; null for a layer.
+    name: Option<String>,
+    /// False for a file of up to 64 KiB, whose holders the schedulers do not track.
+    tracked: bool,
 }
 
 /// One layer on one peer.
@@ -138,7 +154,13 @@ impl JobView {
     }
 
     pub fn with_progress(job: &job::Model, layers: &[Content], placements: &[Placement]) -> Self {
+        let missed = Terms::of(job).unwrap_or_default().missed.into_iter().map(|peer| MissedPeer {
+            scheduler_cluster_id: peer.cluster,
+            peer: peer.name,
+            offline_since: peer.offline_since.map(time),
+        });
         let progress = JobProgress {
+            missed: missed.collect(),
             layers: layers.iter().map(Into::into).collect(),
             placements: placements.iter().map(Into::into).collect(),
         };
@@ -200,6 +222,15 @@ pub(super) fn task_of(content: &Content) -> Sha256Digest {
     }
 }
 
+/// Peers do not announce small files, which they keep in shared segments (`docs/adr/0020`).
+pub(super) fn is_tracked(content: &Content) -> bool {
+    const SMALL_FILE_BYTES: u64 = 64 << 10;
+    match content {
+        Content::Layer(layer) => layer.format != Format::File || layer.size > SMALL_FILE_BYTES,
+        Content::File(file) => file.version.bytes.is_none_or(|bytes| bytes > SMALL_FILE_BYTES),
+    }
+}
+
 fn result(cluster: i64, url: &str, placements: &[Placement]) -> ClusterResult {
     let mut peers: BTreeMap<&str, (bool, Option<&str>)> = BTreeMap::new();
     for row in placements.iter().filter(|row| row.cluster_id == cluster) {
@@ -226,7 +257,14 @@ impl From<&Content> for JobLayer {
             Content::Layer(layer) => (Some(layer.digest), Some(layer.size)),
             Content::File(file) => (file.digest, file.version.bytes),
         };
-        Self { task: task_of(content).to_string(), digest: digest.map(|digest| digest.to_string()), size }
+        let name = match content {
+            Content::Layer(_) => None,
+            Content::File(file) => {
+                Some(files::shown(if file.title.is_empty() { &file.url } else { &file.title }))
+            }
+        };
+        let (task, digest) = (task_of(content).to_string(), digest.map(|digest| digest.to_string()));
+        Self { task, digest, size, name, tracked: is_tracked(content) }
     }
 }
 

@@ -18,6 +18,7 @@ use super::access::{Caller, may_act_unattended};
 use super::audit::{self, Change, Changed};
 use super::body::Sent;
 use super::error::ApiError;
+use super::file_lookup;
 use super::files;
 use super::job_view::JobView;
 use super::listing::Listing;
@@ -58,7 +59,8 @@ struct ArgsRequest {
     kind: String,
     /// An image's name, or the URL of its manifest.
     url: String,
-    /// For the type `file`, as `d7y preheat` lists them; `url` is then their name for people.
+    /// For the type `file`: the files as `d7y preheat` lists them, with `url` as their display name. Without them the manager looks up
+    /// `url`, which is a public http(s) URL or `hf://ORG/NAME`.
     #[serde(default)]
     #[schemars(schema_with = "files::schema")]
     files: Vec<FileRef>,
@@ -79,6 +81,11 @@ struct ArgsRequest {
     #[serde(default)]
     #[schemars(length(max = MAX_IPS))]
     ips: Option<Vec<String>>,
+    /// The job succeeds if this percentage of the nodes in its scope has the content, offline nodes included. Without it, no
+    /// connected peer may fail, and at least one node must be reached if any is known.
+    #[serde(default)]
+    #[schemars(range(min = 1, max = 100))]
+    min_share: Option<u32>,
     /// Nanoseconds; an hour for 0, at most a week.
     #[serde(default)]
     timeout: u64,
@@ -116,7 +123,7 @@ impl JobRequest {
             ("preheat", "file") => (Kind::File, files::shown(&asked.url), Some(files::tasks(&asked.files)?)),
             _ => {
                 return Err(ApiError::bad(
-                    "only jobs of type preheat with args of type image or file can be asked for",
+                    "the job's type must be preheat, and the type of its args image or file",
                 ));
             }
         };
@@ -129,6 +136,7 @@ impl JobRequest {
             percentage: asked.percentage.filter(|percent| *percent > 0 || asked.scope == "all_peers"),
             count: asked.count.filter(|count| *count > 0),
             ips: asked.ips.clone().unwrap_or_default(),
+            min_share: asked.min_share,
         };
         let timeout = match Duration::from_nanos(asked.timeout) {
             Duration::ZERO => DEFAULT_TIMEOUT,
@@ -175,7 +183,10 @@ pub(super) async fn create(
 }
 
 /// Makes a job that begins at once.
-pub(super) async fn add(app: &App, caller: &Caller, request: JobRequest) -> Result<job::Model, ApiError> {
+pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> Result<job::Model, ApiError> {
+    if request.kind == "preheat" && request.args.kind == "file" && request.args.files.is_empty() {
+        request.args.files = file_lookup::find(app, &request.args.url).await?;
+    }
     let (wish, ids) = (request.check()?, request.scheduler_cluster_ids.unwrap_or_default());
     let clusters = app.cluster_ids(&caller.reach, &ids, &request.clusters).await?;
     Ok(app.begin(app.plan(caller.user_id, &caller.reach, Wish { clusters, ..wish }).await?).await?)
@@ -227,7 +238,7 @@ pub(super) async fn end(
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
     app.db.end_job(job.id, JobState::Failure, &format!("ended by {by}"), now).await?;
-    tracing::info!(job = id, by, "a job is ended");
+    tracing::info!(job = id, by, "a job was cancelled");
     Ok(StatusCode::OK)
 }
 

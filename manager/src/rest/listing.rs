@@ -47,7 +47,7 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
                 continue;
             }
             if !named.insert(key.clone()) {
-                return Err(ApiError::bad("a list's query names nothing twice"));
+                return Err(ApiError::bad("a query parameter is given twice"));
             }
             let value: String = value.chars().take(MAX_TEXT_CHARS).collect();
             match &*key {

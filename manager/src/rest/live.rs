@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::access::Caller;
 use super::audit::{self, Changed};
 use super::error::ApiError;
+use super::offline;
 use super::pace::Cost;
 use super::pages::{Page, PageQuery};
 use super::reach::Reach;
@@ -50,6 +51,8 @@ struct LiveCluster {
     schedulers: Vec<LiveMember>,
     seeds: Sum,
     nodes: Sum,
+    /// Known nodes and seeds that are connected to no scheduler. `/api/v1/peers/offline` lists them.
+    offline: usize,
     /// The worst 20.
     problems: Vec<Problem>,
     problem_count: usize,
@@ -183,16 +186,23 @@ impl Overview {
         let surveyed = app.survey.clusters();
         let unseen = if app.survey.is_settling() { Cluster::default() } else { Cluster::unseen() };
         let rows = read.as_ref().unwrap_or(&surveyed.rows).iter().filter(|row| reach.has(row.id));
+        let offline = app.survey.offline();
         let clusters = rows.map(|row| {
             let seen = surveyed.get(&row.id).unwrap_or(&unseen);
+            let offline: Vec<_> = offline.iter().filter(|peer| peer.cluster_id == row.id).collect();
+            let mut problems: Vec<_> = seen.problems.iter().take(MAX_PROBLEMS).cloned().collect();
+            problems.extend(offline::problem(&offline));
+            problems.sort_by_key(|problem| problem.kind);
+            problems.truncate(MAX_PROBLEMS);
             LiveCluster {
                 id: row.id,
                 name: row.name.clone(),
                 schedulers: seen.schedulers.iter().map(LiveMember::from).collect(),
                 seeds: seen.seeds,
                 nodes: seen.nodes,
-                problems: seen.problems.iter().take(MAX_PROBLEMS).cloned().collect(),
-                problem_count: seen.problems.len(),
+                offline: offline.len(),
+                problems,
+                problem_count: seen.problems.len() + usize::from(!offline.is_empty()),
             }
         });
         let clusters = clusters.collect();
@@ -321,7 +331,7 @@ pub(super) async fn holders(
         }
     }
     if clusters.is_empty() || clusters.iter().any(|(_, cluster)| cluster.schedulers.is_empty()) {
-        silent.push("a cluster has none".to_owned());
+        silent.push("a cluster has no scheduler".to_owned());
     }
     // A peer that has just moved is with two schedulers.
     all.sort_by(|a, b| a.key().cmp(&b.key()));

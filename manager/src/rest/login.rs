@@ -102,7 +102,7 @@ pub(super) fn wrong() -> ApiError {
 }
 
 fn busy() -> ApiError {
-    let problem = "too many are logging in; try again in a second, or use a personal access token";
+    let problem = "too many logins are in progress; try again in a second, or use a personal access token";
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem).retry_after(BUSY_FOR)
 }
 
@@ -190,7 +190,7 @@ impl<'a> Attempt<'a> {
         count(app, "wrong");
         app.logins.throttle.lock().take_back(charge, Instant::now());
         if app.logins.pace.admit(Payer::Strangers, Cost::Refusal).is_ok() {
-            tracing::warn!(provider, %source, ?why, "a provider has vouched for nobody");
+            tracing::warn!(provider, %source, ?why, "a sign-in through a provider failed");
             Record::of_login(source)
                 .by("", format!("provider {provider}"))
                 .refused(app, StatusCode::UNAUTHORIZED)
@@ -236,11 +236,11 @@ impl<'a> Attempt<'a> {
         let user: String = name.chars().take(NAME_CHARS).collect();
         let status = match line {
             Some(Line::Begins) => {
-                tracing::info!(%source, ?user, "a login failed; further ones of this series have no line");
+                tracing::info!(%source, ?user, "a login failed; further failures in this series are not logged");
                 StatusCode::UNAUTHORIZED
             }
             Some(Line::Throttled) => {
-                tracing::warn!(%source, ?user, "logins fail again and again; further ones have to wait");
+                tracing::warn!(%source, ?user, "logins keep failing; further attempts are throttled");
                 StatusCode::TOO_MANY_REQUESTS
             }
             None => return,

@@ -51,7 +51,7 @@ impl Pace {
         if next > now + every * burst {
             return Err(ApiError::new(
                 StatusCode::TOO_MANY_REQUESTS,
-                "this user asks too often; try again in a second",
+                "this user has sent too many requests; try again in a second",
             )
             .retry_after(every));
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use axum::Extension;
 use axum::extract::{Query, State};
 use d7y_manager_db::entity::{cluster, job, member};
-use d7y_manager_db::{Kind, Selection};
+use d7y_manager_db::{Kind, PlacementState, Selection};
 use d7y_origin::image::ImageName;
 use d7y_proto::observe::LocateRequest;
 use futures_util::future::join_all;
@@ -50,7 +50,7 @@ pub(super) struct Preheated {
     /// Of that job.
     state: &'static str,
     preheated_at: String,
-    /// Peers that have all of it now.
+    /// Peers that have all of it now. Files of up to 64 KiB are not tracked, and are assumed to be present.
     whole: usize,
     /// Peers that have a part.
     partial: usize,
@@ -126,7 +126,9 @@ fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &s
 
 async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) -> Result<Preheated, ApiError> {
     let Brought { job, args, cluster } = brought;
-    let ids: HashSet<_> = app.db.layers(job.id).await?.iter().map(job_view::task_of).collect();
+    let content = app.db.layers(job.id).await?;
+    let ids: HashSet<_> =
+        content.iter().filter(|part| job_view::is_tracked(part)).map(job_view::task_of).collect();
     let tasks: Vec<_> = ids.iter().map(|id| id.0.to_vec()).collect();
     let schedulers: Vec<_> = schedulers.iter().filter(|row| row.cluster_id == cluster.id).collect();
     let mut silent = schedulers.is_empty().then(|| "the cluster has no scheduler".to_owned());
@@ -146,6 +148,11 @@ async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) ->
             }
         }
     }
+    if tasks.is_empty() {
+        complete.extend(
+            finished_peers(app, job.id, cluster.id).await?.into_iter().map(|peer| (peer, HashSet::new())),
+        );
+    }
     let whole: Vec<_> = complete.iter().filter(|(_, places)| places.len() == tasks.len()).collect();
     Ok(Preheated {
         url: args.url.clone(),
@@ -162,4 +169,17 @@ async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) ->
         tenures: Vec::new(),
         tasks: ids.iter().map(ToString::to_string).collect(),
     })
+}
+
+/// The connected peers on which the job has finished. Nothing newer is known about content that has only small files.
+async fn finished_peers(app: &App, job: i64, cluster: i64) -> Result<HashSet<String>, ApiError> {
+    let rows = app.db.placements_in(job, cluster).await?;
+    let connected: HashSet<_> = app.peers().await?.into_iter().map(|peer| peer.name).collect();
+    let unfinished: HashSet<_> =
+        rows.iter().filter(|row| row.state != PlacementState::Done).map(|row| &row.peer).collect();
+    let finished = rows
+        .iter()
+        .map(|row| &row.peer)
+        .filter(|peer| connected.contains(*peer) && !unfinished.contains(peer));
+    Ok(finished.cloned().collect())
 }

@@ -242,7 +242,10 @@ async fn authorization_url(app: &App, row: &provider::Model) -> Result<String, A
     let asked = app.logins.relying(app)?.authorization_url(&row.issuer).await;
     asked.map(String::from).map_err(|error| {
         let why: String = format!("{error:#}").chars().take(2 * MAX_TEXT_CHARS).collect();
-        ApiError::new(StatusCode::FAILED_DEPENDENCY, format!("the issuer does not describe itself: {why}"))
+        ApiError::new(
+            StatusCode::FAILED_DEPENDENCY,
+            format!("failed to read the issuer's discovery document: {why}"),
+        )
     })
 }
 

@@ -163,7 +163,7 @@ impl Server {
             Ok(Ok(answer)) => answer,
             Ok(Err(never)) => match never {},
             Err(_) => {
-                let problem = "the request did not come whole in time, or is still being done; look before you send it again";
+                let problem = "the request timed out and may still take effect; check its result before you send it again";
                 ApiError::new(StatusCode::REQUEST_TIMEOUT, problem).into_response()
             }
         }

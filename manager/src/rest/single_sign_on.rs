@@ -90,14 +90,15 @@ pub(super) async fn finish(
     let Some(flow) = flow.filter(|flow| flow.state() == answer.state) else {
         attempt.unconfirmed(&provider.name, "another browser has begun").await;
         return Err(ApiError::unauthorized(
-            "this sign-in was not begun in this browser, or too long ago; begin anew",
+            "this sign-in was not started in this browser, or has expired; sign in again",
         ));
     };
     let person = match relying.redeem(&flow, client_secret, answer.code.expose().to_owned()).await {
         Ok(person) => person,
         Err(error) => {
             attempt.unconfirmed(&provider.name, &format!("{error:#}")).await;
-            let problem = "the provider has not confirmed this sign-in; begin anew, or see the manager's log";
+            let problem =
+                "the provider has not confirmed this sign-in; sign in again, or see the manager's log";
             return Err(ApiError::unauthorized(problem));
         }
     };

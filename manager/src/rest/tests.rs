@@ -4,6 +4,7 @@ mod clusters;
 mod contract;
 mod jobs;
 mod joining;
+mod offline;
 mod outage;
 mod people;
 mod permissions;
@@ -52,7 +53,13 @@ impl Api {
         db.add_user("guest", "none", UserRole::Guest, Timestamp::now()).await.unwrap();
         db.default_cluster(Timestamp::now()).await.unwrap();
         let (interval, refresh) = (Duration::from_secs(5), Duration::from_secs(30));
-        let settings = Settings { interval, refresh, keep_for: Duration::from_secs(3600), keep_most: 100 };
+        let settings = Settings {
+            interval,
+            refresh,
+            keep_for: Duration::from_secs(3600),
+            keep_most: 100,
+            forget_after: Duration::from_secs(3600),
+        };
         let manager = Manager {
             kubernetes: None,
             issuing: crate::issuing::Issuing::new(
@@ -66,6 +73,7 @@ impl Api {
             pulse: crate::pulse::Pulse::default(),
             vault: Vault::new(&"ab".repeat(32)).unwrap(),
             origin: Origin::new(OriginConfig::default()).unwrap(),
+            hub_endpoint: String::new(),
             settings,
             metrics: Metrics::default(),
             health: Health::new(),

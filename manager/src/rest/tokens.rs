@@ -98,12 +98,12 @@ pub(super) async fn create(
     // One without scopes would also be good for the resources of later versions.
     let is_within = Rights::of_scopes(&caller.scopes).cover(&Rights::of_scopes(&scopes));
     if !is_within || (scopes.is_empty() && !caller.scopes.is_empty()) {
-        let problem = "a token can only make tokens for what it is good for itself; name the scopes";
+        let problem = "a token can create only tokens within its own scopes; name the scopes";
         return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
     }
     let expires_at = request.expired_at.as_deref().map(expiry).transpose()?;
     if caller.until.is_some_and(|until| expires_at.is_none_or(|at| at > until)) {
-        let problem = "a token can only make tokens that end no later than itself; give expired_at";
+        let problem = "a token cannot create a token that outlives it; set an earlier expired_at";
         return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
     }
     let token = identity::new_token();
@@ -138,7 +138,7 @@ pub(super) async fn delete(
 }
 
 fn expiry(text: &str) -> Result<Timestamp, ApiError> {
-    let bad = || ApiError::bad("expired_at is no time such as 2027-01-31T12:00:00Z");
+    let bad = || ApiError::bad("expired_at must be a time such as 2027-01-31T12:00:00Z");
     let at = humantime::parse_rfc3339_weak(text).map_err(|_| bad())?;
     let since = at.duration_since(std::time::UNIX_EPOCH).map_err(|_| bad())?;
     Ok(Timestamp(i64::try_from(since.as_millis()).map_err(|_| bad())?))

@@ -209,7 +209,7 @@ pub(super) async fn reset_password(
     Path(id): Path<i64>,
     Sent(wanted): Sent<PasswordReset>,
 ) -> Result<StatusCode, ApiError> {
-    let foreign = || ApiError::new(StatusCode::FORBIDDEN, "everybody changes the own password only");
+    let foreign = || ApiError::new(StatusCode::FORBIDDEN, "users can change only their own password");
     if caller.user_id != id {
         return Err(foreign());
     }

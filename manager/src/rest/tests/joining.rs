@@ -19,7 +19,7 @@ impl Api {
         secret
     }
 
-    async fn lets_join(&self, name: &str, key: u8, made: &Value) -> bool {
+    pub(super) async fn lets_join(&self, name: &str, key: u8, made: &Value) -> bool {
         let token: JoinToken = made["token"].as_str().unwrap().parse().unwrap();
         let application =
             Application { key: PublicKey([key; 32]), name: name.into(), token: Some(token.secret()) };

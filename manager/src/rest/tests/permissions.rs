@@ -18,6 +18,8 @@ const ROUTES: &[&str] = &[
     "GET /api/v1/schedulers: read schedulers",
     "GET /api/v1/seed-peers: read seed-peers",
     "GET /api/v1/peers: read peers",
+    "GET /api/v1/peers/offline: read peers",
+    "DELETE /api/v1/peers/offline/{name}: write hosts",
     "GET /api/v1/registry-credentials: read registry-credentials",
     "POST /api/v1/registry-credentials: write registry-credentials",
     "DELETE /api/v1/registry-credentials/{id}: write registry-credentials",

@@ -23,3 +23,12 @@ async fn a_token_takes_those_with_it_that_it_has_made() {
         assert_eq!(api.ask(Method::GET, "/api/v1/jobs", Some(token), &Value::Null).await.0, expected);
     }
 }
+
+#[tokio::test]
+async fn a_narrow_token_revokes_itself_and_no_other() {
+    let api = Api::new().await;
+    let (_other, own) = (api.token(1, &["jobs"]).await, api.token(1, &["jobs"]).await);
+    for (id, status) in [(1, StatusCode::FORBIDDEN), (2, StatusCode::OK), (2, StatusCode::UNAUTHORIZED)] {
+        api.expect(status, &format!("DELETE /api/v1/personal-access-tokens/{id}"), &own, Value::Null).await;
+    }
+}
