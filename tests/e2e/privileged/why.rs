@@ -17,6 +17,7 @@ use crate::stage::{SOON, in_lab, node, start, warm};
 fn why(lab: &Lab, node: &D7yNode, words: &[&str]) -> Result<Output> {
     let mut d7y = node.node.host.command(lab.places.daemon("d7y")?);
     d7y.arg("why").args(words).arg("--snapshotter").arg(node.snapshotter.address().to_string());
+    d7y.args(["--containerd", "/nonexistent"]);
     d7y.output().context("cannot start d7y")
 }
 
@@ -77,15 +78,16 @@ fn the_command_tells_it(lab: &Lab, node: &D7yNode, wanted: &Wanted, last: &Value
         let shown = why(lab, node, &[name])?;
         let shown = text(&shown)?;
         let begins = |what: &str| {
-            // Two times and their unit stand before what was done.
-            shown.lines().any(|line| line.split_whitespace().nth(3) == Some(what))
+            // Two times with their units stand before what was done.
+            shown.lines().any(|line| line.split_whitespace().nth(4) == Some(what))
         };
         for what in ["resolve", "index", "mount"] {
             ensure!(begins(what), "d7y why {name} shows no {what}:\n{shown}");
         }
-        let heading = shown.lines().next().unwrap_or_default();
-        ensure!(heading.contains("/first  ") && heading.contains(&image), "{shown}");
-        for part in ["reads found data missing, from ", "the longest waits:", " /data/"] {
+        let heading = shown.lines().nth(1).unwrap_or_default();
+        ensure!(shown.starts_with("Started in "), "{shown}");
+        ensure!(heading.contains("/first (") && heading.contains(&image), "{shown}");
+        for part in [" reads waited for data, ", "The slowest reads:", " /data/"] {
             ensure!(shown.contains(part), "d7y why {name} shows no {part:?}:\n{shown}");
         }
         let told = why(lab, node, &[name, "-o", "json"])?;

@@ -37,7 +37,7 @@ fn add_help(facts: &mut Facts, command: &str, help: &str) -> Vec<String> {
         };
         let (usage, description) = item.split_once("  ").unwrap_or((item, ""));
         let aliases = listed(description, "alias").chain(listed(description, "aliases"));
-        if heading == "Commands:" {
+        if heading == "Commands:" || heading.ends_with(" commands:") {
             let names = aliases.chain([usage]).filter(|name| *name != "help");
             subcommands.extend(names.map(|name| format!("{command} {name}")));
         } else if usage.starts_with('-') {

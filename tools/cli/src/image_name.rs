@@ -7,6 +7,8 @@ pub struct Known<'a> {
     pub reference: &'a str,
     /// Digest of the manifest.
     pub manifest: &'a str,
+    /// The names with a tag under which containerd has this manifest.
+    pub tags: &'a [String],
 }
 
 /// Fewer digits of a digest are more likely a word.
@@ -15,18 +17,37 @@ const MIN_DIGITS: usize = 6;
 impl Known<'_> {
     /// By the name that the image was pulled under, by a part of it, or by its digest or the beginning of it.
     ///
-    /// Tag and port count where both sides have one. A name with either is no part of a longer one.
+    /// A tag must be one of the image's. A port counts where both sides have one. A name with either is no part of a longer one.
     pub fn is_meant_by(self, name: &str) -> bool {
-        if name == self.reference || begins_digest(name, self.manifest) {
+        let mut references = self.tags.iter().map(String::as_str).chain([self.reference]);
+        begins_digest(name, self.manifest) || references.any(|reference| self.matches(reference, name))
+    }
+
+    /// Whether the snapshotter knows the image by its digest only.
+    pub fn lacks_tag(reference: &str) -> bool {
+        Parts::of(reference).tag.is_none()
+    }
+
+    /// The name to show: with a tag where one is known.
+    pub fn shown(self) -> String {
+        match Self::lacks_tag(self.reference) && !self.tags.is_empty() {
+            true => self.tags.join(", "),
+            false => self.reference.to_owned(),
+        }
+    }
+
+    fn matches(self, reference: &str, name: &str) -> bool {
+        if name == reference {
             return true;
         }
-        let (known, wanted) = (Parts::of(self.reference), Parts::of(name));
+        let (known, wanted) = (Parts::of(reference), Parts::of(name));
         if wanted.digest.is_some_and(|digest| !begins_digest(digest, self.manifest)) {
             return false;
         }
         let differ =
             |known: Option<&str>, wanted: Option<&str>| known.zip(wanted).is_some_and(|(a, b)| a != b);
-        if differ(known.tag, wanted.tag) || differ(known.port, wanted.port) {
+        let has_other_tag = wanted.tag.is_some() && wanted.digest.is_none() && known.tag != wanted.tag;
+        if has_other_tag || differ(known.port, wanted.port) {
             return false;
         }
         let (known, path) = (known.path(), wanted.path());
@@ -89,7 +110,8 @@ mod tests {
         let bare = format!("127.0.0.1/app@{DIGEST}");
         let table = [
             (bare.as_str(), "127.0.0.1:27500/app:1.2", true),
-            (&bare, "127.0.0.1/app:2", true),
+            (&bare, "127.0.0.1/app:2", false),
+            (&bare, "app:7.7", false),
             (&bare, "127.0.0.1:27500/app", true),
             (&bare, "app:1.2", true),
             (&bare, "app", true),
@@ -116,8 +138,9 @@ mod tests {
             ("docker.io/library/python:3.12", "python:3.12", true),
         ];
         for (reference, name, expected) in table {
+            let tags = Vec::from_iter((reference == bare).then(|| "127.0.0.1:27500/app:1.2".to_owned()));
             assert_eq!(
-                Known { reference, manifest: DIGEST }.is_meant_by(name),
+                Known { reference, manifest: DIGEST, tags: &tags }.is_meant_by(name),
                 expected,
                 "{reference} {name:?}"
             );

@@ -3,6 +3,10 @@
 //! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not done within `--timeout` (get, preheat); of the manager's resources
 //! also 4 not there, 5 not allowed, 6 in conflict. What a command prints for programs or for pipes goes to standard output, everything said to the person goes to standard error.
 
+// First, so that its macros are those of all other modules.
+#[macro_use]
+mod printing;
+
 mod cache;
 mod cluster;
 mod containerd;
@@ -10,6 +14,7 @@ mod dfdaemon;
 mod dfget;
 mod doctor;
 mod get;
+mod help;
 mod http;
 mod image;
 mod image_name;
@@ -19,6 +24,7 @@ mod manager;
 mod manuals;
 mod mirror;
 mod mount;
+mod names;
 mod node;
 mod node_peer;
 mod output;
@@ -52,13 +58,13 @@ enum Command {
     #[command(hide = true)]
     ApiReference,
     Cluster(cluster::Args),
-    /// Print the script with which a shell completes d7y's commands
+    /// Print a shell completion script
     Completions {
         shell: clap_complete::Shell,
     },
-    /// Connect this node's containerd with d7y
+    /// Configure this node's containerd to use d7y
     Containerd(containerd::Args),
-    /// Have CRI-O pull through this node's peer
+    /// Configure CRI-O to pull through this node's peer
     #[command(subcommand)]
     Crio(mirror::OfOne),
     /// Print docs/reference/configuration.md, all keys of all daemons
@@ -67,9 +73,9 @@ enum Command {
     /// Print docs/reference/metrics.md, all metrics of all daemons
     #[command(hide = true)]
     MetricsReference,
-    /// Answer on the socket of Dragonfly's daemon, for modctl and model-csi-driver
+    /// Serve Dragonfly's dfdaemon socket, for modctl and model-csi-driver
     Dfdaemon(dfdaemon::Args),
-    /// Have Docker pull from Docker Hub through this node's peer
+    /// Configure Docker to pull from Docker Hub through this node's peer
     #[command(subcommand)]
     Docker(mirror::OfOne),
     /// Check whether this node can start containers through d7y, and say how to mend what it cannot
@@ -79,26 +85,28 @@ enum Command {
     /// Run a step of the Helm chart
     #[command(subcommand, hide = true)]
     Kubernetes(kubernetes::Command),
-    /// Log in to a manager, for preheats; the token is kept in a file that only you can read
+    /// Log in to a manager and save a token for later commands
     Login(login::Args),
+    /// Revoke the token that `d7y login` saved, and delete it
+    Logout,
     /// Write a manual page for each command
     Man {
         /// Such as /usr/local/share/man/man1
         directory: PathBuf,
     },
-    /// Have other programs of this node pull whole images through its peer
+    /// Configure container tools to use this node's peer as a registry mirror
     #[command(subcommand)]
     Mirror(mirror::OfAll),
-    /// Mount a model, or any files, and read them before they have arrived
+    /// Mount a model or other files, and read them while they download
     Mount(Box<mount::Args>),
     /// Keep d7y installed on this Kubernetes Node; the Helm chart's DaemonSet runs this agent
     Node(Box<node::Args>),
-    /// Have Podman, Buildah and skopeo pull through this node's peer
+    /// Configure Podman, Buildah and skopeo to pull through this node's peer
     #[command(subcommand)]
     Podman(mirror::OfOne),
-    /// Put images, models and files on the disks of a cluster's peers before anybody needs them
+    /// Download images, models or files to the nodes before they are needed
     Preheat(Box<preheat::Args>),
-    /// Have other programs of this node download through its peer
+    /// Configure other programs to use this node's peer as an HTTP proxy
     Proxy(proxy::Args),
     /// Install or update d7y on this host, and connect containerd to it
     Setup(setup::Args),
@@ -107,23 +115,23 @@ enum Command {
     /// Restore d7y's settings in the files of containerd and the kubelet; their units run this before each start
     #[command(hide = true)]
     RestoreConfig,
-    /// Show an image on this node; inspect, list and check one in its registry
+    /// Show an image's status on this node, or inspect, index and convert one in its registry
     Image(image::Args),
-    /// Show this node at a glance: images, downloads, cache, errors
+    /// Show this node's images, downloads, cache and recent errors
     Status(status::NodeArgs),
-    /// List, pin, remove, import and export what this node holds; push and pull cache directories
+    /// List, pin, remove, import and export this node's cached content
     #[command(visible_alias = "cache")]
     Task(task::Args),
     /// Wait until this node has the images that its cluster names, then take a taint or label off it
     WarmUp(warm_up::Args),
-    /// Show why containers took as long to start as they did
+    /// Explain where the time of a container's start went
     Why(why::Args),
 }
 
 // Those that scripts run for each file. The flags of all others take longer to make than a file that is here takes to get.
 #[derive(Subcommand, Debug)]
 enum QuickCommand {
-    /// Get files, models and objects through the swarm
+    /// Download files, models or objects through the cluster
     Get(Box<get::Args>),
 }
 
@@ -134,8 +142,11 @@ pub fn main(version: &'static str) -> ExitCode {
         words = dfget::words(words.into_iter().skip(1));
     }
     let is_quick = words.get(1).and_then(|word| word.to_str()).is_some_and(QuickCommand::has_subcommand);
-    let known =
-        if is_quick { QuickCommand::augment_subcommands(clap::Command::new("d7y")) } else { command() };
+    let known = if is_quick {
+        QuickCommand::augment_subcommands(clap::Command::new("d7y")).mut_subcommands(help::with_examples)
+    } else {
+        command()
+    };
     let known = known.version(version).mut_subcommand("get", |get| get.version(version));
     let matches = known.get_matches_from(words);
     let done = match resource::Call::meant(&matches) {
@@ -143,14 +154,14 @@ pub fn main(version: &'static str) -> ExitCode {
         None => run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command),
     };
     source::end_ssh();
-    done.unwrap_or_else(|error| {
+    done.and_then(|code| printing::check().map(|()| code)).unwrap_or_else(|error| {
         eprintln!("d7y: {error:#}");
         ExitCode::FAILURE
     })
 }
 
 fn command() -> clap::Command {
-    resource::augment(Cli::command())
+    help::grouped(resource::augment(Cli::command()).mut_subcommands(help::with_examples))
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -166,6 +177,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Quick(QuickCommand::Get(args)) => get::run(&args),
         Command::Kubernetes(command) => kubernetes::run(&command),
         Command::Login(args) => login::run(&args),
+        Command::Logout => login::logout(),
         Command::MetricsReference => reference::print(reference::METRICS),
         Command::Mirror(args) => mirror::of_all(args),
         Command::Crio(args) => mirror::of_one(mirror::Client::Crio, args),

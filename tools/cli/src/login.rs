@@ -1,4 +1,4 @@
-//! `d7y login`: a personal access token of the manager, kept for the commands that need one.
+//! `d7y login` and `d7y logout`: a personal access token of the manager, kept for the commands that need one.
 //!
 //! The password is asked for, sent once and forgotten. What stays is a token that is good for some days and, unless more is
 //! asked for, for preheats only, in a file that nobody else may read.
@@ -15,26 +15,31 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::manager::{self, Api, Place};
+use crate::manager::{self, Api, Place, Refused};
 
 const MAX_LIFE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 const TOKENS: &str = "/api/v1/personal-access-tokens";
+/// Beside the login: a copy of the CA file that it was made with.
+const AUTHORITY_FILE: &str = "manager-ca.pem";
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The manager's REST address; http:// before it for one without TLS
-    #[arg(value_name = "HOST:PORT", env = "D7Y_MANAGER", default_value = manager::DEFAULT)]
-    manager: String,
-    /// Who logs in
+    /// The manager's address; prefix it with http:// if it has no TLS. Default: that of the last login, or else 127.0.0.1:8080
+    #[arg(value_name = "HOST:PORT", env = "D7Y_MANAGER")]
+    manager: Option<String>,
+    /// User name. The first user is root, whose password `d7y setup` or the manager's first start printed
     #[arg(long, value_name = "NAME", default_value = "root")]
     username: String,
     /// Read the password from standard input instead of asking for it
     #[arg(long)]
     password_stdin: bool,
-    /// What the token is good for, such as jobs or clusters; may be given many times. all: whatever you may do
+    /// PEM file with the CA that signed the manager's certificate; later commands remember it. Default: the file in D7Y_MANAGER_CA
+    #[arg(long, value_name = "PATH")]
+    ca_file: Option<PathBuf>,
+    /// What the token may access, such as jobs or clusters, or all for everything that you may do. Can be repeated
     #[arg(long, value_name = "RESOURCE", default_value = "jobs")]
     scope: Vec<String>,
-    /// How long the token is good, or never. Only one that never ends makes users, roles and providers, which do not either
+    /// Lifetime of the token, or never. A token that expires cannot create users, roles or providers; use --as-user on those commands
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = end)]
     expires: TokenEnd,
 }
@@ -48,7 +53,7 @@ fn end(text: &str) -> Result<TokenEnd> {
         return Ok(TokenEnd(None));
     }
     let life = humantime::parse_duration(text)?;
-    ensure!(life <= MAX_LIFE, "that is more than a hundred years; say never");
+    ensure!(life <= MAX_LIFE, "that is more than a hundred years; use never");
     Ok(TokenEnd(Some(humantime::format_rfc3339_seconds(SystemTime::now() + life).to_string())))
 }
 
@@ -58,30 +63,79 @@ pub struct Login {
     /// A URL; the token goes nowhere else. Earlier releases saved `host:port`, which meant HTTP in 75fd835 and HTTPS in 7c55f28.
     pub manager: String,
     pub token: String,
+    /// The token's id at the manager. Earlier releases did not save it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token_id: Option<i64>,
+    /// Whether [`AUTHORITY_FILE`] holds the CA of this manager.
+    #[serde(default)]
+    has_authority: bool,
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let path = file().context("no home directory: set HOME or XDG_CONFIG_HOME")?;
-    let password = password(args)?;
-    let place = Place::parse(&args.manager);
-    let api = Api::with_password(&place, &args.username, &password);
+    let path =
+        file().context("cannot save the login without a home directory; set HOME or XDG_CONFIG_HOME")?;
+    // A damaged login is replaced.
+    let last = Login::load().ok().flatten();
+    let last_manager = last.as_ref().map(|last| last.manager.as_str());
+    let place = Place::parse(args.manager.as_deref().or(last_manager).unwrap_or(manager::DEFAULT));
+    let from_environment =
+        std::env::var_os(manager::AUTHORITY).filter(|file| !file.is_empty()).map(PathBuf::from);
+    let authority = args.ca_file.clone().or(from_environment).or_else(|| last?.authority_for(&place));
+    let read = |file: &PathBuf| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
+    let certificates = authority.as_ref().map(read).transpose()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if !args.password_stdin && io::stdin().is_terminal() {
+        // Before the user types a password in vain.
+        runtime.block_on(place.probe(authority.as_deref()))?;
+    }
+    let password = password(&format!("{} at {place}", args.username), args.password_stdin)?;
+    let api = Api::with_password(&place, &args.username, &password).trusting(authority);
     let TokenEnd(until) = &args.expires;
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = format!("d7y login {}", host.trim());
     let name: String = name.trim_end().chars().take(64).collect();
     let scopes = if args.scope == ["all"] { &[][..] } else { &args.scope };
     let wanted = json!({ "name": name, "scopes": scopes, "expired_at": until });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let made = runtime.block_on(api.post(TOKENS, &wanted)).context("the login failed")?;
-    let token = made["token"].as_str().context("the manager's answer has no token")?.to_owned();
-    let kept = Login { manager: place.url(), token };
-    kept.save(&path).with_context(|| format!("cannot write {}", path.display()))?;
-    let until = until.as_deref().unwrap_or("the token is taken back");
+    let token = made["token"].as_str().context("the manager's response has no token")?.to_owned();
+    if let Some(certificates) = &certificates {
+        save(&path.with_file_name(AUTHORITY_FILE), certificates)?;
+    }
+    let kept = Login {
+        manager: place.url(),
+        token,
+        token_id: made["id"].as_i64(),
+        has_authority: certificates.is_some(),
+    };
+    save(&path, &serde_json::to_vec(&kept)?)?;
+    let until = until.as_deref().unwrap_or("the token is revoked");
     eprintln!(
         "d7y: {} is logged in to {place} until {until}; the token is in {}",
         args.username,
         path.display()
     );
+    if !scopes.is_empty() {
+        eprintln!(
+            "d7y: the token covers only {}; log in with --scope all for other commands",
+            scopes.join(", ")
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The saved login is deleted even if the manager cannot revoke its token. The exit code is then 1.
+pub fn logout() -> Result<ExitCode> {
+    let Some(path) = file().filter(|path| path.exists()) else {
+        eprintln!("d7y: you are not logged in");
+        return Ok(ExitCode::SUCCESS);
+    };
+    let revoked = Login::read(&path).and_then(|login| login.revoke());
+    fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
+    let _ = fs::remove_file(path.with_file_name(AUTHORITY_FILE));
+    revoked.context(
+        "the login is deleted here, but its token is still valid; revoke it on the console's Tokens page",
+    )?;
+    eprintln!("d7y: you are logged out, and the token is revoked");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -89,18 +143,40 @@ impl Login {
     /// What was kept, if somebody has logged in.
     pub fn load() -> Result<Option<Self>> {
         let Some(path) = file() else { return Ok(None) };
-        let shown = path.display();
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error).with_context(|| format!("cannot read {shown}")),
-        };
-        let mode = fs::metadata(&path)?.permissions().mode();
-        if mode & 0o077 != 0 {
-            bail!("{shown} can be read by others: d7y login again, and take the old token back");
+        match fs::metadata(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Ok(found) if found.permissions().mode() & 0o077 != 0 => {
+                bail!(
+                    "{} can be read by others; run `d7y logout` to revoke its token, and log in again",
+                    path.display()
+                )
+            }
+            _ => Self::read(&path).map(Some),
         }
-        let kept = serde_json::from_str(&text);
-        kept.map(Some).map_err(|_| anyhow::anyhow!("{shown} is damaged: d7y login again"))
+    }
+
+    fn read(path: &Path) -> Result<Self> {
+        let shown = path.display();
+        let text = fs::read_to_string(path).with_context(|| format!("cannot read {shown}"))?;
+        serde_json::from_str(&text).map_err(|_| anyhow::anyhow!("{shown} is damaged; run `d7y login` again"))
+    }
+
+    /// Returns the file with the saved CA if this login is for `manager`.
+    pub fn authority_for(&self, manager: &Place) -> Option<PathBuf> {
+        let is_saved = self.has_authority && Place::parse(&self.manager) == *manager;
+        file().filter(|_| is_saved).map(|login| login.with_file_name(AUTHORITY_FILE))
+    }
+
+    fn revoke(&self) -> Result<()> {
+        let id = self.token_id.context("an earlier release saved this login without the token's id")?;
+        let place = Place::parse(&self.manager);
+        let api = Api::with_token(&place, &self.token).trusting(self.authority_for(&place));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        match runtime.block_on(api.ask("DELETE", &format!("{TOKENS}/{id}"), None)) {
+            // It has expired, or is revoked already.
+            Err(error) if matches!(error.downcast_ref(), Some(Refused { status: 401, .. })) => Ok(()),
+            answer => answer.map(drop),
+        }
     }
 
     /// Returns the token if this login is for `manager`. A login without a scheme is sent over HTTP to another host only if the
@@ -117,18 +193,20 @@ impl Login {
         );
         Some(self.token)
     }
+}
 
-    /// In one step, so that nobody sees a part of it, and never readable by others.
-    fn save(&self, path: &Path) -> Result<()> {
-        let directory = path.parent().context("no directory")?;
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+/// Writes the file in one step, and never readable by others.
+fn save(path: &Path, content: &[u8]) -> Result<()> {
+    let write = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
         let partial = path.with_extension(format!("{}.partial", std::process::id()));
         let _ = fs::remove_file(&partial);
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        file.write_all(serde_json::to_string(self)?.as_bytes())?;
+        file.write_all(content)?;
         file.sync_all()?;
-        Ok(fs::rename(&partial, path)?)
-    }
+        fs::rename(&partial, path)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn file() -> Option<PathBuf> {
@@ -137,19 +215,20 @@ fn file() -> Option<PathBuf> {
     Some(config.join("d7y").join("login.json"))
 }
 
-fn password(args: &Args) -> Result<String> {
+/// Reads the password from standard input, or asks for that of `account` on the terminal.
+pub fn password(account: &str, from_stdin: bool) -> Result<String> {
     let mut text = String::new();
-    if args.password_stdin {
+    if from_stdin {
         io::stdin().read_to_string(&mut text).context("cannot read the password")?;
     } else if io::stdin().is_terminal() {
-        eprint!("Password of {} at {}: ", args.username, args.manager);
+        eprint!("Password of {account}: ");
         let echo = without_echo()?;
         let read = io::stdin().lock().read_line(&mut text);
         drop(echo);
         eprintln!();
         read.context("cannot read the password")?;
     } else {
-        bail!("nobody can be asked for the password here: use --password-stdin");
+        bail!("cannot prompt for a password without a terminal; use --password-stdin");
     }
     let password = text.trim_end_matches(['\r', '\n']).to_owned();
     if password.is_empty() {

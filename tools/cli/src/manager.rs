@@ -1,9 +1,10 @@
 //! The manager's REST API.
 
 use std::fmt;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;
@@ -13,15 +14,19 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::http;
-use crate::login::Login;
+use crate::login::{self, Login};
+use crate::node_peer;
 
 /// Where the manager is when nobody says.
 pub const DEFAULT: &str = "127.0.0.1:8080";
 /// Of a manager's REST API when nobody says.
 const PORT: u16 = 8080;
-/// A file with the authorities that are believed for the manager.
-const AUTHORITY: &str = "D7Y_MANAGER_CA";
+/// Names a file with the CA certificates that are trusted for the manager.
+pub const AUTHORITY: &str = "D7Y_MANAGER_CA";
 const TOKEN: &str = "D7Y_TOKEN";
+/// The manager's gRPC port, which users mistake for its REST port.
+const GRPC_PORT: &str = ":65003";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a manager is, and what is spoken with it: HTTPS, and HTTP on this machine, unless the address begins with another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,18 +39,23 @@ pub struct Place {
 /// The arguments that say which manager is asked, and as whom.
 #[derive(clap::Args, Debug)]
 pub struct At {
-    /// The manager's REST address; without it that of `d7y login`, else 127.0.0.1:8080
+    /// The manager's address. Default: that of the last `d7y login`, or else 127.0.0.1:8080
     #[arg(long, value_name = "HOST:PORT", env = "D7Y_MANAGER")]
     manager: Option<String>,
-    /// File with a personal access token; D7Y_TOKEN holds the token itself; without both that of `d7y login`
+    /// File that contains a personal access token. Default: the token in D7Y_TOKEN, or else that of `d7y login`
     #[arg(long, value_name = "PATH")]
     token_file: Option<PathBuf>,
+    /// Ask for this user's password and use it instead of a token. Without a terminal, read it from standard input
+    #[arg(long, value_name = "NAME", conflicts_with = "token_file")]
+    as_user: Option<String>,
 }
 
 /// The manager's REST API, as one user.
 pub struct Api {
     manager: Place,
     authorization: String,
+    /// A PEM file with the CA certificates to trust instead of the system's.
+    authority: Option<PathBuf>,
 }
 
 /// The manager's no, with its sentence.
@@ -69,22 +79,35 @@ impl At {
         let named = self.manager.as_deref().map(Place::parse);
         let kept = match said.is_empty() || named.is_none() {
             true => Login::load()?,
-            false => None,
+            // Only its CA is of use.
+            false => Login::load().ok().flatten(),
         };
         let known = || kept.as_ref().map(|kept| Place::parse(&kept.manager));
         let manager = named.or_else(known).unwrap_or_else(|| Place::parse(DEFAULT));
-        let kept = kept.and_then(|kept| kept.token_for(&manager));
-        match (said.is_empty(), kept) {
-            (false, _) => Ok(Api::with_token(&manager, said)),
-            (true, Some(kept)) => Ok(Api::with_token(&manager, &kept)),
-            (true, None) => {
-                let message = format!(
-                    "a personal access token is needed: d7y login {manager}, or --token-file, or {TOKEN}"
-                );
-                Err(Refused { status: 401, message }.into())
-            }
+        let from_environment = std::env::var_os(AUTHORITY).filter(|file| !file.is_empty()).map(PathBuf::from);
+        let authority = from_environment.or_else(|| kept.as_ref()?.authority_for(&manager));
+        if let Some(user) = &self.as_user {
+            let password = login::password(&format!("{user} at {manager}"), !io::stdin().is_terminal())?;
+            return Ok(Api::with_password(&manager, user, &password).trusting(authority));
         }
+        let token = Some(said.to_owned()).filter(|token| !token.is_empty());
+        let Some(token) = token.or_else(|| kept?.token_for(&manager)) else {
+            let is_default = self.manager.is_none() && manager == Place::parse(DEFAULT);
+            let manager = is_default.then(manager_of_this_node).flatten().unwrap_or(manager);
+            let message = format!(
+                "a personal access token is needed; run `d7y login {manager}`, or pass one with --token-file or {TOKEN}"
+            );
+            return Err(Refused { status: 401, message }.into());
+        };
+        Ok(Api::with_token(&manager, &token).trusting(authority))
     }
+}
+
+/// The host that this node's peer has as its manager, with the usual REST port.
+fn manager_of_this_node() -> Option<Place> {
+    let config = node_peer::config_of(Some(&std::fs::read_to_string(node_peer::USUAL).ok()?)).ok()?;
+    let (host, _) = config.manager.address.split(',').next()?.rsplit_once(':')?;
+    Some(Place::parse(host))
 }
 
 impl Place {
@@ -114,23 +137,37 @@ impl Place {
         self.address.rsplit_once(':').map_or(&*self.address, |(host, _)| host)
     }
 
-    async fn connect(&self) -> Result<Stream> {
+    /// Fails if the manager cannot be reached, or its certificate is not trusted.
+    pub async fn probe(&self, authority: Option<&Path>) -> Result<()> {
+        let connected = tokio::time::timeout(PROBE_TIMEOUT, self.connect(authority)).await;
+        connected.context("the connection timed out").flatten().map(drop).with_context(|| self.unreachable())
+    }
+
+    fn unreachable(&self) -> String {
+        match self.address.strip_suffix(GRPC_PORT) {
+            Some(host) => {
+                format!("{self} is usually the manager's gRPC port; try {host}:{PORT}. The request failed")
+            }
+            None => format!("the request to the manager at {self} failed"),
+        }
+    }
+
+    async fn connect(&self, authority: Option<&Path>) -> Result<Stream> {
         let dial = || TcpStream::connect(&*self.address);
         if !self.is_encrypted {
             return Ok(Stream::Plain(dial().await?));
         }
-        let authority = std::env::var_os(AUTHORITY).filter(|file| !file.is_empty()).map(PathBuf::from);
         if authority.is_none()
             && let Some(member) = member()
             && let Ok(stream) = member.connect(Component::Manager, dial).await
         {
             return Ok(stream);
         }
-        let connected = connect_to_web(self.host(), Component::Manager, authority.as_deref(), dial).await;
+        let connected = connect_to_web(self.host(), Component::Manager, authority, dial).await;
         connected.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => anyhow::anyhow!(
-                "{error}: `d7y cluster authority` on a host of its cluster prints the one of a manager without a certificate of its own; \
-                 {AUTHORITY} names the file"
+                "{error}. On the manager run `sudo d7y cluster authority > ca.pem`, copy that file here, and run \
+                 `d7y login {self} --ca-file ca.pem` or set {AUTHORITY}=ca.pem"
             ),
             // A manager without TLS answers the handshake in HTTP, or closes the connection.
             io::ErrorKind::InvalidData | io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
@@ -181,12 +218,16 @@ fn member() -> Option<Identity> {
 
 impl Api {
     pub fn with_token(manager: &Place, token: &str) -> Self {
-        Self { manager: manager.clone(), authorization: format!("Bearer {token}") }
+        Self { manager: manager.clone(), authorization: format!("Bearer {token}"), authority: None }
     }
 
     pub fn with_password(manager: &Place, user: &str, password: &str) -> Self {
         let login = BASE64_STANDARD.encode(format!("{user}:{password}"));
-        Self { manager: manager.clone(), authorization: format!("Basic {login}") }
+        Self { manager: manager.clone(), authorization: format!("Basic {login}"), authority: None }
+    }
+
+    pub fn trusting(self, authority: Option<PathBuf>) -> Self {
+        Self { authority, ..self }
     }
 
     pub async fn get(&self, path: &str) -> Result<Value> {
@@ -200,9 +241,10 @@ impl Api {
     pub async fn ask(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
         let authorization = Some(self.authorization.as_str());
         let request = http::Request { method, path, authorization, json: body.as_deref() };
-        let answer = http::send_over(self.manager.connect(), &self.manager.address, &request)
-            .await
-            .with_context(|| format!("the manager at {} does not answer", self.manager))?;
+        let answer =
+            http::send_over(self.manager.connect(self.authority.as_deref()), &self.manager.address, &request)
+                .await
+                .with_context(|| self.manager.unreachable())?;
         let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
         match (answer.status, body["message"].as_str()) {
             (200, _) => Ok(body),

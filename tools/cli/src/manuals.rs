@@ -1,6 +1,5 @@
 //! `d7y completions` and `d7y man`: the commands' own help, for shells and for man(1).
 
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -10,7 +9,7 @@ use clap_complete::Shell;
 pub fn completions(shell: Shell) -> Result<ExitCode> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut crate::command(), "d7y", &mut script);
-    std::io::stdout().write_all(&script)?;
+    print!("{}", String::from_utf8_lossy(&script));
     Ok(ExitCode::SUCCESS)
 }
 

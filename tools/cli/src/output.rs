@@ -1,5 +1,3 @@
-use std::io::{self, Write};
-
 use anyhow::Result;
 use clap::ValueEnum;
 use serde_json::Value;
@@ -20,7 +18,7 @@ pub enum Form {
 }
 
 impl Form {
-    /// `value` is for programs, `text` for people. A reader that has seen enough, as `head` has, is no failure.
+    /// `value` is for programs, `text` for people.
     pub fn print(self, value: &Value, text: &str) -> Result<()> {
         let text = match self {
             Self::Text => text.to_owned(),
@@ -31,9 +29,7 @@ impl Form {
                 serde_saphyr::ser_options! { prefer_block_scalars: false },
             )?,
         };
-        match io::stdout().write_all(text.as_bytes()) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-            _ => Ok(()),
-        }
+        print!("{text}");
+        Ok(())
     }
 }

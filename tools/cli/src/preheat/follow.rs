@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use indicatif::{HumanBytes, MultiProgress, ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::Job;
 use crate::manager::Api;
 use crate::output::Form;
+use crate::status::table::amount;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The manager ends a job that is overdue itself; one that is away so long is not waited for.
@@ -30,9 +31,11 @@ struct Seen {
     bytes_total: u64,
     peers_done: usize,
     peers: usize,
+    /// Names of the peers in the job's scope on which it never began.
+    missed: Vec<String>,
 }
 
-/// Follows the jobs, and says how each ended. Success only when every image is on every peer that it was meant for.
+/// Follows the jobs, and says how each ended. The manager decides whether a job has reached enough peers.
 pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, form: Form) -> Result<ExitCode> {
     let bars = MultiProgress::new();
     let following =
@@ -57,8 +60,8 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, form: Form) 
             (false, true) => "overdue",
             (false, false) => "failed",
         };
-        let peers = format!("{}/{}", seen.peers_done, seen.peers);
-        let bytes = HumanBytes(seen.bytes_done).to_string();
+        let peers = format!("{}/{}", seen.peers_done, seen.peers + seen.missed.len());
+        let bytes = amount(seen.bytes_done);
         lines.push(format!("{state:<8} {peers:>7} {bytes:>10}  {}\n", job.image));
         values.push(json!({
             "id": job.id.get(),
@@ -66,21 +69,22 @@ pub async fn to_the_end(api: &Api, jobs: &[Job], timeout: Duration, form: Form) 
             "state": state,
             "peers": seen.peers,
             "peers_done": seen.peers_done,
+            "missed": seen.missed,
             "bytes_done": seen.bytes_done,
             "note": seen.note,
         }));
     }
     form.print(&values.into(), &lines.concat())?;
     for Following { job: Job { image, id, .. }, seen, .. } in
-        following.iter().filter(|one| !one.seen.is_done())
+        following.iter().filter(|one| !one.seen.note.is_empty())
     {
         let id = id.get();
         match seen.overdue {
             true => eprintln!(
-                "d7y: {image}: {}; the job has ended, what has come stays on the disks: preheat again, with a longer --timeout",
+                "d7y: {image}: {}; peers keep what they have downloaded, so preheat again with a longer --timeout",
                 seen.note
             ),
-            false if seen.peers > 0 => {
+            false if seen.peers > 0 && !seen.is_done() => {
                 eprintln!("d7y: {image}: {}; `d7y preheat --retry {id}` tries the rest again", seen.note)
             }
             false => eprintln!("d7y: {image}: {}", seen.note),
@@ -122,7 +126,8 @@ impl Following<'_> {
                 return Ok(());
             }
             Err(error) => {
-                return Err(error).with_context(|| format!("job {} is lost sight of", self.job.id.get()));
+                return Err(error)
+                    .with_context(|| format!("failed to read the state of job {}", self.job.id.get()));
             }
         }
         self.bar.set_length(self.seen.bytes_total);
@@ -165,12 +170,19 @@ impl From<&Value> for Seen {
             *peers.entry(peer).or_insert(true) &= row["state"] == "done";
         }
         (seen.peers, seen.peers_done) = (peers.len(), peers.values().filter(|done| **done).count());
+        seen.missed = job["progress"]["missed"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|row| text(&row["peer"]))
+            .collect();
         seen
     }
 }
 
 fn bar(image: &str) -> ProgressBar {
-    let style = ProgressStyle::with_template("{prefix} [{bar:24}] {bytes}/{total_bytes} {wide_msg}");
+    let style =
+        ProgressStyle::with_template("{prefix} [{bar:24}] {decimal_bytes}/{decimal_total_bytes} {wide_msg}");
     let bar = ProgressBar::new(0).with_prefix(image.to_owned());
     // The template is a constant; a bar without it is still a bar.
     style.map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style.progress_chars("=> ")))
@@ -202,6 +214,7 @@ mod tests {
             bytes_total: 32,
             peers_done: 1,
             peers: 2,
+            missed: Vec::new(),
         };
         assert_eq!(Seen::from(&job), expected);
         assert!(!expected.has_ended());

@@ -24,50 +24,55 @@ use crate::source::args::Choice;
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Arguments that a job which is there already has.
-const OF_NEW_JOBS: [&str; 7] = ["images", "platform", "scope", "count", "ips", "cluster", "schedule"];
+const OF_NEW_JOBS: [&str; 8] =
+    ["min_share", "images", "platform", "scope", "count", "ips", "cluster", "schedule"];
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Images by name, with tag or digest; or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://. With the word
-    /// `stat` before at most one of them: show what was preheated, and who holds it now
+    /// Images, with a tag or digest, or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://. `stat [NAME]` shows what
+    /// was preheated, and which peers have it now
     #[arg(value_name = "IMAGE", required_unless_present_any = ["cancel", "retry"])]
     images: Vec<String>,
-    /// End this job; peers keep what has come
+    /// Cancel this job. Peers keep what they have downloaded
     #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS, conflicts_with = "retry")]
     cancel: Option<i64>,
-    /// Preheat again on the peers on which this job has failed or did not finish
+    /// Preheat again on the peers that this failed job did not finish or reach
     #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS)]
     retry: Option<i64>,
-    /// Not now, but at these times in UTC, such as '0 3 * * *'; `d7y schedule` lists and deletes them
+    /// Preheat on this cron schedule in UTC, such as '0 3 * * *', instead of now. `d7y schedule` lists and deletes schedules
     #[arg(long, value_name = "CRON", conflicts_with = "username")]
     schedule: Option<String>,
-    /// Platform of the images, such as linux/arm64; the manager's own without it
+    /// Platform of the images, such as linux/arm64. Default: the manager's platform
     #[arg(long, value_name = "OS/ARCH")]
     platform: Option<String>,
-    /// Whose disks: single-seed, all-seeds, all-peers, or a share of the nodes such as 25%
+    /// Peers to preheat: single-seed, all-seeds, all-peers, or a share of the nodes such as 25%
     #[arg(long, default_value = "single-seed")]
     scope: String,
-    /// So many nodes; with --scope all-seeds so many seeds
+    /// Number of nodes to preheat, or of seeds with --scope all-seeds
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
-    /// Exactly the peers with these addresses or names, with commas between them
+    /// Addresses or names of the peers to preheat, separated by commas
     #[arg(long, value_name = "IP", visible_alias = "peers", value_delimiter = ',', conflicts_with_all = ["scope", "count"])]
     ips: Vec<String>,
-    /// For people, or for programs
+    /// Share of the selected nodes that must get the content, such as 90%; offline nodes count as not reached. Default: every
+    /// connected node, and at least one
+    #[arg(long, value_name = "PERCENT", value_parser = percent, conflicts_with = "schedule")]
+    min_share: Option<u32>,
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Form::Text)]
     output: Form,
-    /// Wait until every image is where it should be; with --wait=false only start, and print the jobs' numbers
+    /// Wait until the jobs have ended. With --wait=false, only start them and print their ids
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = clap::ArgAction::Set)]
     wait: bool,
-    /// Give an image up after this long, at most a week; exit code 3 when only time was missing
+    /// Time limit for each job, at most a week. The exit code is 3 if it is exceeded
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = timeout)]
     timeout: Duration,
-    /// Name of the cluster; all clusters that have a scheduler without it
+    /// Cluster to preheat in. Can be repeated. Default: all clusters that have a scheduler
     #[arg(long)]
     cluster: Vec<String>,
     #[command(flatten)]
     manager: At,
-    /// User at the registry, for private images; with --password-stdin
+    /// Registry user for private images. Needs --password-stdin
     #[arg(long, value_name = "NAME", requires = "password_stdin")]
     username: Option<String>,
     /// Read the registry's password from standard input
@@ -123,7 +128,12 @@ async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitC
         let failed = || format!("{} cannot be preheated", shown(image));
         for (image, request, renewal) in requests(args, image, password).await.with_context(failed)? {
             let made = api.post("/api/v1/jobs", &request).await.with_context(failed)?;
-            jobs.push(Job { image, id: number(&made)?.into(), renewal });
+            let id = number(&made)?;
+            ensure!(
+                args.min_share.is_none() || !made["args"]["min_share"].is_null(),
+                "this manager is too old for --min-share; job {id} runs without it"
+            );
+            jobs.push(Job { image, id: id.into(), renewal });
         }
     }
     if args.wait {
@@ -170,10 +180,15 @@ async fn schedule(api: &Api, args: &Args, cron: &str) -> Result<()> {
     args.output.print(&all.into(), &lines.concat())
 }
 
+fn percent(text: &str) -> Result<u32, &'static str> {
+    let number = text.strip_suffix('%').and_then(|number| number.parse().ok());
+    number.filter(|percent| (1..=100).contains(percent)).ok_or("write a percentage from 1% to 100%")
+}
+
 fn timeout(text: &str) -> Result<Duration, String> {
     let timeout = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     match timeout.is_zero() || timeout > MAX_TIMEOUT {
-        true => Err("it is more than 0s and at most 7days".to_owned()),
+        true => Err("must be more than 0s and at most 7days".to_owned()),
         false => Ok(timeout),
     }
 }
@@ -231,6 +246,7 @@ fn request(args: &Args, image: &str, password: Option<&str>) -> Value {
             "scope": args.scope,
             "count": args.count,
             "ips": args.ips,
+            "min_share": args.min_share,
             "timeout": u64::try_from(args.timeout.as_nanos()).unwrap_or(u64::MAX),
             "username": args.username,
             "password": password,

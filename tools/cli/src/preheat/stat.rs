@@ -13,9 +13,8 @@ use crate::status::table::{Table, amount};
 const ROWS: usize = 50;
 /// Holders that a row names.
 const NAMED: usize = 3;
-const UNTIL: &str = "Nothing ends at a time: a peer keeps it until it needs the room (store.limit; what was used longest ago goes \
-                     first), and a node drops an image's layers when that image is removed there. UNTIL is of the holder that \
-                     is nearest to that, among the fullest.";
+const UNTIL: &str = "Preheated content does not expire. A peer keeps it until it needs the space (store.limit; least recently used \
+                     first), or until the image is removed from the node. UNTIL shows the holder that will evict it first.";
 
 pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
@@ -40,23 +39,23 @@ pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
         eprintln!("d7y: these are the newest {ROWS}; name an image for others");
     }
     match rows.is_empty() {
-        true => form.print(&answer, "No job that is still kept has preheated this.\n"),
+        true => form.print(&answer, "No preheat job was found. Finished jobs are kept for `jobs.keepFor`.\n"),
         false => form.print(&answer, &format!("{}\n{UNTIL}\n", table.text())),
     }
 }
 
 fn until(tenure: &Value) -> String {
-    let Some(peer) = tenure["peer"].as_str() else { return "not known".to_owned() };
+    let Some(peer) = tenure["peer"].as_str() else { return "unknown".to_owned() };
     let idle = Duration::from_secs(tenure["idle_seconds"].as_u64().unwrap_or_default());
     match (tenure["kept"].as_str(), tenure["room_bytes"].as_u64()) {
         (_, Some(room)) => {
             format!(
-                "{peer} has used up its {} of room (unused for {})",
+                "{peer} receives {} of new data (unused for {})",
                 amount(room),
                 humantime::format_duration(idle)
             )
         }
         (Some("image"), _) => format!("the image is removed from {peer}"),
-        (kept, _) => format!("it is {} on {peer} no more", kept.unwrap_or_default()),
+        (kept, _) => format!("it is no longer {} on {peer}", kept.unwrap_or_default()),
     }
 }

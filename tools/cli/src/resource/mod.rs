@@ -21,24 +21,24 @@ use field::{Field, Part};
 
 /// The nouns that are commands. Their verbs are looked up only when one is used: other commands begin sooner.
 const NOUNS: &[(&str, &str)] = &[
-    ("application", "List, make and set the priorities and limits of applications in the manager's clusters"),
-    ("audit", "List what was changed at the manager, and who was refused"),
-    ("cluster", "Make a cluster's secret, let hosts join; list, make and set the manager's clusters"),
-    ("host", "List and revoke the hosts that have joined the manager"),
-    ("job", "List, show, end and retry the manager's jobs"),
-    ("join-token", "List, make and take back the tokens with which hosts join"),
-    ("live", "Show what goes on in the manager's clusters now"),
-    ("oidc-provider", "Let people sign in to the manager at an OpenID provider"),
-    ("peer", "List the peers of the manager's clusters"),
-    ("registry-credential", "Keep logins of registries at the manager, for preheats"),
-    ("role", "List, make and change the manager's roles"),
-    ("schedule", "List, pause and delete the schedules of preheats"),
-    ("scheduler", "List the schedulers of the manager's clusters"),
-    ("seed-peer", "List the seed peers of the manager's clusters"),
-    ("session", "List and end sessions of the manager's console"),
-    ("support", "Show the manager's settings, and a bundle for whoever is asked for help"),
-    ("token", "List, make and take back personal access tokens"),
-    ("user", "List, make and change the manager's users"),
+    ("application", "Manage the priorities, rate limits and quotas of applications"),
+    ("audit", "List the manager's audit log"),
+    ("cluster", "Create a cluster's secret, join hosts, and manage clusters"),
+    ("host", "List and revoke the hosts that joined with a token"),
+    ("job", "List, show, cancel and retry preheat jobs"),
+    ("join-token", "Manage the tokens that hosts join with"),
+    ("live", "Show the current health and traffic of the clusters"),
+    ("oidc-provider", "Manage sign-in through OpenID Connect providers"),
+    ("peer", "List connected and offline nodes and seeds"),
+    ("registry-credential", "Manage the registry credentials that preheats use"),
+    ("role", "Manage roles and their permissions"),
+    ("schedule", "Manage scheduled preheats"),
+    ("scheduler", "List the connected schedulers"),
+    ("seed-peer", "List the connected seeds"),
+    ("session", "List and end your console sessions"),
+    ("support", "Show the manager's settings, or a support bundle"),
+    ("token", "Manage personal access tokens"),
+    ("user", "Manage the manager's users"),
 ];
 /// Rows of a list that are asked for at once, and in all, unless a page is named.
 const PAGE_ROWS: usize = 500;
@@ -46,7 +46,7 @@ const MOST_ROWS: usize = 100_000;
 
 #[derive(clap::Args, Debug)]
 struct Common {
-    /// For people, or for programs
+    /// Output format
     #[arg(short, long, value_enum, default_value = "text")]
     output: Form,
     #[command(flatten)]
@@ -55,7 +55,7 @@ struct Common {
 
 #[derive(clap::Args, Debug)]
 struct WithBody {
-    /// All fields at once, in YAML or JSON; - for standard input. Flags come before it
+    /// YAML or JSON file with all fields, or - for standard input. Flags override its fields
     #[arg(short, long, value_name = "PATH")]
     file: Option<PathBuf>,
 }
@@ -104,15 +104,13 @@ impl Call {
             Ok(answer) => return show::print(&answer, output, &self.columns()),
             Err(error) => error,
         };
-        let (code, hint) = match error.downcast_ref().map(|Refused { status, .. }| *status) {
-            Some(404) => (4, ""),
-            Some(401 | 403) => {
-                (5, ". `d7y login --scope all --expires never` makes a token for all that your role may do")
-            }
-            Some(409 | 412) => (6, ""),
+        let code = match error.downcast_ref().map(|Refused { status, .. }| *status) {
+            Some(404) => 4,
+            Some(401 | 403) => 5,
+            Some(409 | 412) => 6,
             _ => return Err(error),
         };
-        eprintln!("d7y: {error:#}{hint}");
+        eprintln!("d7y: {error:#}");
         Ok(ExitCode::from(code))
     }
 
@@ -184,7 +182,7 @@ impl Call {
             return Ok(given.to_owned());
         }
         let list = Self::named(self.noun, "ls").and_then(|list| Some((list.path, *list.columns().get(1)?)));
-        let (path, column) = list.with_context(|| format!("{given:?} is no id: that is a number"))?;
+        let (path, column) = list.with_context(|| format!("{given:?} is not an id; ids are numbers"))?;
         let found = api.get(&format!("{path}?{column}={}", encoded(given))).await?;
         match found.as_array().map(Vec::as_slice) {
             Some([one]) => Ok(one["id"].to_string()),
@@ -201,7 +199,7 @@ async fn every_page(api: &Api, path: &str, mut query: Vec<String>) -> Result<Val
     let mut all = Vec::new();
     for page in 1..=MOST_ROWS / PAGE_ROWS {
         let Value::Array(rows) = api.get(&format!("{path}?{}&page={page}", query.join("&"))).await? else {
-            bail!("the manager's answer is no list")
+            bail!("the manager's response is not a list")
         };
         let is_last = rows.len() < PAGE_ROWS;
         all.extend(rows);
@@ -217,7 +215,7 @@ async fn every_page(api: &Api, path: &str, mut query: Vec<String>) -> Result<Val
 fn file(matches: &ArgMatches) -> Result<Value> {
     let Some(path) = WithBody::from_arg_matches(matches)?.file else { return Ok(json!({})) };
     let fields: serde_json::Map<_, _> = serde_saphyr::from_str(&field::read(&path)?)
-        .with_context(|| format!("{} has no fields in YAML or JSON", path.display()))?;
+        .with_context(|| format!("{} is not a YAML or JSON object", path.display()))?;
     Ok(fields.into())
 }
 

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::table::{Table, amount, percent, short};
 use crate::image_name::Known;
+use crate::names::Names;
 
 /// One image, each of its layers as far as the peer knows it.
 #[derive(Debug, Serialize)]
@@ -13,6 +14,8 @@ use crate::image_name::Known;
 pub struct Status {
     pub reference: String,
     pub manifest: String,
+    /// The image's names in containerd. Read only when the reference has no tag, or a name was not found.
+    pub tags: Vec<String>,
     pub containers: Vec<String>,
     /// Of the uncompressed data of all layers whose index is here.
     pub present: f64,
@@ -34,9 +37,11 @@ pub struct LayerStatus {
 }
 
 /// Those that are meant, of the layers that were left to containerd.
-pub fn left(all: Vec<LeftView>, name: &str) -> Vec<LeftView> {
-    let is_meant =
-        |left: &LeftView| Known { reference: &left.reference, manifest: &left.manifest }.is_meant_by(name);
+pub fn left(all: Vec<LeftView>, name: &str, names: &Names) -> Vec<LeftView> {
+    let is_meant = |left: &LeftView| {
+        Known { reference: &left.reference, manifest: &left.manifest, tags: names.tags(&left.manifest) }
+            .is_meant_by(name)
+    };
     all.into_iter().filter(is_meant).collect()
 }
 
@@ -50,30 +55,36 @@ pub fn left_text(left: &[LeftView]) -> String {
 }
 
 /// The one image that is meant.
-pub fn find<'a>(images: &'a [ImageView], name: &str) -> Result<&'a ImageView> {
+pub fn find<'a>(images: &'a [ImageView], name: &str, names: &Names) -> Result<&'a ImageView> {
     let exact = images.iter().find(|image| image.reference == name || image.manifest == name);
     if let Some(exact) = exact {
         return Ok(exact);
     }
-    let meant: Vec<_> = images
-        .iter()
-        .filter(|image| Known { reference: &image.reference, manifest: &image.manifest }.is_meant_by(name))
-        .collect();
-    let names = |images: &[&ImageView]| {
-        images.iter().map(|image| format!("\n  {} {}", image.reference, image.manifest)).collect::<String>()
+    let meant: Vec<_> = images.iter().filter(|image| known(image, names).is_meant_by(name)).collect();
+    let list = |images: &[&ImageView]| {
+        let lines =
+            images.iter().map(|image| format!("\n  {} {}", known(image, names).shown(), image.manifest));
+        lines.collect::<String>() + &names.hint()
     };
     match meant.as_slice() {
         [one] => Ok(one),
         [] if images.is_empty() => bail!("this node has no lazy image"),
-        [] => {
-            bail!("no lazy image is called {name:?}; these are:{}", names(&images.iter().collect::<Vec<_>>()))
+        [] => bail!(
+            "no lazy image matches {name:?}; this node has:{}",
+            list(&images.iter().collect::<Vec<_>>())
+        ),
+        many => {
+            bail!("{name:?} matches several images; add a tag, or use the start of a digest:{}", list(many))
         }
-        many => bail!("{name:?} may be several; take one, or the beginning of its digest:{}", names(many)),
     }
 }
 
+fn known<'a>(image: &'a ImageView, names: &'a Names) -> Known<'a> {
+    Known { reference: &image.reference, manifest: &image.manifest, tags: names.tags(&image.manifest) }
+}
+
 impl Status {
-    pub fn of(image: &ImageView, peer: &StatusView) -> Self {
+    pub fn of(image: &ImageView, peer: &StatusView, names: &Names) -> Self {
         let layers: Vec<_> = image
             .layers
             .iter()
@@ -88,6 +99,7 @@ impl Status {
         Self {
             reference: image.reference.clone(),
             manifest: image.manifest.clone(),
+            tags: names.tags(&image.manifest).to_vec(),
             containers: image.containers.clone(),
             present: present(layers.iter().filter_map(|layer| layer.peer.as_ref())),
             layers,
@@ -98,6 +110,10 @@ impl Status {
     pub fn with_left(self, left: Vec<LeftView>) -> Self {
         let left = left.into_iter().filter(|left| left.manifest == self.manifest).collect();
         Self { left, ..self }
+    }
+
+    pub fn name(&self) -> String {
+        Known { reference: &self.reference, manifest: &self.manifest, tags: &self.tags }.shown()
     }
 
     pub fn text(&self) -> String {
@@ -139,7 +155,7 @@ impl Status {
             "{}\n{}\n{} of its data is here; containers: {containers}\n{}\n{}\nREAD counts what the kernel asked for since \
              the snapshotter started: not what the page cache or a direct mount answered.\nFROM counts transferred bytes \
              since the peer started; REUSED those that other layers of this node had.\n",
-            self.reference,
+            self.name(),
             self.manifest,
             percent(self.present),
             left_text(&self.left),

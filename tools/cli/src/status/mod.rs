@@ -20,6 +20,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::doctor::settings::Settings;
 use crate::http;
+use crate::image_name::Known;
+use crate::names::Names;
 use crate::output::Output;
 use node::Node;
 
@@ -33,15 +35,14 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub struct NodeArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// Look again every 2 seconds, until Ctrl-C: a terminal shows the last look, a pipe gets one after the other (JSON:
-    /// one line each)
+    /// Refresh every 2 seconds until Ctrl-C. With -o json, print one line each time
     #[arg(short, long)]
     watch: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct ImageArgs {
-    /// The name that the image was pulled under, a part of it, or its manifest's digest or the beginning of that
+    /// The image's name, a part of its name, or the start of its manifest's digest
     image: String,
     #[command(flatten)]
     common: CommonArgs,
@@ -49,7 +50,7 @@ pub struct ImageArgs {
 
 #[derive(clap::Args, Debug)]
 struct CommonArgs {
-    /// Text for people, or JSON
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
     /// The peer's configuration file, which says where it serves its metrics
@@ -65,6 +66,7 @@ struct Places {
     peer: SocketAddr,
     /// A seed has none.
     snapshotter: Option<SocketAddr>,
+    containerd: Option<PathBuf>,
 }
 
 pub fn node(args: &NodeArgs) -> Result<ExitCode> {
@@ -119,11 +121,15 @@ pub fn image(args: &ImageArgs) -> Result<ExitCode> {
         let left = places.left().await.unwrap_or_default();
         anyhow::Ok((peer, places.images().await?, left))
     })?;
-    let found = match image::find(&images, image) {
+    let mut names = Names::default();
+    if image::find(&images, image, &names).map_or(true, |found| Known::lacks_tag(&found.reference)) {
+        names = runtime.block_on(Names::ask(places.containerd.as_deref()));
+    }
+    let found = match image::find(&images, image, &names) {
         Ok(found) => found,
-        Err(error) => return not_lazy(image::left(left, image), common.output, error),
+        Err(error) => return not_lazy(image::left(left, image, &names), common.output, error),
     };
-    let status = image::Status::of(found, &peer).with_left(left);
+    let status = image::Status::of(found, &peer, &names).with_left(left);
     match common.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
         Output::Text => print!("{}", status.text()),
@@ -132,10 +138,10 @@ pub fn image(args: &ImageArgs) -> Result<ExitCode> {
 }
 
 /// What was left to containerd of an image; of the last one without a name. Nothing where an older snapshotter does not know.
-pub async fn left_at(snapshotter: SocketAddr, name: Option<&str>) -> Vec<LeftView> {
+pub async fn left_at(snapshotter: SocketAddr, name: Option<&str>, names: &Names) -> Vec<LeftView> {
     let all: Vec<LeftView> = ask("d7y-snapshotter", snapshotter, "/left").await.unwrap_or_default();
     match name.map(str::to_owned).or_else(|| all.first().map(|last| last.reference.clone())) {
-        Some(name) => image::left(all, &name),
+        Some(name) => image::left(all, &name, names),
         None => all,
     }
 }
@@ -162,7 +168,11 @@ impl CommonArgs {
         if settings.mounts() && snapshotter.is_none() {
             bail!("the snapshotter serves no metrics: set metrics.listen in its configuration");
         }
-        Ok(Places { peer: http::reachable(peer), snapshotter: snapshotter.map(http::reachable) })
+        Ok(Places {
+            peer: http::reachable(peer),
+            snapshotter: snapshotter.map(http::reachable),
+            containerd: settings.snapshotter.containerd.socket,
+        })
     }
 }
 

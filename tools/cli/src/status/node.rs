@@ -9,6 +9,8 @@ use serde::Serialize;
 use super::Places;
 use super::image::{Status, share};
 use super::table::{Table, amount, percent, short};
+use crate::image_name::Known;
+use crate::names::Names;
 
 /// An incomplete layer that received something within this time is being downloaded.
 const UNDER_WAY_MS: u64 = 5_000;
@@ -49,7 +51,11 @@ impl Node {
         let mut events: Vec<_> = events.into_iter().flat_map(of_daemon).collect();
         events.sort_by_key(|event| event.event.unix_ms);
         let images = match (&peer, images) {
-            (Some(peer), Some(images)) => Some(images.iter().map(|image| Status::of(image, peer)).collect()),
+            (Some(peer), Some(images)) => {
+                let needs_names = images.iter().any(|image| Known::lacks_tag(&image.reference));
+                let names = Names::ask(places.containerd.as_deref().filter(|_| needs_names)).await;
+                Some(images.iter().map(|image| Status::of(image, peer, &names)).collect())
+            }
             _ => None,
         };
         Self { peer, images, events, faults }
@@ -61,10 +67,10 @@ impl Node {
 
     pub fn text(&self) -> String {
         let mut text = String::new();
-        self.faults.iter().for_each(|fault| text.push_str(&format!("not reachable: {fault}\n")));
         if let Some(peer) = &self.peer {
             text.push_str(&head(peer));
         }
+        self.faults.iter().for_each(|fault| text.push_str(&format!("not reachable: {fault}\n")));
         if let Some(images) = &self.images {
             text.push_str(&format!("\n{}", image_table(images)));
         }
@@ -115,7 +121,7 @@ fn image_table(images: &[Status]) -> String {
     for image in images {
         let mounted = image.layers.iter().filter(|layer| layer.mounted).count();
         table.row([
-            image.reference.clone(),
+            image.name(),
             percent(image.present),
             image.layers.len().to_string(),
             mounted.to_string(),
@@ -131,7 +137,7 @@ fn downloads(peer: &StatusView) -> String {
     };
     let layers: Vec<_> = peer.layers.iter().filter(under_way).collect();
     if layers.is_empty() {
-        return "\nno downloads under way\n".to_owned();
+        return "\nno downloads in progress\n".to_owned();
     }
     let mut table = Table::new(["DOWNLOADING", "PRESENT", "SIZE"]);
     for layer in layers {

@@ -1,15 +1,19 @@
-//! `d7y why`: the last starts of containers on this node as timelines, with the reads that waited longest.
+//! `d7y why`: finds the starts of containers on this node that the user asks about. `report` explains them.
+
+mod report;
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
-use bytesize::ByteSize;
-use d7y_snapshotter::why::{StartView, StepView, WaitView};
+use d7y_chassis::config::{self, DaemonArgs};
+use d7y_snapshotter::why::StartView;
 
 use crate::http;
 use crate::image_name::Known;
+use crate::names::Names;
 use crate::output::Output;
 use crate::status;
 
@@ -17,32 +21,34 @@ use crate::status;
 const ID_DIGITS: usize = 64;
 /// Fewer digits are more likely a part of a name.
 const MIN_ID_DIGITS: usize = 4;
+const SNAPSHOTTER_CONFIG: &str = "/etc/d7y/snapshotter.yaml";
 
-/// Why the last starts took as long as they did
+/// Explain where the time of a container's start went
 ///
-/// Times are counted from containerd's first question about the image. The snapshotter remembers the last 64 starts
-/// since it was started itself.
+/// Times count from containerd's first request about the image. The snapshotter remembers its last 64 starts.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// A container id (or its beginning) or name, or an image's name, a part of it, or its digest (or its beginning);
-    /// without one the last start is shown
+    /// A container's name or id, a pod's name, or an image's name or digest. Default: the last start
     name: Option<String>,
-    /// Every start that fits, not just the last
+    /// Show every matching start, not only the last
     #[arg(long)]
     all: bool,
-    /// Text for people, or JSON
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
-    /// Where this node's snapshotter serves its metrics (its key `metrics.listen`)
+    /// The snapshotter's metrics address (its key `metrics.listen`)
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:4004")]
     snapshotter: SocketAddr,
+    /// containerd's socket, from which tags and container names are read. Default: the snapshotter's `containerd.socket`
+    #[arg(long, value_name = "PATH")]
+    containerd: Option<PathBuf>,
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let answer = runtime.block_on(http::get(args.snapshotter, "/starts")).with_context(|| {
         format!(
-            "cannot ask d7y-snapshotter at {}: is it running? --snapshotter names another place",
+            "cannot reach d7y-snapshotter at {}; check `systemctl status d7y-snapshotter`, or pass --snapshotter",
             args.snapshotter
         )
     })?;
@@ -50,37 +56,54 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         bail!("d7y-snapshotter at {} answered {}: {}", args.snapshotter, answer.status, answer.body.trim());
     }
     let starts: Vec<StartView> = serde_json::from_str(&answer.body)
-        .context("d7y-snapshotter's answer is not understood; is it of the same version as d7y?")?;
-    let wanted = match select(starts, args) {
+        .context("cannot parse d7y-snapshotter's response; check that it has the same version as d7y")?;
+    let mut names = Names::default();
+    let is_complete = |start: &&StartView| !Known::lacks_tag(&start.image) && !is_id(own_key(start));
+    if !select(&starts, args, &names).is_ok_and(|found| found.iter().all(is_complete)) {
+        names = runtime.block_on(Names::ask(args.containerd.clone().or_else(configured_socket).as_deref()));
+    }
+    let wanted = match select(&starts, args, &names) {
         Ok(wanted) => wanted,
         // That it is not lazy may be why it is slow.
         Err(unknown) => {
-            let left = runtime.block_on(status::left_at(args.snapshotter, args.name.as_deref()));
+            let left = runtime.block_on(status::left_at(args.snapshotter, args.name.as_deref(), &names));
             return status::not_lazy(left, args.output, unknown);
         }
     };
+    let text = |start: &&StartView| report::text(start, &title(start, &names), &starts, SystemTime::now());
     match args.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&wanted)?),
-        Output::Text => wanted.iter().for_each(|start| print!("{}", timeline(start, SystemTime::now()))),
+        Output::Text => print!("{}", wanted.iter().map(text).collect::<Vec<_>>().join("\n")),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// The last start first.
-fn select(starts: Vec<StartView>, args: &Args) -> Result<Vec<StartView>> {
+fn configured_socket() -> Option<PathBuf> {
+    let file = Some(Path::new(SNAPSHOTTER_CONFIG)).filter(|file| file.exists()).map(PathBuf::from);
+    let args = DaemonArgs { config: file, ..DaemonArgs::default() };
+    let loaded = config::load::<d7y_snapshotter::Config>(d7y_snapshotter::DAEMON.name, &args);
+    loaded.map(|loaded| loaded.config).unwrap_or_default().containerd.socket
+}
+
+/// The last start first. A container of that name wins over images whose name contains it.
+fn select<'a>(starts: &'a [StartView], args: &Args, names: &Names) -> Result<Vec<&'a StartView>> {
     if starts.is_empty() {
         bail!("no container has been started from a lazy image since the snapshotter began");
     }
-    let known: Vec<_> = starts.iter().map(|start| format!("{} ({})", start.container, start.image)).collect();
-    let name = args.name.as_deref();
-    let mut wanted: Vec<_> =
-        starts.into_iter().filter(|start| name.is_none_or(|name| is_meant(start, name))).collect();
-    if wanted.is_empty() {
-        bail!(
-            "no start of {:?} is remembered; these are:\n  {}",
-            name.unwrap_or_default(),
-            known.join("\n  ")
-        );
+    let mut wanted: Vec<_> = starts.iter().collect();
+    if let Some(name) = &args.name {
+        wanted.retain(|start| is_container(start, name, names));
+        if wanted.is_empty() {
+            wanted.extend(starts.iter().filter(|start| image(start, names).is_meant_by(name)));
+        }
+        if wanted.is_empty() {
+            let known: Vec<_> = starts.iter().map(|start| title(start, names)).collect();
+            bail!(
+                "no recent start matches {name:?}; the snapshotter remembers:\n  {}{}",
+                known.join("\n  "),
+                names.hint()
+            );
+        }
     }
     if !args.all {
         wanted.truncate(1);
@@ -88,73 +111,38 @@ fn select(starts: Vec<StartView>, args: &Args) -> Result<Vec<StartView>> {
     Ok(wanted)
 }
 
-fn is_meant(start: &StartView, name: &str) -> bool {
-    let own = start.container.rsplit('/').next().unwrap_or_default();
-    let image = Known { reference: &start.image, manifest: &start.manifest };
-    start.container == name || own == name || begins_id(own, name) || image.is_meant_by(name)
+fn is_container(start: &StartView, name: &str, names: &Names) -> bool {
+    let own = own_key(start);
+    // Such as the 12 digits that `nerdctl ps` prints.
+    let begins_id = is_id(own) && name.len() >= MIN_ID_DIGITS && own.starts_with(name);
+    let known = names.of_container(own);
+    start.container == name
+        || own == name
+        || begins_id
+        || known.iter().any(|one| one == name)
+        || (!known.is_empty() && known.join("/") == name)
 }
 
-/// Whether `name` is the beginning of a container id, such as the 12 digits that `nerdctl ps` prints.
-fn begins_id(own: &str, name: &str) -> bool {
-    own.len() == ID_DIGITS && name.len() >= MIN_ID_DIGITS && own.starts_with(name) && is_hex(own)
+fn image<'a>(start: &'a StartView, names: &'a Names) -> Known<'a> {
+    Known { reference: &start.image, manifest: &start.manifest, tags: names.tags(&start.manifest) }
 }
 
-fn is_hex(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn timeline(start: &StartView, now: SystemTime) -> String {
-    let began = UNIX_EPOCH + Duration::from_millis(start.unix_ms);
-    let ago = now.duration_since(began).unwrap_or_default().as_secs();
-    let mut lines = vec![format!("{}  {}  {ago} s ago", start.container, start.image)];
-    lines.extend(start.steps.iter().map(step));
-    let reads = &start.reads;
-    lines.push(match (reads.first_at_ms, reads.last_at_ms) {
-        (Some(first), Some(last)) => format!(
-            "{} reads found data missing, from {first} ms to {last} ms; they waited {} ms together (many at a time), {} failed",
-            reads.missed, reads.waited_ms, reads.failed
-        ),
-        _ => "no read had to wait".into(),
-    });
-    for by in &reads.by_source {
-        let bytes = ByteSize(by.bytes).display().si();
-        lines.push(format!("  {:<7} {:>6} reads {bytes:>10} {:>10.1} ms", by.source, by.reads, by.waited_ms));
-    }
-    if !reads.slowest.is_empty() {
-        lines.push("the longest waits:".into());
-        lines.extend(reads.slowest.iter().map(wait));
-    }
-    lines.join("\n") + "\n"
-}
-
-fn step(step: &StepView) -> String {
-    let layer = step.layer.as_deref().map(short).unwrap_or_default();
-    let line =
-        format!("{:>10.1} {:>9.1} ms  {:<9}{layer:<14}{}", step.at_ms, step.took_ms, step.what, step.detail);
-    line.trim_end().to_owned()
-}
-
-fn wait(wait: &WaitView) -> String {
-    let file = match &wait.path {
-        Some(path) => path.clone(),
-        None => format!("{} at {}", short(&wait.layer), wait.device_offset),
+/// The container and its image.
+fn title(start: &StartView, names: &Names) -> String {
+    let container = match names.of_container(own_key(start)) {
+        [] => start.container.clone(),
+        known => known.join("/"),
     };
-    let ended = if wait.failed { "failed" } else { "from" };
-    let giver = format!("{} {}", wait.source, wait.parent);
-    let line = format!(
-        "{:>10.1} {:>9.1} ms  {file} ({} bytes) {ended} {}  {}",
-        wait.at_ms,
-        wait.took_ms,
-        wait.bytes,
-        giver.trim_end(),
-        wait.request_id
-    );
-    line.trim_end().to_owned()
+    format!("{container} ({})", image(start, names).shown())
 }
 
-/// As containerd's tools show digests.
-fn short(digest: &str) -> String {
-    digest.trim_start_matches("sha256:").chars().take(12).collect()
+/// The snapshot's key without containerd's namespace and number.
+fn own_key(start: &StartView) -> &str {
+    start.container.rsplit('/').next().unwrap_or_default()
+}
+
+fn is_id(key: &str) -> bool {
+    key.len() == ID_DIGITS && key.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[cfg(test)]
@@ -165,19 +153,8 @@ mod tests {
         let start = |container: &str, image: &str| {
             serde_json::json!({
                 "container": container, "image": image, "manifest": "sha256:00", "unixMs": 1_000,
-                "steps": [
-                    {"what": "resolve", "atMs": 0.0, "tookMs": 12.1},
-                    {"what": "index", "layer": "sha256:0123456789abcdef", "atMs": 12.2, "tookMs": 800.0},
-                ],
-                "reads": {
-                    "missed": 3, "failed": 0, "waitedMs": 90.5, "firstAtMs": 900.0, "lastAtMs": 990.0,
-                    "bySource": [{"source": "seed", "reads": 3, "bytes": 12_288, "waitedMs": 90.5}],
-                    "slowest": [{
-                        "layer": "sha256:0123456789abcdef", "path": "/usr/bin/python3", "deviceOffset": 4096,
-                        "bytes": 4096, "atMs": 900.0, "tookMs": 60.0, "source": "seed", "parent": "10.0.0.1:4000",
-                        "requestId": "00000000000000ab", "failed": false
-                    }],
-                },
+                "steps": [],
+                "reads": {"missed": 0, "failed": 0, "waitedMs": 0.0, "bySource": [], "slowest": []},
             })
         };
         let all = [
@@ -189,7 +166,7 @@ mod tests {
 
     fn args(name: Option<&str>, all: bool) -> Args {
         let snapshotter = ([127, 0, 0, 1], 1).into();
-        Args { name: name.map(Into::into), all, output: Output::Text, snapshotter }
+        Args { name: name.map(Into::into), all, output: Output::Text, snapshotter, containerd: None }
     }
 
     #[test]
@@ -203,7 +180,8 @@ mod tests {
             (Some("app"), false, vec!["default/9/web"]),
         ];
         for (name, all, expected) in table {
-            let found = select(starts(), &args(name, all)).unwrap();
+            let starts = starts();
+            let found = select(&starts, &args(name, all), &Names::default()).unwrap();
             let found: Vec<_> = found.iter().map(|start| start.container.as_str()).collect();
             assert_eq!(found, expected, "{name:?}");
         }
@@ -216,24 +194,10 @@ mod tests {
         for (name, found) in
             [(&id[..12], true), (&id, true), ("5f3d5f3c5f3c", false), ("f3c5f3c5f3c5", false)]
         {
-            let found_one = select(with_id(), &args(Some(name), true)).is_ok();
+            let found_one = select(&with_id(), &args(Some(name), true), &Names::default()).is_ok();
             assert_eq!(found_one, found, "{name:?}");
         }
-        let unknown = select(starts(), &args(Some("db"), false)).unwrap_err().to_string();
+        let unknown = select(&starts(), &args(Some("db"), false), &Names::default()).unwrap_err().to_string();
         assert!(unknown.contains("default/9/web (registry.example/app:2)"), "{unknown}");
-    }
-
-    #[test]
-    fn a_timeline_names_steps_sources_and_files() {
-        let text = timeline(&starts()[0], UNIX_EPOCH + Duration::from_secs(11));
-        for part in [
-            "default/9/web  registry.example/app:2  10 s ago",
-            "12.2     800.0 ms  index    0123456789ab",
-            "3 reads found data missing, from 900 ms to 990 ms",
-            "seed         3 reads",
-            "60.0 ms  /usr/bin/python3 (4096 bytes) from seed 10.0.0.1:4000  00000000000000ab",
-        ] {
-            assert!(text.contains(part), "{text}\nlacks {part:?}");
-        }
     }
 }

@@ -8,6 +8,7 @@ mod get;
 mod image;
 mod installed;
 mod mirror;
+mod pipes;
 mod preheat;
 mod program;
 mod reference;

@@ -1,6 +1,8 @@
 //! `d7y preheat` against a manager, a scheduler and a node in this process.
 
 mod later;
+mod offline;
+mod public_files;
 mod saved_login;
 mod warm_up;
 
@@ -46,6 +48,10 @@ impl Site {
     }
 
     async fn alone_in(cluster: ClusterConfig) -> Self {
+        Self::alone_with(|config| config.cluster = cluster).await
+    }
+
+    async fn alone_with(change: impl FnOnce(&mut d7y_manager::Config)) -> Self {
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let listen = d7y_manager::ListenConfig { listen: any };
         let directory = tempfile::tempdir().unwrap();
@@ -55,10 +61,10 @@ impl Site {
             metrics: listen,
             directory: directory.path().join("manager"),
             initial_root_password: Secret::new(PASSWORD),
-            cluster,
             ..d7y_manager::Config::default()
         };
         config.origin.registries = vec![d7y_origin::RegistryConfig::new("127.0.0.1")];
+        change(&mut config);
         let manager = d7y_manager::start(config, &tasks()).await.unwrap();
         let made = post(manager.rest, "personal-access-tokens", r#"{"name":"cli","scopes":["jobs"]}"#).await;
         let token = made["token"].as_str().expect("a token").to_owned();
@@ -70,13 +76,17 @@ impl Site {
         if !cluster.is_empty() {
             post(self.rest, "clusters", &format!(r#"{{"name":"{cluster}"}}"#)).await;
         }
+        self.add_scheduler(cluster).await;
+        self.add_node(cluster, cluster).await;
+    }
+
+    async fn add_scheduler(&self, cluster: &str) {
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config =
             d7y_scheduler::Config { manager: self.at(cluster), ..d7y_scheduler::Config::default() };
         (config.server.listen, config.metrics.listen) = (any, any);
         config.settle = HumanDuration::from_millis(0);
         d7y_scheduler::run(config, &tasks()).await.unwrap();
-        self.add_node(cluster, cluster).await;
     }
 
     fn at(&self, cluster: &str) -> ManagerConfig {
@@ -84,6 +94,10 @@ impl Site {
     }
 
     async fn add_node(&self, cluster: &str, name: &str) {
+        d7y_peer::start(self.node_config(cluster, name), tasks()).await.unwrap();
+    }
+
+    fn node_config(&self, cluster: &str, name: &str) -> d7y_peer::Config {
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config = d7y_peer::Config {
             peer_id: format!("node-{name}"),
@@ -95,7 +109,7 @@ impl Site {
         config.local.socket = self.directory.path().join(format!("{name}.sock"));
         config.transfer.listen = any;
         config.observability.listen = vec![any];
-        d7y_peer::start(config, tasks()).await.unwrap();
+        config
     }
 
     /// Of the node of a cluster.
@@ -189,9 +203,9 @@ async fn the_exit_code_is_0_only_when_every_image_is_where_it_should_be() {
         (&site.token, &[&good, all[0], all[1], "--wait"], 0, &["done", "1/1", &good]),
         (&site.token, &[&good, all[0], all[1], "--wait=false"], 0, &[&good]),
         (&site.token, &[&good, &bad, all[0], all[1]], 1, &["done", "failed", "has no image 2 in app"]),
-        (&site.token, &[&good, "--scope", "moon"], 1, &["no scope", "single-seed"]),
+        (&site.token, &[&good, "--scope", "moon"], 1, &["not a scope", "single-seed"]),
         ("", &[&good], 1, &["a personal access token is needed", "d7y login 127.0.0.1"]),
-        ("d7y_wrong", &[&good], 1, &["unknown, taken back or expired"]),
+        ("d7y_wrong", &[&good], 1, &["unknown, revoked or expired"]),
     ];
     for (token, args, code, parts) in table {
         let output = site.d7y(token, args).await;
@@ -207,7 +221,9 @@ async fn the_exit_code_is_0_only_when_every_image_is_where_it_should_be() {
         .output()
         .unwrap();
     assert_eq!(nobody.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&nobody.stderr).contains("the manager at 127.0.0.1:1 does not answer"));
+    assert!(
+        String::from_utf8_lossy(&nobody.stderr).contains("the request to the manager at 127.0.0.1:1 failed")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +267,7 @@ async fn a_login_is_kept_for_its_own_manager_and_gives_way_to_what_is_said() {
     let (code, told) = d7y(None, "", preheat).await;
     assert!(code == Some(0) && told.contains("done"), "{told}");
     let (code, told) = d7y(None, "d7y_wrong", preheat).await;
-    assert!(code == Some(1) && told.contains("unknown, taken back or expired"), "what is said wins: {told}");
+    assert!(code == Some(1) && told.contains("unknown, revoked or expired"), "what is said wins: {told}");
     let elsewhere = [preheat, &["--manager", "127.0.0.1:1"]].concat();
     let (code, told) = d7y(None, "", &elsewhere).await;
     assert!(code == Some(1) && told.contains("d7y login 127.0.0.1:1"), "of another manager: {told}");
@@ -276,9 +292,9 @@ async fn a_manager_elsewhere_is_known_before_it_hears_a_password() {
     let site = Site::alone_in(cluster).await;
     let place = format!("https://{}", site.rest);
     for (authority, says) in [
-        (Some(&right), "is logged in to https://127.0.0.1"),
         (Some(&wrong), "signed by no authority"),
-        (None, "D7Y_MANAGER_CA names the file"),
+        (None, "--ca-file ca.pem"),
+        (Some(&right), "is logged in to https://127.0.0.1"),
     ] {
         let mut login = d7y(&["login", &place, "--password-stdin"]);
         login.env_remove("D7Y_MANAGER_CA").env("HOME", directory.path()).env_remove("XDG_CONFIG_HOME");
@@ -292,6 +308,22 @@ async fn a_manager_elsewhere_is_known_before_it_hears_a_password() {
         let told = String::from_utf8(ended.await.unwrap().stderr).unwrap();
         assert!(told.contains(says), "{authority:?}: {told}");
     }
+    std::fs::remove_file(&right).unwrap();
+    let run = |args: &[&str], token: &str| {
+        let mut command = d7y(args);
+        command.env_clear().env("HOME", directory.path()).env("D7Y_TOKEN", token);
+        tokio::task::block_in_place(|| command.output().unwrap())
+    };
+    let listed = run(&["job", "ls"], "");
+    assert!(listed.status.success(), "the CA is remembered: {listed:?}");
+    let saved = directory.path().join(".config/d7y/login.json");
+    let login: serde_json::Value = serde_json::from_slice(&std::fs::read(&saved).unwrap()).unwrap();
+    for _ in 0..2 {
+        let ended = run(&["logout"], "");
+        assert!(ended.status.success() && !saved.exists(), "{ended:?}");
+    }
+    let refused = run(&["job", "ls", "--manager", &site.rest.to_string()], login["token"].as_str().unwrap());
+    assert_eq!(refused.status.code(), Some(5), "the token is revoked: {refused:?}");
 }
 
 fn d7y(args: &[&str]) -> Command {
@@ -323,7 +355,7 @@ async fn what_is_not_done_in_its_time_ends_with_a_code_of_its_own() {
 
     // The layers are what is missing: the config is served, the blob behind it is not.
     registry.then([Turn::Serve]);
-    let late = ["overdue", "not done within its time: peer node- is still fetching, or away"];
+    let late = ["overdue", "not done within its time: peer node- is still downloading, or offline"];
     site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late).await;
 }
 

@@ -96,6 +96,9 @@ async fn secrets_come_from_files_and_a_narrow_token_is_told_of_a_wider_one() {
 async fn a_login_for_everything_makes_people() {
     let site = Site::start().await;
     let script = r#"d7y=$0; set -e
+        echo correct horse battery | $d7y login --password-stdin --scope all
+        if $d7y user create bob --role guest; then exit 1; fi
+        echo correct horse battery | $d7y user create bob --role guest --as-user root
         echo correct horse battery | $d7y login --password-stdin --scope all --expires never
         $d7y role create ci --permissions jobs --permissions peers:read
         $d7y user create ann --role ci --clusters 1

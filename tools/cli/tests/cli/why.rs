@@ -1,4 +1,4 @@
-//! `d7y why` where no start was lazy.
+//! `d7y why` against a snapshotter's documents.
 
 use std::sync::Arc;
 
@@ -29,10 +29,134 @@ async fn an_image_that_was_left_to_containerd_says_why() {
         (None, 0, "registry.example/team/odd:1"),
         (Some("other"), 1, "no container has been started from a lazy image"),
     ] {
-        let args = ["why", "--snapshotter", &address].into_iter().chain(name).map(str::to_owned);
+        let args = ["why", "--snapshotter", &address, "--containerd", "/nonexistent"]
+            .into_iter()
+            .chain(name)
+            .map(str::to_owned);
         let args: Vec<_> = args.collect();
         let ended = tokio::task::spawn_blocking(move || d7y(args)).await.unwrap();
         let said = format!("{}{}", ended.stdout, ended.stderr);
         assert!(ended.code == Some(code) && said.contains(part), "{name:?}: {ended:?}");
+    }
+}
+
+mod privileged {
+    use std::path::Path;
+    use std::process::{Command, Stdio};
+    use std::time::{Duration, Instant};
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A containerd in a directory of its own, which dies with the test.
+    struct Containerd(std::process::Child, String);
+
+    impl Containerd {
+        fn start(root: &Path) -> Self {
+            let (at, config) = (root.display(), root.join("config.toml"));
+            let text = format!(
+                "version = 2\nimports = []\nroot = \"{at}/root\"\nstate = \"{at}/state\"\n\
+                 disabled_plugins = [\"io.containerd.grpc.v1.cri\", \"io.containerd.internal.v1.opt\"]\n\
+                 [grpc]\naddress = \"{at}/c.sock\"\n[ttrpc]\naddress = \"{at}/t.sock\"\n"
+            );
+            std::fs::write(&config, text).unwrap();
+            let mut command = Command::new("setpriv");
+            command.args(["--pdeathsig", "KILL", "containerd", "--config"]).arg(config).stderr(Stdio::null());
+            let containerd = Self(command.spawn().unwrap(), format!("{at}/c.sock"));
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while !containerd.ctr(&["version"]).status.success() {
+                assert!(Instant::now() < deadline, "containerd does not answer");
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            containerd
+        }
+
+        fn ctr(&self, args: &[&str]) -> std::process::Output {
+            Command::new("ctr").args(["--address", &self.1]).args(args).output().unwrap()
+        }
+    }
+
+    impl Drop for Containerd {
+        fn drop(&mut self) {
+            let _ = self.0.kill();
+            let _ = self.0.wait();
+        }
+    }
+
+    /// Writes an OCI archive with `app:1.1` as a manifest and `app:1.3` as an index. Returns the digests of the two manifests.
+    fn write_images(path: &Path) -> [String; 2] {
+        use sha2::{Digest, Sha256};
+        let mut archive = tar::Builder::new(std::fs::File::create(path).unwrap());
+        let mut add = |name: Option<&str>, kind: &str, content: Value| {
+            let bytes = content.to_string().into_bytes();
+            let digest = d7y_types::Sha256Digest(Sha256::digest(&bytes).into());
+            let mut header = tar::Header::new_gnu();
+            header.set_size(bytes.len() as u64);
+            let name = name.map_or_else(|| format!("blobs/sha256/{}", digest.to_hex()), str::to_owned);
+            archive.append_data(&mut header, name, &bytes[..]).unwrap();
+            let kind = format!("application/vnd.oci.image.{kind}.v1+json");
+            json!({ "mediaType": kind, "digest": digest.to_string(), "size": bytes.len() })
+        };
+        let manifests = ["1", "3"].map(|author| {
+            let rootfs = json!({ "type": "layers", "diff_ids": [] });
+            let config = add(None, "config", json!({ "author": author, "os": "linux", "rootfs": rootfs }));
+            add(None, "manifest", json!({ "schemaVersion": 2, "config": config, "layers": [] }))
+        });
+        let index = add(None, "index", json!({ "schemaVersion": 2, "manifests": [manifests[1]] }));
+        let named = [(manifests[0].clone(), "1.1"), (index, "1.3")].map(|(mut target, tag)| {
+            target["annotations"] =
+                json!({ "io.containerd.image.name": format!("registry.example/app:{tag}") });
+            target
+        });
+        add(Some("oci-layout"), "", json!({ "imageLayoutVersion": "1.0.0" }));
+        add(Some("index.json"), "", json!({ "schemaVersion": 2, "manifests": named }));
+        archive.finish().unwrap();
+        manifests.map(|manifest| manifest["digest"].as_str().unwrap().to_owned())
+    }
+
+    /// nerdctl's pulls reach the snapshotter without a tag, and its containers with an id instead of a name.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn tags_and_container_names_come_from_containerd() {
+        let directory = tempfile::tempdir().unwrap();
+        let (containerd, archive) =
+            (Containerd::start(directory.path()), directory.path().join("images.tar"));
+        let ([old, new], id) = (write_images(&archive), "5f3c".repeat(16));
+        for args in [
+            &["images", "import", "--no-unpack", "--all-platforms", archive.to_str().unwrap()][..],
+            &["containers", "create", "--label", "nerdctl/name=web", "--rootfs", "/", &id],
+        ] {
+            let ended = containerd.ctr(args);
+            assert!(ended.status.success(), "{ended:?}");
+        }
+        let start = |key: &str, manifest: &str| {
+            let reads = json!({ "missed": 0, "failed": 0, "waitedMs": 0.0, "bySource": [], "slowest": [] });
+            let (container, image) = (format!("default/1/{key}"), format!("registry.example/app@{manifest}"));
+            json!({ "container": container, "image": image, "manifest": manifest, "unixMs": 1, "steps": [], "reads": reads })
+        };
+        let starts = vec![start("last", &new), start(&id, &old)];
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let registry = Arc::new(metrics::registry(DaemonName::new("d7y-snapshotter"), "test"));
+        let views = Views::default().with("/starts", move || starts.clone());
+        metrics::serve_views(
+            &Tasks::new(Shutdown::default()),
+            vec![listener],
+            registry,
+            Health::new(),
+            views,
+        );
+        for (name, socket, code, part) in [
+            ("registry.example/app:1.1", containerd.1.as_str(), 0, "\nweb (registry.example/app:1.1), "),
+            ("web", &containerd.1, 0, "\nweb (registry.example/app:1.1), "),
+            ("app:1.3", &containerd.1, 0, "/last (registry.example/app:1.3), "),
+            ("app:7.7", &containerd.1, 1, "no recent start matches"),
+            ("app:1.1", "/nonexistent", 1, "could not be read from containerd"),
+        ] {
+            let args = ["why", name, "--snapshotter", &address, "--containerd", socket];
+            let ended = tokio::task::block_in_place(|| d7y(args));
+            let said = format!("{}{}", ended.stdout, ended.stderr);
+            assert!(ended.code == Some(code) && said.contains(part), "{name}: {ended:?}");
+        }
     }
 }

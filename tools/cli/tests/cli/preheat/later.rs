@@ -5,13 +5,13 @@ use serde_json::{Value, json};
 use super::*;
 
 impl Site {
-    async fn json(&self, args: &[&str]) -> Value {
+    pub(super) async fn json(&self, args: &[&str]) -> Value {
         let output = self.d7y(&self.token, &[args, &["-o", "json"]].concat()).await;
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{args:?}: {output:?}"))
     }
 
     /// Asks until the answer is as wanted: schedulers and the manager hear of things a moment later.
-    async fn until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
+    pub(super) async fn until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             let answer = self.json(args).await;
@@ -45,7 +45,7 @@ async fn named_and_counted_peers_get_an_image_and_stat_says_who_has_it() {
     site.until(&["stat"], |rows| rows[0]["holders"] == json!(["node-other"]) && rows[1]["whole"] == 2).await;
     assert_eq!(site.json(&["stat", &counted]).await.as_array().unwrap().len(), 1);
     site.until(&["stat", &named], |rows| rows[0]["tenures"][0]["kept"] == "cached").await;
-    site.check(&["stat", &named], 0, &["node-other has used up its", "until it needs the room"]).await;
+    site.check(&["stat", &named], 0, &["node-other receives", "until it needs the space"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

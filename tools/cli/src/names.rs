@@ -1,0 +1,104 @@
+//! The tags of images and the names of containers, which containerd knows and the snapshotter often does not.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use containerd_client::Client;
+use containerd_client::services::v1::{
+    InfoRequest, ListContainersRequest, ListImagesRequest, ListNamespacesRequest,
+};
+use tonic::Request;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The labels by which an index in the content store refers to its manifests.
+const CHILD_LABEL: &str = "containerd.io/gc.ref.content.";
+const NAME_LABELS: [&str; 3] = ["nerdctl/name", "io.kubernetes.pod.name", "io.kubernetes.container.name"];
+
+#[derive(Debug, Default)]
+pub struct Names {
+    /// By the digest of a manifest.
+    tags: HashMap<String, Vec<String>>,
+    /// By container id, which is also the key of the container's snapshot.
+    containers: HashMap<String, Vec<String>>,
+    /// Why containerd could not be asked.
+    failure: Option<String>,
+}
+
+impl Names {
+    /// Knows no names if containerd cannot be asked, which usually needs root.
+    pub async fn ask(socket: Option<&Path>) -> Self {
+        let Some(socket) = socket else { return Self::default() };
+        let names =
+            tokio::time::timeout(TIMEOUT, Self::read(socket)).await.context("it did not answer").flatten();
+        names.unwrap_or_else(|error| {
+            let failure = format!("{} ({})", socket.display(), error.root_cause());
+            Self { failure: Some(failure), ..Self::default() }
+        })
+    }
+
+    /// The names with a tag that point to this manifest now, sorted.
+    pub fn tags(&self, manifest: &str) -> &[String] {
+        self.tags.get(manifest).map_or(&[], Vec::as_slice)
+    }
+
+    /// The names of the container with this snapshot key: nerdctl's, or its pod's and its own.
+    pub fn of_container(&self, key: &str) -> &[String] {
+        self.containers.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// A line for the end of an error about an unknown name. Empty if containerd has answered.
+    pub fn hint(&self) -> String {
+        self.failure.as_ref().map_or_else(String::new, |failure| {
+            format!(
+                "\nTags and container names could not be read from containerd at {failure}. Run this as root, or use a digest or a container id."
+            )
+        })
+    }
+
+    async fn read(socket: &Path) -> Result<Self> {
+        let (client, mut names) = (Client::from_path(socket).await?, Self::default());
+        for namespace in
+            client.namespaces().list(ListNamespacesRequest::default()).await?.into_inner().namespaces
+        {
+            names.read_tags(&client, &namespace.name).await?;
+            // Each container comes with its whole runtime specification.
+            let mut containers = client.containers().max_decoding_message_size(usize::MAX);
+            let listed = containers.list(within(&namespace.name, ListContainersRequest::default())?).await?;
+            for container in listed.into_inner().containers {
+                let own = NAME_LABELS.iter().filter_map(|label| container.labels.get(*label).cloned());
+                names.containers.insert(container.id.clone(), own.collect());
+            }
+        }
+        for tags in names.tags.values_mut() {
+            tags.sort();
+            tags.dedup();
+        }
+        Ok(names)
+    }
+
+    async fn read_tags(&mut self, client: &Client, namespace: &str) -> Result<()> {
+        let images = client.images().list(within(namespace, ListImagesRequest::default())?).await?;
+        // The CRI plugin also stores each image under its digest and its id.
+        let is_tag = |name: &str| !name.contains('@') && !name.starts_with("sha256:");
+        for image in images.into_inner().images.into_iter().filter(|image| is_tag(&image.name)) {
+            let Some(target) = image.target else { continue };
+            let request = within(namespace, InfoRequest { digest: target.digest.clone() })?;
+            // The image may have just been removed.
+            let info = client.content().info(request).await.ok().and_then(|info| info.into_inner().info);
+            let labels = info.into_iter().flat_map(|info| info.labels);
+            let children = labels.filter(|(key, _)| key.starts_with(CHILD_LABEL)).map(|(_, digest)| digest);
+            for digest in children.chain([target.digest]) {
+                self.tags.entry(digest).or_default().push(image.name.clone());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn within<T>(namespace: &str, message: T) -> Result<Request<T>> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("containerd-namespace", namespace.parse()?);
+    Ok(request)
+}

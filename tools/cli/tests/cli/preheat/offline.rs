@@ -1,0 +1,79 @@
+//! Nodes that die: the overview and the preheats report them.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+impl Site {
+    /// Asks the REST API as root until its answer is as wanted.
+    pub(super) async fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        let made = post(self.rest, "personal-access-tokens", r#"{"name":"wait"}"#).await;
+        let deadline = Instant::now() + Duration::from_secs(120);
+        loop {
+            let request = format!(
+                "GET /api/v1/{path} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n",
+                made["token"].as_str().unwrap()
+            );
+            let (mut socket, mut answer) =
+                (tokio::net::TcpStream::connect(self.rest).await.unwrap(), String::new());
+            socket.write_all(request.as_bytes()).await.unwrap();
+            socket.read_to_string(&mut answer).await.unwrap();
+            let answer = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+            if wanted(&answer) {
+                return answer;
+            }
+            assert!(Instant::now() < deadline, "{path}: {answer}");
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    }
+
+    /// The node dies with the returned runtime.
+    fn mortal_node(&self, name: &str) -> Mortal {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let config = self.node_config("", name);
+        tokio::task::block_in_place(|| runtime.block_on(d7y_peer::start(config, tasks()))).unwrap();
+        Mortal(Some(runtime))
+    }
+}
+
+struct Mortal(Option<tokio::runtime::Runtime>);
+
+impl Drop for Mortal {
+    fn drop(&mut self) {
+        tokio::task::block_in_place(|| self.0 = None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
+    let registry = FakeRegistry::start().await;
+    registry.add_image("app", "1", &[push_layer(&registry)]);
+    let (site, image) = (Site::alone().await, format!("{}/app:1", registry.host()));
+    site.add_scheduler("").await;
+    let seed = d7y_peer::Config { role: d7y_peer::Role::Seed, ..site.node_config("", "seed") };
+    d7y_peer::start(seed, tasks()).await.unwrap();
+    let (a, b) = (site.mortal_node("a"), site.mortal_node("b"));
+    let count = |count: usize| move |rows: &Value| rows.as_array().unwrap().len() == count;
+    site.wait("peers", count(3)).await;
+    let all = [image.as_str(), "--scope", "all-peers"];
+    let with = |share| [&all[..], &["--min-share", share]].concat();
+    site.check(&with("100%"), 0, &["done", " 3/3 "]).await;
+
+    drop(b);
+    site.wait("peers/offline", count(1)).await;
+    site.check(&all, 0, &["done", " 2/3 ", "not reached: node-b (offline)"]).await;
+    site.check(&with("50%"), 0, &["done"]).await;
+    site.check(&with("51%"), 1, &["failed", "reached 1 of 2", "node-b (offline)"]).await;
+    site.check(&with("0.9"), 2, &["1% to 100%"]).await;
+
+    drop(a);
+    let overview = site.wait("live/overview", |overview| overview["clusters"][0]["offline"] == 2).await;
+    assert!(overview["clusters"][0]["problems"].to_string().contains("node-b offline since 2"), "{overview}");
+    let failed = &site.json(&all).await[0];
+    assert_eq!((&failed["state"], &failed["missed"]), (&json!("failed"), &json!(["node-a", "node-b"])));
+
+    let _back = [site.mortal_node("a"), site.mortal_node("b")];
+    site.check(&["--retry", &failed["id"].to_string()], 0, &["done", " 2/2 "]).await;
+    site.wait("live/overview", |overview| overview["clusters"][0]["offline"] == 0).await;
+}
