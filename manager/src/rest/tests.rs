@@ -263,14 +263,14 @@ async fn jobs_that_cannot_be_are_refused_with_a_sentence() {
         request
     };
     let table = [
-        (job("gc", json!({ "url": "app" }), json!({})), "type preheat"),
+        (job("gc", json!({ "url": "app" }), json!({})), "type must be preheat"),
         (job("preheat", json!({ "url": "APP" }), json!({})), "not the name of an image"),
         (job("preheat", json!({ "url": "app", "platform": "linux" }), json!({})), "not a platform"),
         (
             job("preheat", json!({ "url": "app", "platform": format!("a/{}", "b".repeat(99)) }), json!({})),
             "os/architecture",
         ),
-        (job("preheat", json!({ "url": "app", "scope": "moon" }), json!({})), "no scope"),
+        (job("preheat", json!({ "url": "app", "scope": "moon" }), json!({})), "not a scope"),
         (
             job("preheat", json!({ "url": "app", "scope": "all_peers", "percentage": 101 }), json!({})),
             "1% to 100%",
