@@ -97,6 +97,8 @@ async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
         let reference = layer.push(&registry);
         session.claim(reference.task()).await;
         node.assert_reads(&reference, &layer).await;
+        // The complaint reaches the scheduler independently of the read.
+        scheduler.wait_for_metric("quarantines_total", quarantines).await;
         assert_eq!((asked(), scheduler.metric("quarantines_total").await), (number as usize, quarantines));
         nodes.push(node);
     }
