@@ -19,7 +19,8 @@ use crate::transport::{Ask, Lane, Reply, Transport, host_and_port};
 
 /// containerd follows this many, and stops at the tenth.
 const MAX_REDIRECTS: usize = 9;
-/// A URL may redirect to itself once, for example to get a `Referer`. A third request would only continue the loop.
+/// A blob's URL may redirect to itself once, for example to get a `Referer`. After that the layer is left to containerd, which repeats
+/// the loop. Manifests have no such fallback, so they get all of [`MAX_REDIRECTS`].
 const MAX_VISITS: usize = 2;
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
@@ -279,7 +280,8 @@ impl Fetcher {
             }
             referer = self::referer(&url);
             visited.push(std::mem::replace(&mut url, next));
-            if visited.iter().filter(|earlier| **earlier == url).count() >= MAX_VISITS {
+            let visits = visited.iter().filter(|earlier| **earlier == url).count();
+            if visits >= MAX_VISITS && matches!(ask.object, Object::Blob(_)) {
                 break;
             }
         }
