@@ -29,7 +29,9 @@ pub use build::{
     Limits, ZSTD_LEVEL, build_erofs_layer, build_layer, rebuild_layer,
 };
 pub use checkpoints::{Checkpoint, Checkpoints};
-pub use convert::{ConvertError, EstargzLayer, Hashed, RafsImage, write_estargz};
+pub use convert::{
+    ConvertError, DiskExtent, EstargzLayer, Hashed, MergedDisk, RafsImage, merge_layers, write_estargz,
+};
 pub use index::{
     CHUNK_RECORD_BYTES, Chunk, Codec, INDEX_HEADER_BYTES, IndexError, LayerIndex, MAX_CHUNK_BYTES,
     MAX_INDEX_BYTES, MAX_SPAN_BYTES, decode_span,

@@ -1,7 +1,9 @@
-//! Layers in the formats of others, from the tree of a layer and its device: `estargz`, and `rafs` for Nydus.
+//! Layers in the formats of others, from the tree of a layer and its device: `estargz`, and `rafs` for Nydus. `disk` merges layers into one
+//! EROFS disk for virtual machines.
 //!
 //! The same files give the same bytes.
 
+mod disk;
 mod estargz;
 mod flatten;
 mod rafs;
@@ -16,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::bootstrap::{RAFS_CHUNK_BITS, WriteError};
 use crate::tar::RECORD;
+pub use disk::{DiskExtent, MergedDisk, merge_layers};
 pub use estargz::{EstargzLayer, write_estargz};
 pub use rafs::RafsImage;
 
