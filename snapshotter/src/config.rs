@@ -1,9 +1,13 @@
+use std::fmt;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use d7y_chassis::{
-    DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, ShutdownConfig, TracingConfig, Validate,
+    ByteSize, DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, ShutdownConfig, TracingConfig,
+    Validate,
 };
+use prometheus_client::encoding::EncodeLabelValue;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +15,10 @@ use crate::format::RootFormat;
 
 /// overlayfs takes the paths of all layers in one page of mount options: a long directory would cost layers.
 const MAX_RUN_DIRECTORY_BYTES: usize = 64;
+/// The sizes of a writable disk. A smaller ext4 has no room beside its journal, and a host's ext4 holds no file of 16 TiB.
+pub(crate) const WRITABLE_DISK_BYTES: RangeInclusive<u64> = 16 << 20..=8 << 40;
+/// A runtime with this word in its name starts virtual machines, even if it is not configured.
+pub(crate) const KATA: &str = "kata";
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -42,6 +50,7 @@ pub struct Config {
     /// of them share is fetched again, whole, before the second starts, and preheats and published indexes are of no use to them.
     pub soci_indexes: SociIndexes,
     pub trace: TraceConfig,
+    pub vm: VmConfig,
     pub metrics: MetricsConfig,
     pub log: LogConfig,
     pub tracing: TracingConfig,
@@ -101,6 +110,84 @@ pub struct MetricsConfig {
     pub listen: Option<SocketAddr>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct VmConfig {
+    /// Runtimes that start containers in virtual machines. An unlisted runtime with `kata` in its name gets `share`. See
+    /// `docs/how-to/kata.md`.
+    pub runtimes: Vec<VmRuntime>,
+    /// The size of each container's writable disk with `rootfs: disk`, from 16MiB to 8TiB. The file is sparse, and the snapshot label
+    /// `containerd.io/snapshot/max-size` overrides the size. With 0, writes go to the guest's memory.
+    pub writable_disk_size: ByteSize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct VmRuntime {
+    /// The runtime's `runtime_type` in containerd, such as `io.containerd.kata-qemu.v2`.
+    pub name: String,
+    /// How the image reaches the guest: `share` by virtio-fs, `disk` as one disk for Kata's runtime-rs, or `layerDisk` as one disk for
+    /// Kata's Go runtime.
+    pub rootfs: Rootfs,
+}
+
+/// The form in which a container's root file system is handed to a VM runtime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, JsonSchema, Serialize, Deserialize, EncodeLabelValue)]
+#[serde(rename_all = "camelCase")]
+pub enum Rootfs {
+    Share,
+    Disk,
+    LayerDisk,
+}
+
+impl fmt::Display for Rootfs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Share => "share",
+            Self::Disk => "disk",
+            Self::LayerDisk => "layerDisk",
+        })
+    }
+}
+
+impl VmConfig {
+    /// The form for a runtime, which is named by its type or by the path of its shim. None if its containers run on the host.
+    pub fn rootfs_of(&self, runtime: &str) -> Option<Rootfs> {
+        let listed = self.runtimes.iter().find(|listed| listed.name == runtime);
+        let is_kata = runtime.rsplit('/').next().is_some_and(|name| name.contains(KATA));
+        listed.map(|listed| listed.rootfs).or(is_kata.then_some(Rootfs::Share))
+    }
+
+    fn faults(&self) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for (number, VmRuntime { name, .. }) in self.runtimes.iter().enumerate() {
+            // The name is quoted in filters for containerd.
+            let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"\\".contains(&byte);
+            let problem = if !name.contains(['.', '/']) || !name.bytes().all(is_plain) {
+                "must be a runtime_type such as io.containerd.kata.v2, not the name of a handler or RuntimeClass"
+            } else if name.starts_with("io.containerd.runc.") {
+                "names runc, which does not start virtual machines"
+            } else if self.runtimes[..number].iter().any(|earlier| earlier.name == *name) {
+                "is listed twice"
+            } else {
+                continue;
+            };
+            faults.push(Fault::new(format!("vm.runtimes[{number}].name"), problem));
+        }
+        let bytes = self.writable_disk_size.as_u64();
+        if bytes != 0 && !WRITABLE_DISK_BYTES.contains(&bytes) {
+            faults.push(Fault::new("vm.writableDiskSize", "must be 0, or from 16MiB to 8TiB"));
+        }
+        faults
+    }
+}
+
+impl Default for VmConfig {
+    fn default() -> Self {
+        Self { runtimes: Vec::new(), writable_disk_size: ByteSize::gib(10) }
+    }
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -117,6 +204,7 @@ impl Default for Config {
             idle_mounts: HumanDuration::from_secs(60),
             soci_indexes: SociIndexes::default(),
             trace: TraceConfig::default(),
+            vm: VmConfig::default(),
             metrics: MetricsConfig::default(),
             log: LogConfig::default(),
             tracing: TracingConfig::default(),
@@ -184,6 +272,7 @@ impl Validate for Config {
     fn validate(&self) -> Vec<Fault> {
         let mut faults: Vec<_> = self.log.validate().into_iter().map(|fault| fault.within("log")).collect();
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
+        faults.extend(self.vm.faults());
         let directories = [("rootDirectory", &self.root_directory), ("runDirectory", &self.run_directory)];
         for (key, path) in directories {
             let text = path.as_os_str().as_encoded_bytes();
@@ -218,6 +307,27 @@ impl Validate for Config {
 mod tests {
     use super::*;
 
+    fn with_disks(names: &[&str]) -> Config {
+        let runtimes = names.iter().map(|name| VmRuntime { name: (*name).into(), rootfs: Rootfs::Disk });
+        Config { vm: VmConfig { runtimes: runtimes.collect(), ..VmConfig::default() }, ..Config::default() }
+    }
+
+    #[test]
+    fn only_listed_runtimes_get_disks() {
+        let vm = with_disks(&["io.containerd.kata-clh.v2", "io.containerd.other.v2"]).vm;
+        for (runtime, expected) in [
+            ("io.containerd.kata-clh.v2", Some(Rootfs::Disk)),
+            ("io.containerd.other.v2", Some(Rootfs::Disk)),
+            ("io.containerd.kata.v2", Some(Rootfs::Share)),
+            ("/opt/bin/containerd-shim-kata-v2", Some(Rootfs::Share)),
+            ("/opt/kata/containerd-shim-runc-v2", None),
+            ("io.containerd.runc.v2", None),
+            ("io.containerd.runsc.v1", None),
+        ] {
+            assert_eq!(vm.rootfs_of(runtime), expected, "{runtime}");
+        }
+    }
+
     #[test]
     fn faults_name_their_key() {
         assert_eq!(Config::default().validate(), []);
@@ -229,6 +339,17 @@ mod tests {
                 "runDirectory",
             ),
             (Config { read_deadline: HumanDuration::default(), ..Config::default() }, "readDeadline"),
+            (with_disks(&["kata-qemu"]), "vm.runtimes[0].name"),
+            (with_disks(&["a.\"b"]), "vm.runtimes[0].name"),
+            (with_disks(&["io.containerd.runc.v2"]), "vm.runtimes[0].name"),
+            (with_disks(&["a.b", "a.b"]), "vm.runtimes[1].name"),
+            (
+                Config {
+                    vm: VmConfig { writable_disk_size: ByteSize::mib(1), ..VmConfig::default() },
+                    ..Config::default()
+                },
+                "vm.writableDiskSize",
+            ),
         ];
         for (config, place) in table {
             let faults = config.validate();

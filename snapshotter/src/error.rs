@@ -8,6 +8,7 @@ use tonic::Status;
 
 use crate::layers::LayerError;
 use crate::meta::MetaError;
+use crate::vm::VmError;
 
 /// Why an operation of the snapshotter failed.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +55,8 @@ pub enum SnapshotError {
     /// Why, as a sentence.
     #[error("d7y cannot mount this {0} image, and containerd cannot unpack one: {1}")]
     Foreign(Format, String),
+    #[error(transparent)]
+    Vm(#[from] VmError),
     #[error("{} failed", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("the operation was interrupted")]

@@ -19,7 +19,7 @@ pub(crate) fn is_unpacking(key: &str) -> bool {
 }
 
 /// Without what containerd puts before it.
-fn client_key(key: &str) -> &str {
+pub(crate) fn client_key(key: &str) -> &str {
     match namespace_of(key) {
         Some(_) => key.splitn(3, '/').nth(2).unwrap_or(key),
         None => key,

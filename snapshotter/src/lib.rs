@@ -20,6 +20,7 @@ mod error;
 mod format;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod guest_mounts;
 mod id_maps;
 mod image_service;
 pub mod images;
@@ -45,7 +46,9 @@ mod status;
 mod strangers;
 mod trace;
 mod unpack;
+mod upper;
 mod usage;
+mod vm;
 pub mod why;
 
 pub use config::Config;

@@ -1,7 +1,8 @@
 //! Kills the containers whose layers were served by a FUSE connection that has ended.
 //!
 //! Such a container can never read its missing files again, yet its pod stays Ready. After the kill, the kubelet or a restart policy
-//! starts it on new mounts. Containers on complete, directly mounted layers are left running.
+//! starts it on new mounts. Containers on complete, directly mounted layers are left running. Containers in virtual machines are found by
+//! their records, because the host's mount table does not show them.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -17,11 +18,30 @@ use tonic::Code;
 use crate::layers::{Backing, Registry};
 use crate::place::Place;
 use crate::resolve::{containerd, in_namespace};
+use crate::vm::GuestRecord;
 
 /// containerd may be restarting too, so the kill is tried this often, with [`RETRY_PAUSE`] in between.
 const ATTEMPTS: u32 = 600;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
+
+enum Lost {
+    Mount(MountPoint),
+    /// With the path of its deleted record, which reappears when the container is started again.
+    Guest(GuestRecord, PathBuf),
+}
+
+impl Lost {
+    /// The namespace and id of the container, unless it has been restarted on new mounts meanwhile.
+    fn task(&self, mounts: &[MountPoint]) -> Option<(&str, &str)> {
+        match self {
+            Self::Mount(mount) => task_at(&mount.path).filter(|_| mounts.contains(mount)),
+            Self::Guest(guest, record) => {
+                (!record.exists()).then_some((&*guest.namespace, &*guest.container))
+            }
+        }
+    }
+}
 
 /// Must be called before the records of the lost mounts are forgotten.
 pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, registry: &Registry) {
@@ -32,6 +52,17 @@ pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, re
     for mount in &lost {
         tracing::error!(path = %mount.path.display(), "a mount lost its files with the FUSE connection");
     }
+    let mut lost: Vec<_> = lost.into_iter().map(Lost::Mount).collect();
+    for (id, guest) in GuestRecord::read_all(place) {
+        GuestRecord::delete(place, id);
+        if guest.is_served {
+            tracing::error!(
+                container = guest.container,
+                "a virtual machine lost its files with the FUSE connection"
+            );
+            lost.push(Lost::Guest(guest, place.guest_record(id)));
+        }
+    }
     let Some(socket) = socket.filter(|_| !lost.is_empty()) else { return };
     let stopping = tasks.shutdown().stopping();
     tasks.spawn("lost containers", OnEnd::Expected, async move {
@@ -40,13 +71,12 @@ pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, re
     });
 }
 
-async fn kill_all(socket: PathBuf, mut lost: Vec<MountPoint>) {
+async fn kill_all(socket: PathBuf, mut lost: Vec<Lost>) {
     let client = TasksClient::new(containerd(socket));
     for _ in 0..ATTEMPTS {
-        let mut failed = Vec::new();
-        // A container that was restarted meanwhile has another mount.
-        for mount in all_mounts().into_iter().filter(|mount| lost.contains(mount)) {
-            let Some((namespace, id)) = task_at(&mount.path) else { continue };
+        let (mut failed, mounts) = (Vec::new(), all_mounts());
+        for container in lost {
+            let Some((namespace, id)) = container.task(&mounts) else { continue };
             let kill = KillRequest { container_id: id.into(), exec_id: String::new(), signal: 9, all: true };
             let Ok(request) = in_namespace(namespace, kill) else { continue };
             match tokio::time::timeout(KILL_DEADLINE, client.clone().kill(request)).await {
@@ -54,7 +84,7 @@ async fn kill_all(socket: PathBuf, mut lost: Vec<MountPoint>) {
                     tracing::warn!(namespace, container = id, "killed a container that lost its files")
                 }
                 Ok(Err(status)) if status.code() == Code::NotFound => {}
-                _ => failed.push(mount),
+                _ => failed.push(container),
             }
         }
         if failed.is_empty() {

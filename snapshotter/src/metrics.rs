@@ -9,12 +9,16 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
+use crate::config::Rootfs;
 use crate::daemon::DAEMON;
 use crate::starts::source_name;
 
 /// From a hit on the swarm's next machine to the read deadline, in seconds.
 const MISS_BUCKETS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
+
+/// From a small image to one with millions of files, in seconds.
+const MERGE_BUCKETS: [f64; 7] = [0.01, 0.05, 0.1, 0.2, 0.5, 2.0, 10.0];
 
 /// What the snapshotter counts; clones count together.
 #[derive(Debug, Clone)]
@@ -27,6 +31,9 @@ pub struct Metrics {
     pub denied_starts: Counter,
     pub unpacked_layers: Counter,
     pub mounts: Family<MountLabels, Counter>,
+    pub vm_containers: Family<RootfsLabels, Counter>,
+    pub vm_fallbacks: Family<FallbackLabels, Counter>,
+    pub disk_merge_seconds: Histogram,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -99,6 +106,44 @@ pub enum MountKind {
     Refused,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct RootfsLabels {
+    pub rootfs: Rootfs,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct FallbackLabels {
+    pub reason: FallbackReason,
+}
+
+/// Why a container got virtio-fs although its runtime is configured for a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+pub enum FallbackReason {
+    /// containerd unpacked a layer, or the image has none.
+    Unpacked,
+    /// The snapshot already has changes on the host.
+    Written,
+    /// The image exceeds the 16 TiB of an EROFS disk.
+    TooLarge,
+    /// The host's kernel did not mount the disk, which `layerDisk` requires.
+    HostMount,
+    /// The disk's metadata could not be made.
+    Failed,
+}
+
+impl Labels for RootfsLabels {
+    fn sets() -> Vec<Self> {
+        [Rootfs::Share, Rootfs::Disk, Rootfs::LayerDisk].map(|rootfs| Self { rootfs }).into()
+    }
+}
+
+impl Labels for FallbackLabels {
+    fn sets() -> Vec<Self> {
+        use FallbackReason::{Failed, HostMount, TooLarge, Unpacked, Written};
+        [Unpacked, Written, TooLarge, HostMount, Failed].map(|reason| Self { reason }).into()
+    }
+}
+
 impl Labels for PrepareLabels {
     fn sets() -> Vec<Self> {
         use PrepareOutcome as Outcome;
@@ -150,6 +195,9 @@ impl Metrics {
             denied_starts: Counter::default(),
             unpacked_layers: Counter::default(),
             mounts: Family::default(),
+            vm_containers: Family::default(),
+            vm_fallbacks: Family::default(),
+            disk_merge_seconds: Histogram::new(MERGE_BUCKETS),
         }
     }
 
@@ -178,6 +226,29 @@ impl Metrics {
             self.unpacked_layers.clone(),
         );
         registry.register_family("mounts", "Mounts of layers made, by what stands below", &self.mounts);
+        registry.register_family(
+            "vm_containers",
+            "Containers in virtual machines, by the form of root file system that they were given",
+            &self.vm_containers,
+        );
+        registry.register_family(
+            "vm_fallbacks",
+            "Containers that got virtio-fs although their runtime is configured for a disk",
+            &self.vm_fallbacks,
+        );
+        registry.register(
+            "disk_merge_seconds",
+            "Time to merge an image's layers into one disk for virtual machines",
+            self.disk_merge_seconds.clone(),
+        );
+    }
+
+    pub fn attached(&self, rootfs: Rootfs) {
+        self.vm_containers.get_or_create(&RootfsLabels { rootfs }).inc();
+    }
+
+    pub fn fell_back(&self, reason: FallbackReason) {
+        self.vm_fallbacks.get_or_create(&FallbackLabels { reason }).inc();
     }
 
     pub fn prepared(&self, outcome: PrepareOutcome) {

@@ -48,7 +48,7 @@ impl Stack {
     }
 }
 
-fn bind(directory: &Path, access: Access) -> Mount {
+pub fn bind(directory: &Path, access: Access) -> Mount {
     let access = match access {
         Access::ReadOnly => "ro",
         Access::ReadWrite => "rw",

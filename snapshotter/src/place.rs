@@ -17,12 +17,18 @@ use crate::meta::SnapshotId;
 /// | `<root>/rows` | each of its rows once more |
 /// | `<root>/s/<snapshot id>/{fs,work}` | ordinary snapshots |
 /// | `<root>/s/<snapshot id>/kept` | says that nobody knows whose the snapshot is, and that it is kept |
+/// | `<root>/s/<snapshot id>/rwlayer.img` | the writable disk of a container in a virtual machine |
+/// | `<root>/d/<mount id>` | metadata of merged disks |
 /// | `<root>/b/<mount id>` | bootstraps of mounted layers |
 /// | `<run>/fuse` | the FUSE mount |
 /// | `<run>/requests` | what it was asked and has not answered, before Linux 6.9 |
 /// | `<run>/l/<mount id>` | which layer that is |
 /// | `<run>/m/<mount id>` | mounted layers (EROFS driver) |
 /// | `<run>/m/s` | ordinary snapshots once more, read-only, where a container with a user namespace needs both |
+/// | `<run>/d/<mount id>` | the layers and extents of a merged disk |
+/// | `<run>/v/d/<mount id>` | merged disks that are mounted on the host |
+/// | `<run>/g/<snapshot id>` | what a container in a virtual machine was given |
+/// | `<run>/v/g/<snapshot id>` | overlays that are shared with virtual machines |
 #[derive(Debug, Clone)]
 pub struct Place {
     root: PathBuf,
@@ -34,9 +40,13 @@ impl Place {
     /// are private inside a container and readable by a like-numbered user outside.
     pub fn create(root: &Path, run: &Path) -> io::Result<Self> {
         let place = Self { root: root.to_owned(), run: run.to_owned() };
-        for directory in
-            [place.rows(), place.snapshots(), place.bootstraps(), place.mount_points(), place.records()]
-        {
+        let of_layers =
+            [place.rows(), place.snapshots(), place.bootstraps(), place.mount_points(), place.records()];
+        for directory in of_layers.into_iter().chain([
+            place.disk_records(),
+            place.guest_records(),
+            place.vm_mount_points(),
+        ]) {
             std::fs::create_dir_all(&directory)?;
             std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))?;
         }
@@ -120,6 +130,48 @@ impl Place {
         self.mount_points().join(id.to_string())
     }
 
+    pub fn writable_disk(&self, id: SnapshotId) -> PathBuf {
+        self.snapshot(id).join("rwlayer.img")
+    }
+
+    /// Made by the first merge, so that the first start after an upgrade needs no free space in the root directory.
+    pub fn disk_heads(&self) -> PathBuf {
+        self.root.join("d")
+    }
+
+    pub fn disk_head(&self, id: MountId) -> PathBuf {
+        self.disk_heads().join(id.to_string())
+    }
+
+    pub fn disk_records(&self) -> PathBuf {
+        self.run.join("d")
+    }
+
+    pub fn disk_record(&self, id: MountId) -> PathBuf {
+        self.disk_records().join(id.to_string())
+    }
+
+    /// Apart from the layers: containerd idmaps every mount below their directory, and fails if one is an overlay.
+    pub fn vm_mount_points(&self) -> PathBuf {
+        self.run.join("v")
+    }
+
+    pub fn disk_mount_point(&self, id: MountId) -> PathBuf {
+        self.vm_mount_points().join("d").join(id.to_string())
+    }
+
+    pub fn guest_records(&self) -> PathBuf {
+        self.run.join("g")
+    }
+
+    pub fn guest_record(&self, id: SnapshotId) -> PathBuf {
+        self.guest_records().join(id.to_string())
+    }
+
+    pub fn guest_mount_point(&self, id: SnapshotId) -> PathBuf {
+        self.vm_mount_points().join("g").join(id.to_string())
+    }
+
     /// Makes all layers of an idmapped snapshot lie below one directory: containerd clones the one that all have in common,
     /// with the mounts in it, and takes `/` for none.
     pub fn below_one_directory(&self, lowers: Vec<PathBuf>) -> Result<Vec<PathBuf>, MountError> {
@@ -144,6 +196,11 @@ pub fn numbers_in<N: FromStr>(directory: &Path) -> io::Result<Vec<N>> {
         numbers.extend(entry?.file_name().to_str().and_then(|name| name.parse().ok()));
     }
     Ok(numbers)
+}
+
+/// Whether another file system than its parent's is mounted on a directory.
+pub fn is_mount_point(directory: &Path) -> io::Result<bool> {
+    Ok(std::fs::metadata(directory)?.dev() != std::fs::metadata(directory.join(".."))?.dev())
 }
 
 /// A crash leaves the whole file or none.

@@ -1,8 +1,5 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
-use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,7 +18,7 @@ use crate::differ::{Differ, Unpackings};
 use crate::error::SnapshotError;
 use crate::id_maps::IdMaps;
 use crate::keys::is_unpacking;
-use crate::layers::{Backing, ChainLayer, LayerError, Layers, Mounted, Needs, Pins};
+use crate::layers::{Backing, ChainLayer, Disks, LayerError, Layers, Mounted, Needs, Pins};
 use crate::left::Left;
 use crate::meta::{
     Chained, Committing, Filters, Kind, MetaError, NewSnapshot, Snapshot, SnapshotId, Store, Updating, Usage,
@@ -36,7 +33,7 @@ use crate::resolve::Resolver;
 use crate::starts::Starts;
 use crate::status::chain as chain_of;
 use crate::trace::Recorder;
-use crate::usage;
+use crate::vm::{Guests, Runtimes};
 
 /// Between looks for layers that have been idle long enough to be unmounted.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
@@ -49,6 +46,10 @@ const FREED_WITHIN: Duration = Duration::from_secs(10);
 pub struct Snapshotter {
     pub(crate) store: Arc<Store>,
     pub(crate) layers: Arc<Layers>,
+    pub(crate) disks: Arc<Disks>,
+    pub(crate) guests: Guests,
+    /// None without containerd's socket.
+    pub(crate) runtimes: Option<Runtimes>,
     /// The layers that images have.
     pub(crate) image_layers: Arc<Pins>,
     pub(crate) place: Place,
@@ -188,7 +189,7 @@ impl Snapshotter {
             snapshotter.make_directories(&made, lowers.first().map(|lower| lower.as_path()))?;
             snapshotter.stack(&made, lowers)
         });
-        let mounts = stack.await?.mounts();
+        let mounts = self.mounts_for_runtime(&chain, stack.await?, is_served).await?;
         if row.kind == Kind::Active {
             self.container_stands(&row.name, &row.parent, is_served);
         }
@@ -208,11 +209,13 @@ impl Snapshotter {
         blocking(move || {
             let row = snapshotter.store.get(&committing.key);
             if let Some(active) = row.ok().filter(|row| row.kind == Kind::Active) {
+                snapshotter.guests.check_commit(active.id)?;
                 // Of one that was never mounted.
                 snapshotter.make_directories(&active, None)?;
                 committing.usage = snapshotter.measure(active.id)?;
             }
-            snapshotter.store.commit(committing)?;
+            let committed = snapshotter.store.commit(committing)?;
+            snapshotter.guests.release(committed.id);
             Ok(())
         })
         .await
@@ -223,7 +226,8 @@ impl Snapshotter {
         let snapshotter = Arc::clone(self);
         blocking(move || {
             let chain = snapshotter.store.chain(&key).unwrap_or_default();
-            snapshotter.store.remove(&key)?;
+            let removed = snapshotter.store.remove(&key)?;
+            snapshotter.guests.release(removed.id);
             if chain.first().is_some_and(|row| row.kind != Kind::Committed) {
                 let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task()));
                 snapshotter.layers.were_used(&layers.collect());
@@ -342,6 +346,11 @@ impl Snapshotter {
     }
 
     fn sweep(&self, idle: Duration) {
+        self.guests.sweep(|| {
+            let rows = self.store.list(&Filters::default());
+            rows.iter().filter(|row| row.kind == Kind::Active).map(|row| row.id).collect()
+        });
+        self.disks.sweep(|| self.needs(), idle);
         self.layers.sweep(|| self.needs(), idle);
     }
 
@@ -443,40 +452,6 @@ impl Snapshotter {
             false => Err(SnapshotError::NoIdMaps(why.clone())),
         }
     }
-
-    /// The root of what a container sees has the attributes of the upper directory: they are copied from below.
-    pub(crate) fn make_directories(&self, row: &Snapshot, lower: Option<&Path>) -> Result<(), SnapshotError> {
-        let (upper, work) = (self.place.upper(row.id), self.place.work(row.id));
-        if upper.exists() {
-            return Ok(());
-        }
-        let made = self.place.snapshot(row.id).join("new");
-        fs::create_dir_all(&made).map_err(SnapshotError::file(&made))?;
-        let attributes = lower.map_or(Ok((0o755, 0, 0)), |lower| {
-            let metadata = fs::metadata(lower).map_err(SnapshotError::file(lower))?;
-            Ok::<_, SnapshotError>((metadata.mode() & 0o7777, metadata.uid(), metadata.gid()))
-        })?;
-        set_attributes(&made, attributes).map_err(SnapshotError::file(&made))?;
-        if let Some(id_maps) = IdMaps::from_labels(&row.labels)? {
-            id_maps.give_root(&made).map_err(SnapshotError::file(&made))?;
-        }
-        fs::create_dir_all(&work).map_err(SnapshotError::file(&work))?;
-        fs::rename(&made, &upper).map_err(SnapshotError::file(&upper))
-    }
-
-    pub(crate) fn measure(&self, id: SnapshotId) -> Result<Usage, SnapshotError> {
-        let upper = self.place.upper(id);
-        // One whose layers could not be mounted yet.
-        if !upper.exists() {
-            return Ok(Usage::default());
-        }
-        usage::of_directory(&upper).map_err(SnapshotError::file(&upper))
-    }
-}
-
-fn set_attributes(path: &Path, (mode, uid, gid): (u32, u32, u32)) -> io::Result<()> {
-    std::os::unix::fs::chown(path, Some(uid), Some(gid))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
 /// Runs what may wait for the disk where waiting is allowed.

@@ -33,8 +33,8 @@ use crate::format::RootFormat;
 use crate::image_service::ImageService;
 use crate::images;
 use crate::layers::{
-    Connection, FUSE_DESCRIPTOR, Failures, KeptFor, LayerFilesystem, Layers, LayersParts, Pins, Reader,
-    Registry, earlier, id_mapped_mounts,
+    Connection, Disks, DisksParts, FUSE_DESCRIPTOR, Failures, KeptFor, LayerFilesystem, Layers, LayersParts,
+    Pins, Reader, Registry, earlier, id_mapped_mounts,
 };
 use crate::lost;
 use crate::meta::{MetaError, Store};
@@ -48,6 +48,7 @@ use crate::sockets::{Inherited, Sockets};
 use crate::starts::Starts;
 use crate::strangers;
 use crate::trace::Recorder;
+use crate::vm::{Guests, Runtimes};
 use crate::why;
 
 /// Requests of one connection at once: containerd sends all of a node's over one.
@@ -154,7 +155,7 @@ async fn take_over(
     Watched { metrics, spans, lock, inherited }: Watched,
 ) -> anyhow::Result<(Arc<Snapshotter>, Arc<Session>)> {
     let store = open_rows(config, &place)?;
-    let registry = Registry::open(&place.records(), &place.mount_points())?;
+    let registry = Arc::new(Registry::open(&place.records(), &place.mount_points())?);
     let recorder = Arc::new(Recorder::default());
     let starts = Arc::new(Starts::default());
     let filesystem = Arc::new(LayerFilesystem::new(Arc::new(Reader {
@@ -175,23 +176,26 @@ async fn take_over(
     }
     let id_mapped = id_mapped_mounts(connection.driver, &place).await;
     say_who_is_lazy(&id_mapped);
-    let layers = Arc::new(Layers::new(LayersParts {
+    tracing::info!(driver = ?connection.driver, "layers are mounted with this driver");
+    let is_new = !connection.is_live();
+    let parts = LayersParts {
         peer: peer.clone(),
         registry,
         filesystem: Arc::clone(&filesystem),
         driver: connection.driver,
         place: place.clone(),
         metrics: metrics.clone(),
-    }));
-    tracing::info!(driver = ?connection.driver, "layers are mounted with this driver");
-    let is_new = !connection.is_live();
-    layers.adopt(!is_new)?;
+    };
+    let (layers, disks, guests) = adopt(config, parts, !is_new)?;
     let session = Arc::new(connection.serve(&place, filesystem)?);
     keep_at_service_manager(&session, is_new);
     let content = config.containerd.socket.clone().map(ContainerdContent::new);
     let snapshotter = Snapshotter {
         store,
         layers,
+        disks,
+        guests,
+        runtimes: config.containerd.socket.clone().map(|socket| Runtimes::new(socket, config.vm.clone())),
         image_layers: Arc::new(Pins::new(KeptFor::Images)),
         place,
         id_mapped,
@@ -216,6 +220,28 @@ async fn take_over(
     };
     snapshotter.look_at_images();
     Ok((Arc::new(snapshotter), session))
+}
+
+/// Takes over the previous snapshotter's layers, disks and guests. `live` says that its FUSE connection outlived it.
+fn adopt(
+    config: &Config,
+    parts: LayersParts,
+    live: bool,
+) -> anyhow::Result<(Arc<Layers>, Arc<Disks>, Guests)> {
+    let (registry, filesystem) = (Arc::clone(&parts.registry), Arc::clone(&parts.filesystem));
+    let (place, metrics) = (parts.place.clone(), parts.metrics.clone());
+    let layers = Arc::new(Layers::new(parts));
+    let parts = DisksParts {
+        layers: Arc::clone(&layers),
+        registry,
+        filesystem,
+        place: place.clone(),
+        metrics: metrics.clone(),
+    };
+    let disks = Arc::new(Disks::adopt(parts, live));
+    layers.adopt(live)?;
+    let guests = Guests::adopt(place, Arc::clone(&disks), metrics, config.vm.writable_disk_size.as_u64());
+    Ok((layers, disks, guests))
 }
 
 fn waits(config: &Config) -> Waits {

@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 use crate::error::{SnapshotError, UnpackError};
 use crate::layers::{DeviceError, LayerError};
 use crate::meta::MetaError;
+use crate::vm::VmError;
 
 impl From<SnapshotError> for Status {
     fn from(error: SnapshotError) -> Self {
@@ -35,6 +36,7 @@ fn code(error: &SnapshotError) -> Code {
         SnapshotError::NoIdMaps(_) | SnapshotError::Unproven { .. } | SnapshotError::Foreign(..) => {
             Code::FailedPrecondition
         }
+        SnapshotError::Vm(error) => vm_code(error),
         SnapshotError::File { .. } | SnapshotError::Interrupted => Code::Internal,
     }
 }
@@ -54,6 +56,16 @@ fn meta_code(error: &MetaError) -> Code {
         MetaError::Database(_) | MetaError::Row(_) | MetaError::Damaged | MetaError::Copies(_) => {
             Code::Internal
         }
+    }
+}
+
+fn vm_code(error: &VmError) -> Code {
+    match error {
+        VmError::Containerd(_) => Code::Unavailable,
+        VmError::UserNamespace | VmError::Changed(_) | VmError::Commit => Code::FailedPrecondition,
+        VmError::SizeLabel(_) => Code::InvalidArgument,
+        VmError::Removed => Code::NotFound,
+        VmError::Format(_) | VmError::File { .. } | VmError::Disk(_) | VmError::Mount(_) => Code::Internal,
     }
 }
 

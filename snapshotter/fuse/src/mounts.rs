@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno as Os;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::unistd::chdir;
 use parking_lot::Mutex;
 
 pub use crate::id_mapped::{IdMappedMounts, probe_id_mapped_mounts};
@@ -116,6 +118,37 @@ pub fn mount_overlay(
     let flags = if upper.is_some() { MsFlags::empty() } else { MsFlags::MS_RDONLY };
     mount(Some("overlay"), target, Some("overlay"), flags, Some(options.as_os_str()))
         .map_err(mount_error("overlay", target))
+}
+
+/// Stacks `lowers`, the topmost first, so that all files have one device number and distinct inode numbers.
+pub fn mount_overlay_with_xino(
+    lowers: &[PathBuf],
+    upper: OverlayUpper<'_>,
+    target: &Path,
+) -> Result<(), MountError> {
+    let mount_from = |base: Option<&Path>| {
+        let relative = |lower| base.and_then(|base| Path::strip_prefix(lower, base).ok()).unwrap_or(lower);
+        let mut options = Options::default();
+        options.paths("lowerdir", &lowers.iter().map(PathBuf::as_path).map(relative).collect::<Vec<_>>())?;
+        options.path("upperdir", upper.upper, b",:\\")?;
+        options.path("workdir", upper.work, b",:\\")?;
+        options.flag("index=off,xino=on");
+        mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.finish()?.as_os_str()))
+            .map_err(mount_error("overlay", target))
+    };
+    let mut parents = lowers.iter().take(1).flat_map(|first| first.ancestors().skip(1));
+    let common = parents.find(|parent| lowers.iter().all(|lower| lower.starts_with(parent)));
+    match (mount_from(None), common) {
+        // Relative paths are shorter. The thread gets its own working directory, so that the process keeps its one.
+        (Err(MountError::OptionsTooLong(_)), Some(common)) => std::thread::scope(|scope| {
+            let mounting = scope.spawn(|| {
+                let entered = unshare(CloneFlags::CLONE_FS).and_then(|()| chdir(common));
+                entered.map_err(mount_error("overlay", target)).and_then(|()| mount_from(Some(common)))
+            });
+            mounting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        }),
+        (mounted, _) => mounted,
+    }
 }
 
 /// Makes `source` visible at `target`, read-only.

@@ -13,6 +13,7 @@ use d7y_image::Tree;
 use d7y_types::ByteRange;
 use parking_lot::RwLock;
 
+use crate::layers::disk_file::DiskFile;
 use crate::layers::reads::{Reader, Source};
 use crate::layers::registry::{FIRST_ID, MountId};
 use crate::layers::tree;
@@ -21,9 +22,17 @@ use crate::layers::tree;
 pub const DEVICES: &str = "d";
 /// Inside the FUSE mount: the directory of layer trees, one directory per mount id.
 pub const TREES: &str = "t";
+/// Inside the FUSE mount: the directory of merged disks, one directory per id.
+pub const DISKS: &str = "v";
+/// A merged disk in its directory. Kata's Go runtime accepts no other name.
+pub const DISK_FILE: &str = "layer.erofs";
 
 const DEVICES_NODE: NodeId = NodeId(2);
 const TREES_NODE: NodeId = NodeId(3);
+const DISKS_NODE: NodeId = NodeId(4);
+/// The upper halves of the node ids of a disk. No mount has these ids, so an older snapshotter answers ESTALE for them.
+const DISK_DIRECTORY_NODES: u32 = 1;
+const DISK_FILE_NODES: u32 = 2;
 
 /// One mounted layer as the FUSE mount shows it.
 pub struct LayerNode {
@@ -37,23 +46,27 @@ pub struct LayerNode {
 ///
 /// | Path | Node id |
 /// |---|---|
-/// | `/`, `/d`, `/t` | 1, 2, 3 |
+/// | `/`, `/d`, `/t`, `/v` | 1, 2, 3, 4 |
 /// | `/d/<id>`: the layer's device | the mount id |
 /// | `/t/<id>/..`: the layer's files | mount id in the upper, node of the tree in the lower 32 bits |
+/// | `/v/<id>`, `/v/<id>/layer.erofs`: a merged disk | 1 or 2 in the upper, its id in the lower 32 bits |
 pub struct LayerFilesystem {
     reader: Arc<Reader>,
     layers: RwLock<HashMap<MountId, Arc<LayerNode>>>,
+    disks: RwLock<HashMap<MountId, Arc<DiskFile>>>,
 }
 
 enum Place {
     Top(NodeId),
     Device(Arc<LayerNode>),
     Tree(MountId, Arc<Source>, Arc<Tree>, d7y_image::NodeId),
+    DiskDirectory(u32),
+    Disk(Arc<DiskFile>),
 }
 
 impl LayerFilesystem {
     pub fn new(reader: Arc<Reader>) -> Self {
-        Self { reader, layers: RwLock::default() }
+        Self { reader, layers: RwLock::default(), disks: RwLock::default() }
     }
 
     /// Shows a layer. What it shows under an id must never change.
@@ -61,8 +74,18 @@ impl LayerFilesystem {
         self.layers.write().insert(id, Arc::new(node));
     }
 
+    /// Shows a merged disk. Disks and layers take their ids from one sequence.
+    pub(super) fn show_disk(&self, id: MountId, disk: DiskFile) {
+        self.disks.write().insert(id, Arc::new(disk));
+    }
+
     pub fn hide(&self, id: MountId) {
         self.layers.write().remove(&id);
+        self.disks.write().remove(&id);
+    }
+
+    fn disk(&self, id: u32) -> Result<Arc<DiskFile>, Errno> {
+        self.disks.read().get(&MountId(id)).cloned().ok_or(Errno::STALE)
     }
 
     fn layer(&self, id: u32) -> Result<Arc<LayerNode>, Errno> {
@@ -74,6 +97,8 @@ impl LayerFilesystem {
         match high {
             0 if low < FIRST_ID => Ok(Place::Top(node)),
             0 => self.layer(low).map(Place::Device),
+            DISK_DIRECTORY_NODES => self.disk(low).map(|_| Place::DiskDirectory(low)),
+            DISK_FILE_NODES => self.disk(low).map(Place::Disk),
             id => {
                 let layer = self.layer(id)?;
                 let tree = layer.tree.clone().filter(|tree| (low as usize) < tree.node_count());
@@ -83,13 +108,13 @@ impl LayerFilesystem {
         }
     }
 
-    /// A layer that a directory of layers lists.
-    fn listed(&self, directory: NodeId, name: &OsStr) -> Result<(NodeId, Arc<LayerNode>), Errno> {
+    /// A layer or disk that a top directory lists.
+    fn listed(&self, directory: NodeId, name: &OsStr) -> Result<NodeId, Errno> {
         let id = name.to_str().and_then(|name| name.parse().ok()).ok_or(Errno::NO_ENTRY)?;
-        let layer = self.layer(id).map_err(|_| Errno::NO_ENTRY)?;
-        match directory {
-            DEVICES_NODE => Ok((NodeId(id.into()), layer)),
-            TREES_NODE if layer.tree.is_some() => Ok((NodeId(u64::from(id) << 32), layer)),
+        match (directory, self.layer(id)) {
+            (DEVICES_NODE, Ok(_)) => Ok(node_id(0, id)),
+            (TREES_NODE, Ok(layer)) if layer.tree.is_some() => Ok(node_id(id, 0)),
+            (DISKS_NODE, _) if self.disk(id).is_ok() => Ok(node_id(DISK_DIRECTORY_NODES, id)),
             _ => Err(Errno::NO_ENTRY),
         }
     }
@@ -97,14 +122,15 @@ impl LayerFilesystem {
     fn list_top(&self, node: NodeId) -> Vec<(String, NodeId, FileKind)> {
         if node == NodeId::ROOT {
             let entry = |name: &str, node| (name.into(), node, FileKind::Directory);
-            return vec![entry(DEVICES, DEVICES_NODE), entry(TREES, TREES_NODE)];
+            return vec![entry(DEVICES, DEVICES_NODE), entry(TREES, TREES_NODE), entry(DISKS, DISKS_NODE)];
         }
         let kind = if node == DEVICES_NODE { FileKind::Regular } else { FileKind::Directory };
         let mut ids: Vec<_> = self.layers.read().keys().copied().collect();
+        ids.extend(self.disks.read().keys());
         ids.sort_unstable();
         let found = ids.into_iter().filter_map(|id| {
             let name = id.to_string();
-            let (node, _) = self.listed(node, OsStr::new(&name)).ok()?;
+            let node = self.listed(node, OsStr::new(&name)).ok()?;
             Some((name, node, kind))
         });
         found.collect()
@@ -117,10 +143,13 @@ impl Filesystem for LayerFilesystem {
             Place::Top(NodeId::ROOT) => match name.to_str() {
                 Some(DEVICES) => DEVICES_NODE,
                 Some(TREES) => TREES_NODE,
+                Some(DISKS) => DISKS_NODE,
                 _ => return Err(Errno::NO_ENTRY),
             },
-            Place::Top(directory) => self.listed(directory, name)?.0,
-            Place::Device(_) => return Err(Errno::NOT_A_DIRECTORY),
+            Place::Top(directory) => self.listed(directory, name)?,
+            Place::DiskDirectory(id) if name == DISK_FILE => node_id(DISK_FILE_NODES, id),
+            Place::DiskDirectory(_) => return Ok(None),
+            Place::Device(_) | Place::Disk(_) => return Err(Errno::NOT_A_DIRECTORY),
             Place::Tree(id, _, tree, directory) => {
                 tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?;
                 match tree.child(directory, name.as_bytes()) {
@@ -135,7 +164,8 @@ impl Filesystem for LayerFilesystem {
     fn attributes(&self, node: NodeId) -> Result<Attributes, Errno> {
         match self.place(node)? {
             // Root alone may enter, as with every place of layers.
-            Place::Top(_) => Ok(plain(FileKind::Directory, 0o700, 0)),
+            Place::Top(_) | Place::DiskDirectory(_) => Ok(plain(FileKind::Directory, 0o700, 0)),
+            Place::Disk(disk) => Ok(plain(FileKind::Regular, 0o400, disk.bytes())),
             Place::Device(layer) => Ok(plain(FileKind::Regular, 0o400, layer.device_bytes)),
             Place::Tree(_, _, tree, node) => Ok(tree::attributes(tree.node(node))),
         }
@@ -148,7 +178,8 @@ impl Filesystem for LayerFilesystem {
                 Ok(content) => (source, content.offset, content.length),
                 Err(errno) => return reply.error(errno),
             },
-            Ok(Place::Top(_)) => return reply.error(Errno::IS_A_DIRECTORY),
+            Ok(Place::Disk(disk)) => return disk.read(&self.reader, range, reply),
+            Ok(Place::Top(_) | Place::DiskDirectory(_)) => return reply.error(Errno::IS_A_DIRECTORY),
             Err(errno) => return reply.error(errno),
         };
         let length = range.length.min(bytes.saturating_sub(range.offset));
@@ -173,7 +204,10 @@ impl Filesystem for LayerFilesystem {
                     }
                 }
             }
-            Place::Device(_) => return Err(Errno::NOT_A_DIRECTORY),
+            Place::DiskDirectory(id) => {
+                let _ = listing.add(OsStr::new(DISK_FILE), node_id(DISK_FILE_NODES, id), FileKind::Regular);
+            }
+            Place::Device(_) | Place::Disk(_) => return Err(Errno::NOT_A_DIRECTORY),
             Place::Tree(id, _, tree, directory) => {
                 let children = tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?;
                 let done = listing.next.max(offset) - listing.next;
@@ -192,7 +226,7 @@ impl Filesystem for LayerFilesystem {
     fn read_link(&self, node: NodeId) -> Result<Cow<'_, [u8]>, Errno> {
         match self.place(node)? {
             Place::Tree(_, _, tree, node) => tree::link_target(tree.node(node)).map(Cow::Owned),
-            Place::Top(_) | Place::Device(_) => Err(Errno::INVALID),
+            _ => Err(Errno::INVALID),
         }
     }
 
@@ -202,7 +236,7 @@ impl Filesystem for LayerFilesystem {
                 let value = tree.node(node).xattr(name.as_bytes()).ok_or(Errno::NO_DATA)?;
                 Ok(Cow::Owned(value.to_vec()))
             }
-            Place::Top(_) | Place::Device(_) => Err(Errno::NO_DATA),
+            _ => Err(Errno::NO_DATA),
         }
     }
 
@@ -232,6 +266,10 @@ impl Listing<'_, '_> {
         }
         self.sink.add(&DirectoryEntry { name, node, kind, next: self.next })
     }
+}
+
+fn node_id(high: u32, low: u32) -> NodeId {
+    NodeId(u64::from(high) << 32 | u64::from(low))
 }
 
 fn plain(kind: FileKind, permissions: u16, size: u64) -> Attributes {

@@ -26,6 +26,8 @@
 
 mod chunks;
 mod device;
+mod disk_file;
+mod disks;
 pub(crate) mod earlier;
 mod error;
 mod filesystem;
@@ -42,6 +44,7 @@ mod tree;
 mod whiteouts;
 
 pub use device::{Device, DeviceError, DeviceSlot};
+pub use disks::{Disk, DiskError, Disks, DisksParts};
 pub use error::LayerError;
 pub use filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 pub use needs::Needs;

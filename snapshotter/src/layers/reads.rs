@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use d7y_fuse::{Errno, ReadReply, Unread};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::{RangePresent, Reason, Source as Giver};
 use d7y_types::{ByteRange, Caller, Ids, Sha256Digest};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
@@ -71,6 +73,14 @@ pub struct Source {
     pub slot: Arc<DeviceSlot>,
     /// The layout that the bootstrap in use was made for: a device of another one must not be read through it.
     pub layout: Sha256Digest,
+}
+
+/// A range of a layer's device that makes up part of a reply.
+pub struct Part {
+    pub source: Arc<Source>,
+    pub range: ByteRange,
+    /// Its offset in the reply.
+    pub position: usize,
 }
 
 /// Answers reads of layer devices: at once what is there, later what the peer must fetch first.
@@ -160,19 +170,61 @@ impl Miss<'_> {
 impl Reader {
     /// Answers a read of a range inside the device. Hits are answered on the caller's thread, without allocation.
     pub fn read(self: &Arc<Self>, source: &Arc<Source>, range: ByteRange, reply: ReadReply) {
-        let (reply, unreadable) = match source.slot.ready().filter(|device| device.layout == source.layout) {
-            Some(device) if matches!(device.missing(range), Ok(None)) => {
-                self.touch(source, &device, range);
-                self.metrics.read(ReadResult::Hit);
-                source.slot.touched.note(range);
-                match reply.file(device.file(), range) {
-                    Ok(()) => return,
-                    Err(unread) => (refused(source, range, unread), true),
-                }
-            }
-            _ => (reply, false),
+        let (reply, unreadable) = match self.hit(source, range) {
+            Some(device) => match reply.file(device.file(), range) {
+                Ok(()) => return,
+                Err(unread) => (refused(source, range, unread), true),
+            },
+            None => (reply, false),
         };
         self.wait(source, Waiting { range, deadline: Instant::now() + self.deadline, unreadable }, reply);
+    }
+
+    /// Answers with `bytes` after filling in the parts. Missing parts are fetched concurrently, under one deadline.
+    pub(super) fn read_parts(self: &Arc<Self>, mut parts: Vec<Part>, mut bytes: Vec<u8>, reply: ReadReply) {
+        parts.retain(|Part { source, range, position }| {
+            let out = &mut bytes[*position..][..range.length as usize];
+            self.hit(source, *range)
+                .is_none_or(|device| device.file().read_exact_at(out, range.offset).is_err())
+        });
+        if parts.is_empty() {
+            return reply.data(&bytes);
+        }
+        let (reader, deadline) = (Arc::clone(self), Instant::now() + self.deadline);
+        let missed = async move {
+            let fetched = join_all(parts.iter().map(|part| reader.fetch_part(part, deadline))).await;
+            for (part, fetched) in parts.iter().zip(fetched) {
+                let Some(fetched) = fetched else { return reply.error(Errno::IO) };
+                bytes[part.position..][..fetched.len()].copy_from_slice(&fetched);
+            }
+            reply.data(&bytes);
+        };
+        self.waiting.spawn_on(missed, &self.runtime);
+    }
+
+    /// The device, if the range is present in it. Counts the read in that case.
+    fn hit(&self, source: &Source, range: ByteRange) -> Option<Arc<Device>> {
+        let device = source.slot.ready().filter(|device| device.layout == source.layout);
+        let device = device.filter(|device| matches!(device.missing(range), Ok(None)))?;
+        self.touch(source, &device, range);
+        self.metrics.read(ReadResult::Hit);
+        source.slot.touched.note(range);
+        Some(device)
+    }
+
+    async fn fetch_part(&self, Part { source, range, .. }: &Part, deadline: Instant) -> Option<Vec<u8>> {
+        for unreadable in [false, true] {
+            let device = match self.obtain(source, Waiting { range: *range, deadline, unreadable }).await? {
+                Readable::Bytes(bytes) => return Some(bytes),
+                Readable::FromDevice(device) => device,
+            };
+            let mut bytes = vec![0; range.length as usize];
+            match device.file().read_exact_at(&mut bytes, range.offset) {
+                Ok(()) => return Some(bytes),
+                Err(error) => log_unreadable(source, *range, &error),
+            }
+        }
+        None
     }
 
     fn wait(self: &Arc<Self>, source: &Arc<Source>, waiting: Waiting, reply: ReadReply) {
@@ -189,10 +241,19 @@ impl Reader {
 
     /// Gives the reply back when the device did not answer it in the end.
     async fn miss(&self, source: &Source, waiting: Waiting, reply: ReadReply) -> Option<Unread> {
+        match self.obtain(source, waiting).await {
+            Some(Readable::FromDevice(device)) => return reply.file(device.file(), waiting.range).err(),
+            Some(Readable::Bytes(bytes)) => reply.data(&bytes),
+            None => reply.error(Errno::IO),
+        }
+        None
+    }
+
+    /// Fetches a missing range, and logs and counts the outcome. None if the read fails.
+    async fn obtain(&self, source: &Source, waiting: Waiting) -> Option<Readable> {
         let (layer, range) = (source.slot.task, waiting.range);
         if self.failures.repeats(layer, range) {
             self.metrics.read(ReadResult::Failed);
-            reply.error(Errno::IO);
             return None;
         }
         let (began, request) = (Instant::now(), self.ids.request());
@@ -211,18 +272,11 @@ impl Reader {
             Ok(readable) => {
                 self.metrics.read(ReadResult::Miss);
                 source.slot.touched.note(range);
-                match readable {
-                    Readable::FromDevice(device) => reply.file(device.file(), range).err(),
-                    Readable::Bytes(bytes) => {
-                        reply.data(&bytes);
-                        None
-                    }
-                }
+                Some(readable)
             }
             Err(_) => {
                 self.metrics.read(ReadResult::Failed);
                 self.failures.note(layer, range);
-                reply.error(Errno::IO);
                 None
             }
         }
@@ -294,9 +348,13 @@ impl Reader {
 
 /// The read of what the disk has taken and does not give back, to be answered with what the peer has of it.
 fn refused(source: &Source, range: ByteRange, Unread { reply, error }: Unread) -> ReadReply {
+    log_unreadable(source, range, &error);
+    reply
+}
+
+fn log_unreadable(source: &Source, range: ByteRange, error: &io::Error) {
     let (layer, offset, bytes) = (source.slot.task, range.offset, range.length);
     tracing::warn!(%layer, offset, bytes, %error, "the disk does not give back a part of a layer; the peer is asked for it");
-    reply
 }
 
 fn about(wait: &Wait, error: Option<&ReadError>) -> About {

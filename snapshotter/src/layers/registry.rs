@@ -139,14 +139,16 @@ impl Registry {
         if let Some(id) = state.ids.get(&record.key) {
             return Ok(*id);
         }
-        let id = MountId(state.next);
-        let next = state.next.checked_add(1).ok_or(RegistryError::NumbersExhausted)?;
-        self.write(NEXT, next.to_string().as_bytes())?;
-        state.next = next;
+        let id = self.take_next(&mut state)?;
         let encoded = serde_json::to_vec(record).expect("a record is plain data");
         self.write(&id.to_string(), &encoded)?;
         state.insert(id, record.clone());
         Ok(id)
+    }
+
+    /// A number for a merged disk, which keeps its own record.
+    pub fn reserve(&self) -> Result<MountId, RegistryError> {
+        self.take_next(&mut self.state.lock())
     }
 
     /// Forgets mounts that are no more.
@@ -162,6 +164,12 @@ impl Registry {
                 state.ids.remove(&record.key);
             }
         }
+    }
+
+    fn take_next(&self, state: &mut State) -> Result<MountId, RegistryError> {
+        let next = state.next.checked_add(1).ok_or(RegistryError::NumbersExhausted)?;
+        self.write(NEXT, next.to_string().as_bytes())?;
+        Ok(MountId(std::mem::replace(&mut state.next, next)))
     }
 
     fn write(&self, name: &str, content: &[u8]) -> Result<(), RegistryError> {

@@ -77,7 +77,7 @@ pub struct Layers {
 
 pub struct LayersParts {
     pub peer: LocalClient,
-    pub registry: Registry,
+    pub registry: Arc<Registry>,
     pub filesystem: Arc<LayerFilesystem>,
     pub driver: Driver,
     pub place: Place,
@@ -608,7 +608,7 @@ impl Layers {
     }
 
     /// One for each layer; of a layer that images give several diff ids, which is proven when it is open.
-    fn slot(&self, layer: &LayerRef) -> Arc<DeviceSlot> {
+    pub(super) fn slot(&self, layer: &LayerRef) -> Arc<DeviceSlot> {
         let (mut slots, new) = (self.slots.lock(), || Arc::new(DeviceSlot::new(layer.clone())));
         let slot = slots.entry(layer.task()).or_insert_with(new);
         match slot.layer.content_digest() == layer.content_digest() {

@@ -1,5 +1,5 @@
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -156,4 +156,20 @@ fn idmapped_layers_are_tried_without_a_trace() {
     assert_eq!(found, IdMappedMounts::Work);
     assert!(fs::read_dir(scratch.path()).unwrap().next().is_none(), "files are left");
     assert!(mounts::mount_points_below(scratch.path()).unwrap().is_empty(), "mounts are left");
+}
+
+#[test]
+fn xino_overlay_takes_more_layers_than_a_page_of_paths() {
+    let (mounted, _) = served_device();
+    let (lowest, _lowest) = mount_layer(&mounted, "layer", DeviceReads::Buffered);
+    let scratch = &mounted.scratch;
+    let mut lowers: Vec<_> = (0..400).map(|number| scratch.directory(&number.to_string())).collect();
+    lowers.push(lowest);
+    let [upper, work, target] = ["upper", "work", "root"].map(|name| scratch.directory(name));
+    let before = std::env::current_dir().unwrap();
+    mounts::mount_overlay_with_xino(&lowers, OverlayUpper { upper: &upper, work: &work }, &target).unwrap();
+    let _guard = MountGuard::new(&target);
+    assert_eq!(std::env::current_dir().unwrap(), before);
+    let device = |path: &Path| fs::metadata(path).unwrap().dev();
+    assert_eq!(device(&target.join(FILE_NAME)), device(&target));
 }

@@ -204,6 +204,7 @@ impl Host {
             systemd::shut_down(&UNITS.map(|(unit, _, _)| unit))?;
         }
         self.warn_of_leftovers(report);
+        unmount_below(&self.settings.snapshotter.run_directory.join("v"))?;
         unmount_below(&self.settings.snapshotter.run_directory.join("m"))?;
         unmount_below(&self.settings.snapshotter.run_directory.join("fuse"))?;
         unmount_below(Path::new("/run/d7y"))?;
