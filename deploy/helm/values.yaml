@@ -86,6 +86,8 @@ node:
   controlPlane: false
   # The settings of each node's peer and snapshotter.
   peer: {}
+  # Kata Containers get lazy images by virtio-fs without a setting. To give a runtime disks instead (docs/how-to/kata.md):
+  #   snapshotter: {vm: {runtimes: [{name: io.containerd.kata-qemu-runtime-rs.v2, rootfs: disk}]}}
   snapshotter: {}
   # A Secret whose key peer.yaml is merged over `peer`, in host mode. Restart the DaemonSet after you change it.
   configSecret: ""

@@ -13,7 +13,9 @@ const EVERYTHING: &str = "networkPolicy.enabled=true,networkPolicy.nodeCIDRs={10
 fn helm(program: &Path, command: &str, values: &str) -> Result<String, String> {
     let mut helm = Command::new(program);
     helm.env_clear().current_dir(ROOT).args(command.split(' ')).args(["deploy/helm", "--namespace", "d7y"]);
-    let output = helm.args(["--kube-version", "1.34.0", "--set", values]).output().expect("helm starts");
+    // `install` takes its version from the client, or from a cluster.
+    helm.args(if command.starts_with("install") { &[][..] } else { &["--kube-version", "1.34.0"] });
+    let output = helm.args(["--set", values]).output().expect("helm starts");
     let [out, errors] =
         [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     if output.status.success() { Ok(out) } else { Err(errors + &out) }
@@ -51,6 +53,18 @@ fn values_select_what_is_rendered() {
 }
 
 #[test]
+fn kata_runtimes_reach_the_snapshotter_and_the_notes() {
+    let Some(program) = crate::tool("helm") else { return };
+    let runtime = "node.snapshotter.vm.runtimes[0]";
+    let values = format!("{runtime}.name=io.containerd.kata.v2,{runtime}.rootfs=layerDisk");
+    let [plain, kata] =
+        ["", &values].map(|values| helm(&program, "install d7y --dry-run=client", values).unwrap());
+    for text in ["layerDisk", "Confidential containers are not served lazily"] {
+        assert!(kata.contains(text) && !plain.contains(text), "{text}");
+    }
+}
+
+#[test]
 fn bad_values_fail_with_their_key() {
     let Some(program) = crate::tool("helm") else { return };
     for (values, key) in [
@@ -68,6 +82,7 @@ fn bad_values_fail_with_their_key() {
         ("node.peer.store.limit=large", "node.peer.store.limit"),
         ("node.peer.store=1GiB", "node.peer.store"),
         ("node.snapshotter.driver=overlay", "node.snapshotter.driver"),
+        ("node.snapshotter.vm.runtimes[0].rootfs=erofs", "node.snapshotter.vm.runtimes[0].rootfs"),
         ("scheduler.config.settle=3", "scheduler.config.settle"),
         ("manager.config.rest.plaintext=maybe", "manager.config.rest.plaintext"),
         ("origin.registries[0].hostname=a", "origin.registries[0].hostname"),

@@ -8,7 +8,7 @@ use anyhow::Result;
 use super::check::{Check, Mend};
 use super::machine::{Machine, PluginState};
 use super::settings::{Settings, is_forbidden};
-use super::{Args, DEFAULT_SNAPSHOTTER, pods};
+use super::{Args, DEFAULT_SNAPSHOTTER, kata, pods};
 use crate::containerd::{self, Document, NAME as PLUGIN, Registries, Stanza, UserNamespaces, Version};
 
 const VERSION: &str = "containerd.version";
@@ -23,7 +23,7 @@ pub async fn check(
     machine: &impl Machine,
     user_namespaces: UserNamespaces,
 ) -> Vec<Check> {
-    let mut checks = versioned(args, settings, user_namespaces);
+    let mut checks = versioned(args, settings, machine, user_namespaces);
     match &settings.snapshotter.containerd.socket {
         Some(socket) => match machine.plugin(socket).await {
             Err(_) if !machine.is_root() => {
@@ -72,7 +72,12 @@ fn kubelet(args: &Args, settings: &Settings) -> Option<Check> {
 }
 
 /// The program, and what it makes of its configuration.
-fn versioned(args: &Args, settings: &Settings, user_namespaces: UserNamespaces) -> Vec<Check> {
+fn versioned(
+    args: &Args,
+    settings: &Settings,
+    machine: &impl Machine,
+    user_namespaces: UserNamespaces,
+) -> Vec<Check> {
     if is_forbidden(&args.containerd_config) {
         let detail = format!("not checked: only root can read {}", args.containerd_config.display());
         return vec![Check::warning(CONFIG, detail, Mend::sudo())];
@@ -95,13 +100,15 @@ fn versioned(args: &Args, settings: &Settings, user_namespaces: UserNamespaces) 
     let found = Check::ok(VERSION, format!("{} is version {version}", args.containerd.display()));
     let effective = containerd::dump(&args.containerd, &args.containerd_config);
     let registries = effective.as_ref().ok().and_then(|effective| registries(args, settings, effective));
+    let kata =
+        effective.as_ref().map(|effective| kata::check(effective, settings, machine)).unwrap_or_default();
     let configured = effective.and_then(|effective| configured(args, settings, &stanza, effective));
     let configured = configured.unwrap_or_else(|error| {
         let (path, program) = (args.containerd_config.display(), args.containerd.display());
         let mend = Mend::run(format!("sudoedit {path} && {program} --config {path} config dump"));
         Check::failed(CONFIG, format!("{error:#}"), mend)
     });
-    [found, configured].into_iter().chain(registries).collect()
+    [found, configured].into_iter().chain(registries).chain(kata).collect()
 }
 
 /// The peer pulls for containerd: what containerd knows of registries it must know, too.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
@@ -28,6 +28,8 @@ pub trait Machine {
     /// Of the file system that holds an existing directory.
     fn space(&self, directory: &Path) -> io::Result<Space>;
     fn now(&self) -> SystemTime;
+    /// Looks for a program where systemd's services find it, and then on PATH.
+    fn find_program(&self, name: &str) -> Option<PathBuf>;
     /// What the containerd at `socket` says of its plugin d7y.
     async fn plugin(&self, socket: &Path) -> Result<PluginState>;
     async fn images(&self, socket: &Path, settings: &CriSettings) -> Result<Findings>;
@@ -100,6 +102,13 @@ impl Machine for ThisMachine {
 
     fn now(&self) -> SystemTime {
         SystemTime::now()
+    }
+
+    fn find_program(&self, name: &str) -> Option<PathBuf> {
+        let directories = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+        let on_path = std::env::var_os("PATH").unwrap_or_default();
+        let directories = directories.into_iter().map(PathBuf::from).chain(std::env::split_paths(&on_path));
+        directories.map(|directory| directory.join(name)).find(|path| path.is_file())
     }
 
     async fn images(&self, socket: &Path, settings: &CriSettings) -> Result<Findings> {

@@ -8,6 +8,7 @@ mod check;
 mod cluster;
 mod containerd;
 mod daemons;
+mod kata;
 mod kernel;
 mod machine;
 mod manager;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
 mod clusters;
+mod kata;
 mod machine;
 mod pods;
 mod registries;
@@ -438,8 +439,17 @@ const DAEMONS: &[Row] = &[
 async fn each_bad_state_is_named_with_what_mends_it() {
     let site = Site::start().await;
     let well = Row { what: "nothing", broken: |_, _| {}, bad: &[] };
-    let tables =
-        [&[well], KERNELS, CONTAINERDS, DISKS, DAEMONS, clusters::ROWS, registries::ROWS, pods::ROWS];
+    let tables = [
+        &[well],
+        KERNELS,
+        CONTAINERDS,
+        DISKS,
+        DAEMONS,
+        clusters::ROWS,
+        registries::ROWS,
+        pods::ROWS,
+        kata::ROWS,
+    ];
     for row in tables.into_iter().flatten() {
         let (report, found, expected) = row.look(&site).await;
         assert_eq!(found, expected, "{}: {:#?}", row.what, report.checks);

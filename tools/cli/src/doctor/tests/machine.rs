@@ -1,5 +1,5 @@
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
@@ -17,6 +17,7 @@ pub struct FakeMachine {
     pub erofs: FileBackedErofs,
     pub id_mapped: IdMappedMounts,
     pub has_fuse: bool,
+    pub programs: Vec<PathBuf>,
     pub overlay_errno: Option<i32>,
     pub space: Space,
     pub clock_ahead: Duration,
@@ -33,6 +34,7 @@ impl FakeMachine {
             erofs: FileBackedErofs::Mounts,
             id_mapped: IdMappedMounts::Work,
             has_fuse: true,
+            programs: vec!["/sbin/mkfs.ext4".into()],
             overlay_errno: None,
             space: Space {
                 size_bytes: 200 * GIB,
@@ -72,6 +74,10 @@ impl Machine for FakeMachine {
 
     fn space(&self, _: &Path) -> io::Result<Space> {
         Ok(self.space)
+    }
+
+    fn find_program(&self, name: &str) -> Option<PathBuf> {
+        self.programs.iter().find(|program| program.ends_with(name)).cloned()
     }
 
     fn now(&self) -> SystemTime {

@@ -1,0 +1,144 @@
+//! Whether the host's Kata runtimes accept the mounts that they get, and the Kata settings that lazy images depend on.
+
+mod installed;
+
+use d7y_snapshotter::config::Rootfs;
+use toml_edit::Item;
+
+use super::check::{Check, Mend};
+use super::machine::Machine;
+use super::settings::Settings;
+use crate::containerd::{Document, NAME as PLUGIN};
+use installed::{KataConfig, Runtime, Shim};
+
+const RUNTIME: &str = "kata.runtime";
+const CONFIDENTIAL: &str = "kata.confidential";
+const VIRTIO_FS: &str = "kata.virtiofs";
+const TIMEOUT: &str = "kata.timeout";
+const MKFS: &str = "kata.mkfs";
+const APPLY: &str = "new pods use it";
+
+/// The first Kata releases that accept `layerDisk`, `disk`, and `disk` without a writable disk.
+const LAYER_DISK_SINCE: (u32, u32) = (3, 19);
+const DISK_SINCE: (u32, u32) = (3, 29);
+const MEMORY_UPPER_SINCE: (u32, u32) = (3, 32);
+/// With one thread, every request of a pod waits behind a read of missing data.
+const VIRTIO_FS_ARGS: [&str; 2] = ["--thread-pool-size=16", "--xattr"];
+/// Added to `readDeadline`, in seconds, so that a failed read is reported before Kata gives up.
+const TIMEOUT_MARGIN: u64 = 60;
+
+/// Returns nothing on a host without Kata.
+pub fn check(containerd: &Document, settings: &Settings, machine: &impl Machine) -> Vec<Check> {
+    let vm = &settings.snapshotter.vm;
+    let runtimes = installed::runtimes(containerd, vm, machine);
+    let mut checks: Vec<_> = runtimes.iter().flat_map(|runtime| examine(runtime, settings)).collect();
+    let formats = vm.writable_disk_size.as_u64() > 0
+        && vm.runtimes.iter().any(|runtime| runtime.rootfs == Rootfs::Disk);
+    if formats && machine.find_program("mkfs.ext4").is_none() {
+        let detail =
+            "mkfs.ext4 is missing, so containers with `rootfs: disk` get no writable disk and do not start";
+        checks.push(Check::failed(MKFS, detail, Mend::run("apt-get install e2fsprogs")));
+    }
+    checks
+}
+
+fn examine(runtime: &Runtime, settings: &Settings) -> Vec<Check> {
+    let Runtime { name, rootfs, .. } = runtime;
+    if let Some(other) = runtime.snapshotter.as_ref().filter(|snapshotter| *snapshotter != PLUGIN) {
+        return vec![Check::ok(
+            RUNTIME,
+            format!("{name} uses the snapshotter {other}, so d7y does not serve it"),
+        )];
+    }
+    let Some(shim) = runtime.shim.as_deref().and_then(Shim::ask) else {
+        let detail = format!("{name} gets `rootfs: {rootfs}`, but its shim is missing or reports no version");
+        let program =
+            runtime.shim.as_ref().map_or("containerd-shim-kata-v2".into(), |path| path.to_string_lossy());
+        return vec![Check::warning(RUNTIME, detail, Mend::run(format!("{program} --version")))];
+    };
+    let Some(config) = KataConfig::read(runtime, shim) else { return vec![form(runtime, shim, settings)] };
+    let is_set = |section, key| config.get(section, key).0.and_then(Item::as_bool) == Some(true);
+    if is_set("hypervisor", "confidential_guest") || is_set("runtime", "experimental_force_guest_pull") {
+        let detail = format!(
+            "{name} runs confidential containers, which d7y does not serve lazily: their guests pull whole images"
+        );
+        return vec![Check::ok(CONFIDENTIAL, detail)];
+    }
+    [Some(form(runtime, shim, settings)), virtio_fs(runtime, &config), timeout(name, &config, settings)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// Whether the shim accepts the configured form.
+fn form(Runtime { name, rootfs, .. }: &Runtime, shim: Shim, settings: &Settings) -> Check {
+    let has_writable_disk = settings.snapshotter.vm.writable_disk_size.as_u64() > 0;
+    let disk_since = if has_writable_disk { DISK_SINCE } else { MEMORY_UPPER_SINCE };
+    let best = match shim.is_rust {
+        true if shim.version >= disk_since => Rootfs::Disk,
+        false if shim.version >= LAYER_DISK_SINCE => Rootfs::LayerDisk,
+        _ => Rootfs::Share,
+    };
+    let detail = format!("{name} is {shim} and gets `rootfs: {rootfs}`");
+    match rootfs {
+        _ if *rootfs == best => Check::ok(RUNTIME, detail),
+        Rootfs::Share => {
+            Check::ok(RUNTIME, format!("{detail}; it also accepts `{best}` (docs/how-to/kata.md)"))
+        }
+        _ => {
+            let mend = settings.set_snapshotter(format!("vm.runtimes: [{{name: {name}, rootfs: {best}}}]"));
+            Check::failed(RUNTIME, format!("{detail}, which it does not accept as a disk"), mend)
+        }
+    }
+}
+
+fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Option<Check> {
+    let (shared_fs, file) = config.get("hypervisor", "shared_fs");
+    match (rootfs, shared_fs.and_then(Item::as_str)?) {
+        (Rootfs::Share, "none") => {
+            let detail = format!(
+                "{name} gets `rootfs: share` but has no virtio-fs; enable that, or give it a disk in vm.runtimes"
+            );
+            return Some(Check::warning(
+                VIRTIO_FS,
+                detail,
+                Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
+            ));
+        }
+        (Rootfs::Share, "virtio-fs") => {}
+        _ => return None,
+    }
+    let (args, file) = config.get("hypervisor", "virtio_fs_extra_args");
+    let args = args.and_then(Item::as_array).into_iter().flatten();
+    let mut args: Vec<_> = args.filter_map(|arg| arg.as_str()).collect();
+    let threads = |arg: &str| arg.strip_prefix("--thread-pool-size=")?.parse::<u32>().ok();
+    let has_threads = args.iter().any(|arg| threads(arg).is_some_and(|threads| threads > 1));
+    let has_xattrs = args.iter().any(|arg| ["--xattr", "xattr"].contains(arg));
+    let mut problems = Vec::new();
+    if !has_threads {
+        args.retain(|arg| threads(arg).is_none());
+        args.push(VIRTIO_FS_ARGS[0]);
+        problems.push("has one thread, so all requests wait behind a read of missing data");
+    }
+    if !has_xattrs {
+        args.push(VIRTIO_FS_ARGS[1]);
+        problems.push("hides extended attributes, including file capabilities");
+    }
+    let detail = format!("the virtiofsd of {name} {}", problems.join(", and "));
+    let mend = Mend::set(format!("virtio_fs_extra_args = {args:?}"), file, APPLY);
+    (!problems.is_empty()).then(|| Check::warning(VIRTIO_FS, detail, mend))
+}
+
+/// runtime-rs has the key in `[agent.kata]`, and the Go runtime in `[runtime]`.
+fn timeout(name: &str, config: &KataConfig, settings: &Settings) -> Option<Check> {
+    let found = ["agent", "runtime"].map(|section| config.get(section, "create_container_timeout"));
+    let (seconds, file) = found.into_iter().find_map(|(value, file)| Some((value?.as_integer()?, file)))?;
+    let deadline = settings.snapshotter.read_deadline.get().as_secs();
+    let detail = format!(
+        "{name} gives up creating a container after {seconds} s, but a read may wait {deadline} s (readDeadline)"
+    );
+    let mend = Mend::set(format!("create_container_timeout = {}", deadline + TIMEOUT_MARGIN), file, APPLY);
+    u64::try_from(seconds)
+        .is_ok_and(|seconds| seconds <= deadline)
+        .then(|| Check::warning(TIMEOUT, detail, mend))
+}

@@ -1,0 +1,121 @@
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::json;
+
+use super::site::Site;
+use super::{Node, Row};
+use crate::doctor::check::State::{Failed, Warning};
+
+const NAME: &str = "io.containerd.kata-qemu.v2";
+const TUNED: &str = "[hypervisor.qemu]\nshared_fs = 'virtio-fs'\nvirtio_fs_extra_args = ['--thread-pool-size=16', '--xattr']\n\
+    [agent.kata]\ncreate_container_timeout = 120\n";
+const UNTUNED: &str = "[hypervisor.qemu]\nshared_fs = 'virtio-fs'\nvirtio_fs_extra_args = ['--thread-pool-size=1', '--announce-submounts']\n\
+    [runtime]\ncreate_container_timeout = 60\n";
+const LONGER: &str = "set `create_container_timeout = 120` in DIR/kata.toml; new pods use it";
+
+pub const ROWS: &[Row] = &[
+    Row { what: "a tuned Kata", broken: |node, _| install(node, "Rust", "4.1.0", TUNED, None), bad: &[] },
+    Row {
+        what: "Kata with its default settings",
+        broken: |node, _| install(node, "Golang", "3.23.0", UNTUNED, None),
+        bad: &[
+            (
+                "kata.virtiofs",
+                Warning,
+                "set `virtio_fs_extra_args = [\"--announce-submounts\", \"--thread-pool-size=16\", \"--xattr\"]` in DIR/kata.toml; new pods use it",
+            ),
+            ("kata.timeout", Warning, LONGER),
+        ],
+    },
+    Row {
+        what: "a disk does not depend on virtiofsd",
+        broken: |node, _| install(node, "Golang", "3.23.0", UNTUNED, Some("layerDisk")),
+        bad: &[("kata.timeout", Warning, LONGER)],
+    },
+    Row {
+        what: "a drop-in turns virtio-fs off",
+        broken: |node, _| {
+            install(node, "Rust", "4.1.0", TUNED, None);
+            fs::create_dir(node.at("config.d")).unwrap();
+            fs::write(node.at("config.d/10.toml"), "[hypervisor.qemu]\nshared_fs = 'none'\n").unwrap();
+        },
+        bad: &[(
+            "kata.virtiofs",
+            Warning,
+            "set `shared_fs = \"virtio-fs\"` in DIR/config.d/10.toml; new pods use it",
+        )],
+    },
+    Row {
+        what: "the Go runtime gets the form of runtime-rs",
+        broken: |node, _| install(node, "Golang", "4.1.0", TUNED, Some("disk")),
+        bad: &[(
+            "kata.runtime",
+            Failed,
+            "set `vm.runtimes: [{name: io.containerd.kata-qemu.v2, rootfs: layerDisk}]` in DIR/snapshotter.yaml; systemctl restart d7y-snapshotter",
+        )],
+    },
+    Row {
+        what: "runtime-rs is too old for a disk",
+        broken: |node, _| install(node, "Rust", "3.28.0", TUNED, Some("disk")),
+        bad: &[(
+            "kata.runtime",
+            Failed,
+            "set `vm.runtimes: [{name: io.containerd.kata-qemu.v2, rootfs: share}]` in DIR/snapshotter.yaml; systemctl restart d7y-snapshotter",
+        )],
+    },
+    Row {
+        what: "mkfs.ext4 is missing",
+        broken: |node, _| {
+            install(node, "Rust", "4.1.0", TUNED, Some("disk"));
+            node.machine.programs.clear();
+        },
+        bad: &[("kata.mkfs", Failed, "apt-get install e2fsprogs")],
+    },
+    Row {
+        what: "a listed runtime is not installed",
+        broken: |node, _| {
+            node.snapshotter["vm"] =
+                json!({"runtimes": [{"name": "io.containerd.kata.v2", "rootfs": "share"}]})
+        },
+        bad: &[("kata.runtime", Warning, "containerd-shim-kata-v2 --version")],
+    },
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kata_lines_name_the_version_or_the_confidential_limit() {
+    let site = Site::start().await;
+    let confidential = "[hypervisor.qemu]\nconfidential_guest = true\nshared_fs = 'none'\n";
+    for (config, expected) in [
+        (None, None),
+        (Some(TUNED), Some("is Kata's runtime-rs 4.1 and gets `rootfs: share`; it also accepts `disk`")),
+        (Some(confidential), Some("runs confidential containers, which d7y does not serve lazily")),
+    ] {
+        let mut node = Node::well(&site);
+        if let Some(config) = config {
+            install(&mut node, "Rust", "4.1.0", config, None);
+        }
+        let mut lines = node.examine().await.checks;
+        lines.retain(|check| check.name.starts_with("kata."));
+        assert_eq!(lines.len(), usize::from(expected.is_some()), "{lines:?}");
+        assert!(expected.is_none_or(|expected| lines[0].detail.contains(expected)), "{lines:?}");
+    }
+}
+
+/// Adds a runtime to containerd, with a script that answers `--version` as Kata's shims do.
+fn install(node: &mut Node, language: &str, version: &str, config: &str, rootfs: Option<&str>) {
+    let (shim, file) = (node.at("shim.sh"), node.at("kata.toml"));
+    let banner = format!(
+        "Kata Containers containerd shim ({language}): id: io.containerd.kata.v2, version: {version}, commit: 0"
+    );
+    fs::write(&shim, format!("#!/bin/sh\necho '{banner}'\n")).unwrap();
+    fs::set_permissions(&shim, Permissions::from_mode(0o755)).unwrap();
+    fs::write(&file, config).unwrap();
+    node.containerd_config += &format!(
+        "\n[plugins.'io.containerd.cri.v1.runtime'.containerd.runtimes.kata-qemu]\n\
+         runtime_type = '{NAME}'\nruntime_path = {shim:?}\nsnapshotter = ''\noptions = {{ConfigPath = {file:?}}}\n"
+    );
+    if let Some(rootfs) = rootfs {
+        node.snapshotter["vm"] = json!({"runtimes": [{"name": NAME, "rootfs": rootfs}]});
+    }
+}
