@@ -36,4 +36,5 @@ mod status;
 mod switch;
 mod systemd;
 mod users;
+mod vm;
 mod why;

@@ -63,6 +63,9 @@ pub const AS_ROOT: &[&str] = &["git-lfs", "jq", "podman", "rpm", "xz-utils"];
 /// Needed by tests/kubernetes/cluster.sh, besides [`RIG`].
 pub const KUBERNETES: &[&str] = &["curl", "e2fsprogs", "iptables", "jq", "openssl", "python3", "systemd"];
 
+/// QEMU with its virtiofsd, and mkfs.ext4, for the tests with a guest.
+pub const GUEST: &[&str] = &["e2fsprogs", "qemu-system-x86"];
+
 /// Installs those that are missing, after naming them.
 ///
 /// # Errors
@@ -112,6 +115,24 @@ pub fn unpack(package: &str, directory: &Path) -> Result<()> {
         run::to_end(Command::new("sh").args(["-c", "dpkg -x *.deb . && rm *.deb"]).current_dir(&unfinished))?;
         Ok(std::fs::rename(&unfinished, directory)?)
     })
+}
+
+/// Like [`unpack`], for the package that a metapackage currently depends on.
+///
+/// # Errors
+/// apt does not know the metapackage, or those of [`unpack`].
+pub fn unpack_dependency(metapackage: &str, directory: &Path) -> Result<()> {
+    if directory.exists() {
+        return Ok(());
+    }
+    if !all_known(&[metapackage]) {
+        run::to_end(&mut apt_get(&["update", "-qq"]))?;
+    }
+    let listed = Command::new("apt-cache").env("LC_ALL", "C").args(["depends", metapackage]).output()?.stdout;
+    match String::from_utf8_lossy(&listed).lines().find_map(|line| line.trim().strip_prefix("Depends: ")) {
+        Some(package) => unpack(package, directory),
+        None => bail!("apt does not know {metapackage}"),
+    }
 }
 
 fn install(packages: &[&str]) -> Result<()> {

@@ -60,6 +60,9 @@ pub fn for_tests(as_root: bool) -> Result<()> {
         nerdctl(Priority::Normal);
         containerd();
         nydus();
+        if let Err(error) = guest() {
+            eprintln!("The tests that need a QEMU guest will be skipped: {error:#}");
+        }
     }
     databases();
     judges();
@@ -223,6 +226,12 @@ pub fn conda_environment(group: &str, packages: &[String]) -> Result<PathBuf> {
         std::fs::write(installed, list)?;
     }
     Ok(prefix)
+}
+
+/// Installs QEMU and unpacks a kernel for its guests. Installing the kernel would add it to this machine's boot menu.
+fn guest() -> Result<()> {
+    packages::ensure(packages::GUEST)?;
+    packages::unpack_dependency("linux-image-6.12-cloud-amd64", &run::tools_dir().join("guest-kernel"))
 }
 
 /// Gets the servers of PostgreSQL and MariaDB without their services. Tests that lack one are counted as skipped.

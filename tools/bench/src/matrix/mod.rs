@@ -1,4 +1,4 @@
-//! `cargo xtask matrix`: every format, with both drivers, against what other programs make of the same images.
+//! `cargo xtask matrix`: every format, with both drivers and as a merged disk, against what other programs make of the same images.
 //!
 //! Each format has a lab of its own: layers of several formats have one diff id, and a node that had one would not look at the next.
 
@@ -14,6 +14,7 @@ use clap::builder::PossibleValuesParser;
 
 use crate::demo::step;
 use crate::dice::Dice;
+use crate::rig::client::vm::{self, Snapshots};
 use crate::rig::client::{Api, Reference, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::compare::{self, Tree};
@@ -119,6 +120,7 @@ fn play_format(
     }
     let nodes = DRIVERS.map(|driver| node(lab, &cluster, driver, driver, &[]));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
+    let vm_host = node(lab, &cluster, "disk", DRIVERS[0], &[])?;
     let mut converted = Vec::new();
     for (number, sample) in samples.iter().enumerate() {
         let plain = cluster.registry.push_as(&sample.image, "plain", &number.to_string())?.parse()?;
@@ -139,9 +141,12 @@ fn play_format(
             findings.changed_by_converter += 1;
             expected.remove(0);
         }
+        let disk = merged_disk(&vm_host.node, &image, &format!("disk{number}"))?;
         for (driver, node) in DRIVERS.iter().zip(&nodes) {
             let held = Api.hold(&node.node, &lazily(&image), &format!("{driver}{number}"))?;
             let (seen, mut except) = (Tree::scan(&held.rootfs)?, compare::made_by_runtime(&held.rootfs)?);
+            let cell = [format.to_string(), (*driver).to_owned(), "merged disk".to_owned()];
+            findings.add(cell, &sample.image, &compare::trees(&disk, &seen, &except));
             except.extend(format.adds().iter().map(|name| name.as_bytes().to_vec()));
             for (oracle, tree) in &expected {
                 let cell = [format.to_string(), (*driver).to_owned(), format!("{oracle:?}")];
@@ -155,6 +160,7 @@ fn play_format(
     if options.reads.contains(&format) {
         // The seed is to be the only one that has the right bytes.
         nodes[1].peer.service.daemon.kill()?;
+        vm_host.peer.service.daemon.kill()?;
         let lie = Lie::begin(nodes[0].peer.store())?;
         for driver in DRIVERS {
             reads::under_faults(lab, &mut cluster, driver, &converted[0], options.seed).context(driver)?;
@@ -179,7 +185,7 @@ fn node(lab: &Lab, cluster: &Cluster, name: &str, driver: &str, peer: &[&str]) -
     let set = |settings: &[&str]| settings.iter().map(|setting| format!("--set={setting}")).collect();
     let extra = Extra {
         peer: set(&[peer, &["fetch.background=false"]].concat()),
-        snapshotter: set(&[&format!("driver={driver}"), "trace.window=0s"]),
+        snapshotter: set(&[&format!("driver={driver}"), "trace.window=0s", vm::RUNTIMES]),
         ..Extra::default()
     };
     cluster.node(lab, name, Link(None), &extra)
@@ -187,6 +193,12 @@ fn node(lab: &Lab, cluster: &Cluster, name: &str, driver: &str, peer: &[&str]) -
 
 fn lazily(image: &Reference) -> Wanted {
     Wanted { reference: image.clone(), snapshotter: Snapshotter::D7y }
+}
+
+/// The tree of an image's merged disk, as the host's kernel reads it.
+fn merged_disk(node: &Node, image: &Reference, container: &str) -> Result<Tree> {
+    let mounts = Snapshots::of(node).create(&lazily(image), vm::LAYER_DISK, container)?;
+    Tree::scan(&vm::mounted_disk(&mounts)?)
 }
 
 fn by_containerd(node: &Node, image: &Reference) -> Result<Tree> {

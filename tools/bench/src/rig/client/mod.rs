@@ -3,6 +3,7 @@
 mod api;
 mod cri;
 mod nerdctl;
+pub mod vm;
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;

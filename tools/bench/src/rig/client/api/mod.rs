@@ -17,7 +17,7 @@ use nix::unistd::mkfifo;
 use super::{Client, Started, Wanted, lines};
 use crate::rig::node::Node;
 use session::Session;
-pub(super) use session::connect;
+pub(super) use session::{connect, in_namespace};
 
 /// The driver that needs no program of its own.
 pub struct Api;

@@ -51,6 +51,8 @@ pub struct Cri {
     pub secret: Option<(&'static str, &'static str)>,
     /// `imagePullPolicy: IfNotPresent`, and not `Always`.
     pub if_not_present: bool,
+    /// The handler of the pod's RuntimeClass. Empty for the default runtime.
+    pub handler: &'static str,
 }
 
 /// Where a container has its image volume.
@@ -92,7 +94,7 @@ impl Client for Cri {
             for image in std::iter::once(image).chain(&self.volume) {
                 self.pull_at(node, image).await?;
             }
-            runtime.start(&pod, self.container(image, name)).await
+            runtime.start(&pod, self.handler, self.container(image, name)).await
         })?;
         let log = Log { file: File::open(&path)?, ended: Arc::default() };
         let ended = log.ended.clone();
@@ -244,8 +246,14 @@ impl Runtime {
     }
 
     /// The ids of the pod and of its container.
-    async fn start(&mut self, pod: &PodSandboxConfig, config: ContainerConfig) -> Result<(String, String)> {
-        let pod_id = self.call(RunPodSandboxRequest { config: Some(pod.clone()) }).await?.pod_sandbox_id;
+    async fn start(
+        &mut self,
+        pod: &PodSandboxConfig,
+        handler: &str,
+        config: ContainerConfig,
+    ) -> Result<(String, String)> {
+        let run = RunPodSandboxRequest { config: Some(pod.clone()), runtime_handler: handler.to_owned() };
+        let pod_id = self.call(run).await?.pod_sandbox_id;
         let create = CreateContainerRequest {
             pod_sandbox_id: pod_id.clone(),
             config: Some(config),

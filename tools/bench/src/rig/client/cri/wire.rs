@@ -130,6 +130,8 @@ pub struct PodSandboxConfig {
 pub struct RunPodSandboxRequest {
     #[prost(message, optional, tag = "1")]
     pub config: Option<PodSandboxConfig>,
+    #[prost(string, tag = "2")]
+    pub runtime_handler: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

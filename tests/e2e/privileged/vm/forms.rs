@@ -1,0 +1,202 @@
+//! Each runtime gets its own form of mounts, from containerd 1.6 and 2.x, by `ctr` and by CRI.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
+use d7y_bench::rig::client::{Api, CRI_NAMESPACE, Cri, PAUSE};
+use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::compare::{self, Tree};
+use d7y_bench::rig::image::Content;
+use d7y_bench::rig::lab::Lab;
+use d7y_bench::rig::leftovers::mounts_below;
+use d7y_bench::rig::node::Containerd;
+
+use super::{RUNC, ambiguous_inodes, disk_files, fails_with, merges, shared_root, vm_node};
+use crate::images::{Data, everything, over_busybox};
+use crate::privileged::containerds::{on_containerd_2, pause};
+use crate::stage::{
+    SOON, UNLIMITED, in_lab, metric, node, options, push, start_with, wait_parked, wait_until,
+};
+use crate::tar::Tar;
+
+#[test]
+fn share_needs_no_configuration() -> Result<()> {
+    in_lab(|lab| {
+        let (image, cluster) = (everything(lab, "all")?, Cluster::start(lab, UNLIMITED)?);
+        let (wanted, expected) = (push(&cluster, &image)?, compare::unpacked(lab, &image)?);
+        for driver in ["erofs", "fuse"] {
+            let node = node(&cluster, lab, driver, &[], &[&format!("driver={driver}")])?;
+            let snapshots = Snapshots::of(&node.node);
+            let root = shared_root(&snapshots.create(&wanted, SHARE, "guest")?)?;
+            fs::write(root.join("written"), "by the guest")?;
+            ensure!(ambiguous_inodes(&root)? == 0, "{driver}: files share an inode number");
+            let report = compare::container(&expected, &root)?;
+            ensure!(report.is_equal(), "{driver}: {report}");
+
+            let beside = Api.hold(&node.node, &wanted, driver)?;
+            ensure!(driver == "fuse" || ambiguous_inodes(&beside.rootfs)? > 0, "the host's overlay would do");
+            snapshots.commit("guest", "committed")?;
+            ensure!(mounts_below(&root).is_empty(), "a committed snapshot is still mounted");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn ctr_gets_each_form_on_containerd_1() -> Result<()> {
+    in_lab(|lab| by_ctr(lab, Containerd::Packaged))
+}
+
+#[test]
+fn ctr_gets_each_form_on_containerd_2() -> Result<()> {
+    on_containerd_2(by_ctr)
+}
+
+fn by_ctr(lab: &Lab, containerd: Containerd) -> Result<()> {
+    let (image, cluster) = (everything(lab, "all")?, Cluster::start(lab, UNLIMITED)?);
+    let (wanted, expected) = (push(&cluster, &image)?, compare::unpacked(lab, &image)?);
+    let mut node = vm_node(lab, &cluster, "node", containerd, &["idleMounts=0s"])?;
+    let snapshots = Snapshots::of(&node.node);
+    let containers = [("host", RUNC), ("share", SHARE), ("disk", DISK), ("layer", LAYER_DISK)];
+    let given = containers.iter().map(|(id, runtime)| snapshots.create(&wanted, runtime, id));
+    let given = given.collect::<Result<Vec<_>>>()?;
+    is_host_form(&given[0])?;
+    let (root, (disk, _), mounted) =
+        (shared_root(&given[1])?, disk_files(&given[2])?, mounted_disk(&given[3])?);
+    ensure!(ambiguous_inodes(&root)? == 0, "files share an inode number");
+    let report = compare::trees(&expected, &Tree::scan(&mounted)?, &[Vec::new()].into());
+    ensure!(report.is_equal(), "the merged disk: {report}");
+
+    // The key is not the container's id, and clients read /etc/passwd before the record exists.
+    is_host_form(&snapshots.prepare("key", Some("host"), &[])?)?;
+    is_host_form(&snapshots.mounts("key")?)?;
+    ensure!(disk_files(&snapshots.assign("key", DISK, "other")?)?.0 == disk && merges(&node)? == 1);
+
+    wait_parked(&node)?;
+    node.snapshotter.restart_with(lab, &[])?;
+    for ((id, _), before) in containers.iter().zip(&given).skip(1) {
+        wait_until("containerd reconnects", || Ok(snapshots.mounts("host").is_ok()))?;
+        ensure!(snapshots.mounts(id)? == *before, "{id} has other mounts after a restart");
+    }
+    ensure!(merges(&node)? == 0 && mounts_below(&root).len() == 1, "the restart made them again");
+
+    ["share", "disk", "layer", "other"].into_iter().try_for_each(|id| snapshots.remove(id))?;
+    let left = ["run/d", "run/g", "run/v/d", "run/v/g", "run/fuse/v", "snapshotter/d"];
+    let is_empty =
+        |path| fs::read_dir(node.node.host.dir.join(path)).is_ok_and(|entries| entries.count() == 0);
+    wait_until("the disk and the overlay are gone", || Ok(left.into_iter().all(is_empty)))
+}
+
+#[test]
+fn cri_gets_each_form_on_containerd_1() -> Result<()> {
+    in_lab(|lab| by_cri(lab, Containerd::Packaged))
+}
+
+#[test]
+fn cri_gets_each_form_on_containerd_2() -> Result<()> {
+    on_containerd_2(by_cri)
+}
+
+/// runc's shim stands in for Kata's, so the containers run on the host, on the mounts that Kata's shim would receive.
+fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
+    let (data, pause, cluster) =
+        (Data::summing(lab, "data", 4, 100_000)?, pause(lab)?, Cluster::start(lab, UNLIMITED)?);
+    cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+    let wanted = push(&cluster, &data.image)?;
+    let mut node = vm_node(lab, &cluster, "node", containerd.clone(), &[])?;
+    add_handlers(lab, &mut node, &containerd)?;
+    let run = |cri: Cri, name: &str| {
+        let (started, line) = start_with(&cri, &node, &wanted, name)?;
+        ensure!(line == data.sum(), "{name} read {line}");
+        Ok(started)
+    };
+    let with = |handler| Cri { handler, ..Cri::default() };
+    let snapshots = Snapshots { node: &node.node, namespace: CRI_NAMESPACE };
+    let (share, layer, host) =
+        (run(with("share"), "share")?, run(with("layer"), "layer")?, run(with(""), "host")?);
+    shared_root(&snapshots.mounts(&share.id)?)?;
+    ensure!(ambiguous_inodes(&share.rootfs)? == 0, "files share an inode number");
+    mounted_disk(&snapshots.mounts(&layer.id)?)?;
+    is_host_form(&snapshots.mounts(&host.id)?)?;
+    // containerd must be unable to mount a writable disk on the host.
+    fails_with(run(with("disk"), "disk"), "block device required")?;
+    for (rootfs, containers) in [("Share", 2), ("LayerDisk", 2), ("Disk", 1)] {
+        let counted =
+            metric(&node.snapshotter, "d7y_snapshotter_vm_containers_total", &[("rootfs", rootfs)])?;
+        ensure!(counted == containers, "{counted} sandboxes and containers got {rootfs}");
+    }
+    if containerd != Containerd::Packaged && lab.places.has_runc() {
+        run(Cri { root_is: Some(100_000), ..Cri::default() }, "users")
+            .context("a user namespace beside guests")?;
+    }
+
+    // Without both daemons the FUSE connection ends, and the kubelet must get to restart these containers.
+    node.peer.service.daemon.kill()?;
+    node.snapshotter.daemon.kill()?;
+    node.peer.service.restart(lab)?;
+    node.snapshotter.restart(lab)?;
+    wait_until("the containers are killed", || {
+        Ok([&share, &layer].iter().all(|container| mounts_below(&container.rootfs).is_empty()))
+    })
+}
+
+fn add_handlers(lab: &Lab, node: &mut D7yNode, containerd: &Containerd) -> Result<()> {
+    let (plugin, directory) = match containerd {
+        Containerd::Packaged => ("io.containerd.grpc.v1.cri", PathBuf::from("/usr/bin")),
+        Containerd::Built(directory) => ("io.containerd.cri.v1.runtime", directory.clone()),
+    };
+    let (shim, mut config) =
+        (directory.join("containerd-shim-runc-v2"), fs::read_to_string(node.node.config_file())?);
+    for (handler, runtime) in [("runc", RUNC), ("share", SHARE), ("disk", DISK), ("layer", LAYER_DISK)] {
+        config += &format!(
+            "\n[plugins.'{plugin}'.containerd.runtimes.{handler}]\nruntime_type = '{runtime}'\nruntime_path = {shim:?}\n"
+        );
+    }
+    fs::write(node.node.config_file(), config)?;
+    node.node.containerd.stop(SOON)?;
+    node.node.restart(lab)
+}
+
+#[test]
+fn chains_without_a_disk_fall_back_and_are_counted() -> Result<()> {
+    in_lab(|lab| {
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let data = Data::idle(lab, "data", 1, 1)?;
+        let mut node = vm_node(lab, &cluster, "node", Containerd::Packaged, &[])?;
+        let snapshots = Snapshots::of(&node.node);
+        snapshots.create(&push(&cluster, &data.image)?, RUNC, "host")?;
+
+        // d7y leaves a layer with `..` in a name to containerd.
+        let odd = over_busybox(lab, "odd", Content::Tar(&Tar::default().file(b"../odd", b"unpacked").end()))?;
+        let root = shared_root(&snapshots.create(&push(&cluster, &odd)?, DISK, "mixed")?)?;
+        ensure!(fs::read(root.join("odd"))? == b"unpacked" && ambiguous_inodes(&root)? == 0);
+
+        snapshots.prepare("empty", None, &[])?;
+        let root = shared_root(&snapshots.assign("empty", LAYER_DISK, "empty")?)?;
+        ensure!(fs::read_dir(&root)?.count() == 0, "an image without layers has files");
+
+        let mounts = snapshots.prepare("written", Some("host"), &[])?;
+        fs::write(Path::new(option(&mounts[0], "upperdir").context("no upperdir")?).join("early"), "")?;
+        ensure!(shared_root(&snapshots.assign("written", DISK, "written")?)?.join("early").exists());
+
+        snapshots.mounts("mixed")?;
+        for (reason, expected) in [("Unpacked", 2), ("Written", 1)] {
+            let counted =
+                metric(&node.snapshotter, "d7y_snapshotter_vm_fallbacks_total", &[("reason", reason)])?;
+            ensure!(counted == expected, "{counted} fallbacks for {reason}");
+        }
+
+        let nowhere = format!("containerd.socket={}", lab.dir().join("nowhere.sock").display());
+        node.snapshotter.restart_with(lab, &options(&[&nowhere]))?;
+        wait_until("containerd reconnects", || Ok(snapshots.mounts("empty").is_ok()))?;
+        fails_with(snapshots.mounts("mixed"), "check containerd.socket")
+    })
+}
+
+fn is_host_form(mounts: &[Mount]) -> Result<()> {
+    let is_stacked = |mount: &Mount| option(mount, "lowerdir").is_some_and(|lowers| lowers.contains(':'));
+    ensure!(matches!(mounts, [only] if only.r#type == "overlay" && is_stacked(only)), "{mounts:?}");
+    Ok(())
+}

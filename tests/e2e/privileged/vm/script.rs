@@ -1,0 +1,41 @@
+//! `deploy/kata/check.sh`, with runc's shim under Kata's name. It must report that no virtual machine ran, and nothing else.
+
+use std::os::unix::fs::symlink;
+
+use anyhow::{Result, ensure};
+use d7y_bench::rig::cluster::Cluster;
+use d7y_bench::rig::image::{Content, assemble, busybox};
+
+use crate::images::STAY;
+use crate::stage::{UNLIMITED, in_lab, node, push};
+use crate::tar::Tar;
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kata/check.sh");
+
+#[test]
+fn check_script_passes_all_but_the_virtual_machine() -> Result<()> {
+    in_lab(|lab| {
+        let (base, shim) = (busybox(lab, "base")?, lab.dir().join("containerd-shim-kata-v2"));
+        symlink("busybox", base.join("bin/sort"))?;
+        symlink("/usr/bin/containerd-shim-runc-v2", &shim)?;
+        let files = Tar::default().file(b"one file", b"1").file(b"another", b"2").end();
+        let image = assemble(lab, "app", &STAY, &[Content::Tree(&base), Content::Tar(&files)])?;
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let (wanted, node) = (push(&cluster, &image)?, node(&cluster, lab, "node", &[], &[])?);
+        let mut script = node.node.host.command(SCRIPT);
+        script.arg(&shim).arg(wanted.reference.to_string()).env("PULL_FLAGS", "--plain-http");
+        script
+            .env("CONTAINERD_ADDRESS", node.node.socket())
+            .env("CONTAINERD_NAMESPACE", &node.node.namespace);
+        let output = script.env("D7Y_METRICS", node.snapshotter.address().to_string()).output()?;
+        let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        let failed: Vec<_> = printed.lines().filter(|line| line.starts_with("FAILED")).collect();
+        ensure!(failed == ["FAILED  the container runs in a virtual machine"], "{printed}{errors}");
+        let passed = printed.lines().filter(|line| line.starts_with("ok")).count();
+        ensure!(
+            passed == 6 && printed.contains("all 3 files") && output.status.code() == Some(1),
+            "{printed}{errors}"
+        );
+        Ok(())
+    })
+}
