@@ -23,7 +23,7 @@ use crate::layers::filesystem::{DISK_FILE, DISKS, LayerFilesystem, TREES};
 use crate::layers::needs::Needs;
 use crate::layers::reads::Source;
 use crate::layers::registry::{MountId, MountRecord, Registry, RegistryError};
-use crate::layers::table::Layers;
+use crate::layers::table::{Layers, switch_flush_off};
 use crate::metrics::Metrics;
 use crate::place::{Place, is_mount_point, numbers_in, write_whole};
 
@@ -202,6 +202,8 @@ impl Disks {
             .and_then(|()| write_whole(&place.disk_record(id), &encoded))
             .and_then(|()| self.serve(id, record))
             .inspect_err(|_| self.delete(id))?;
+        // A hypervisor must be able to close the disk while no snapshotter runs.
+        switch_flush_off(&self.path(&disk))?;
         self.parts.metrics.disk_merge_seconds.observe(began.elapsed().as_secs_f64());
         tracing::info!(%id, metadata_bytes = head.len(), took = ?began.elapsed(), "merged an image into one disk");
         Ok(disk)

@@ -642,7 +642,7 @@ async fn wait_for_index(
 /// Closes a file of the FUSE mount while it is served. The answer to the first FLUSH, "no such call", ends all
 /// flushing on the connection. Otherwise every close while no snapshotter runs would wait for the next one: that of a
 /// process that is killed unkillably, that of a fork before exec with a lock held that `ps` needs.
-fn switch_flush_off(served: &Path) -> io::Result<()> {
+pub(super) fn switch_flush_off(served: &Path) -> io::Result<()> {
     fs::File::open(served).map(drop)
 }
 
