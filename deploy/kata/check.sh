@@ -8,7 +8,7 @@
 # --kill also kills d7y-snapshotter with SIGKILL while the guest reads. Reads of other containers on the node then wait for its restart.
 #
 # Environment: CONTAINERD_ADDRESS, CONTAINERD_NAMESPACE (default d7y-kata-check), KATA_CONFIG (the runtime's configuration.toml),
-# PULL_FLAGS (for `ctr images pull`), D7Y_METRICS (default 127.0.0.1:4004).
+# D7Y_METRICS (default 127.0.0.1:4004), PULL (the pull command; ctr 1.x does not pull lazily, so use 'nerdctl --snapshotter d7y pull').
 # shellcheck disable=SC2317 # The functions are called through `check` and `trap`.
 set -euo pipefail
 
@@ -57,15 +57,14 @@ report='echo "boot $(cat /proc/sys/kernel/random/boot_id)"
   find / -xdev -type f -exec stat -c "inode %d:%i %n" {} +
   echo yes >/d7y-check && echo "written $(cat /d7y-check)"'
 
-# shellcheck disable=SC2086 # The flags are separate words.
-ctr images pull --snapshotter d7y ${PULL_FLAGS:-} "$image" >/dev/null
+${PULL:-ctr images pull --snapshotter d7y} "$image" >/dev/null
 given=$(metric vm_containers_total) fallbacks=$(metric vm_fallbacks_total) misses=$(metric 'reads_total{result="Miss"}')
 run=(ctr run --rm --snapshotter d7y --fifo-dir "$work")
 "${run[@]}" --runtime "$runtime" ${KATA_CONFIG:+--runtime-config-path "$KATA_CONFIG"} \
   "$image" "check-$$-guest" sh -c "$report" >"$work/guest" </dev/null &
 guest=$!
 until [ -s "$work/guest" ] || ! kill -0 "$guest" 2>/dev/null; do sleep 0.05; done
-check "the snapshotter recognises the runtime" [ "$(metric vm_containers_total)" -gt "$given" ]
+check "the image is lazy, and the snapshotter recognises the runtime" [ "$(metric vm_containers_total)" -gt "$given" ]
 check "the container got its configured form" [ "$(metric vm_fallbacks_total)" -eq "$fallbacks" ]
 if $kill_snapshotter; then
   check "the snapshotter is killed while the guest runs" kill -0 "$guest"

@@ -8,7 +8,7 @@ use d7y_bench::rig::client::Wanted;
 use d7y_bench::rig::client::vm::{DISK, SHARE, Snapshots};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::command;
-use d7y_bench::rig::image::Image;
+use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::metrics::Samples;
 use d7y_bench::rig::node::Containerd;
@@ -16,8 +16,7 @@ use d7y_bench::rig::usage::memory_of;
 use serde_json::Value;
 
 use super::qemu::{self, Guest};
-use super::{disk_files, merges, shared_root, vm_node};
-use crate::images::{Data, Files};
+use super::{disk_files, merges, shared_root, small_files, vm_node};
 use crate::stage::{UNLIMITED, in_lab, push, start};
 
 const PODS: u64 = 20;
@@ -32,8 +31,9 @@ fn disk_form_meets_its_targets() -> Result<()> {
                 Image::open(Path::new(layout), tag)?
             }
             Err(_) => {
-                let files = Files { count: d7y_skip::size(10, 1000), bytes: 100_000, series: 0 };
-                Data::make(lab, "data", "cat /data/00* | sha256sum", files)?.image
+                let (base, files) = (busybox(lab, "base")?, small_files(d7y_skip::size(100, 5000)));
+                let command = ["sh", "-c", "cat /tree/1*/* | sha256sum"];
+                assemble(lab, "app", &command, &[Content::Tree(&base), Content::Tar(&files)])?
             }
         };
         let cluster = Cluster::start(lab, UNLIMITED)?;

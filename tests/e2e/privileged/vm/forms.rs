@@ -1,6 +1,7 @@
 //! Each runtime gets its own form of mounts, from containerd 1.6 and 2.x, by `ctr` and by CRI.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -83,10 +84,11 @@ fn by_ctr(lab: &Lab, containerd: Containerd) -> Result<()> {
     ensure!(merges(&node)? == 0 && mounts_below(&root).len() == 1, "the restart made them again");
 
     ["share", "disk", "layer", "other"].into_iter().try_for_each(|id| snapshots.remove(id))?;
-    let left = ["run/d", "run/g", "run/v/d", "run/v/g", "run/fuse/v", "snapshotter/d"];
-    let is_empty =
-        |path| fs::read_dir(node.node.host.dir.join(path)).is_ok_and(|entries| entries.count() == 0);
-    wait_until("the disk and the overlay are gone", || Ok(left.into_iter().all(is_empty)))
+    for directory in ["run/g", "run/v/g", "run/d", "run/v/d", "run/fuse/v", "snapshotter/d"] {
+        let left = fs::read_dir(node.node.host.dir.join(directory))?.collect::<Vec<_>>();
+        ensure!(left.is_empty(), "{directory} still has {left:?}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -147,12 +149,13 @@ fn add_handlers(lab: &Lab, node: &mut D7yNode, containerd: &Containerd) -> Resul
         Containerd::Packaged => ("io.containerd.grpc.v1.cri", PathBuf::from("/usr/bin")),
         Containerd::Built(directory) => ("io.containerd.cri.v1.runtime", directory.clone()),
     };
-    let (shim, mut config) =
-        (directory.join("containerd-shim-runc-v2"), fs::read_to_string(node.node.config_file())?);
+    let (shims, mut config) = (node.node.host.dir.join("bin"), fs::read_to_string(node.node.config_file())?);
+    fs::create_dir(&shims)?;
     for (handler, runtime) in [("runc", RUNC), ("share", SHARE), ("disk", DISK), ("layer", LAYER_DISK)] {
-        config += &format!(
-            "\n[plugins.'{plugin}'.containerd.runtimes.{handler}]\nruntime_type = '{runtime}'\nruntime_path = {shim:?}\n"
-        );
+        let shim = runtime.replace("io.containerd.", "containerd-shim-").replace('.', "-");
+        symlink(directory.join("containerd-shim-runc-v2"), shims.join(shim))?;
+        config +=
+            &format!("\n[plugins.'{plugin}'.containerd.runtimes.{handler}]\nruntime_type = '{runtime}'\n");
     }
     fs::write(node.node.config_file(), config)?;
     node.node.containerd.stop(SOON)?;

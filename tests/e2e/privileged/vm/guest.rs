@@ -17,9 +17,9 @@ use d7y_bench::rig::node::Containerd;
 use d7y_bench::rig::places::make_dir;
 
 use super::qemu::{self, Guest};
-use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, shared_root, vm_node};
+use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, shared_root, small_files, vm_node};
 use crate::images::{Files, over_busybox};
-use crate::stage::{UNLIMITED, in_lab, push, wait_parked, wait_until, warm};
+use crate::stage::{UNLIMITED, in_lab, push, wait_parked, wait_until, warm_with};
 use crate::tar::Tar;
 
 const OF_ANOTHER_IMAGE: &str = "marker-of-another-image";
@@ -33,14 +33,15 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
     in_lab(|lab| {
         let Some(kernel) = qemu::kernel(lab) else { return Ok(()) };
         let [a, b, program] = libraries(lab)?;
-        let small = Content::Files { layer: 0, count: d7y_skip::size(300, 5000) };
+        let small = small_files(d7y_skip::size(400, 5000));
         let files = Files { count: d7y_skip::size(24, 400), bytes: 300_001, series: 0 };
         let image = image_with_secrets(
             lab,
             files,
-            &[Content::Tree(&a), Content::Tree(&b), Content::Tree(&program), small],
+            &[Content::Tree(&a), Content::Tree(&b), Content::Tree(&program), Content::Tar(&small)],
         )?;
-        let (cluster, wanted, host) = warm(lab, &image)?;
+        // Without a trace to prefetch, the other nodes fetch only what the guest reads.
+        let (cluster, wanted, host) = warm_with(lab, &image, &["trace.window=0s"])?;
         let node = |name| vm_node(lab, &cluster, name, Containerd::Packaged, &["vm.writableDiskSize=24MiB"]);
         let mut nodes = [node("share")?, node("disk")?];
         let other = Tar::default().file(b"other", OF_ANOTHER_IMAGE.as_bytes()).end();
@@ -55,7 +56,8 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
         let walk = guest.walk("app")?;
         ensure!(walk.lines > 300 && walk.disk > 0 && walk.disk * 20 <= walk.virtio_fs, "{walk:?}");
         for node in &nodes {
-            ensure!(node.peer.share_present(&image)? < 0.1, "{} is not lazy", node.node.host.name);
+            let present = node.peer.share_present(&image)?;
+            ensure!(present < 0.1, "{} already has {present} of the image", node.node.host.name);
         }
         sums_are_right_despite_kills(lab, &mut guest, &mut nodes, &image)?;
 

@@ -22,7 +22,7 @@ use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Containerd;
 
-use crate::images::{Files, STAY};
+use crate::images::{Files, STAY, noise};
 use crate::stage::{UNLIMITED, metric, options};
 use crate::tar::Tar;
 
@@ -59,6 +59,13 @@ fn image_with_secrets(lab: &Lab, files: Files, more: &[Content<'_>]) -> Result<I
         (lower.end(), Tar::default().file(b".wh.deleted", b"").file(b"replaced", b"new").end());
     let layers = [Content::Tree(&base), Content::Tar(&lower), Content::Tar(&upper)];
     assemble(lab, "secrets", &STAY, &[&layers, more].concat())
+}
+
+/// A layer of small files, eight to a directory. The shape matters for a walk, because virtio-fs lists a whole directory in few requests.
+fn small_files(count: u64) -> Vec<u8> {
+    let add =
+        |tar: Tar, number| tar.file(format!("tree/{}/{number}", number / 8).as_bytes(), &noise(number, 3000));
+    (0..count).fold(Tar::default(), add).end()
 }
 
 /// The directory of the `share` form. Kata's Go runtime rejects an overlay on EROFS layers, but accepts a bind mount.

@@ -27,7 +27,7 @@ const MODULES: [&str; 4] =
 
 /// Mounts the shared directory at /shared and the overlay of both disks at /root, then runs each line from the second serial port.
 const INIT: &str = r#"#!/bin/sh
-busybox --install -s /bin
+/bin/busybox --install -s /bin
 mount -t devtmpfs dev /dev && mount -t proc proc /proc && mount -t sysfs sys /sys
 stty -F /dev/ttyS1 raw -echo
 exec </dev/ttyS1 >/dev/ttyS1 2>&1

@@ -3,6 +3,7 @@
 use std::os::unix::fs::symlink;
 
 use anyhow::{Result, ensure};
+use d7y_bench::rig::client::{Api, Client};
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::image::{Content, assemble, busybox};
 
@@ -22,8 +23,9 @@ fn check_script_passes_all_but_the_virtual_machine() -> Result<()> {
         let image = assemble(lab, "app", &STAY, &[Content::Tree(&base), Content::Tar(&files)])?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let (wanted, node) = (push(&cluster, &image)?, node(&cluster, lab, "node", &[], &[])?);
+        Api.pull(&node.node, &wanted)?;
         let mut script = node.node.host.command(SCRIPT);
-        script.arg(&shim).arg(wanted.reference.to_string()).env("PULL_FLAGS", "--plain-http");
+        script.arg(&shim).arg(wanted.reference.to_string()).env("PULL", "true");
         script
             .env("CONTAINERD_ADDRESS", node.node.socket())
             .env("CONTAINERD_NAMESPACE", &node.node.namespace);

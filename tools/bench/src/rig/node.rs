@@ -51,15 +51,17 @@ impl Containerd {
         }
     }
 
-    /// Where it finds its shim: in the first of these directories that has one.
-    fn path(&self) -> Result<OsString> {
+    /// Where it finds its shims: in the first of these directories that has one. Tests may add shims to the host's `bin`.
+    fn path(&self, host: &Host) -> Result<OsString> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let own = match self {
             Self::Packaged => None,
             Self::Built(dir) => Some(dir.clone()),
         };
-        std::env::join_paths(own.into_iter().chain(std::env::split_paths(&path)))
-            .context("containerd is in a directory that PATH cannot name")
+        std::env::join_paths(
+            own.into_iter().chain([host.dir.join("bin")]).chain(std::env::split_paths(&path)),
+        )
+        .context("containerd is in a directory that PATH cannot name")
     }
 }
 
@@ -175,6 +177,6 @@ pub(super) fn introduce(
 
 fn launch(lab: &Lab, host: &Host, build: &Containerd, config: &Path) -> Result<Daemon> {
     let mut command = host.command(build.program("containerd"));
-    command.env("PATH", build.path()?).arg("--config").arg(config);
+    command.env("PATH", build.path(host)?).arg("--config").arg(config);
     lab.start(&format!("{}-containerd", host.name), &mut command)
 }

@@ -44,9 +44,11 @@ impl<'a> Snapshots<'a> {
         self.mounts(id)
     }
 
-    /// Removes a container and its snapshot.
+    /// Removes a container, and waits until containerd's garbage collector has removed its snapshot.
     pub fn remove(&self, id: &str) -> Result<()> {
-        run(&mut self.node.ctr(&["containers", "delete", id]))
+        run(&mut self.node.ctr(&["containers", "delete", id]))?;
+        run(&mut self.node.ctr(&["leases", "create", "--id", "collect"]))?;
+        run(&mut self.node.ctr(&["leases", "delete", "--sync", "collect"]))
     }
 
     /// Prepares a snapshot on the same image as `sibling`, or on nothing.
