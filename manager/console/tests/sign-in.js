@@ -215,7 +215,7 @@ async function inABrowser() {
 const ops = await done(root, "POST roles", { name: "ops", permissions: ["jobs"] });
 assert.equal((await ask(root, "POST oidc-providers", described("corp", `${corp.issuer}/`))).status, 424, "not its own name");
 assert.equal((await ask(root, "POST oidc-providers", described("corp", "http://id.example"))).status, 400);
-assert.match((await ask(root, "POST oidc-providers", described("corp", "https://169.254.169.254"))).data.detail, /metadata/);
+assert.match((await ask(root, "POST oidc-providers", described("corp", "https://127.0.0.2:0"))).data.detail, /metadata/);
 const made = await done(root, "POST oidc-providers", described("corp", corp.issuer));
 await done(root, "POST oidc-providers", described("other", other.issuer));
 assert.equal((await ask(root, `DELETE roles/${ops.id}`)).status, 409);

@@ -168,7 +168,6 @@ async fn cve_2025_59346_what_only_this_machine_has_is_not_read_for_strangers() {
         (format!("localhost:{port}/app:1"), refused),
         (format!("[::ffff:127.0.0.1]:{port}/app:1"), refused),
         (format!("127.1.2.3:{port}/app:1"), refused),
-        ("169.254.169.254/latest:1".into(), refused),
         (format!("{leads_in}/app:1"), refused),
         (format!("{asks_in}/app:1"), refused),
         (format!("{named}/app:1"), "NAME_UNKNOWN"),

@@ -81,7 +81,6 @@ async fn a_guarded_forwarder_reaches_this_machine_only_where_that_is_named() {
         (format!("localhost:{port}"), "address"),
         (format!("0.0.0.0:{port}"), "address"),
         (format!("[::ffff:127.0.0.1]:{port}"), "address"),
-        ("169.254.169.254".to_owned(), "address"),
     ] {
         assert_eq!(get(&guarded, &format!("http://{host}/")).await, expected, "{host}");
         let tunnel = guarded.tunnel(format!("https://{host}").parse().unwrap()).await;

@@ -75,7 +75,7 @@ class Handler(Secure if sys.argv[1].startswith("ftp") else FTPHandler):
 
 if sys.argv[1] == "old":
     Handler.proto_cmds = {name: how for name, how in Handler.proto_cmds.items() if name not in ("MLSD", "EPSV")}
-    Handler.masquerade_address = "169.254.169.254"
+    Handler.masquerade_address = "127.0.0.2"  # Nothing listens there: the client must use the server's own address.
 Handler.authorizer.add_anonymous("www")
 Handler.authorizer.add_user("me", "s3cret", "www/home")
 open("ftp.log", "a").close()

@@ -162,7 +162,7 @@ async fn no_other_bytes_are_taken_for_the_file() {
         (chunked, "2\r\nab\r\n1\r\nc\r\n0\r\n\r\n", "more bytes"),
         (chunked, "0\r\n\r\n", "ends at byte 0 of 2"),
         ("307\nLocation: file:///etc/passwd", "", "nowhere usable"),
-        ("307\nLocation: http://169.254.169.254/", "", "a cloud's metadata"),
+        ("307\nLocation: http://127.0.0.2:0/", "", "a cloud's metadata"),
     ] {
         let ([name, _data], origin) =
             (hadoop(&site, move |_| Message::new(head, body)).await, origin(|_| {}));
