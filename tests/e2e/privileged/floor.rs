@@ -3,15 +3,15 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
-use d7y_bench::rig::cluster::MIRROR;
+use anyhow::{Context, Result, ensure};
+use d7y_bench::rig::cluster::{Cluster, MIRROR};
 use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::image::Content;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::places::make_dir;
 
 use crate::images::{noise, over_busybox};
-use crate::stage::{in_lab, metric, node, start, wait_until, warm};
+use crate::stage::{UNLIMITED, in_lab, metric, node, push, start, wait_until, warm};
 use crate::tar::Tar;
 
 /// One percent of it is 20 MiB, and the cache that is never given up is half of that.
@@ -54,6 +54,32 @@ fn a_disk_below_the_floor_stays_above_the_kubelets_threshold_and_fails_no_pull()
         wait_until("background downloads are refused", || Ok(refused()? > before))?;
         ensure!(is_safe()?, "background downloads have filled the disk");
         ensure!(fs::read(started.rootfs.join("noise"))? == content, "the container read other bytes");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_preheat_below_the_floor_fails_with_its_cause_and_succeeds_once_there_is_space() -> Result<()> {
+    in_lab(|lab| {
+        let tar = Tar::default().file(b"noise", &noise(8, FILE_BYTES)).end();
+        let image = over_busybox(lab, "large", Content::Tar(&tar))?;
+        let cluster = Cluster::managed(lab, UNLIMITED)?;
+        let wanted = push(&cluster, &image)?;
+        let disk = disk_with_16_percent_free(lab)?;
+        let directory = format!("store.directory={}", disk.join("peer").display());
+        let node = node(&cluster, lab, "node", &[&directory, "store.keepFreePercent=20"], &[])?;
+        node.peer.wait_connected()?;
+        let manager = cluster.manager.as_ref().context("a cluster with a manager")?;
+
+        let refused = manager.preheat(&lab.places, &wanted.reference)?.output()?;
+        let said = String::from_utf8([refused.stdout, refused.stderr].concat())?;
+        ensure!(!refused.status.success() && said.contains("lower store.keepFreePercent"), "{said}");
+        let (free, total) = space(&disk)?;
+        ensure!(free * 100 > total * 15, "the preheat has filled the disk");
+
+        fs::remove_file(disk.join("filler"))?;
+        run(&mut manager.preheat(&lab.places, &wanted.reference)?)?;
+        ensure!(node.peer.share_present(&image)? >= 1.0, "the image is incomplete");
         Ok(())
     })
 }
