@@ -15,7 +15,6 @@ use std::time::Instant;
 
 use d7y_chassis::OnEnd;
 use d7y_peer_client::ClientError;
-use d7y_proto::local::Reason;
 use d7y_proto::snapshots::Mount;
 use futures_util::FutureExt;
 
@@ -61,8 +60,8 @@ impl Snapshotter {
         let is_it = |row: &Arc<Snapshot>| {
             row.remote.as_ref().is_some_and(|row| row.layer.task() == *layer && row.layer.format.unpacks())
         };
-        // containerd would find the same of a blob that is not what it is called.
-        let lowest = chain.iter().rposition(is_it).filter(|_| source.reason() != Reason::Misnamed);
+        // Also for a wrong diff ID: that may be only the seed's verdict, and unpacking checks it.
+        let lowest = chain.iter().rposition(is_it);
         let (Some(lowest), Some(differ), true) = (lowest, &self.differ, namespace_of(key).is_some()) else {
             return Err(self.stranded(refused));
         };

@@ -118,16 +118,16 @@ async fn the_only_seed_drips_and_a_node_reads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_registry_fails_only_the_seed_and_a_node_reads_one_copy_for_all() {
     let site = Site::new(1, |_| ()).await;
-    // The seed reads at once, after 1 s and after 3 s.
-    site.registry.then(vec![Turn::status(503); 3]);
+    // For three nodes the seed reads twice.
+    site.registry.then(vec![Turn::status(503); 2]);
     assert_eq!(site.read().await, [1.0]);
-    assert_eq!(blob_requests(&site.registry), 4);
+    assert_eq!(blob_requests(&site.registry), 3, "as many as plain pulls");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_inherits_a_bad_layer_does_not_read_it_as_a_blob_and_again_as_a_layer() {
     let site = Site::new(1, |_| ()).await;
-    site.registry.then(vec![Turn::status(503); 3]);
+    site.registry.then([Turn::status(503)]);
     site.registry.always(Turn::Flip(10_000));
     let node = &site.nodes[0];
     crate::refused(node.client.open_layer(&site.reference, crate::SOON).await);

@@ -213,7 +213,7 @@ async fn cve_2025_59354_a_layer_that_is_not_what_its_digests_say_is_refused_and_
     let node = cluster.start("node", Role::Node, &[&seed]).await;
     let (reason, message) = refused(node.client.open_layer(&forged_config, SOON).await);
     assert_eq!(reason, Reason::Misnamed, "{message}");
-    assert_eq!(blob_requests(&registry), 2, "once by the seed, and once to see for itself");
+    assert_eq!(blob_requests(&registry), 1, "once by the seed; containerd's pull checks its verdict");
     assert_eq!(node.client.status(SOON).await.unwrap().layers, []);
     assert_eq!(seed.client.status(SOON).await.unwrap().layers, []);
 }

@@ -1,7 +1,7 @@
 //! Whole blobs for programs that ask a registry.
 
 use d7y_origin::RegistryConfig;
-use d7y_origin::testing::{Access, Ending, FakeRegistry, Login};
+use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use d7y_peer::{Config, Role};
 use d7y_types::LayerRef;
 use futures_util::future::join_all;
@@ -192,4 +192,27 @@ async fn a_blob_is_given_by_the_name_of_a_registry_that_has_it() {
     let known = later.ask("GET", &by(&bobs), &[]).await;
     assert!(known.status() == 200 && known.body == content, "{}", known.head);
     assert_eq!(later.metric(FROM_ORIGIN).await, 0.0);
+}
+
+/// The mirror's clients then pull from the registry, so a read by their node would add one copy each.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_blob_costs_two_copies_for_all_nodes() {
+    let (registry, content) = (FakeRegistry::start().await, content(3_000_000));
+    let blob = registry.add_blob("team/app", content.clone());
+    registry.add_image("team/app", "1", std::slice::from_ref(&blob));
+    registry.always(Turn::Flip(5000));
+    let cluster = Cluster::new();
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    for name in ["one", "two", "three"] {
+        let node = cluster.start_with(name, &[&seed], mirrored(&registry)).await;
+        node.ask("GET", "/v2/team/app/manifests/1", &["Accept: application/json"]).await;
+        let mut answer = node.ask("GET", &path(&blob), &[]).await;
+        // The first client may get bytes before the digest is known.
+        if answer.status() == 200 {
+            node.wait_for_metric("d7y_peer_layers_opened_total{outcome=\"failed\"}", 1.0).await;
+            answer = node.ask("GET", &path(&blob), &[]).await;
+        }
+        assert_eq!((answer.status(), node.metric(FROM_ORIGIN).await), (502, 0.0), "{name}");
+        assert_eq!(seed.metric(FROM_ORIGIN).await, 2.0 * content.len() as f64, "{name}");
+    }
 }

@@ -80,7 +80,7 @@ async fn a_mended_registry_is_read_at_once() {
     let mended = Instant::now();
     let new = other.push(&registry);
     tokio::join!(node.assert_reads(&reference, &tried), node.assert_reads(&new, &other));
-    // The longest pause between two attempts is 2 s; the rest is for a busy machine.
+    // The pause before the next attempt is 4 s by then; the rest is for a busy machine.
     assert!(mended.elapsed() < Duration::from_secs(10), "{:?}", mended.elapsed());
 }
 

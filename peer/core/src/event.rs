@@ -129,6 +129,8 @@ pub enum Headway {
     BadReply,
     /// Reading it has ended without a table.
     ReadFailed(OpenFailure),
+    /// The number of peers that wait for the layer here. A seed reports it between two reads of a failing registry.
+    Followers(u32),
     /// The opening is over, with a table or without.
     Ended,
 }

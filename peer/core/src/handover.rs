@@ -38,7 +38,7 @@ pub enum Offer {
     Fruitless,
     /// Bytes come, so slowly that anybody else should try.
     Drips,
-    /// Reads have failed for [`OFFER_AFTER`]. The origin may refuse only this peer, so anybody else should try.
+    /// Reads have failed for [`OFFER_AFTER`], or as often as sharing saves requests. The origin may refuse only this peer, so anybody else should try.
     Failing,
 }
 

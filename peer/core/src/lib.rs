@@ -42,6 +42,7 @@ pub mod policy;
 mod preheat;
 mod readers;
 mod relay;
+mod retries;
 mod seeds;
 mod shedding;
 mod spans;

@@ -72,7 +72,10 @@ pub struct Opening {
     round: Option<Round>,
     /// Before the next round.
     pause: Duration,
-    sick: Option<Sick>,
+    /// The first of this peer's failed reads of the origin.
+    failing_since: Option<Moment>,
+    /// The pause before the next read of a failing origin.
+    read_pause: Duration,
     /// The seed that was asked for a second opinion.
     spare: Option<Parent>,
     /// The last peer that has handed the lease over: it may have a way to the origin that its heir lacks.
@@ -120,13 +123,6 @@ struct Round {
     verdict: OpenFailure,
 }
 
-/// An origin that this peer reads and that is sick.
-#[derive(Debug)]
-struct Sick {
-    since: Moment,
-    pause: Duration,
-}
-
 impl Opening {
     pub fn new(policy: Policy, role: Role, now: Moment) -> Self {
         Self {
@@ -136,7 +132,8 @@ impl Opening {
             parents: HashMap::new(),
             round: None,
             pause: ROUND_FIRST,
-            sick: None,
+            failing_since: None,
+            read_pause: RIDE_OUT_FIRST,
             spare: None,
             former: Lease::Nobody,
             unkept: None,
@@ -263,7 +260,7 @@ impl Opening {
 
     /// The lease has changed hands: its new holder is asked next, and has all of the patience. The former one has not failed.
     pub fn handed_over(&mut self, now: Moment) {
-        (self.round, self.sick, self.last_sign) = (None, None, now);
+        (self.round, self.failing_since, self.last_sign) = (None, None, now);
         self.parents.values_mut().for_each(|record| record.works = false);
     }
 
@@ -272,11 +269,15 @@ impl Opening {
     /// # Errors
     /// The failure itself, when the opening ends with it.
     pub fn read_failed(&mut self, failure: OpenFailure, now: Moment) -> Result<Duration, OpenFailure> {
-        let sick = self.sick.get_or_insert(Sick { since: now, pause: RIDE_OUT_FIRST });
-        if self.role == Role::Node || !failure.passing || now.since(sick.since) >= RIDE_OUT {
+        let since = *self.failing_since.get_or_insert(now);
+        if self.role == Role::Node || !failure.passing || now.since(since) >= RIDE_OUT {
             return Err(failure);
         }
-        Ok(doubling(&mut sick.pause, RIDE_OUT_MOST))
+        Ok(self.next_read_pause())
+    }
+
+    pub(crate) fn next_read_pause(&mut self) -> Duration {
+        doubling(&mut self.read_pause, RIDE_OUT_MOST)
     }
 
     fn end_round(&mut self, plan: &Plan) -> Step {

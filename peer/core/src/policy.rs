@@ -116,7 +116,7 @@ pub(crate) const ASK_AFTER: Duration = Duration::from_secs(1);
 /// mirror, two from the same cache; when a third one, as whole as the others, has another digest too, the registry has
 /// nothing else. More would only cost it more: containerd then tries for itself.
 pub const REPLIES: u32 = 3;
-/// The same for a layer that containerd pulls when d7y fails, so that each bad reply adds to the load of plain pulls. With one, a single
+/// The same for a layer or blob that its client pulls itself when d7y fails, so that each bad reply adds to the load of plain pulls. With one, a single
 /// damaged reply would make every node pull the layer.
 pub const LAYER_REPLIES: u32 = 2;
 
@@ -138,7 +138,7 @@ pub fn stands_for(failure: &OpenFailure) -> Duration {
     }
 }
 
-/// The same for a layer that is read whole, and of which the origin sent only bad replies. containerd pulls it meanwhile, so more reads would only add to that load.
+/// The same for a layer or blob that is read whole, and of which the origin sent only bad replies. containerd pulls it meanwhile, so more reads would only add to that load.
 pub const BAD_LAYER_STANDS: Duration = Duration::from_secs(60);
 
 /// A smaller layer is read from the registry by each node that does not believe another's table of it: a question to peers takes longer.
@@ -213,9 +213,11 @@ pub(crate) const ROUND_MOST: Duration = Duration::from_secs(1);
 /// The time for which a seed keeps trying an origin that is reachable but failing, beyond its own retries: if it gave up, every node would
 /// ask the same failing registry. This does not keep containerd waiting: it is left to pull after 15 s.
 pub(crate) const RIDE_OUT: Duration = Duration::from_secs(30);
-/// Between two such reads; then twice as long, up to the second one.
+/// Between two such reads; then twice as long, up to the second one. That makes five reads before containerd pulls, the last after 12 s.
 pub(crate) const RIDE_OUT_FIRST: Duration = Duration::from_secs(1);
-pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(2);
+pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(5);
+/// The interval at which a seed counts the peers that wait meanwhile. Their number decides whether it reads again.
+pub const COUNT_FOLLOWERS_EVERY: Duration = Duration::from_millis(200);
 
 /// A lease's holder offers it when its read has crawled for this long, and again after as long: the time after which a silent parent hangs.
 pub(crate) const OFFER_AFTER: Duration = Duration::from_secs(3);

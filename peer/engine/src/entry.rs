@@ -19,7 +19,7 @@ use crate::access::PrivateContent;
 use crate::blocklist::Blocklist;
 use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
-use crate::content::{OriginReads, is_guarded};
+use crate::content::{MirroredBlobs, OriginReads, is_guarded};
 use crate::decoding::Decoding;
 use crate::dedup::Dedup;
 use crate::failure::OpenFailure;
@@ -80,6 +80,7 @@ pub struct Engine {
     pub(crate) rates: Arc<Rates>,
     pub(crate) priorities: Priorities,
     pub(crate) blocklist: Blocklist,
+    pub(crate) mirrored_blobs: MirroredBlobs,
 }
 
 /// The parts that [`Engine::new`] puts together.
@@ -137,15 +138,7 @@ impl Engine {
             fetcher: fetcher.clone(),
             access: access.clone(),
         };
-        let rechecker = Rechecker {
-            store: store.clone(),
-            fetcher: fetcher.clone(),
-            haves: haves.clone(),
-            cluster: cluster.clone(),
-            tasks: tasks.clone(),
-            background: config.background,
-            turn: Arc::new(Semaphore::new(1)),
-        };
+        let rechecker = rechecker(&context, &upstream, &tasks);
         let this = Arc::new(Self {
             origin_reads: origin_reads(&config, ranges, &store, &upstream.trust),
             dedup: Dedup::new(store.clone(), upstream.trust.clone(), config.background),
@@ -167,6 +160,7 @@ impl Engine {
             rates,
             priorities: Priorities::default(),
             blocklist: Blocklist::default(),
+            mirrored_blobs: MirroredBlobs::default(),
         });
         (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
     }
@@ -416,6 +410,18 @@ impl Engine {
     pub fn is_whole(&self, layer: &Layer) -> bool {
         let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
         bits.is_full()
+    }
+}
+
+fn rechecker(context: &FetchContext, upstream: &Upstream, tasks: &Tasks) -> Rechecker {
+    Rechecker {
+        store: context.store.clone(),
+        fetcher: upstream.fetcher.clone(),
+        haves: context.haves.clone(),
+        cluster: context.cluster.clone(),
+        tasks: tasks.clone(),
+        background: upstream.background,
+        turn: Arc::new(Semaphore::new(1)),
     }
 }
 

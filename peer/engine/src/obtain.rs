@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_chassis::tasks::OnEnd;
-use d7y_peer_core::policy::{INTAKE_EVERY, LAYER_REPLIES, REPLIES, ROOM_LOOK_BYTES};
+use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, LAYER_REPLIES, REPLIES, ROOM_LOOK_BYTES};
 use d7y_peer_core::{Headway, Order, Parent, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::content::key::KeyKind;
-use crate::content::{OriginReads, containerd_can_pull, is_local};
+use crate::content::{OriginReads, blob_of, containerd_can_pull, is_local};
 use crate::entry::Engine;
 use crate::failure::OpenFailure;
 use crate::follow::{NotReceived, Rights, gives_up};
@@ -34,7 +34,7 @@ impl Engine {
         }
         let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
-        let mut bad_replies = None;
+        let mut verdict = None;
         loop {
             let _inheritance = match order {
                 Order::Read { is_inherited: true, .. } => self.inherit(content),
@@ -44,13 +44,13 @@ impl Engine {
                 Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
                     Ok(ready) => return Ok(ready),
                     Err(refusal) => {
-                        bad_replies = self.left_to_containerd(content, &refusal, reporter).or(bad_replies);
+                        verdict = self.left_to_client(content, &refusal, reporter).or(verdict);
                         Some(Headway::Refused(refusal))
                     }
                 },
-                // The core orders a short read to check a parent's verdict. containerd's own pull is that check.
-                Order::Read { replies: ..REPLIES, .. } if bad_replies.is_some() => {
-                    bad_replies.take().map(Headway::ReadFailed)
+                // The core orders a short read to check a parent's verdict. The client's own pull is that check.
+                Order::Read { replies: ..REPLIES, .. } if verdict.is_some() => {
+                    verdict.take().map(Headway::ReadFailed)
                 }
                 Order::Read { replies, is_shared, .. } => tokio::select! {
                     biased;
@@ -68,7 +68,10 @@ impl Engine {
                     None
                 }
                 Order::RideOut => {
-                    order = reporter.while_working(next_order(&mut orders, reporter)).await;
+                    order = tokio::select! {
+                        next = reporter.while_working(next_order(&mut orders, reporter)) => next,
+                        never = self.report_followers(content, reporter) => match never {},
+                    };
                     continue;
                 }
                 Order::GiveUp(failure) => return Err(failure),
@@ -82,9 +85,14 @@ impl Engine {
         }
     }
 
-    /// The failure to report when a parent got only bad replies for a layer. A read by this node would come on top of containerd's.
-    /// A seed checks the parent's verdict with one read, unless it has had a bad reply itself.
-    fn left_to_containerd(
+    /// True when the client that wants this content pulls it from the registry itself if this peer fails.
+    fn client_can_pull(&self, content: &Content) -> bool {
+        containerd_can_pull(content) || self.mirrored_blobs.has(content.task())
+    }
+
+    /// The failure to report when a parent got only bad replies, or content with another diff ID. A read by this node would come on
+    /// top of its client's. A seed checks the parent's verdict with one read, unless it has had a bad reply itself.
+    fn left_to_client(
         &self,
         content: &Content,
         refusal: &Refusal,
@@ -92,8 +100,8 @@ impl Engine {
     ) -> Option<OpenFailure> {
         let Refusal::Failed(failure) = refusal else { return None };
         let checks = self.config.seed && !reporter.meter.had_bad_reply();
-        (failure.code == FailureCode::BadReply && !checks && containerd_can_pull(content))
-            .then(|| failure.clone())
+        let is_doubtful = matches!(failure.code, FailureCode::BadReply | FailureCode::Misnamed);
+        (is_doubtful && !checks && self.client_can_pull(content)).then(|| failure.clone())
     }
 
     /// The origin's client for a first read, and the number of replies that this read may take of the `ordered` ones.
@@ -105,7 +113,9 @@ impl Engine {
         if self.config.seed || is_inherited_blob || inherited.has_layer(content.task()) {
             reads.origin = Arc::new(reads.origin.for_retrying_caller());
         }
-        let most = match is_inherited_blob || containerd_can_pull(content) {
+        // A seed cannot tell whether a blob is for a mirror's client. Other nodes check its verdict themselves.
+        let is_seeds_blob = self.config.seed && blob_of(content).is_some() && content.is_verbatim();
+        let most = match is_inherited_blob || is_seeds_blob || self.client_can_pull(content) {
             true => LAYER_REPLIES - u32::from(reporter.meter.had_bad_reply()),
             false => REPLIES,
         };
@@ -253,6 +263,17 @@ impl Engine {
             };
             let leased = self.openings.inherited().layer_of(content.task()).unwrap_or(content.task());
             self.upstream.tell(leased, headway).await;
+        }
+    }
+
+    /// Tells the core how many peers wait for a layer at this seed, for as long as it is polled.
+    async fn report_followers(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
+        if !(self.config.seed && containerd_can_pull(content)) {
+            return std::future::pending().await;
+        }
+        loop {
+            self.upstream.tell(content.task(), Headway::Followers(reporter.followers())).await;
+            tokio::time::sleep(COUNT_FOLLOWERS_EVERY).await;
         }
     }
 

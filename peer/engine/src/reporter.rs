@@ -38,12 +38,17 @@ impl Reporter {
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
-            // The list of openings follows, too.
-            let followed = self.progress.receiver_count() > 1 || self.wanted_here.load(Ordering::Relaxed);
-            if followers.are_gone(followed) {
+            if followers.are_gone(self.followers() > 0) {
                 return;
             }
         }
+    }
+
+    /// The number of callers that wait for the opening. It is at least one if this node wants the layer.
+    pub fn followers(&self) -> u32 {
+        // The list of openings follows, too.
+        let waiting = self.progress.receiver_count().saturating_sub(1) as u32;
+        waiting.max(self.wanted_here.load(Ordering::Relaxed).into())
     }
 
     /// Shows what another opening shows until that has ended. Nothing of its own: who only waits is no sign of life.

@@ -119,6 +119,7 @@ impl Fetcher {
             return accept(target, first, speaker, object, patience).await;
         };
         first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+        self.tokens.note_challenge(target, &challenge);
         let mut rejected = known;
         loop {
             let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;

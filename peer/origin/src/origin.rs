@@ -198,7 +198,8 @@ impl Origin {
         self.read_part_of(layer, part, None).await
     }
 
-    /// The same, where the registry says that the blob is as long as `layer` has it.
+    /// The same, where the registry says that the blob is as long as `layer` has it. This proves access to a private blob, so
+    /// the peer logs in first where it knows the host's challenge.
     ///
     /// # Errors
     /// As [`Self::open_blob`].
@@ -217,6 +218,9 @@ impl Origin {
             let (endpoint, patience) = route.next().await?;
             let target = Target { endpoint, repository: &layer.repository };
             let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(part) };
+            if total.is_some() {
+                self.fetcher.tokens.log_in_early(target, patience).await;
+            }
             let read = match self.fetcher.get(target, blob, patience).await {
                 Ok(reply) => {
                     let given = content_range(&reply.headers)

@@ -20,12 +20,15 @@ use crate::patience::Patience;
 use crate::registry::Endpoint;
 use crate::transport::Transport;
 
+mod early;
 mod service;
 
 use service::{basic, fetch_token, token_request};
 
 /// Repositories whose tokens are kept.
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
+/// Hosts whose challenges are kept.
+const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 /// For how long credentials that were refused are not tried again: the layers of one image must not lock an account.
 const REFUSAL_LIFE: Duration = Duration::from_secs(10);
 /// The longest wait for another request to fetch the repository's token. A request that stalls must not hold up the others.
@@ -73,6 +76,8 @@ pub(crate) struct Tokens {
     transport: Arc<Transport>,
     store: CredentialStore,
     slots: Mutex<LruCache<Key, Arc<TokenSlot>>>,
+    /// The last challenge of each host, without its scope.
+    challenges: Mutex<LruCache<String, Challenge>>,
     /// Tokens that others obtained for us.
     granted: Mutex<LruCache<Key, PullToken>>,
     /// For one repository each.
@@ -96,6 +101,7 @@ impl Tokens {
             transport,
             store,
             slots,
+            challenges: Mutex::new(LruCache::new(MAX_HOSTS)),
             granted,
             logins: Mutex::new(LruCache::new(MAX_TOKENS)),
             are_a_visitors: false,

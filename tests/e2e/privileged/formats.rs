@@ -153,7 +153,7 @@ fn what_was_preheated_starts_without_anybody_else() -> Result<()> {
 }
 
 /// The image under another name, its manifest and config changed.
-fn changed(
+pub fn changed(
     lab: &Lab,
     image: &Reference,
     repository: &str,

@@ -19,6 +19,7 @@ use tokio::sync::Barrier;
 
 use self::Bound::{Copies, Plain};
 use crate::images::{STAY, noise};
+use crate::privileged::formats::changed;
 use crate::stage::{SOON, UNLIMITED, node, push, wait_until, with_nerdctl};
 use crate::tar::Tar;
 
@@ -37,6 +38,8 @@ struct Fault {
     name: &'static str,
     answer: fn(&Request<'_>) -> Answer,
     bound: Bound,
+    /// The image's config names another diff ID for the layer.
+    has_wrong_diff_id: bool,
 }
 
 /// The most that d7y may cost the registry. `docs/explanation/guarantees.md` says why some faults cost more than plain pulls.
@@ -52,19 +55,20 @@ enum Bound {
 
 /// The seed reads two bad replies before containerd pulls.
 const BAD_REPLIES: Bound = Bound::PlainAnd { copies: 2, requests: 2 };
+const ONE_READ: Bound = Bound::PlainAnd { copies: 1, requests: 1 };
 
 const fn requests(requests: u64) -> Bound {
     Bound::PlainAnd { copies: 0, requests }
 }
 
 const fn fault(name: &'static str, bound: Bound, answer: fn(&Request<'_>) -> Answer) -> Fault {
-    Fault { name, answer, bound }
+    Fault { name, answer, bound, has_wrong_diff_id: false }
 }
 
 /// CI runs the first [`IN_CI`].
 const FAULTS: &[Fault] = &[
     fault("none", Plain, |_| Answer::Pass),
-    fault("503 for the seed", requests(2), |it| when(it.is_seed, status(503))),
+    fault("503 for the seed", Plain, |it| when(it.is_seed, status(503))),
     fault("wrong byte always", BAD_REPLIES, |_| Answer::Flip(500_000)),
     fault("cut once", Plain, |it| when(it.earlier == 0, Answer::Break(500_000))),
     fault("redirect loop", requests(2), |it| {
@@ -91,7 +95,8 @@ const FAULTS: &[Fault] = &[
     fault("429 once", Plain, |it| when(it.earlier == 0, status(429))),
     fault("404", requests(1), |_| status(404)),
     fault("slow first byte", Plain, |_| Answer::Late(Duration::from_secs(2))),
-    fault("503 always", requests(20), |_| status(503)),
+    fault("503 always", requests(6), |_| status(503)),
+    Fault { has_wrong_diff_id: true, ..fault("wrong diff ID", ONE_READ, |_| Answer::Pass) },
 ];
 const IN_CI: usize = 5;
 
@@ -130,6 +135,12 @@ fn compare(lab: &Lab, client: &dyn Client, nodes: usize, faults: &[Fault]) -> Re
         let image =
             assemble(lab, &format!("row{number}"), &STAY, &[Content::Tar(&base), Content::Tar(&tar)])?;
         let (wanted, (layer, layer_bytes)) = (push(&cluster, &image)?, &image.layers[1]);
+        if fault.has_wrong_diff_id {
+            let other = format!("sha256:{}", "7".repeat(64));
+            changed(lab, &wanted.reference, &wanted.reference.repository, |_, config| {
+                config["rootfs"]["diff_ids"][1] = other.into();
+            })?;
+        }
         let run = |nodes: &[Node], snapshotter| {
             inject(&cluster, &image, fault, nodes.len());
             let outcome = start_all(&cluster, client, nodes, &Wanted { snapshotter, ..wanted.clone() });

@@ -105,7 +105,8 @@ impl Provider for Ear {
         self.heard.send_modify(|heard| heard.open = heard.open.or(ticket));
         let answer = match ticket {
             None => Opening::TicketWanted,
-            Some(_) => Opening::Failed { code: FailureCode::Misnamed, message: "thank you".into() },
+            // The asker then reads the registry itself.
+            Some(_) => Opening::Failed { code: FailureCode::Untrusted, message: "thank you".into() },
         };
         let (send, feed) = Feed::channel();
         tokio::spawn(async move { send.send(answer).await.is_ok() });

@@ -1,5 +1,7 @@
 //! Tasks on their way to a table: the steps of an [`Opening`], and the waits between them.
 
+use std::time::Duration;
+
 use d7y_types::{Moment, OpenFailure, Role, TaskId};
 
 use super::Core;
@@ -9,7 +11,8 @@ use crate::event::Headway;
 use crate::handover::{Intake, LeasedRead, Offer};
 use crate::opening::{Opening, Refusal, Sign, Step};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, RIDE_OUT_FIRST};
+use crate::policy::{COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, RIDE_OUT_FIRST};
+use crate::retries::{Retries, Retry};
 
 #[derive(Debug)]
 pub(super) struct Search {
@@ -23,6 +26,9 @@ pub(super) struct Search {
     resumable: Option<Intake>,
     /// The start of this peer's first read under the lease.
     leased_at: Option<Moment>,
+    retries: Retries,
+    /// The end of the last pause after a failed read. A lease that comes back earlier does not shorten it.
+    read_after: Moment,
 }
 
 #[derive(Debug)]
@@ -76,13 +82,16 @@ impl Core {
                 has_failed_trial: false,
                 resumable: None,
                 leased_at: None,
+                retries: Retries::default(),
+                read_after: self.now,
             },
         );
         self.go_on_searching(id);
     }
 
     pub(super) fn headway(&mut self, id: TaskId, headway: Headway) {
-        let (now, Some(Search { opening, stage, .. })) = (self.now, self.searches.get_mut(&id)) else {
+        let (now, Some(Search { opening, stage, retries, .. })) = (self.now, self.searches.get_mut(&id))
+        else {
             return;
         };
         match (headway, stage) {
@@ -120,15 +129,15 @@ impl Core {
             (Headway::Intake(intake), Stage::Reading(_)) => self.note_intake(id, intake),
             (Headway::BadReply, Stage::Reading(Reading::Leased { .. })) => self.offer(id, Offer::Fruitless),
             (Headway::ReadFailed(failure), Stage::Reading(_)) => self.read_failed(id, failure),
+            (Headway::Followers(followers), _) => retries.note_followers(followers),
             _ => {}
         }
     }
 
     pub(super) fn go_on_searching(&mut self, id: TaskId) {
         match self.searches.get(&id).map(|search| &search.stage) {
-            Some(Stage::Paused(until) | Stage::RidingOut(until)) if self.now >= *until => {
-                self.inquire_anew(id)
-            }
+            Some(Stage::Paused(until)) if self.now >= *until => self.inquire_anew(id),
+            Some(Stage::RidingOut(until)) if self.now >= *until => self.retry(id),
             Some(Stage::Asking(Asking { look_at: Some(at), .. })) if self.now >= *at => {
                 self.look_at_parent(id)
             }
@@ -218,6 +227,10 @@ impl Core {
         let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
         let is_lasting = search.leased_at.is_some_and(|began| self.now.since(began) >= OFFER_AFTER);
         let offer = if is_lasting && self.role == Role::Seed { Offer::Failing } else { Offer::Fruitless };
+        search.retries.note_failure();
+        if offer == Offer::Failing {
+            search.retries.note_offer();
+        }
         let pause = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
             true => Ok(RIDE_OUT_FIRST),
             false => search.opening.read_failed(failure, self.now),
@@ -229,7 +242,27 @@ impl Core {
         if is_leased {
             self.offer(id, offer);
         }
+        self.ride_out(id, pause);
+    }
+
+    fn retry(&mut self, id: TaskId) {
+        let is_leased = self.directory.assigned(id).is_some_and(|plan| plan.leased && plan.ingest);
+        let Some(search) = self.searches.get_mut(&id) else { return };
+        match search.retries.next(is_leased) {
+            Retry::Read => self.inquire_anew(id),
+            Retry::Postpone => self.ride_out(id, COUNT_FOLLOWERS_EVERY),
+            Retry::Offer => {
+                search.retries.note_offer();
+                let pause = search.opening.next_read_pause();
+                self.offer(id, Offer::Failing);
+                self.ride_out(id, pause);
+            }
+        }
+    }
+
+    fn ride_out(&mut self, id: TaskId, pause: Duration) {
         let until = self.after(id, pause);
+        self.searches.entry(id).and_modify(|search| search.read_after = until);
         self.order(id, Order::RideOut, Stage::RidingOut(until));
     }
 
@@ -237,6 +270,9 @@ impl Core {
         let order = |is_inherited| Order::Read { replies, is_shared, is_inherited };
         if !(plan.leased && plan.ingest) {
             return self.order(id, order(false), Stage::Reading(Reading::Unleased));
+        }
+        if let Some(search) = self.searches.get(&id).filter(|search| self.now < search.read_after) {
+            return self.ride_out(id, search.read_after.since(self.now));
         }
         if self.searches.get_mut(&id).is_some_and(|search| std::mem::take(&mut search.is_cramped)) {
             self.actions.push(Action::Offer(id, Offer::Fruitless));

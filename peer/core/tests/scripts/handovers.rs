@@ -192,3 +192,48 @@ fn a_seed_whose_reads_keep_failing_offers_its_lease_to_nodes() {
         by 3120 ms stops reading",
     );
 }
+
+const FAILING_SEED: &str = "seed\n0 ms scheduler names reader me\n0 ms origin answers 503\n0 ms me opens";
+
+/// The node's read and the seed's failed ones are then no more than one for each follower.
+#[test]
+fn a_seed_fails_no_more_often_than_sharing_saves_requests() {
+    for (followers, reads, by) in [(1, 1, 1100), (2, 1, 1100), (3, 2, 3100), (4, 3, 3100), (1000, 3, 3100)] {
+        play(&format!(
+            "{FAILING_SEED}
+            10 ms me has {followers} followers
+            until {} ms never offers the lease as Failing
+            by {by} ms offers the lease as Failing
+            at most {reads} times reads the origin",
+            by - 200
+        ));
+    }
+}
+
+#[test]
+fn a_lease_that_comes_back_from_a_node_does_not_restart_the_retries() {
+    play(&format!(
+        "{FAILING_SEED}
+        10 ms me has 2 followers
+        by 1100 ms offers the lease as Failing
+        1100 ms node-1 says working
+        1100 ms scheduler names reader node-1 after me
+        1200 ms scheduler names reader me after node-1
+        until 2900 ms never reads the origin
+        by 3100 ms reads the origin
+        until 15000 ms never gives up
+        at most 4 times reads the origin"
+    ));
+}
+
+#[test]
+fn a_seed_retries_only_while_a_peer_waits() {
+    play(&format!(
+        "{FAILING_SEED}
+        by 5 ms rides it out
+        10 ms me has 0 followers
+        until 9000 ms never reads the origin
+        9000 ms me has 8 followers
+        by 9600 ms reads the origin"
+    ));
+}

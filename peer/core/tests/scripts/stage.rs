@@ -167,6 +167,9 @@ impl Stage {
                 self.is_file = true;
                 self.act(&["opens"]);
             }
+            ["has", count, "followers"] => {
+                self.tell(TaskEvent::Opening(Headway::Followers(count.parse().unwrap())))
+            }
             ["stops", "opening"] => self.tell(TaskEvent::Opening(Headway::Ended)),
             ["inquires"] => self.tell(TaskEvent::Inquire),
             ["has", "the", "table"] => self.store(Layout::Stream),

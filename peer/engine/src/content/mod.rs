@@ -13,6 +13,7 @@ mod shared_blob;
 
 pub use body::{IsAlive, Parts};
 pub use local::{is_guarded, is_local, plain_file};
+pub use mirrored::MirroredBlobs;
 pub use shared_blob::containerd_can_pull;
 
 use std::ops::Range;

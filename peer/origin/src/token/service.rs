@@ -47,7 +47,7 @@ pub(super) fn token_request(
     mut headers: HeaderMap,
 ) -> Result<TokenRequest, OriginError> {
     let mut url = realm(target.endpoint, &bearer.realm)?;
-    let own_scope = format!("repository:{}:pull", target.repository);
+    let own_scope = target.pull_scope();
     let scope = bearer.scope.as_deref().unwrap_or(&own_scope);
     let service = bearer.service.as_deref();
     if let Some(Credentials::IdentityToken(token)) = credentials {

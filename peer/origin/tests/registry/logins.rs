@@ -95,6 +95,22 @@ async fn concurrent_ranges_cost_one_challenge() {
 }
 
 #[tokio::test]
+async fn proofs_in_further_repositories_cost_no_challenge() {
+    for (access, tokens) in [(private(), 1), (Access::Basic("robot", "hunter2"), 0)] {
+        let registry = FakeRegistry::start_with(access.clone(), Ending::Orderly).await;
+        let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
+        for (repository, challenges) in [("first", 1), ("second", 0), ("third", 0)] {
+            let layers: Vec<_> = (2..7).map(|size| registry.add_blob(repository, content(size))).collect();
+            let before = registry.seen().len();
+            let proofs = layers.iter().map(|layer| origin.read_sized_part(layer, ByteRange::new(0, 1)));
+            try_join_all(proofs).await.unwrap();
+            let requests = registry.seen().len() - before;
+            assert_eq!(requests, challenges + tokens + layers.len(), "{repository}, {access:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_rate_limit_on_a_manifest_does_not_pause_blobs() {
     let registry = FakeRegistry::start().await;
     let layer = registry.add_blob("app", content(10));
