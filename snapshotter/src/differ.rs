@@ -7,9 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::diff_client::DiffClient;
+use containerd_client::services::v1::introspection_client::IntrospectionClient;
 use containerd_client::services::v1::leases_client::LeasesClient;
 use containerd_client::services::v1::{
-    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, WriteAction, WriteContentRequest,
+    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, PluginsRequest, WriteAction, WriteContentRequest,
 };
 use containerd_client::types::{self, Descriptor};
 use d7y_proto::snapshots::Mount;
@@ -91,6 +92,15 @@ impl Differ {
         }
     }
 
+    /// The directory in which containerd's content store keeps each blob under its SHA-256 digest.
+    pub async fn blob_directory(&self) -> Result<PathBuf, Status> {
+        let ask = PluginsRequest { filters: vec!["type==io.containerd.content.v1".to_owned()] };
+        let plugins = IntrospectionClient::new(self.0.clone()).plugins(ask).await?.into_inner().plugins;
+        let root = plugins.into_iter().find_map(|mut plugin| plugin.exports.remove("root"));
+        let root = root.ok_or_else(|| Status::not_found("its content store has no local directory"))?;
+        Ok(PathBuf::from(root).join("blobs/sha256"))
+    }
+
     /// Takes a layer's blob into the content store, which checks size and digest.
     pub async fn store(
         &self,
@@ -121,20 +131,22 @@ impl Differ {
     /// Unpacks a layer whose blob is in the content store; returns the diff id that its tar has.
     pub async fn apply(
         &self,
-        lease: &Lease<'_>,
-        layer: &LayerRef,
+        namespace: &str,
+        blob: Sha256Digest,
+        size: u64,
         mounts: Vec<Mount>,
     ) -> Result<Sha256Digest, Status> {
         let mount =
             |Mount { r#type, source, target, options }| types::Mount { r#type, source, target, options };
         let diff = Descriptor {
             media_type: ANY_TAR.into(),
-            digest: layer.digest.to_string(),
-            size: layer.size.cast_signed(),
+            digest: blob.to_string(),
+            size: size.cast_signed(),
             annotations: HashMap::new(),
         };
         let mounts = mounts.into_iter().map(mount).collect();
-        let apply = lease.request(ApplyRequest { diff: Some(diff), mounts, ..Default::default() })?;
+        let apply = in_namespace(namespace, ApplyRequest { diff: Some(diff), mounts, ..Default::default() });
+        let apply = apply.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let applied = DiffClient::new(self.0.clone()).apply(apply).await?.into_inner().applied;
         let diff_id = applied.and_then(|tar| tar.digest.parse().ok());
         diff_id.ok_or_else(|| Status::internal("containerd does not say which diff id the layer has"))

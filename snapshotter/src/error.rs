@@ -57,10 +57,27 @@ pub enum SnapshotError {
     Foreign(Format, String),
     #[error(transparent)]
     Vm(#[from] VmError),
+    #[error("cannot mount the artifact as an image volume")]
+    Model(#[from] ModelError),
     #[error("{} failed", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("the operation was interrupted")]
     Interrupted,
+}
+
+/// The reason why an artifact's files could not be put into its volume.
+#[derive(Debug, thiserror::Error)]
+pub enum ModelError {
+    #[error("a request to containerd failed")]
+    Containerd(#[source] Box<Status>),
+    #[error("failed to add the file {name:?}")]
+    File { name: String, source: io::Error },
+}
+
+impl From<Status> for ModelError {
+    fn from(status: Status) -> Self {
+        Self::Containerd(Box::new(status))
+    }
 }
 
 /// Why a layer that d7y does not take could not be unpacked either.

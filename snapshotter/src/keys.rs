@@ -1,5 +1,7 @@
 //! What a snapshot is for, by the key that containerd or its client gives it.
 
+use d7y_types::Sha256Digest;
+
 use crate::resolve::namespace_of;
 
 /// Whether a container is to start on the snapshot; its client asks for the mounts once more then. Where containerd
@@ -16,6 +18,13 @@ pub(crate) fn is_for_all_images(key: &str) -> bool {
 
 pub(crate) fn is_unpacking(key: &str) -> bool {
     client_key(key).starts_with("extract-")
+}
+
+/// The manifest of an image volume of the CRI, whose key is `STATE/image-volumes/SANDBOX/DIGEST`. Containers get such a volume read-only.
+pub(crate) fn image_volume(key: &str) -> Option<Sha256Digest> {
+    let mut parts = client_key(key).rsplit('/');
+    let (digest, directory) = (parts.next()?, parts.nth(1)?);
+    format!("sha256:{digest}").parse().ok().filter(|_| directory == "image-volumes")
 }
 
 /// Without what containerd puts before it.

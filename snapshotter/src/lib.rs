@@ -30,6 +30,7 @@ pub mod left;
 mod lost;
 pub mod meta;
 mod metrics;
+mod models;
 mod overlay;
 mod place;
 mod prepare;

@@ -9,7 +9,7 @@ use d7y_proto::snapshots::Mount;
 use d7y_types::{Format, LayerRef, Sha256Digest};
 
 use crate::error::SnapshotError;
-use crate::keys::is_container;
+use crate::keys::{image_volume, is_container};
 use crate::layers::Backing;
 use crate::left::LeftView;
 use crate::meta::{Chained, Kind, MetaError, NewSnapshot, RemoteLayer, Snapshot, visible};
@@ -82,6 +82,9 @@ fn fallback(outcome: PrepareOutcome, why: impl Into<String>) -> NotLazy {
 impl Snapshotter {
     /// Prepare: AlreadyExists, once it is durable, for a layer that the peer supplies; mounts for everything else.
     pub async fn prepare(self: &Arc<Self>, new: NewSnapshot) -> Result<Vec<Mount>, SnapshotError> {
+        if let Some(manifest) = image_volume(&new.name).filter(|_| new.parent.is_empty()) {
+            return self.create_model_volume(new, manifest).await;
+        }
         let Some(hints) = Hints::from_labels(&new.labels) else {
             return match is_container(&new.name) {
                 true => self.create_container(new).await,

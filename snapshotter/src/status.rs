@@ -32,6 +32,7 @@ fn code(error: &SnapshotError) -> Code {
         }
         // containerd 1.6 passes PermissionDenied on as Unknown.
         SnapshotError::Denied { .. } => Code::FailedPrecondition,
+        SnapshotError::Model(_) => Code::FailedPrecondition,
         SnapshotError::IdMaps { .. } => Code::InvalidArgument,
         SnapshotError::NoIdMaps(_) | SnapshotError::Unproven { .. } | SnapshotError::Foreign(..) => {
             Code::FailedPrecondition

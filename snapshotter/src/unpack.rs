@@ -134,7 +134,7 @@ impl Snapshotter {
             .mount_proven(&format!("{}/0/extract-late", lease.namespace), &chain[1..], self.waits.start)
             .await?;
         let mounts = self.empty_directory(&row, &below).await?;
-        let diff_id = differ.apply(&lease, &remote.layer, mounts).await?;
+        let diff_id = differ.apply(lease.namespace, layer, remote.layer.size, mounts).await?;
         if diff_id != remote.layer.diff_id {
             return Err(UnpackError::Misnamed(diff_id));
         }

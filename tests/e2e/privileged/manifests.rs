@@ -22,6 +22,8 @@ const TAR: &str = "application/vnd.oci.image.layer.v1.tar";
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const RAW: &str = "application/vnd.cncf.model.weight.v1.raw";
+const PACKED: &str = "application/vnd.cncf.model.code.v1.tar";
+const MODEL: &str = "application/vnd.cncf.model.config.v1+json";
 
 fn log(node: &D7yNode) -> Result<String> {
     Ok(fs::read_to_string(node.snapshotter.daemon.log())?)
@@ -29,11 +31,13 @@ fn log(node: &D7yNode) -> Result<String> {
 
 /// The table of docs/how-to/models.md.
 #[test]
-fn a_volume_has_the_tars_of_an_artifact_and_containerd_offers_no_other_blob() -> Result<()> {
+fn a_volume_has_the_layers_of_an_image_or_the_files_of_a_model() -> Result<()> {
     on_containerd_2(|lab, containerd| {
         let (cluster, pause) = (Cluster::start(lab, UNLIMITED)?, pause(lab)?);
         cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let script = format!("echo has $(ls {VOLUME}); exec sleep 600");
+        let script = format!(
+            "cd {VOLUME}; echo has $(ls) $(cat sub/run code/a 2>/dev/null) $(stat -c %a:%h:%s w sub/run 2>/dev/null); exec sleep 600"
+        );
         let reader = Data::make(lab, "reader", &script, Files { count: 1, bytes: 1, series: 1 })?;
         let (reader, author) = (push(&cluster, &reader.image)?, Author::new(lab, &cluster)?);
         let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
@@ -44,6 +48,18 @@ fn a_volume_has_the_tars_of_an_artifact_and_containerd_offers_no_other_blob() ->
         let packed = |name: &str| blob(TAR, &Tar::default().file(name.as_bytes(), &noise(1, 100_000)).end());
         let (beside, alone, weights) = (packed("beside")?, packed("alone")?, blob(RAW, &noise(2, 100_000))?);
         let model = json!({ "modelfs": { "type": "layers", "diffIds": [weights["digest"]] } });
+        let named = |kind: &str, name: &str, mode: u32, bytes: &[u8]| {
+            let metadata = json!({ "mode": mode }).to_string();
+            let names =
+                json!({ "org.cncf.model.filepath": name, "org.cncf.model.file.metadata+json": metadata });
+            author.blob(kind, bytes, &names)
+        };
+        let files = vec![
+            weights.clone(),
+            named(RAW, "sub/run", 0o755, b"raw\n")?,
+            named(PACKED, "code", 0o644, &Tar::default().file(b"code/a", b"packed\n").end())?,
+        ];
+        let escaping = vec![named(RAW, "../out", 0o644, b"out")?];
         let table = [
             ("scratch", CONFIG, image(&[]), vec![], "has"),
             (
@@ -53,7 +69,9 @@ fn a_volume_has_the_tars_of_an_artifact_and_containerd_offers_no_other_blob() ->
                 vec![blob(RAW, b"raw")?, beside.clone()],
                 "has beside",
             ),
-            ("model", "application/vnd.cncf.model.config.v1+json", model, vec![weights.clone()], "has"),
+            // Two links: the volume shares the file with containerd's content store.
+            ("model", MODEL, model, files, "has code sub w raw packed 444:2:100000 555:1:4"),
+            ("escaping", MODEL, json!({ "modelfs": {} }), escaping, "must stay inside the volume"),
             ("oras", "application/vnd.oci.empty.v1+json", json!({}), vec![alone], "mismatched image rootfs"),
         ];
         for (tag, kind, config, layers, expected) in table {
