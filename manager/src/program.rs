@@ -2,7 +2,9 @@
 
 use std::process::ExitCode;
 
-use crate::{Config, DAEMON, RESET_ROOT_PASSWORD, reset_root_password, start};
+use crate::{
+    COPY_FROM_SQLITE, Config, DAEMON, RESET_ROOT_PASSWORD, copy_from_sqlite, reset_root_password, start,
+};
 
 pub fn main(version: &'static str) -> ExitCode {
     DAEMON
@@ -10,6 +12,13 @@ pub fn main(version: &'static str) -> ExitCode {
             let password = reset_root_password(&config).await?;
             println!("The password of root is now {}. It is shown only this once.", password.expose());
             Ok(())
+        })
+        .or_else(|| {
+            DAEMON.act(COPY_FROM_SQLITE, |config: Config| async move {
+                let rows = copy_from_sqlite(&config).await?;
+                println!("Copied {rows} rows. Start the manager with database.url and the same key for stored secrets.");
+                Ok(())
+            })
         })
         .unwrap_or_else(|| run(version))
 }

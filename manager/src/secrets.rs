@@ -153,3 +153,15 @@ pub async fn reset_root_password(config: &Config) -> anyhow::Result<Secret> {
     db.close().await?;
     Ok(password)
 }
+
+/// Copies the SQLite database to the configured server. Returns the number of rows.
+pub async fn copy_from_sqlite(config: &Config) -> anyhow::Result<u64> {
+    let lock = d7y_chassis::obstacle::lock(&config.directory, crate::DIRECTORY);
+    let rows = d7y_manager_db::copy_to_postgres(&config.directory.join(DATABASE), &database(config)?).await?;
+    if matches!(lock, Err(Obstacle::Twice { .. })) {
+        eprintln!(
+            "warning: a manager is still running on SQLite; changes that it makes from now on are not in the copy"
+        );
+    }
+    Ok(rows)
+}

@@ -166,7 +166,7 @@ async fn within<T>(patience: Duration, work: impl Future<Output = Result<T, DbEr
 }
 
 /// PostgreSQL has no NUL in a text; it is U+FFFD in all databases, when it is kept and when it is looked for.
-fn without_nul(mut statement: Statement) -> Statement {
+pub(crate) fn without_nul(mut statement: Statement) -> Statement {
     for value in statement.values.iter_mut().flat_map(|values| &mut values.0) {
         if let Value::String(Some(text)) = value
             && text.contains('\0')

@@ -173,7 +173,7 @@ impl Database {
     }
 }
 
-async fn connect(location: &Location, duty: Duty) -> Result<DatabaseConnection, DbError> {
+pub(crate) async fn connect(location: &Location, duty: Duty) -> Result<DatabaseConnection, DbError> {
     let remedy = match location {
         Location::File(_) => "check the directory's owner and free space",
         Location::Postgres(_) | Location::MySql(_) => "see whether its server runs and takes this URL",
@@ -196,7 +196,7 @@ async fn migrate(alone: &DatabaseConnection, location: &Location) -> Result<(), 
 }
 
 /// Returns the number of migrations that the database has had, or [`DbError::Newer`].
-async fn applied(connection: &DatabaseConnection, location: &Location) -> Result<usize, DbError> {
+pub(crate) async fn applied(connection: &DatabaseConnection, location: &Location) -> Result<usize, DbError> {
     let applied = Migrator::applied(connection).await.map_err(DbError::Migrate)?;
     match Migrator::newer(&applied) {
         Some(found) => Err(DbError::Newer { database: location.to_string(), found: found.clone() }),

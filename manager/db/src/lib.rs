@@ -15,6 +15,7 @@ mod backup;
 mod causes;
 mod clusters;
 mod connection;
+mod copy;
 mod credentials;
 mod database;
 pub mod entity;
@@ -38,6 +39,7 @@ mod warm_ups;
 
 pub use causes::Caused;
 pub use clusters::{ClusterChange, DEFAULT_CLUSTER};
+pub use copy::{CopyError, copy_to_postgres};
 pub use credentials::{ANY_JOB, AnyJob, CredentialName};
 pub use database::{Database, DbError, Timestamp};
 pub use entity::{job::State as JobState, member::Kind, placement::State as PlacementState};

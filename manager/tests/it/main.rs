@@ -4,6 +4,7 @@
 mod backup;
 mod clock;
 mod contract;
+mod copy;
 mod ldap;
 mod login;
 mod manager;
