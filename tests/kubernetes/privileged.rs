@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-fn run(script: &str, nodes: &str) {
+fn run(script: &str, settings: &[(&str, &str)]) {
     if crate::tool("kubelet").is_none() {
         return;
     }
@@ -10,38 +10,45 @@ fn run(script: &str, nodes: &str) {
     let status = Command::new("bash")
         .args([&format!("{directory}/cluster.sh"), "run", "bash", &format!("{directory}/{script}")])
         .env("BIN", &d7y_tests::built().binaries)
-        .env("NODES", nodes)
+        .envs(settings.iter().copied())
         .stdin(Stdio::null())
         .status()
         .expect("bash starts");
     assert!(status.success(), "{script}: {status}");
 }
 
-/// These scenarios take minutes each. Without `--full`, only their syntax is checked.
-fn run_nightly(script: &str, nodes: &str) {
-    if d7y_skip::size(false, true) {
-        return run(script, nodes);
-    }
-    let path = format!("{}/kubernetes/{script}", env!("CARGO_MANIFEST_DIR"));
-    assert!(Command::new("bash").args(["-n", &path]).status().expect("bash starts").success());
-}
-
 #[test]
 fn chart_installs_starts_lazily_upgrades_and_uninstalls() {
-    run("scenario.sh", "n1 n2");
+    run("scenario.sh", &[("NODES", "n1 n2")]);
 }
 
-#[test]
-fn nightly_rollout_failures_rollback_warm_up_and_reboots() {
-    run_nightly("rollout.sh", "n1 n2");
-}
+/// These scenarios take minutes each. `cargo xtask test` runs them only with `--full`.
+mod nightly {
+    use super::run;
 
-#[test]
-fn nightly_mirror_mode_joining_and_postgresql() {
-    run_nightly("joining.sh", "n1 n2");
-}
+    #[test]
+    fn rollout_failures_rollback_warm_up_and_reboots() {
+        run("rollout.sh", &[("NODES", "n1 n2")]);
+    }
 
-#[test]
-fn nightly_examples_of_endpoints_and_preheat_hook() {
-    run_nightly("examples.sh", "n1");
+    #[test]
+    fn mirror_mode_joining_and_postgresql() {
+        run("joining.sh", &[("NODES", "n1 n2")]);
+    }
+
+    #[test]
+    fn examples_of_endpoints_and_preheat_hook() {
+        run("examples.sh", &[("NODES", "n1")]);
+    }
+
+    #[test]
+    fn example_of_a_model_volume() {
+        let tools = d7y_skip::tools().canonicalize().expect("the tools are installed");
+        run("model-volume.sh", &[("NODES", "n1"), ("CONTAINERD", &tools.to_string_lossy())]);
+    }
+
+    #[test]
+    fn deb_installs_runs_a_lazy_container_and_uninstalls() {
+        run("package.sh", &[("NODES", "n1"), ("KUBERNETES", "no")]);
+    }
 }

@@ -30,6 +30,20 @@ fn both_directions_under_running_pods_on_containerd_2() -> Result<()> {
     on_containerd_2(both_directions)
 }
 
+mod nightly {
+    use anyhow::Context;
+
+    #[test]
+    fn both_directions_under_running_pods_on_containerd_1_7() -> anyhow::Result<()> {
+        super::in_lab(|lab| {
+            super::both_directions(
+                lab,
+                lab.places.containerd_1_7().context("containerd 1.7 is not unpacked")?,
+            )
+        })
+    }
+}
+
 /// With discarded layers, a private image, and a pause image that no registry has any more.
 fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);

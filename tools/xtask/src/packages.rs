@@ -103,6 +103,36 @@ pub fn ensure(packages: &[&str]) -> Result<()> {
 /// # Errors
 /// It cannot be downloaded or unpacked.
 pub fn unpack(package: &str, directory: &Path) -> Result<()> {
+    unpack_with(&[], package, directory)
+}
+
+/// The same from another Debian release on the machine's mirror. The machine's own package lists stay as they are.
+///
+/// # Errors
+/// As [`unpack`].
+pub fn unpack_from(release: &str, package: &str, directory: &Path) -> Result<()> {
+    let mut sites = Command::new("apt-get");
+    let sites = sites.args(["indextargets", "--format", "$(SITE)", "Label: Debian"]).output()?.stdout;
+    let sites = String::from_utf8(sites)?;
+    let Some(site) = sites.lines().next() else { bail!("apt knows no Debian mirror") };
+    let state = tempfile::tempdir()?;
+    let keys = "/usr/share/keyrings/debian-archive-keyring.gpg";
+    std::fs::write(
+        state.path().join("sources.list"),
+        format!("deb [signed-by={keys}] {site} {release} main\n"),
+    )?;
+    std::fs::create_dir_all(state.path().join("lists/partial"))?;
+    let places = [
+        ("Dir::Etc::SourceList", "sources.list"),
+        ("Dir::Etc::SourceParts", "none"),
+        ("Dir::State::Lists", "lists"),
+        ("Dir::Cache", ""),
+    ];
+    let options = places.map(|(key, name)| format!("-o{key}={}", state.path().join(name).display()));
+    unpack_with(&options, package, directory)
+}
+
+fn unpack_with(options: &[String], package: &str, directory: &Path) -> Result<()> {
     if directory.exists() {
         return Ok(());
     }
@@ -110,8 +140,10 @@ pub fn unpack(package: &str, directory: &Path) -> Result<()> {
     let _ = std::fs::remove_dir_all(&unfinished);
     std::fs::create_dir_all(&unfinished)?;
     run::step("apt-get download", || {
-        let download = || run::to_end(apt_get(&["download", "-qq", package]).current_dir(&unfinished));
-        download().or_else(|_| run::to_end(&mut apt_get(&["update", "-qq"])).and_then(|()| download()))?;
+        let download =
+            || run::to_end(apt_get(&["download", "-qq", package]).args(options).current_dir(&unfinished));
+        download()
+            .or_else(|_| run::to_end(apt_get(&["update", "-qq"]).args(options)).and_then(|()| download()))?;
         run::to_end(Command::new("sh").args(["-c", "dpkg -x *.deb . && rm *.deb"]).current_dir(&unfinished))?;
         Ok(std::fs::rename(&unfinished, directory)?)
     })

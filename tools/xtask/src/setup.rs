@@ -75,6 +75,15 @@ pub fn for_tests(as_root: bool) -> Result<()> {
     Ok(())
 }
 
+/// Installs the programs that only the tests of `--full` start.
+///
+/// # Errors
+/// Debian 13's containerd cannot be downloaded, or the cache is not writable.
+pub fn for_full_tests() -> Result<()> {
+    let _lock = lock_tools()?;
+    packages::unpack_from("trixie", "containerd", &run::tools_dir().join("containerd-1.7"))
+}
+
 /// Installs what `d7y-bench COMMAND ARGS` needs besides the rig's Debian packages.
 ///
 /// # Errors

@@ -54,7 +54,7 @@ state = "{dir}/state"
 
     fn version(&self) -> u32 {
         match self.build {
-            node::Containerd::Packaged => 2,
+            node::Containerd::Packaged | node::Containerd::Unpacked(_) => 2,
             node::Containerd::Built(_) => 3,
         }
     }
@@ -64,7 +64,7 @@ state = "{dir}/state"
         let (hosts, (repository, tag)) = (self.hosts(), PAUSE);
         let (hosts, pause) = (hosts.display(), format!("{registry}/{repository}:{tag}"));
         match self.build {
-            node::Containerd::Packaged => format!(
+            node::Containerd::Packaged | node::Containerd::Unpacked(_) => format!(
                 r#"[plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "{pause}"
   restrict_oom_score_adj = true

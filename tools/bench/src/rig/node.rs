@@ -39,6 +39,8 @@ pub enum Containerd {
     /// The machine's own: Debian 12 has 1.6.
     #[default]
     Packaged,
+    /// Debian 13's 1.7, in a directory: see [`super::places::Places::containerd_1_7`].
+    Unpacked(PathBuf),
     /// 2.x with its shim and its ctr, in a directory: see [`super::places::Places::containerd_2`].
     Built(PathBuf),
 }
@@ -47,7 +49,7 @@ impl Containerd {
     fn program(&self, name: &str) -> PathBuf {
         match self {
             Self::Packaged => name.into(),
-            Self::Built(dir) => dir.join(name),
+            Self::Unpacked(dir) | Self::Built(dir) => dir.join(name),
         }
     }
 
@@ -56,7 +58,7 @@ impl Containerd {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let own = match self {
             Self::Packaged => None,
-            Self::Built(dir) => Some(dir.clone()),
+            Self::Unpacked(dir) | Self::Built(dir) => Some(dir.clone()),
         };
         std::env::join_paths(
             own.into_iter().chain([host.dir.join("bin")]).chain(std::env::split_paths(&path)),

@@ -68,6 +68,12 @@ impl Places {
         here.then(|| Containerd::Built(self.tools.clone()))
     }
 
+    /// containerd 1.7, which `cargo xtask test --full` unpacks.
+    pub fn containerd_1_7(&self) -> Option<Containerd> {
+        let directory = self.tools.join("containerd-1.7/usr/bin");
+        directory.join("containerd").is_file().then_some(Containerd::Unpacked(directory))
+    }
+
     /// Whether containerd 2.x finds a runc that makes user namespaces.
     pub fn has_runc(&self) -> bool {
         self.tools.join("runc").is_file()

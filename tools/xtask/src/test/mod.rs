@@ -116,7 +116,10 @@ fn prepare(tally: &mut Tally) -> Result<()> {
 fn with_tools<T>(plan: &Plan, tally: &mut Tally, build: impl FnOnce() -> Result<T>) -> Result<T> {
     tally.timed("install tools and compile", || {
         std::thread::scope(|scope| {
-            let installing = scope.spawn(|| setup::for_tests(plan.privileges() == Privileges::Root));
+            let installing = scope.spawn(|| {
+                setup::for_tests(plan.privileges() == Privileges::Root)?;
+                if plan.is_full_size() { setup::for_full_tests() } else { Ok(()) }
+            });
             let built = build();
             installing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(built)
         })

@@ -4,6 +4,8 @@ use anyhow::{Context, Result, bail};
 
 /// Tests wait for processes, links and deadlines more than they compute, so several run on each core.
 const JOBS_PER_CORE: usize = 2;
+/// Tests in a module of this name have no short form. Without `--full` they are neither run nor counted.
+const NIGHTLY: &str = "::nightly::";
 
 /// Which tests to run, and how.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,6 +105,9 @@ impl Plan {
     }
 
     pub fn selects(&self, test: &str) -> bool {
+        if test.contains(NIGHTLY) && !self.full_size {
+            return false;
+        }
         match &self.selection {
             Selection::Everything => true,
             Selection::Package { filter, .. } => test.contains(filter),
@@ -129,6 +134,8 @@ mod tests {
         );
         assert!(plan.selects("d7y_peer engine::proofs::a") && !plan.selects("d7y_peer engine::b"));
         assert_eq!(Plan::of("--timings").unwrap().selection, Selection::Everything);
+        let nightly = "kubernetes privileged::nightly::a";
+        assert!(!Plan::of("").unwrap().selects(nightly) && Plan::of("--full").unwrap().selects(nightly));
         for wrong in ["--fast", "--jobs", "--jobs 0", "--jobs x", "a b c"] {
             assert!(Plan::of(wrong).is_err(), "{wrong}");
         }
