@@ -136,6 +136,8 @@ fn compare(lab: &Lab, client: &dyn Client, nodes: usize, faults: &[Fault]) -> Re
             assemble(lab, &format!("row{number}"), &STAY, &[Content::Tar(&base), Content::Tar(&tar)])?;
         let (wanted, (layer, layer_bytes)) = (push(&cluster, &image)?, &image.layers[1]);
         if fault.has_wrong_diff_id {
+            // The last row's rule would hold up the copy of the config.
+            cluster.registry.counter.set_rule(None);
             let other = format!("sha256:{}", "7".repeat(64));
             changed(lab, &wanted.reference, &wanted.reference.repository, |_, config| {
                 config["rootfs"]["diff_ids"][1] = other.into();
