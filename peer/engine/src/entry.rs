@@ -19,7 +19,7 @@ use crate::access::PrivateContent;
 use crate::blocklist::Blocklist;
 use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
-use crate::content::{MirroredBlobs, OriginReads, is_guarded};
+use crate::content::{MirroredBlobs, OriginReads, containerd_can_pull, is_guarded};
 use crate::decoding::Decoding;
 use crate::dedup::Dedup;
 use crate::failure::OpenFailure;
@@ -299,7 +299,10 @@ impl Engine {
                 // What is wrong with the layer itself another reader finds, too: the lease stays, and who asks is told. A node that
                 // is logged in comes back at once and brings a token.
                 let waits_for_token = self.config.seed && failure.code == FailureCode::Unauthorized;
-                let stays = waits_for_token || failure.code.is_of_content();
+                // A node that inherited the lease of a missing layer would ask for it before its containerd does.
+                let is_missing = failure.code == FailureCode::NotFound && containerd_can_pull(&content);
+                let stays =
+                    waits_for_token || (self.config.seed && is_missing) || failure.code.is_of_content();
                 let state = if stays { State::None } else { State::Failed };
                 self.cluster.announce(task, state);
                 self.metrics.opened(opened::FAILED);

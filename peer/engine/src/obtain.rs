@@ -271,9 +271,11 @@ impl Engine {
         if !(self.config.seed && containerd_can_pull(content)) {
             return std::future::pending().await;
         }
+        let mut every = tokio::time::interval(COUNT_FOLLOWERS_EVERY);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            every.tick().await;
             self.upstream.tell(content.task(), Headway::Followers(reporter.followers())).await;
-            tokio::time::sleep(COUNT_FOLLOWERS_EVERY).await;
         }
     }
 

@@ -67,10 +67,6 @@ impl Registered {
             && (source(&self.content) == source(content) || of_bytes)
     }
 
-    fn is_of_registry(&self) -> bool {
-        !matches!(&self.content, Content::File(file) if file.blob().is_none())
-    }
-
     fn is_supplied(&self) -> bool {
         let progress = self.progress.borrow();
         progress.supplied && progress.outcome.is_none()
@@ -296,8 +292,9 @@ impl Openings {
         let mut openings = self.table.lock();
         // There is no origin to be spared, and the file may be imported the next moment.
         let has_origin = openings.get(&layer).is_none_or(|opening| opening.content.has_origin());
-        let is_whole_blob =
-            openings.get(&layer).is_some_and(|it| it.is_of_registry() && !it.content.is_seekable());
+        let is_whole_blob = openings
+            .get(&layer)
+            .is_some_and(|it| !it.content.repository().is_empty() && !it.content.is_seekable());
         match &outcome {
             // From now on the store has the layer.
             Outcome::Ready(_) => openings.remove(layer),
