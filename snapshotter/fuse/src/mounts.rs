@@ -83,6 +83,7 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
     for device in source.devices {
         options.path("device", device, b",")?;
     }
+    let buffered = options.0.clone();
     if source.device_reads == DeviceReads::Direct {
         options.flag("directio");
     }
@@ -92,8 +93,15 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
     static MOUNTING: Mutex<()> = Mutex::new(());
     let _one_at_a_time = MOUNTING.lock();
     let before = erofs_backing_devices();
-    mount(Some(source.bootstrap), target, Some("erofs"), MsFlags::MS_RDONLY, Some(options.as_os_str()))
-        .map_err(mount_error("erofs", target))?;
+    let with = |options: &OsStr| {
+        mount(Some(source.bootstrap), target, Some("erofs"), MsFlags::MS_RDONLY, Some(options))
+    };
+    let mounted = match with(&options) {
+        // The first kernels that mount EROFS from files do not know `directio`.
+        Err(Os::EINVAL) if options != buffered => with(&buffered),
+        mounted => mounted,
+    };
+    mounted.map_err(mount_error("erofs", target))?;
     for name in erofs_backing_devices().iter().filter(|name| !before.contains(name)) {
         if let Err(error) = write_read_ahead(name, source.read_ahead_kb) {
             tracing::warn!(%error, target = %target.display(), "EROFS read-ahead stays as the kernel sets it");

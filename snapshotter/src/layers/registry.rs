@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use d7y_fuse::mounts::DeviceReads;
 use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,16 @@ pub struct MountRecord {
     /// The layer hides all that lies below it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_chain: bool,
+}
+
+impl MountRecord {
+    /// A large served device is read past its page cache, which would be a third copy beside the peer's file and the container's.
+    /// Smaller layers are mostly small files, which gain from read-ahead on the device.
+    pub fn device_reads(&self) -> DeviceReads {
+        const LARGE_BYTES: u64 = 256 << 20;
+        let is_uncached = self.key.backing == Backing::Served && self.device_bytes >= LARGE_BYTES;
+        if is_uncached { DeviceReads::Direct } else { DeviceReads::Buffered }
+    }
 }
 
 /// The numbers of mounts: they outlive the process, and never come twice while a mount stands.

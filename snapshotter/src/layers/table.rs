@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_fuse::mounts::{self, DeviceReads, ErofsSource, Stacked};
+use d7y_fuse::mounts::{self, ErofsSource, Stacked};
 use d7y_image::{Tree, read_bootstrap};
 use d7y_peer_client::{LinkState, LocalClient};
 use d7y_types::{LayerRef, Sha256Digest};
@@ -364,7 +364,7 @@ impl Layers {
         let source = ErofsSource {
             bootstrap: &self.parts.place.bootstrap(id),
             devices: &[device],
-            device_reads: DeviceReads::Buffered,
+            device_reads: record.device_reads(),
             read_ahead_kb,
         };
         mounts::mount_erofs(&source, &target)?;
