@@ -98,7 +98,7 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
     match args.first().map(String::as_str) {
         Some("doors") => packages::ensure(&["aria2", "curl", "mitmproxy", "nginx", "squid", "wrk"])?,
         Some("fast") => {
-            packages::ensure(&["curl", "isal", "nginx", "openssl"])?;
+            packages::ensure(&["curl", "isal", "nginx", "openssl", "zstd"])?;
             containerd();
         }
         Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,

@@ -31,6 +31,8 @@ const SUBNET_TRIES: u32 = 64;
 pub struct Lab {
     inner: Arc<Inner>,
     pub places: Places,
+    /// Daemons that are started from now on have no cluster secret, and speak without TLS.
+    pub is_plaintext: bool,
 }
 
 impl Lab {
@@ -53,7 +55,7 @@ impl Lab {
             state: Mutex::default(),
         });
         interrupt::watch(Arc::downgrade(&inner));
-        let lab = Self { inner, places };
+        let lab = Self { inner, places, is_plaintext: false };
         let (bridge, address) = (lab.id(), lab.address());
         ip(&format!("link add {bridge} type bridge")).context("cannot make a network bridge")?;
         ip(&format!("addr add {address}/24 dev {bridge}"))?;

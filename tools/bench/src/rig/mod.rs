@@ -13,6 +13,7 @@ pub mod config;
 pub mod convert;
 pub mod counter;
 pub mod daemon;
+pub mod delay;
 pub mod group;
 pub mod host;
 pub mod hostile;

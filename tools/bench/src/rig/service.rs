@@ -121,6 +121,9 @@ fn in_cluster(lab: &Lab, program: &str, host: &Host) -> Result<String> {
     if program == "d7y-snapshotter" {
         return Ok(String::new());
     }
+    if lab.is_plaintext {
+        return Ok("cluster:\n  plaintext: true\n".into());
+    }
     let file = Some(host_key(host)).filter(|own| own.exists()).unwrap_or_else(|| cluster_secret(lab));
     if !file.exists() {
         run(command(lab.places.daemon("d7y")?, ["cluster", "init", "--file"]).arg(&file))?;

@@ -1,7 +1,7 @@
 //! Downloads through each door, in turns with squid, mitmproxy, Dragonfly and with nothing between. nginx and a registry are the origins; curl, aria2
 //! and wrk the clients.
 
-mod servers;
+pub(super) mod servers;
 
 use std::collections::BTreeMap;
 use std::fs::File;

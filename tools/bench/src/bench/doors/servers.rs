@@ -1,6 +1,6 @@
 //! The origin of the doors' bench, and the neighbours that it measures beside d7y.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ const SEEDS_KNOWN_AFTER: Duration = Duration::from_secs(32);
 pub struct Dragonfly {
     pub node: Host,
     pub daemon: Daemon,
+    programs: PathBuf,
     _others: [Daemon; 2],
 }
 
@@ -55,7 +56,14 @@ impl Dragonfly {
         };
         let (seed, daemon) = (start(&seed, true)?, start(&node, false)?);
         std::thread::sleep(SEEDS_KNOWN_AFTER);
-        Ok(Self { node, daemon, _others: [scheduler, seed] })
+        Ok(Self { node, daemon, programs: programs.into(), _others: [scheduler, seed] })
+    }
+
+    /// The node's `dfget`, without a URL.
+    pub fn dfget(&self) -> Command {
+        let mut dfget = self.node.command(self.programs.join("dfget"));
+        dfget.arg("-e").arg(self.node.dir.join("dfdaemon.sock"));
+        dfget
     }
 }
 

@@ -1,60 +1,181 @@
-//! One large file, by curl over HTTPS and by `d7y get`.
+//! One large file: by curl over HTTPS, through each of d7y's endpoints, and through Dragonfly.
 //!
-//! The seed reads the origin over HTTP and the peers use TLS, so each byte crosses one encrypted link, as it does with curl.
+//! The seed reads the origin over HTTP. With TLS between the peers each byte then crosses one encrypted link, as it does with curl.
+//! Every download but the second `d7y get` is of a file that no peer has, and is written to the disk and compared.
 
 use std::fs::File;
 use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 
+use super::Options;
 use super::recorder::{Recorder, Step};
-use crate::rig::cluster::{Cluster, Peer};
+use crate::bench::doors::servers::Dragonfly;
+use crate::rig::cluster::{Cluster, MIRROR, Peer};
 use crate::rig::command::{command, run};
 use crate::rig::daemon::Daemon;
+use crate::rig::delay::add_round_trip;
 use crate::rig::host::{Host, Link};
 use crate::rig::lab::Lab;
+use crate::rig::places::make_dir;
 
 const CURL: &str = "curl, HTTPS";
+const ENDPOINT: &str = "http://127.0.0.1:4001";
 const READY_WITHIN: Duration = Duration::from_secs(30);
+const S3_SECRET: &str = "secret-of-the-benchmark";
+const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-pub fn round(lab: &Lab, bytes: u64, recorder: &mut Recorder) -> Result<()> {
-    let cluster = Cluster::start(lab, Link(None))?;
-    let (first, second) = (cluster.peer(lab, "first", Link(None))?, cluster.peer(lab, "second", Link(None))?);
-    [&cluster.seed, &first, &second].into_iter().try_for_each(Peer::wait_connected)?;
-    let web = lab.host("web", Link(None))?;
-    let (nginx, source, output) = (nginx(lab, &web)?, web.dir.join("large.bin"), lab.dir().join("large.bin"));
-    let mut file = File::create(&source)?;
-    std::io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut file)?;
-    // The validators of a file that changed a moment ago are too weak for sharing.
-    file.set_modified(SystemTime::now() - Duration::from_secs(3600))?;
+/// A way to download a file through d7y.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Way {
+    Get,
+    Proxy,
+    Mirror,
+    Mount,
+    S3,
+}
 
-    let mut curl = first.host.command("curl");
-    curl.args(["-fsSk", &format!("https://{}/large.bin", web.address)]);
-    let get = |peer: &Peer| -> Result<Command> {
-        let mut get = peer.host.command(lab.places.daemon("d7y")?);
-        get.args(["get", "--disable-back-to-source", &format!("http://{}/large.bin", web.address)]);
-        get.arg("--peer").arg(peer.service.config_file());
-        Ok(get)
-    };
-    let daemons = [&nginx, &cluster.seed.service.daemon, &first.service.daemon, &second.service.daemon];
-    for (name, mut download) in
-        [(CURL, curl), ("d7y get, no peer has it", get(&first)?), ("d7y get, peers have it", get(&second)?)]
-    {
-        let step = Step { name, baseline: (name != CURL).then_some(CURL), bytes };
-        recorder.time(step, &daemons, || run(download.arg("-o").arg(&output)))?;
-        run(&mut command("cmp", [&source, &output]))?;
-        std::fs::remove_file(&output)?;
+struct Site<'a> {
+    lab: &'a Lab,
+    cluster: Cluster,
+    nodes: [Peer; 2],
+    web: Host,
+    nginx: Daemon,
+    dragonfly: Option<Dragonfly>,
+    source: PathBuf,
+    output: PathBuf,
+    bytes: u64,
+}
+
+pub fn round(
+    lab: &Lab,
+    options: &Options,
+    round_trip: Option<Duration>,
+    recorder: &mut Recorder,
+) -> Result<()> {
+    let (cluster, web) = (Cluster::start(lab, Link(None))?, lab.host("web", Link(None))?);
+    let mut nodes = [cluster.peer(lab, "first", Link(None))?, cluster.peer(lab, "second", Link(None))?];
+    let settings = [
+        "proxy.listen=127.0.0.1:4001".to_owned(),
+        MIRROR.to_owned(),
+        format!("mirror.defaultRegistry={}", cluster.registry.name()),
+        "s3.listen=127.0.0.1:4001".to_owned(),
+        format!("s3.keys=[{{accessKeyId: bench, secretAccessKey: {S3_SECRET}, buckets: [files]}}]"),
+        format!(
+            "s3.stores=[{{buckets: [files], endpoint: 'http://{}', accessKeyId: bench, secretAccessKey: {S3_SECRET}}}]",
+            web.address
+        ),
+    ];
+    nodes[0].service.restart_with(lab, &settings.map(|setting| format!("--set={setting}")))?;
+    nodes.iter().chain([&cluster.seed]).try_for_each(Peer::wait_connected)?;
+    let start = |programs| Dragonfly::start(lab, programs, Link(None), &cluster.registry.name());
+    let dragonfly = options.dragonfly.as_deref().filter(|_| lab.is_plaintext).map(start).transpose()?;
+    let mut clients = nodes.iter().map(|node| &node.host).chain(dragonfly.iter().map(|other| &other.node));
+    round_trip.map_or(Ok(()), |delay| clients.try_for_each(|host| add_round_trip(host, delay)))?;
+    let (nginx, source, output) = (nginx(lab, &web)?, web.dir.join("source"), lab.dir().join("output"));
+    let site = Site { lab, cluster, nodes, web, nginx, dragonfly, source, output, bytes: options.mib << 20 };
+    options.ways.iter().try_for_each(|way| site.measure(*way, recorder))
+}
+
+impl Site<'_> {
+    fn measure(&self, way: Way, recorder: &mut Recorder) -> Result<()> {
+        let path = self.publish(way)?;
+        let (first, url) = (&self.nodes[0], format!("http://{}/{path}", self.web.address));
+        let mut time = |name, download: &mut Command| self.time(name, download, recorder);
+        time(CURL, &mut self.curl(&first.host, &["-k", &format!("https://{}/{path}", self.web.address)]))?;
+        let mut both = |names: [&'static str; 2], args: &[&str]| {
+            time(names[0], &mut self.curl(&first.host, args))?;
+            self.dragonfly.iter().try_for_each(|other| time(names[1], &mut self.curl(&other.node, args)))
+        };
+        match way {
+            Way::Get => self.get(&url, recorder),
+            Way::Proxy => both(["d7y proxy", "Dragonfly's proxy"], &["-x", ENDPOINT, &url]),
+            Way::Mirror => {
+                let blob = self.cluster.registry.put(&self.source, "files")?;
+                let path = blob.find("/v2/").map_or("", |at| &blob[at..]);
+                both(["d7y mirror", "Dragonfly's mirror"], &[&format!("{ENDPOINT}{path}")])
+            }
+            Way::S3 => {
+                let (user, hash) =
+                    (format!("bench:{S3_SECRET}"), format!("x-amz-content-sha256: {EMPTY_SHA256}"));
+                let args = [
+                    "--aws-sigv4",
+                    "aws:amz:us-east-1:s3",
+                    "--user",
+                    &user,
+                    "-H",
+                    &hash,
+                    &format!("{ENDPOINT}/{path}"),
+                ];
+                time("d7y S3 gateway", &mut self.curl(&first.host, &args))
+            }
+            Way::Mount => {
+                let directory = first.host.dir.join("mounted");
+                make_dir(&directory)?;
+                run(self.d7y(first, &["mount", &url])?.arg(&directory))?;
+                let mut copy = command("dd", ["bs=1M", "status=none"]);
+                copy.args(
+                    [("if", &directory.join("Mount")), ("of", &self.output)]
+                        .map(|(name, path)| format!("{name}={}", path.display())),
+                );
+                time("d7y mount", &mut copy).and(run(&mut command("umount", [&directory])))
+            }
+        }
     }
-    Ok(())
+
+    fn get(&self, url: &str, recorder: &mut Recorder) -> Result<()> {
+        for (name, node) in ["d7y get, no peer has it", "d7y get, peers have it"].into_iter().zip(&self.nodes)
+        {
+            let mut get = self.d7y(node, &["get", "--disable-back-to-source", url])?;
+            self.time(name, get.arg("-o").arg(&self.output), recorder)?;
+        }
+        let Some(other) = &self.dragonfly else { return Ok(()) };
+        self.time("Dragonfly's dfget", other.dfget().args([url, "-O"]).arg(&self.output), recorder)
+    }
+
+    /// Writes a new file, because peers would reuse the pieces of an earlier one. Returns its path at the web server.
+    fn publish(&self, way: Way) -> Result<String> {
+        let path = format!("files/{way:?}");
+        let published = self.web.dir.join(&path);
+        make_dir(published.parent().unwrap_or(Path::new(".")))?;
+        let mut file = File::create(&published)?;
+        std::io::copy(&mut File::open("/dev/urandom")?.take(self.bytes), &mut file)?;
+        // The validators of a file that changed a moment ago are too weak for sharing.
+        file.set_modified(SystemTime::now() - Duration::from_secs(3600))?;
+        run(command("ln", ["-f"]).arg(&published).arg(&self.source))?;
+        Ok(path)
+    }
+
+    fn time(&self, name: &'static str, download: &mut Command, recorder: &mut Recorder) -> Result<()> {
+        let peers = self.nodes.iter().chain([&self.cluster.seed]).map(|peer| &peer.service.daemon);
+        let daemons = peers.chain([&self.nginx]).chain(self.dragonfly.iter().map(|other| &other.daemon));
+        let step = Step { name, baseline: (name != CURL).then_some(CURL), bytes: self.bytes };
+        recorder.time(step, &daemons.collect::<Vec<_>>(), || run(download))?;
+        run(&mut command("cmp", [&self.source, &self.output]))?;
+        Ok(std::fs::remove_file(&self.output)?)
+    }
+
+    fn curl(&self, host: &Host, args: &[&str]) -> Command {
+        let mut curl = host.command("curl");
+        curl.arg("-fsS").args(args).arg("-o").arg(&self.output);
+        curl
+    }
+
+    fn d7y(&self, node: &Peer, args: &[&str]) -> Result<Command> {
+        let mut d7y = node.host.command(self.lab.places.daemon("d7y")?);
+        d7y.args(args).arg("--peer").arg(node.service.config_file());
+        Ok(d7y)
+    }
 }
 
 fn nginx(lab: &Lab, host: &Host) -> Result<Daemon> {
     let certificate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=web -keyout key.pem -out web.pem";
     run(command("openssl", certificate.split(' ')).current_dir(&host.dir))?;
     let config = "daemon off; master_process off; pid nginx.pid; events {}
-        http { access_log off; sendfile on; server { listen 80; listen 443 ssl; root .; ssl_protocols TLSv1.3;
+        http { access_log off; sendfile on; expires 1h; server { listen 80; listen 443 ssl; root .; ssl_protocols TLSv1.3;
         ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256; ssl_certificate web.pem; ssl_certificate_key key.pem; } }";
     std::fs::write(host.dir.join("nginx.conf"), config)?;
     let mut nginx = host.command("nginx");

@@ -1,15 +1,20 @@
 //! One large image, from the pull to the application's first output, with containerd 2.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Read};
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use d7y_peer_client::LocalClient;
+use d7y_types::{Compression, Format, LayerRef};
 
+use super::Options;
 use super::recorder::{Recorder, Step};
 use crate::rig::client::{self, Started, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
+use crate::rig::command::command;
 use crate::rig::daemon::Daemon;
 use crate::rig::host::Link;
 use crate::rig::image::Image;
@@ -18,18 +23,23 @@ use crate::rig::node::{Node, Snapshotter};
 
 const COLD: &str = "overlayfs";
 const WARM: &str = "overlayfs, warm";
+const DECODE: &str = "largest layer, igzip -d or zstd -d";
+/// The settings of a peer that knows no other.
+const ALONE: [&str; 3] = ["--set=standalone=true", "--set=scheduler.address=", "--set=seeds=[]"];
 const FIRST_OUTPUT: Duration = Duration::from_secs(600);
 /// Longer than the snapshotter records the reads of a start before it publishes them.
 const TRACE_PUBLISHED: Duration = Duration::from_secs(12);
 
-pub fn round(lab: &Lab, reference: &str, read: Option<&Path>, recorder: &mut Recorder) -> Result<()> {
+pub fn round(lab: &Lab, reference: &str, options: &Options, recorder: &mut Recorder) -> Result<()> {
     let containerd = lab.places.containerd_2().context("containerd 2 is not built; it needs Go")?;
-    let (image, cluster) = (Image::import(lab, reference)?, Cluster::start(lab, Link(None))?);
+    let (image, cluster) = (Image::import(lab, reference)?, Cluster::start(lab, Link(options.rate))?);
     let (client, seed) = (client::usual(&lab.places), &cluster.seed.service.daemon);
-    let node =
-        |name, extra| cluster.node(lab, name, Link(None), &Extra { containerd: containerd.clone(), ..extra });
+    let node = |name, extra| {
+        cluster.node(lab, name, Link(options.rate), &Extra { containerd: containerd.clone(), ..extra })
+    };
     let (plain, first) = (node("plain", Extra::default())?, node("first", Extra::default())?);
     let second = node("second", Extra::on_demand())?;
+    let alone = node("alone", Extra { peer: ALONE.map(String::from).into(), ..Extra::default() })?;
     let pushed = cluster.registry.push(&image.layout, &image.tag, "app")?;
     let run = |node: &Node, snapshotter, container| -> Result<Started> {
         let started = client.start(node, &Wanted { reference: pushed.parse()?, snapshotter }, container)?;
@@ -49,17 +59,55 @@ pub fn round(lab: &Lab, reference: &str, read: Option<&Path>, recorder: &mut Rec
     started.end();
     let start = || run(&second.node, Snapshotter::D7y, "second");
     let started = recorder.time(step("d7y, second node", Some(WARM)), &daemons(&second, seed), start)?;
-    if let Some(path) = read {
+    if let Some(path) = &options.read {
         read_file(&started, path, &daemons(&second, seed), recorder)?;
     }
     started.end();
-    Ok(())
+    // Its background fetch and the writing of its store would take the CPU from the next steps.
+    first.peer.service.daemon.kill()?;
+    let start = || run(&alone.node, Snapshotter::D7y, "alone");
+    recorder.time(step("d7y, one node without a seed", Some(COLD)), &daemons(&alone, seed), start)?.end();
+    if options.rate.is_none() { index(lab, &cluster, &image, recorder) } else { Ok(()) }
+}
+
+/// A new seed indexes the largest layer, beside a program that only decompresses it on one thread.
+fn index(lab: &Lab, cluster: &Cluster, image: &Image, recorder: &mut Recorder) -> Result<()> {
+    let layers = image.layers.iter().zip(image.diff_ids()?);
+    let ((digest, size), diff_id) =
+        layers.max_by_key(|((_, size), _)| *size).context("the image has no layer")?;
+    let mut magic = [0; 2];
+    File::open(image.blob(digest))?.read_exact(&mut magic)?;
+    let (program, compression) =
+        if magic == [0x1f, 0x8b] { ("igzip", Compression::Gzip) } else { ("zstd", Compression::Zstd) };
+    let mut decode = command(program, ["-dc"]);
+    decode.stdin(File::open(image.blob(digest))?).stdout(Stdio::null());
+    recorder.time(Step { name: DECODE, baseline: None, bytes: *size }, &[], || {
+        crate::rig::command::run(&mut decode)
+    })?;
+
+    let mut seed = cluster.peer(lab, "builder", Link(None))?;
+    seed.service.restart_with(
+        lab,
+        &ALONE.iter().chain(&["--set=role=seed"]).map(|word| (*word).into()).collect::<Vec<_>>(),
+    )?;
+    let (registry, repository) = (cluster.registry.name(), "app".to_owned());
+    let (digest, diff_id) = (digest.parse()?, diff_id.parse()?);
+    let layer =
+        LayerRef { registry, repository, digest, diff_id, size: *size, compression, format: Format::Tar };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let open =
+        async { Ok(LocalClient::new(seed.socket()).open_layer(&layer, FIRST_OUTPUT).await.map(drop)?) };
+    let step = Step { name: "largest layer, a seed indexes it", baseline: Some(DECODE), bytes: *size };
+    recorder.time(step, &[&seed.service.daemon], || runtime.block_on(open))
 }
 
 /// The node fetches only what is read, so it lacks the parts of the file that the start did not use.
 fn read_file(started: &Started, path: &Path, daemons: &[&Daemon], recorder: &mut Recorder) -> Result<()> {
     let path = started.rootfs.join(path.strip_prefix("/").unwrap_or(path));
-    let file = File::open(&path).with_context(|| format!("failed to open {}", path.display()))?;
+    let Ok(file) = File::open(&path) else {
+        eprintln!("{} cannot be opened, so it is not read", path.display());
+        return Ok(());
+    };
     let step = Step { name: "d7y, read a missing file", baseline: None, bytes: file.metadata()?.len() };
     let read = || Ok(std::io::copy(&mut BufReader::with_capacity(1 << 20, file), &mut std::io::sink())?);
     recorder.time(step, daemons, read).map(drop)

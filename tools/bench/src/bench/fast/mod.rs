@@ -7,8 +7,10 @@ mod image;
 mod recorder;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
+use clap::ValueEnum;
 
 use self::recorder::Recorder;
 use super::Results;
@@ -24,12 +26,35 @@ pub struct Options {
     /// Size of the file in MiB; 0 measures no file
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// Also start this image, which must print a line: an OCI layout DIR:TAG, or a reference that skopeo reads
+    /// Ways to download the file
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "get,proxy,mirror,mount,s3")]
+    ways: Vec<file::Way>,
+    /// Networks over which the file is downloaded
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "tls,tls-2ms,plaintext,plaintext-2ms")]
+    networks: Vec<Network>,
+    /// Directory with Dragonfly's `scheduler`, `dfdaemon` and `dfget`, to measure them on the plaintext networks
+    #[arg(long, value_name = "DIRECTORY")]
+    dragonfly: Option<PathBuf>,
+    /// Also start this image, which must print a line: an OCI layout DIR:TAG, or a reference that skopeo reads; may be repeated
     #[arg(long, value_name = "REF")]
-    image: Option<String>,
-    /// Also read this file of the image on the second node; choose a large one that the start does not use
+    image: Vec<String>,
+    /// Also read this file on the second node, if the image has it; choose a large one that the start does not use
     #[arg(long, value_name = "PATH", requires = "image")]
     read: Option<PathBuf>,
+    /// Rate of every link for the images, in Mbit/s [default: unlimited]
+    #[arg(long, requires = "image")]
+    rate: Option<u32>,
+}
+
+/// The connections between the peers, and the round-trip time that is added for the nodes.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Network {
+    Tls,
+    #[value(name = "tls-2ms")]
+    DistantTls,
+    Plaintext,
+    #[value(name = "plaintext-2ms")]
+    DistantPlaintext,
 }
 
 /// Runs the benchmark.
@@ -40,13 +65,23 @@ pub fn run(options: &Options) -> Result<()> {
     let places = Places::find()?;
     let (results, mut recorder) = (Results::new("fast", &places)?, Recorder::default());
     for _ in 0..options.rounds {
-        if options.mib > 0 {
-            let lab = Lab::open(places.clone())?;
-            lab.keep_logs(file::round(&lab, options.mib << 20, &mut recorder))?;
+        for network in options.networks.iter().filter(|_| options.mib > 0) {
+            let mut lab = Lab::open(places.clone())?;
+            lab.is_plaintext = matches!(network, Network::Plaintext | Network::DistantPlaintext);
+            let is_distant = matches!(network, Network::DistantTls | Network::DistantPlaintext);
+            recorder.group =
+                network.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default();
+            lab.keep_logs(file::round(
+                &lab,
+                options,
+                is_distant.then_some(Duration::from_millis(2)),
+                &mut recorder,
+            ))?;
         }
-        if let Some(reference) = &options.image {
+        for reference in &options.image {
             let lab = Lab::open(places.clone())?;
-            lab.keep_logs(image::round(&lab, reference, options.read.as_deref(), &mut recorder))?;
+            recorder.group = reference.rsplit('/').next().unwrap_or_default().to_owned();
+            lab.keep_logs(image::round(&lab, reference, options, &mut recorder))?;
         }
         results.save(recorder.samples())?;
     }

@@ -21,6 +21,8 @@ const SHOWN_FROM_SECONDS: f64 = 0.05;
 #[derive(Default)]
 pub struct Recorder {
     samples: Vec<Sample>,
+    /// The conditions of the next steps. Steps are compared only within one group.
+    pub group: String,
 }
 
 /// One row of the table.
@@ -36,6 +38,7 @@ pub struct Step {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Sample {
+    group: String,
     step: Step,
     seconds: f64,
     /// By daemon, with its children that have ended.
@@ -68,8 +71,16 @@ impl Recorder {
         let cpu_seconds = daemons.iter().map(|daemon| daemon.name().to_owned()).zip(spent).collect();
         let peaks = daemons.iter().map(|&daemon| usage::of([daemon]).peak_memory_bytes);
         let peak_memory_bytes = peaks.max().unwrap_or_default();
-        eprintln!("{}: {seconds:.2} s", step.name);
-        self.samples.push(Sample { step, seconds, cpu_seconds, busiest_thread_seconds, peak_memory_bytes });
+        eprintln!("{}: {}: {seconds:.2} s", self.group, step.name);
+        let group = self.group.clone();
+        self.samples.push(Sample {
+            group,
+            step,
+            seconds,
+            cpu_seconds,
+            busiest_thread_seconds,
+            peak_memory_bytes,
+        });
         Ok(result)
     }
 
@@ -79,6 +90,7 @@ impl Recorder {
 
     pub fn table(&self) -> Table {
         let mut table = Table::new(&[
+            "case",
             "step",
             "s",
             "MB/s",
@@ -88,7 +100,9 @@ impl Recorder {
             "peak MiB",
         ]);
         let is_first = |(at, sample): &(usize, &Sample)| {
-            self.samples[..*at].iter().all(|other| other.step.name != sample.step.name)
+            self.samples[..*at]
+                .iter()
+                .all(|other| (&other.group, other.step.name) != (&sample.group, sample.step.name))
         };
         self.samples.iter().enumerate().filter(is_first).for_each(|(_, sample)| table.row(self.row(sample)));
         table
@@ -96,28 +110,28 @@ impl Recorder {
 
     fn row(&self, first: &Sample) -> Vec<String> {
         let Step { name, baseline, bytes } = first.step;
-        let (seconds, gigabytes) = (self.median(name, |sample| sample.seconds), bytes as f64 / 1e9);
+        let median = |step: &str, figure: &dyn Fn(&Sample) -> f64| {
+            let samples =
+                self.samples.iter().filter(|sample| sample.group == first.group && sample.step.name == step);
+            median(samples.map(figure))
+        };
+        let (seconds, gigabytes) = (median(name, &|sample| sample.seconds), bytes as f64 / 1e9);
         let cpu = first.cpu_seconds.keys().filter_map(|daemon| {
-            let spent =
-                self.median(name, |sample| sample.cpu_seconds.get(daemon).copied().unwrap_or_default());
+            let spent = median(name, &|sample| sample.cpu_seconds.get(daemon).copied().unwrap_or_default());
             (spent >= SHOWN_FROM_SECONDS).then(|| format!("{daemon} {:.2}", spent / gigabytes))
         });
-        let ratio = |baseline| {
-            format!("{:.2} ({baseline})", seconds / self.median(baseline, |sample| sample.seconds))
-        };
+        let ratio =
+            |baseline| format!("{:.2} ({baseline})", seconds / median(baseline, &|sample| sample.seconds));
         vec![
+            first.group.clone(),
             name.to_owned(),
             format!("{seconds:.2}"),
             format!("{:.0}", gigabytes * 1e3 / seconds),
             baseline.map(ratio).unwrap_or_default(),
             cpu.collect::<Vec<_>>().join(", "),
-            format!("{:.2}", self.median(name, |sample| sample.busiest_thread_seconds) / gigabytes),
-            format!("{:.0}", self.median(name, |sample| (sample.peak_memory_bytes >> 20) as f64)),
+            format!("{:.2}", median(name, &|sample| sample.busiest_thread_seconds) / gigabytes),
+            format!("{:.0}", median(name, &|sample| (sample.peak_memory_bytes >> 20) as f64)),
         ]
-    }
-
-    fn median(&self, step: &str, figure: impl Fn(&Sample) -> f64) -> f64 {
-        median(self.samples.iter().filter(|sample| sample.step.name == step).map(figure))
     }
 }
 
@@ -153,6 +167,7 @@ mod tests {
     #[test]
     fn table_has_medians_and_the_ratio_to_the_baseline() {
         let sample = |name, baseline, seconds| Sample {
+            group: "TLS".into(),
             step: Step { name, baseline, bytes: 2_000_000_000 },
             seconds,
             cpu_seconds: [("peer".to_owned(), seconds), ("idle".to_owned(), 0.0)].into(),
@@ -160,11 +175,13 @@ mod tests {
             peak_memory_bytes: 3 << 20,
         };
         let get = [9.0, 4.0, 3.0].map(|seconds| sample("get", Some("curl"), seconds));
-        let recorder = Recorder { samples: [sample("curl", None, 2.0)].into_iter().chain(get).collect() };
+        let other = Sample { group: "plaintext".into(), ..sample("curl", None, 50.0) };
+        let samples = [sample("curl", None, 2.0)].into_iter().chain(get).chain([other]).collect();
+        let recorder = Recorder { samples, ..Recorder::default() };
         assert_eq!(
             recorder.row(&recorder.samples[1]),
-            ["get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
+            ["TLS", "get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
         );
-        assert_eq!(recorder.table().to_string().lines().count(), 4);
+        assert_eq!(recorder.table().to_string().lines().count(), 5);
     }
 }
