@@ -138,6 +138,9 @@ pub struct StoreConfig {
     /// Percent of the file system that the cache, preheats and background downloads leave free, 0 to 90. Keep it 5 above the kubelet's eviction
     /// threshold, or set 0 on a disk of its own. Default: 20 on a node, 0 on a seed.
     pub keep_free_percent: Option<u8>,
+    /// Blob size from which layers are indexed and stored without compression; 0 for never. Their first start is faster and nodes need less
+    /// disk, but a seed needs about three times as much for them. Slow links still carry them compressed. Use one value on all peers.
+    pub uncompressed_from: ByteSize,
     pub scrub: ScrubConfig,
 }
 
@@ -158,6 +161,9 @@ pub struct TransferConfig {
     pub listen: SocketAddr,
     /// host:port under which other peers reach `listen`; needed when that is a wildcard address.
     pub advertise: String,
+    /// Let the kernel encrypt uploads to other peers, so that they are sent with `sendfile`. Needs the kernel module `tls`; without it the
+    /// peer warns once and encrypts them itself. Its effect on speed has not been measured.
+    pub kernel_tls: bool,
 }
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
@@ -239,8 +245,11 @@ pub struct FetchConfig {
     /// says who reads, and that is somebody else, it waits four times as long; what peers had and lost, the node that is to
     /// read it reads after a quarter of this. At least 1 s.
     pub origin_fallback_after: HumanDuration,
-    /// zstd level of the packs built here, 1 to 19.
+    /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,
+    /// Connections over which a layer above 16 MiB is downloaded, 1 to 16. Raise it if the registry limits the rate of each connection. With
+    /// more than 1, a layer costs one request for each 8 MiB, and 8 MiB of memory for each connection.
+    pub layer_connections: u8,
 }
 
 /// A larger store costs memory for each of its chunks, on nodes that nobody has given a thought.
@@ -284,6 +293,7 @@ impl Default for StoreConfig {
             directory: "/var/lib/d7y/peer".into(),
             limit: ByteSize::bytes(0),
             keep_free_percent: None,
+            uncompressed_from: ByteSize::mib(64),
             scrub: ScrubConfig::default(),
         }
     }
@@ -297,7 +307,7 @@ impl Default for ScrubConfig {
 
 impl Default for TransferConfig {
     fn default() -> Self {
-        Self { listen: (Ipv4Addr::UNSPECIFIED, 4000).into(), advertise: String::new() }
+        Self { listen: (Ipv4Addr::UNSPECIFIED, 4000).into(), advertise: String::new(), kernel_tls: false }
     }
 }
 
@@ -309,7 +319,12 @@ impl Default for ObservabilityConfig {
 
 impl Default for FetchConfig {
     fn default() -> Self {
-        Self { background: true, origin_fallback_after: HumanDuration::from_secs(10), zstd_level: 3 }
+        Self {
+            background: true,
+            origin_fallback_after: HumanDuration::from_secs(10),
+            zstd_level: 3,
+            layer_connections: 1,
+        }
     }
 }
 
@@ -418,6 +433,9 @@ impl Validate for Config {
         }
         if !(1..=19).contains(&self.fetch.zstd_level) {
             faults.push(Fault::new("fetch.zstdLevel", "must be between 1 and 19"));
+        }
+        if !(1..=16).contains(&self.fetch.layer_connections) {
+            faults.push(Fault::new("fetch.layerConnections", "must be between 1 and 16"));
         }
         if self.fetch.origin_fallback_after.get() < LEAST_PATIENCE {
             let problem = format!(

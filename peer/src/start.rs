@@ -160,7 +160,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     supervise(&tasks, "written", written::watch(services.clone()));
     supervise(&tasks, "erofs cache", erofs_cache::keep(services.clone(), config.erofs_cache.clone()));
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
-    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &services, &spans));
+    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &services, &spans), config.transfer.kernel_tls);
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
     let (of_node, checks) = (tasks.clone(), Default::default());
@@ -258,14 +258,15 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
     Ok(Sockets { transfer, local, users, observability, doors })
 }
 
-fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads: Uploads) {
+fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads: Uploads, kernel_tls: bool) {
     let shutdown = tasks.shutdown();
     let stop = d7y_transfer::Stop {
         closing: shutdown.closing(),
         stopping: shutdown.stopping(),
         under_way: Arc::new(shutdown.drain_guard()),
     };
-    let limits = ServerLimits { upload: uploads.services.rates.upload.clone(), ..ServerLimits::default() };
+    let limits =
+        ServerLimits { upload: uploads.services.rates.upload.clone(), kernel_tls, ..ServerLimits::default() };
     let serving = d7y_transfer::serve(listener, identity, Arc::new(uploads), limits, stop);
     run(tasks, "transfer server", serving);
 }
@@ -355,6 +356,7 @@ async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<S
         let options = StoreOptions { directory: wanted.directory, limit_bytes, devices };
         let store = Store::open(options).map_err(store_obstacle)?;
         store.spare_images(spares_images);
+        store.set_uncompressed_from(wanted.uncompressed_from.as_u64());
         store.keep_free(wanted.keep_free_percent.unwrap_or(if devices { KEEP_FREE_PERCENT } else { 0 }));
         identity.record_history();
         anyhow::Ok(store)
@@ -380,6 +382,7 @@ fn engine_config(config: &Config) -> EngineConfig {
         background: config.fetch.background || seed,
         origin_fallback_after: config.fetch.origin_fallback_after.get(),
         zstd_level: config.fetch.zstd_level,
+        layer_connections: config.fetch.layer_connections.into(),
         private_content: config.access.private_content,
         proof_lifetime: config.access.proof_lifetime.get(),
     }

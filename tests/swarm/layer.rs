@@ -33,6 +33,12 @@ impl TestLayer {
         Self::of(files.into_iter().map(|n| Self::content_of(n, bytes)))
     }
 
+    /// Files that compress well, with files of zeros between them.
+    pub fn with_zeros(files: u32, bytes: usize) -> Self {
+        let text = |n| Self::content_of(n, bytes).iter().map(|byte| byte & 3).collect();
+        Self::of((0..files).map(|n| if n % 3 == 1 { vec![0; bytes] } else { text(n) }))
+    }
+
     pub fn content_of(file: u32, bytes: usize) -> Vec<u8> {
         content(&mut (u64::from(file) + 1), bytes)
     }

@@ -245,7 +245,7 @@ impl Provider for Liar {
                     hash,
                 };
                 let record = chunk.encode();
-                let frame = Region { file: file.clone(), offset: 0, length: 4096 };
+                let frame = Region { file: file.clone(), offset: 0, length: 4096, is_compressible: false };
                 if send.send(Opening::Staged { number, record, frame }).await.is_err() {
                     return;
                 }

@@ -152,6 +152,15 @@ pub fn most_staged_bytes(blob_bytes: u64) -> u64 {
     blob_bytes.saturating_add(1 << 20).saturating_mul(32)
 }
 
+/// True when a builder that has run for `elapsed` has waited for the origin most of that time. Only then does it send chunks of an
+/// uncompressed layer ahead of the index. With a faster origin the index comes within seconds, and a node then fetches only what it reads.
+pub fn is_origin_the_limit(waited: Duration, elapsed: Duration) -> bool {
+    elapsed >= Duration::from_millis(500) && waited * 2 >= elapsed
+}
+
+/// Windows count a chunk of an uncompressed layer as this many times smaller, as it usually is on the slow links where they matter.
+pub const LINK_COMPRESSION: u32 = 3;
+
 /// True when the blobs of its repository that a node knows are long enough to hold half of a new layer. The node then waits for the index, which
 /// says what it lacks, and takes nothing ahead of it. Small layers of the same image, which come first, do not keep it from that.
 pub fn may_have_most(blob_bytes: u64, known: impl Iterator<Item = u64>) -> bool {

@@ -45,6 +45,7 @@ pub struct EngineConfig {
     pub background: bool,
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
+    pub layer_connections: usize,
     pub private_content: PrivateContent,
     pub proof_lifetime: Duration,
 }
@@ -435,8 +436,19 @@ fn origin_reads(
     trust: &Arc<Trust>,
 ) -> OriginReads {
     let Ranges { origin, metrics, rates, .. } = ranges.clone();
-    let (store, trust, zstd_level) = (store.clone(), trust.clone(), config.zstd_level);
-    OriginReads { origin, store, trust, metrics, rates, ranges, zstd_level, devices: !config.seed }
+    let (store, trust) = (store.clone(), trust.clone());
+    let EngineConfig { zstd_level, layer_connections, .. } = *config;
+    OriginReads {
+        origin,
+        store,
+        trust,
+        metrics,
+        rates,
+        ranges,
+        zstd_level,
+        layer_connections,
+        devices: !config.seed,
+    }
 }
 
 /// True when a task that is here has the kind and the digest that this name for it claims.

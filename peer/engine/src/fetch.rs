@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_image::Chunk;
+use d7y_peer_core::policy::LINK_COMPRESSION;
 use d7y_peer_core::{Action, Bits, Core, Event, Headway, Layout, Order, Parent, ReaderId, Seeds, TaskEvent};
 use d7y_store::Layer;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
@@ -293,7 +294,8 @@ impl FetchLoop {
         let chunks = layer.chunks().map_err(unreadable).inspect_err(|error| {
             tracing::warn!(layer = %task, %error, "nothing of a layer can be fetched");
         })?;
-        let frame_bytes = chunks.iter().map(|chunk| chunk.frame_bytes).collect();
+        let shrinks_by = if layer.is_uncompressed() { LINK_COMPRESSION } else { 1 };
+        let frame_bytes = chunks.iter().map(|chunk| chunk.frame_bytes.div_ceil(shrinks_by)).collect();
         let mut present = Bits::new(layer.chunk_count());
         (0..present.len())
             .filter(|number| self.context.counts_on(layer, *number))

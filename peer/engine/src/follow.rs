@@ -217,9 +217,10 @@ impl Upstream {
                     return Err(gives_up("it sends pieces that another peer was to send").into());
                 }
                 Opened::Staged { number, record, frame } => {
-                    self.rates.download.pay(frame.len()).await;
-                    self.rates.pay(staged.staging.reference().task(), frame.len() as u64).await;
-                    if let Err(refusal) = staged.push(number, &record, frame) {
+                    let wire_bytes = stream.frame_wire_bytes();
+                    self.rates.download.pay(wire_bytes).await;
+                    self.rates.pay(staged.staging.reference().task(), wire_bytes as u64).await;
+                    if let Err(refusal) = staged.push(number, &record, frame, wire_bytes) {
                         return Err(staged.flush().await.err().unwrap_or(refusal).into());
                     }
                 }
@@ -313,16 +314,19 @@ impl Upstream {
     /// Ends when the relay has no more pieces, fails, or the store is full.
     async fn receive_pieces(&self, stream: &mut OpenStream, staged: &mut Staged) -> Option<()> {
         while !staged.is_full() {
-            let mut receiving = std::pin::pin!(stream.next(IDLE_TIMEOUT));
-            let answer = loop {
-                if let Step::Received(answer) = staged.beside(&mut receiving).await.ok()? {
-                    break answer.ok()?;
+            let answer = {
+                let mut receiving = std::pin::pin!(stream.next(IDLE_TIMEOUT));
+                loop {
+                    if let Step::Received(answer) = staged.beside(&mut receiving).await.ok()? {
+                        break answer.ok()?;
+                    }
                 }
             };
             match answer {
                 Opened::Staged { number, record, frame } => {
-                    self.rates.download.pay(frame.len()).await;
-                    staged.push(number, &record, frame).ok()?;
+                    let wire_bytes = stream.frame_wire_bytes();
+                    self.rates.download.pay(wire_bytes).await;
+                    staged.push(number, &record, frame, wire_bytes).ok()?;
                 }
                 Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
                     break;

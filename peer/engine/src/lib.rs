@@ -57,3 +57,4 @@ mod testing;
 
 pub use access::{Access, PrivateContent};
 pub use content::{is_guarded, is_local, is_named_by_diff_id};
+pub use staged::may_be_staged;

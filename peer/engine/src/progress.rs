@@ -35,6 +35,8 @@ pub struct Progress {
     /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
+    /// True while no staged chunk is to be sent: the build is limited by CPU, and its followers start sooner if it ends sooner.
+    pub withholds_chunks: bool,
     /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
     pub provenance: Option<Arc<Provenance>>,
     /// The place of the one follower that is sent the chunks of a layer as they are staged.

@@ -94,7 +94,8 @@ impl Reporter {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
-            (progress.seals, progress.is_full, progress.provenance) = Default::default();
+            (progress.seals, progress.is_full, progress.provenance, progress.withholds_chunks) =
+                Default::default();
         });
     }
 
@@ -111,6 +112,12 @@ impl Reporter {
         self.progress.send_modify(|progress| {
             progress.staged_chunks = chunks;
             progress.signs += 1;
+        });
+    }
+
+    pub fn withhold_chunks(&self, withholds: bool) {
+        self.progress.send_if_modified(|progress| {
+            std::mem::replace(&mut progress.withholds_chunks, withholds) != withholds
         });
     }
 

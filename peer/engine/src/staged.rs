@@ -121,7 +121,13 @@ impl Staged {
     }
 
     /// Checks a chunk's record and queues the chunk. [`Self::beside`] or [`Self::flush`] returns the result.
-    pub fn push(&mut self, number: u32, record: &[u8; 40], frame: Bytes) -> Result<(), Refusal> {
+    pub fn push(
+        &mut self,
+        number: u32,
+        record: &[u8; 40],
+        frame: Bytes,
+        wire_bytes: usize,
+    ) -> Result<(), Refusal> {
         if number > self.next {
             // Its disk has lost one, or another peer left it in the middle of the file.
             return Err(Refusal::Broken(OpenFailure::new(
@@ -141,7 +147,7 @@ impl Staged {
         if self.staging.reference().is_verbatim() && chunk.bytes() > MAX_CHUNK_BYTES {
             return Err(lie("a parent sent a piece of a file that is longer than any"));
         }
-        if self.is_beyond_end(&chunk) {
+        if !may_be_staged(self.staging.reference(), &chunk) {
             let problem = "a parent sent more of a task than its size allows for";
             return Err(Refusal::Unfit(OpenFailure::new(FailureCode::Internal, problem)));
         }
@@ -150,19 +156,19 @@ impl Staged {
         let bytes = frame.len() + chunk.bytes().min(MAX_CHUNK_BYTES) as usize;
         self.steps.submit(bytes, move || {
             let data = verify(&chunk, &frame);
-            move || writer.write(chunk, &frame, data.as_deref()).map(Some)
+            move || writer.write(chunk, &frame, data.as_deref(), wire_bytes as u64).map(Some)
         });
         Ok(())
     }
+}
 
-    /// Pieces that fit their own records prove nothing: a parent could make them up for ever.
-    fn is_beyond_end(&self, chunk: &Chunk) -> bool {
-        let content = self.staging.reference();
-        content.bytes().is_some_and(|bytes| match content.is_verbatim() {
-            true => chunk.device_range().end().div_ceil(BLOCK_BYTES) > bytes.div_ceil(BLOCK_BYTES),
-            false => chunk.pack_offset > most_staged_bytes(bytes),
-        })
-    }
+/// True when a follower accepts a chunk this far into the content before the index. Without a bound, a parent could make up chunks that
+/// fit their own records for ever.
+pub fn may_be_staged(content: &Content, chunk: &Chunk) -> bool {
+    content.bytes().is_none_or(|bytes| match content.is_verbatim() {
+        true => chunk.device_range().end().div_ceil(BLOCK_BYTES) <= bytes.div_ceil(BLOCK_BYTES),
+        false => chunk.pack_offset <= most_staged_bytes(bytes),
+    })
 }
 
 /// The result of [`Staged::beside`].
@@ -173,7 +179,13 @@ pub enum Step<T> {
 
 impl Writer {
     /// Appends a chunk whose `data` is `None` if it failed verification. A chunk of zeros shows no progress: any peer can make one up.
-    fn write(&self, chunk: Chunk, frame: &[u8], data: Option<&[u8]>) -> Result<Sign, Refusal> {
+    fn write(
+        &self,
+        chunk: Chunk,
+        frame: &[u8],
+        data: Option<&[u8]>,
+        wire_bytes: u64,
+    ) -> Result<Sign, Refusal> {
         let Some(data) = data else {
             self.metrics.rejected(self.source);
             return Err(lie("a parent sent a chunk that fails its digest"));
@@ -191,8 +203,8 @@ impl Writer {
                 Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
             }
         }
-        self.metrics.received_chunk(self.source, frame.len() as u64);
-        self.metrics.tally.received(self.staging.reference().task(), self.source, frame.len() as u64);
+        self.metrics.received_chunk(self.source, wire_bytes);
+        self.metrics.tally.received(self.staging.reference().task(), self.source, wire_bytes);
         Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
     }
 }

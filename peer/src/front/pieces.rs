@@ -21,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 use self::pass::Pass;
 use crate::services::Services;
 use d7y_peer_engine::failure::OpenFailure;
-use d7y_peer_engine::is_local;
 use d7y_peer_engine::openings::{self, Asker, Outcome, Progress, Taken, WORKING_EVERY};
+use d7y_peer_engine::{is_local, may_be_staged};
 use d7y_types::FailureCode;
 
 /// A peer's read that was answered this late is in the log of an ordinary day.
@@ -330,7 +330,8 @@ impl<'a> Follower<'a> {
             self.sealed = pieces;
             return Some(Opening::Seal { pieces, seal });
         }
-        let staging = now.staging.as_ref().filter(|_| self.sent < now.staged_chunks && !self.is_provided)?;
+        let is_due = self.sent < now.staged_chunks && !self.is_provided && !now.withholds_chunks;
+        let staging = now.staging.as_ref().filter(|_| is_due)?;
         // What has come of a file is of use before the rest.
         if !staging.reference().is_verbatim() && self.ahead.is_none() {
             let bytes = staging.reference().bytes().unwrap_or_default();
@@ -346,7 +347,8 @@ impl<'a> Follower<'a> {
             return None;
         }
         let number = self.sent;
-        let (chunk, location) = staging.chunk(number)?;
+        let (chunk, location) =
+            staging.chunk(number).filter(|(chunk, _)| may_be_staged(staging.reference(), chunk))?;
         self.sent += 1;
         Some(Opening::Staged { number, record: chunk.encode(), frame: region(location) })
     }
@@ -485,7 +487,8 @@ fn failed(failure: OpenFailure) -> Opening {
 }
 
 fn region(location: FrameLocation) -> Region {
-    Region { file: location.file, offset: location.offset, length: location.length }
+    let FrameLocation { file, offset, length, is_compressible } = location;
+    Region { file, offset, length, is_compressible }
 }
 
 mod pass;

@@ -252,7 +252,10 @@ impl Transfer<'_> {
     fn frame(&self, chunk: &Chunk) -> Result<Option<Frame>, StoreError> {
         let Ok(theirs) = self.source.chunk(self.of) else { return Ok(None) };
         let alike = same_frame(&theirs, chunk);
-        if !alike || !self.source.shareable().get(self.of) {
+        // Between devices a chunk can share its blocks, and damage must not take it from a mount.
+        let is_on_devices =
+            self.store.keeps_devices() && self.layer.is_uncompressed() && self.source.is_uncompressed();
+        if !alike || is_on_devices || !self.source.shareable().get(self.of) {
             return Ok(None);
         }
         let encoded = self.source.read_frame(self.of)?;

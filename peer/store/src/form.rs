@@ -2,10 +2,12 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d7y_image::{Chunk, LayerIndex};
+use d7y_image::{Chunk, Codec, LayerIndex};
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, copy_file_range, memfd_create};
 
 use crate::bitmap::Bitmap;
@@ -19,6 +21,8 @@ pub(crate) struct Form {
     pub bits: Bitmap,
     /// Counts for nothing until it is hashed.
     pub claims: Bitmap,
+    /// The kernel lets one thread write to a file at a time, and the others would spin there.
+    writing: Mutex<()>,
 }
 
 /// The uncompressed pieces, each where the index says: what the kernel and readers read.
@@ -38,7 +42,7 @@ impl Form {
         let bits = Bitmap::load(open(&bits_name)?, chunks.len() as u32);
         let bits = bits.map_err(StoreError::io(directory.join(&bits_name)))?;
         let claims = Claims::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
-        Ok(Self { name, file: Arc::new(open(name)?), bits, claims })
+        Ok(Self { name, file: Arc::new(open(name)?), bits, claims, writing: Mutex::default() })
     }
 
     /// An empty device of which nothing lasts.
@@ -46,7 +50,18 @@ impl Form {
         let file = memory_file()?;
         file.set_len(index.device_bytes())?;
         let none = || Bitmap::in_memory(Vec::new(), index.chunks.len() as u32);
-        Ok(Self { name: DEVICE, file: Arc::new(file), bits: none(), claims: none() })
+        Ok(Self {
+            name: DEVICE,
+            file: Arc::new(file),
+            bits: none(),
+            claims: none(),
+            writing: Mutex::default(),
+        })
+    }
+
+    pub fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        self.file.write_all_at(bytes, offset)
     }
 
     /// True when the piece is here, or said to be.
@@ -72,6 +87,12 @@ impl Form {
     pub fn path(&self, directory: &Path) -> PathBuf {
         directory.join(self.name)
     }
+}
+
+/// True when a task's frames are all on its device, so that it needs no pack.
+pub(crate) fn needs_no_pack(index: &LayerIndex, sealed: &[u8]) -> bool {
+    index.chunks.iter().all(|chunk| matches!(chunk.codec, Codec::Raw | Codec::Zero))
+        && !LayerIndex::has_spans(sealed)
 }
 
 pub(crate) fn memory_file() -> io::Result<File> {

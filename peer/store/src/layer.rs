@@ -13,7 +13,7 @@ use crate::bitmap::Bitmap;
 use crate::claims::Claims;
 use crate::dedup::Duplicates;
 use crate::error::StoreError;
-use crate::form::{DEVICE, Form, PACK, clone_range};
+use crate::form::{DEVICE, Form, PACK, bits_of, clone_range, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::{Table, table_key};
@@ -47,7 +47,7 @@ pub struct Layer {
     content_bytes: u64,
     content_digest: Sha256Digest,
     device: Form,
-    /// A file has none: its pieces travel as they lie on the device.
+    /// A file and an uncompressed layer have none: their frames are on the device.
     pack: Option<Form>,
     is_rechecked: AtomicBool,
     pub(crate) retained: AtomicBool,
@@ -80,11 +80,13 @@ impl Layer {
         let reference = fs::read(at("reference.json")).map_err(StoreError::io(at("reference.json")))?;
         let reference = KeptReference::read(&reference)
             .ok_or(StoreError::Damaged { path: at("reference.json"), problem: "not as it was written" })?;
-        let forms: &[&str] = if index.is_file() { &[DEVICE] } else { &[DEVICE, PACK] };
+        let has_pack = !index.is_file()
+            && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &sealed));
+        let forms: &[&str] = if has_pack { &[DEVICE, PACK] } else { &[DEVICE] };
         let bits_damaged = Claims::set_aside(directory, boot, forms, index.chunks.len());
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
         let form = |name| Form::open(directory, name, &index.chunks);
-        let (device, pack) = (form(DEVICE)?, if index.is_file() { None } else { Some(form(PACK)?) });
+        let (device, pack) = (form(DEVICE)?, has_pack.then(|| form(PACK)).transpose()?);
         let layer = Self {
             bits_damaged,
             pack,
@@ -269,8 +271,18 @@ impl Layer {
             return None;
         }
         let (in_pack, length) = self.table.frame(number)?;
-        let offset = if self.pack.is_some() { in_pack } else { self.table.piece_offset(number) };
-        Some(FrameLocation { file: frames.file.clone(), offset, length })
+        let offset = if self.pack.is_some() { in_pack } else { in_pack + self.table.zeros_before(number) };
+        Some(FrameLocation {
+            file: frames.file.clone(),
+            offset,
+            length,
+            is_compressible: self.is_uncompressed(),
+        })
+    }
+
+    /// True for a layer that is stored without compression, and so without a pack.
+    pub fn is_uncompressed(&self) -> bool {
+        self.pack.is_none() && !self.reference.is_verbatim()
     }
 
     /// The bytes of a frame that is here.
@@ -322,7 +334,7 @@ impl Layer {
         if form.bits.get(number) {
             return Ok(());
         }
-        form.file.write_all_at(bytes, offset).map_err(StoreError::io(form.path(&self.directory)))?;
+        form.write(bytes, offset).map_err(StoreError::io(form.path(&self.directory)))?;
         self.vouch(form, number, bytes.len() as u64)
     }
 

@@ -12,6 +12,8 @@ pub struct FrameLocation {
     pub file: Arc<File>,
     pub offset: u64,
     pub length: u32,
+    /// True for a chunk of a layer that is stored uncompressed, which a slow link should compress.
+    pub is_compressible: bool,
 }
 
 /// `reference.json`: nothing else says whether each letter of it is as it was.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
 use crate::error::StoreError;
-use crate::form::{DEVICE, PACK, bits_of, memory_file};
+use crate::form::{DEVICE, PACK, bits_of, clone_range, memory_file, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::Shortage;
 use crate::segment::SMALL_FILE_BYTES;
@@ -61,6 +61,11 @@ struct Pieces {
 pub(crate) enum Keep {
     Frames,
     FramesAndDevice,
+    /// A layer that is expected to be uncompressed. Its raw chunks are on the device alone, on seeds too. Its builder may have
+    /// compressed it after all, and those chunks are kept as usual.
+    LargeLayer {
+        is_mounted: bool,
+    },
     /// A file.
     Device,
     /// A small file.
@@ -120,7 +125,7 @@ impl Staging {
                 fs::write(&path, KeptReference::write(&reference)).map_err(StoreError::io(path))?;
                 Some(create(PROVEN)?)
             }
-            Keep::Frames | Keep::FramesAndDevice | Keep::Memory => None,
+            Keep::Frames | Keep::FramesAndDevice | Keep::LargeLayer { .. } | Keep::Memory => None,
         };
         let (pieces, bytes, last_use) = (Mutex::default(), AtomicU64::new(0), Mutex::new(Instant::now()));
         let is_sound = Mutex::new(true);
@@ -210,13 +215,13 @@ impl Staging {
             return Err(StoreError::Full(Shortage::Limit));
         }
         let path = || StoreError::io(&self.directory);
-        if let Some(pack) = &self.pack {
+        if let Some(pack) = self.pack_for(&chunk) {
             pack.write_all_at(frame, chunk.pack_offset).map_err(path())?;
         }
-        if let Some(device) = &self.device {
+        if let Some(device) = self.device_for(&chunk) {
             device.write_all_at(data, chunk.device_range().offset).map_err(path())?;
         }
-        self.count(self.cost(frame, data));
+        self.count(self.cost_of(&chunk));
         let mut pieces = self.pieces.lock();
         pieces.chunks.push(chunk);
         Ok(pieces.chunks.len() as u32 - 1)
@@ -319,14 +324,24 @@ impl Staging {
         self.truncate(kept as u32)
     }
 
-    pub(crate) fn cost(&self, frame: &[u8], data: &[u8]) -> u64 {
-        let of = |form: &Option<_>, bytes: usize| if form.is_some() { bytes as u64 } else { 0 };
-        of(&self.pack, frame.len()) + of(&self.device, data.len())
+    pub(crate) fn cost_of(&self, chunk: &Chunk) -> u64 {
+        let data =
+            if self.device_for(chunk).is_some() && chunk.codec != Codec::Zero { chunk.bytes() } else { 0 };
+        data + if self.pack_for(chunk).is_some() { u64::from(chunk.frame_bytes) } else { 0 }
     }
 
-    fn cost_of(&self, chunk: &Chunk) -> u64 {
-        let data = if self.device.is_some() && chunk.codec != Codec::Zero { chunk.bytes() } else { 0 };
-        data + if self.pack.is_some() { u64::from(chunk.frame_bytes) } else { 0 }
+    fn is_uncompressed(&self, chunk: &Chunk) -> bool {
+        matches!(self.keep, Keep::LargeLayer { .. }) && chunk.codec == Codec::Raw
+    }
+
+    fn pack_for(&self, chunk: &Chunk) -> Option<&Arc<File>> {
+        self.pack.as_ref().filter(|_| !self.is_uncompressed(chunk))
+    }
+
+    fn device_for(&self, chunk: &Chunk) -> Option<&Arc<File>> {
+        let is_frame_enough =
+            self.keep == Keep::LargeLayer { is_mounted: false } && chunk.codec != Codec::Raw;
+        self.device.as_ref().filter(|_| !is_frame_enough)
     }
 
     pub fn len(&self) -> u32 {
@@ -340,12 +355,13 @@ impl Staging {
     /// A staged piece and its frame, for peers that follow along.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
-        let (file, offset) = match (&self.pack, &self.device) {
+        let (file, offset) = match (self.pack_for(&chunk), &self.device) {
             (Some(pack), _) => (pack, chunk.pack_offset),
             (None, Some(device)) => (device, chunk.device_range().offset),
             (None, None) => return None,
         };
-        Some((chunk, FrameLocation { file: file.clone(), offset, length: chunk.frame_bytes }))
+        let (length, is_compressible) = (chunk.frame_bytes, self.is_uncompressed(&chunk));
+        Some((chunk, FrameLocation { file: file.clone(), offset, length, is_compressible }))
     }
 
     /// The piece that holds this byte of a file, if it is proven.
@@ -354,7 +370,7 @@ impl Staging {
         let proven = pieces.chunks.get(..pieces.proven)?;
         let chunk = *proven.get(proven.partition_point(|chunk| chunk.device_range().end() <= byte))?;
         let (file, offset) = (self.device.clone()?, chunk.device_range().offset);
-        Some((chunk, FrameLocation { file, offset, length: chunk.frame_bytes }))
+        Some((chunk, FrameLocation { file, offset, length: chunk.frame_bytes, is_compressible: false }))
     }
 
     /// The hash over the records of the first so many pieces. Goes on from the last one: a large file has thousands of seals.
@@ -386,25 +402,37 @@ impl Staging {
         };
         let device = self.device.clone().map_or_else(|| create(DEVICE).map(Arc::new), Ok).map_err(path())?;
         device.set_len(index.device_bytes()).map_err(path())?;
-        let bits = |form: &str, confirmed: usize| {
-            let numbers = (0u32..).zip(&index.chunks[..confirmed]);
-            let numbers = numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero).map(|(n, _)| n);
+        let confirmed = &index.chunks[..same];
+        let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
+            let numbers = (0u32..).zip(confirmed);
+            let numbers =
+                numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
             Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)
         };
-        if self.pack.is_some() {
-            bits(PACK, same).map_err(path())?;
-        }
-        bits(DEVICE, if self.device.is_some() { same } else { 0 }).map_err(path())?;
-        if self.proven.is_some() {
-            match fs::remove_file(self.directory.join(PROVEN)) {
-                // An earlier attempt came so far.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed.map_err(path())?,
+        if matches!(self.keep, Keep::LargeLayer { .. }) && needs_no_pack(index, sealed) {
+            self.remove(PACK).map_err(path())?;
+        } else if let Some(pack) = &self.pack {
+            for chunk in confirmed.iter().filter(|chunk| self.is_uncompressed(chunk)) {
+                let (from, to) = ((&*device, chunk.device_range().offset), (&**pack, chunk.pack_offset));
+                clone_range(from, to, chunk.bytes()).map_err(path())?;
             }
+            bits(PACK, &|_| true).map_err(path())?;
+        }
+        bits(DEVICE, &|chunk| self.device_for(chunk).is_some()).map_err(path())?;
+        if self.proven.is_some() {
+            self.remove(PROVEN).map_err(path())?;
         }
         fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
         fs::write(self.directory.join("boot"), boot).map_err(path())?;
         fs::write(self.directory.join("index"), sealed).map_err(path())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.directory.join(name)) {
+            // An earlier attempt to commit came this far.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     /// Deletes it: nobody goes on with it.

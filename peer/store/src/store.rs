@@ -58,6 +58,7 @@ pub enum Recovered {
 pub struct Store {
     pub(crate) options: StoreOptions,
     limit_bytes: AtomicU64,
+    uncompressed_from_bytes: AtomicU64,
     most_tasks: AtomicUsize,
     boot: String,
     layers: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
@@ -113,6 +114,7 @@ impl Store {
         disk::make_private_directories(directory)?;
         let store = Self {
             limit_bytes: AtomicU64::new(options.limit_bytes),
+            uncompressed_from_bytes: AtomicU64::new(0),
             most_tasks: AtomicUsize::new(MOST_TASKS),
             segments: Arc::new(Segments::open(directory.join("segments"))?),
             most_small_tasks: AtomicUsize::new(small::MOST_SMALL_TASKS),

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use d7y_image::Chunk;
+use d7y_image::{Chunk, Codec};
 use parking_lot::Mutex;
 
 const STEP: usize = 64;
@@ -17,18 +17,23 @@ pub(crate) struct Table {
     frame_bytes: Box<[u32]>,
     /// The offset of every [`STEP`]th frame in the pack.
     offsets: Box<[u64]>,
-    /// Of the first chunk, on the device.
-    first_bytes: u64,
+    /// The number of each chunk of zeros, and the bytes of all such chunks up to its end.
+    zeros: Box<[(u32, u64)]>,
     held: Mutex<Option<Arc<[Chunk]>>>,
 }
 
 impl Table {
     pub fn new(chunks: Vec<Chunk>) -> Self {
+        let zeros = (0u32..).zip(&chunks).filter(|(_, chunk)| chunk.codec == Codec::Zero);
+        let zeros = zeros.scan(0, |bytes, (number, chunk)| {
+            *bytes += chunk.bytes();
+            Some((number, *bytes))
+        });
         Self {
             prefixes: chunks.iter().map(prefix).collect(),
             frame_bytes: chunks.iter().map(|chunk| chunk.frame_bytes).collect(),
             offsets: chunks.iter().step_by(STEP).map(|chunk| chunk.pack_offset).collect(),
-            first_bytes: chunks.first().map_or(0, Chunk::bytes),
+            zeros: zeros.collect(),
             held: Mutex::new(Some(chunks.into())),
         }
     }
@@ -41,9 +46,10 @@ impl Table {
         Some((offset, length))
     }
 
-    /// The offset of a piece of a file: all but the last are of one length.
-    pub fn piece_offset(&self, number: u32) -> u64 {
-        u64::from(number) * self.first_bytes
+    /// The bytes of zeros before a chunk. Without compression, a chunk lies this much further on the device than in a pack.
+    pub fn zeros_before(&self, number: u32) -> u64 {
+        let before = &self.zeros[..self.zeros.partition_point(|(zeros, _)| *zeros < number)];
+        before.last().map_or(0, |(_, bytes)| *bytes)
     }
 
     /// Nothing also while somebody reads them: that may take as long as the disk does.

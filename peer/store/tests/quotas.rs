@@ -3,6 +3,7 @@
 
 mod fixture;
 mod outlook;
+mod uncompressed;
 
 use std::time::Duration;
 

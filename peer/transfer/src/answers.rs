@@ -2,10 +2,13 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use d7y_types::{PackId, is_address};
+use tokio::time::Instant;
 
 use crate::codec::{
-    Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError,
+    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, TICKETS,
+    WireError,
 };
+use crate::compression::Chooser;
 use crate::haves::decode_runs;
 use crate::provider::{Opened, SEAL_BYTES};
 
@@ -23,6 +26,8 @@ pub enum Event {
         pack: PackId,
         number: u32,
         frame: Bytes,
+        /// Less than the frame's length if it travelled compressed.
+        wire_bytes: u32,
     },
     Missing {
         pack: PackId,
@@ -43,11 +48,21 @@ pub enum Event {
 
 /// The open questions of a fetching connection; an answer to anything else ends the connection, so
 /// that a parent cannot fill this node's memory.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Questions {
     by_pack: HashMap<PackId, u32>,
     streams: Vec<Stream>,
     unfinished_bytes: usize,
+    /// Chunks that were asked for and are not answered yet.
+    open_chunks: usize,
+    chooser: Chooser,
+}
+
+impl Default for Questions {
+    fn default() -> Self {
+        let (by_pack, streams, chooser) = (HashMap::new(), Vec::new(), Chooser::new(Instant::now()));
+        Self { by_pack, streams, unfinished_bytes: 0, open_chunks: 0, chooser }
+    }
 }
 
 #[derive(Debug)]
@@ -103,12 +118,16 @@ impl Questions {
         self.by_pack.get(&pack).copied()
     }
 
-    /// Notes that chunks are asked for; nothing when the layer is not bound.
-    pub fn ask(&mut self, pack: PackId, chunks: &[u32]) -> Option<u32> {
+    /// Notes that chunks are asked for, and returns the stream and the coding of the request; nothing when the layer is not bound.
+    pub fn ask(&mut self, pack: PackId, chunks: &[u32]) -> Option<(u32, Coding)> {
         let number = *self.by_pack.get(&pack)?;
+        if self.open_chunks == 0 {
+            self.chooser.resume(Instant::now());
+        }
+        self.open_chunks += chunks.len();
         let asked = &mut self.streams[number as usize].chunks;
         chunks.iter().for_each(|chunk| asked.entry(*chunk).or_default().times += 1);
-        Some(number)
+        Some((number, self.chooser.wanted()))
     }
 
     /// Notes that chunks are not wanted any more; those of them that have not come, if there are any.
@@ -123,15 +142,19 @@ impl Questions {
         (!owed.is_empty()).then_some((number, owed))
     }
 
-    /// The event that a frame makes; nothing while more parts have to come.
+    /// The event that a frame makes; nothing while more parts have to come. `header` is as it arrived, and `payload` is decoded.
     pub fn answer(&mut self, header: Header, payload: Bytes) -> Result<Option<Event>, WireError> {
+        if matches!(header.kind, Kind::Frame | Kind::Missing) {
+            self.open_chunks = self.open_chunks.saturating_sub(1);
+            self.chooser.arrived(header.coding, header.length, payload.len() as u32, Instant::now());
+        }
         let stream = self.streams.get_mut(header.stream as usize);
         let stream = stream.ok_or(WireError::Protocol("an answer to no question"))?;
         let (pack, number) = (stream.pack, header.number);
         match header.kind {
             Kind::Frame => {
                 stream.settle(number)?;
-                Ok(Some(Event::Frame { pack, number, frame: payload }))
+                Ok(Some(Event::Frame { pack, number, frame: payload, wire_bytes: header.length }))
             }
             Kind::Missing => Ok(Some(match stream.settle(number)? {
                 true => Event::TakenBack,

@@ -10,9 +10,10 @@ use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
-    GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, PART_BYTES, WireError, encode_numbers, encode_numbers_for,
-    frame, read_frame,
+    GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, PART_BYTES, RECORD_BYTES, WireError, encode_numbers,
+    encode_numbers_for, frame, read_frame,
 };
+use crate::compression::decode;
 use crate::connection::{read_hello, send, send_hello};
 use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
 use crate::provider::Opened;
@@ -120,13 +121,13 @@ impl Client {
 
     /// As [`Self::get`], and tells the parent for whom.
     pub fn get_for(&self, caller: Option<Caller>, pack: PackId, lane: Lane, chunks: &[u32]) -> bool {
-        let Some(stream) = lock(&self.questions).ask(pack, chunks) else { return false };
+        let Some((stream, coding)) = lock(&self.questions).ask(pack, chunks) else { return false };
         chunks.chunks(GET_BATCH).all(|batch| {
             let (kind, payload) = match caller {
                 Some(caller) => (Kind::GetFor, encode_numbers_for(caller, batch)),
                 None => (Kind::Get, encode_numbers(batch)),
             };
-            let header = Header { lane, ..Header::new(kind, stream, 0, payload.len()) };
+            let header = Header { lane, coding, ..Header::new(kind, stream, 0, payload.len()) };
             self.send.try_send(frame(header, &payload)).is_ok()
         })
     }
@@ -173,6 +174,7 @@ impl Connection {
             loop {
                 let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
                 download.pay(payload.len()).await;
+                let (_, payload) = decode(header, payload)?;
                 let event = lock(&questions).answer(header, payload)?;
                 if let Some(event) = event
                     && events.send(wrap(event)).await.is_err()
@@ -203,6 +205,8 @@ pub struct OpenStream {
     window: Window,
     asks_for_tickets: bool,
     silence: Duration,
+    /// The payload of the last frame, as it travelled.
+    wire_bytes: u32,
 }
 
 impl OpenStream {
@@ -243,6 +247,7 @@ impl OpenStream {
             window,
             asks_for_tickets,
             silence: Duration::MAX,
+            wire_bytes: 0,
         })
     }
 
@@ -253,6 +258,11 @@ impl OpenStream {
 
     pub fn peer_id(&self) -> &Arc<str> {
         &self.peer_id
+    }
+
+    /// The bytes in which the staged frame that [`Self::next`] has just returned travelled, without its record.
+    pub fn frame_wire_bytes(&self) -> usize {
+        (self.wire_bytes as usize).saturating_sub(RECORD_BYTES)
     }
 
     /// From now on [`Self::next`] also fails when not one byte comes for this long.
@@ -283,6 +293,8 @@ impl OpenStream {
     async fn take_frame(&mut self) -> Result<(Header, Bytes), WireError> {
         let mut reader = Watched::new(&mut self.reader, self.silence);
         let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
+        self.wire_bytes = header.length;
+        let (header, payload) = decode(header, payload)?;
         if header.kind == Kind::Staged
             && let Some(bytes) = self.window.take(cost(&header), Instant::now())
         {

@@ -14,6 +14,8 @@ pub(crate) const MAX_BINDS: usize = 4096;
 /// More of a failure's message than this helps nobody.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 4096;
 pub(crate) const HEADER_BYTES: usize = 16;
+/// The chunk record in front of a staged frame.
+pub(crate) const RECORD_BYTES: usize = 40;
 pub(crate) const PROTOCOL_VERSION: u32 = 3;
 /// An index and the bits of a Holding travel in parts of this size.
 pub(crate) const PART_BYTES: usize = 256 << 10;
@@ -81,10 +83,40 @@ impl Kind {
     }
 }
 
+/// How a chunk travels. A request has [`Self::Zstd`] or [`Self::Stored`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Coding {
+    /// As it is stored, whatever the client asks for.
+    Stored = 0,
+    /// Uncompressed, because the client did not ask for compression.
+    Raw = 1,
+    Zstd = 2,
+    /// Uncompressed, because compression did not shrink it.
+    Incompressible = 3,
+}
+
+impl Coding {
+    /// The coding in which the server is to send a frame to a client that has asked for `self`.
+    pub fn of_answer(self, is_compressible: bool) -> Self {
+        match self {
+            _ if !is_compressible => Self::Stored,
+            Self::Zstd => Self::Zstd,
+            _ => Self::Raw,
+        }
+    }
+
+    fn from_byte(byte: u8) -> Self {
+        let known = [Self::Raw, Self::Zstd, Self::Incompressible];
+        known.into_iter().find(|coding| *coding as u8 == byte).unwrap_or(Self::Stored)
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Header {
     pub kind: Kind,
     pub lane: Lane,
+    pub coding: Coding,
     pub stream: u32,
     pub number: u32,
     pub length: u32,
@@ -105,13 +137,14 @@ pub enum WireError {
 impl Header {
     pub fn new(kind: Kind, stream: u32, number: u32, length: usize) -> Self {
         let length = u32::try_from(length).expect("payloads are built below MAX_PAYLOAD_BYTES");
-        Self { kind, lane: Lane::Demand, stream, number, length }
+        Self { kind, lane: Lane::Demand, coding: Coding::Stored, stream, number, length }
     }
 
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[0] = self.kind as u8;
         out[1] = self.lane as u8;
+        out[2] = self.coding as u8;
         out[4..8].copy_from_slice(&self.stream.to_le_bytes());
         out[8..12].copy_from_slice(&self.number.to_le_bytes());
         out[12..].copy_from_slice(&self.length.to_le_bytes());
@@ -127,7 +160,7 @@ impl Header {
         if length > most_bytes {
             return Err(WireError::Protocol("payload over the limit"));
         }
-        Ok(Self { kind, lane, stream: word(4), number: word(8), length })
+        Ok(Self { kind, lane, coding: Coding::from_byte(raw[2]), stream: word(4), number: word(8), length })
     }
 
     pub fn failure(&self) -> FailureCode {

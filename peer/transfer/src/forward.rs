@@ -6,7 +6,9 @@ use bytes::Bytes;
 use d7y_types::{FailureCode, Lane};
 use tokio::sync::mpsc;
 
-use crate::codec::{Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError};
+use crate::codec::{
+    Coding, Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError,
+};
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
 use crate::provider::{Feed, Opening, next_status};
@@ -18,14 +20,19 @@ const OPENED: u32 = 0;
 const NO_TICKET: &str = "it is private, and given only for a ticket (access.privateContent)";
 
 /// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
-pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> Result<(), WireError> {
+pub(crate) async fn forward(
+    mut feed: Feed,
+    coding: Coding,
+    lanes: &Lanes,
+    stall: Duration,
+) -> Result<(), WireError> {
     let status = async {
-        while send(next_status(&mut feed.status).await, lanes, stall).await? {}
+        while send(next_status(&mut feed.status).await, coding, lanes, stall).await? {}
         Ok(())
     };
     tokio::select! {
         ended = status => ended,
-        stalled = forward_pieces(&mut feed.pieces, &feed.rates, lanes, stall) => stalled,
+        stalled = forward_pieces(&mut feed.pieces, &feed.rates, coding, lanes, stall) => stalled,
     }
 }
 
@@ -33,6 +40,7 @@ pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> R
 async fn forward_pieces(
     pieces: &mut mpsc::Receiver<Opening>,
     rates: &Throttles,
+    coding: Coding,
     lanes: &Lanes,
     stall: Duration,
 ) -> Result<(), WireError> {
@@ -40,7 +48,7 @@ async fn forward_pieces(
         if let Opening::Staged { frame, .. } = &piece {
             rates.pay(frame.length as usize).await;
         }
-        if !send(piece, lanes, stall).await? {
+        if !send(piece, coding, lanes, stall).await? {
             break;
         }
     }
@@ -48,13 +56,14 @@ async fn forward_pieces(
 }
 
 /// False after the outcome, and when the connection is gone.
-async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, WireError> {
+async fn send(opening: Opening, coding: Coding, lanes: &Lanes, stall: Duration) -> Result<bool, WireError> {
     let say = async |kind, number, payload: &[u8]| {
         lanes.send(Lane::Demand, Header::new(kind, OPENED, number, payload.len()), payload).await
     };
     Ok(match opening {
         Opening::Staged { number, record, frame: region } => {
             let header = Header::new(Kind::Staged, OPENED, number, record.len() + region.length as usize);
+            let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
             lanes.credit.spend(cost(&header), stall).await?;
             let prefix = Bytes::copy_from_slice(&record);
             let stored = Stored { header, prefix, region, request: 1, serving: None };

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::answers::{OpenAnswers, Questions};
 use crate::codec::{Header, MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, read_frame};
+use crate::compression::decode;
 use crate::credit::{Credit, FIRST_CREDIT_BYTES, Window, cost};
 use crate::request::Request;
 
@@ -51,7 +52,7 @@ pub fn opening(mut input: &[u8]) {
 
 fn next(input: &mut &[u8], most_bytes: u32) -> Option<(Header, Bytes)> {
     match pin!(read_frame(input, most_bytes)).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(frame) => frame.ok(),
+        Poll::Ready(frame) => frame.and_then(|(header, payload)| decode(header, payload)).ok(),
         Poll::Pending => unreachable!("a slice is always ready"),
     }
 }

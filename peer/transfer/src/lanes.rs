@@ -12,11 +12,14 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::cancelled::Cancelled;
-use crate::codec::{HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
+use crate::codec::{Coding, HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
+use crate::compression::{MAX_DECODED_BYTES, compress};
 use crate::credit::{Credit, cost};
 use crate::provider::{Provider, Region, UnderWay};
 use crate::serving::Serving;
 use crate::throttle::Throttle;
+use crate::wire::Writer;
+use crate::zero_copy::{self, DirectSocket};
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
 const QUEUE_FRAMES: usize = 4096;
@@ -171,13 +174,45 @@ impl LaneReceivers {
     }
 }
 
-/// Sends until all senders are gone, the socket fails, or it takes no byte for as long as `stall`.
+/// The socket of a connection, and the limits on writing to it.
+pub(crate) struct Output {
+    pub writer: Writer,
+    pub direct: Option<DirectSocket>,
+    /// The connection fails when it takes no byte for this long.
+    pub stall: Duration,
+    pub upload: Throttle,
+}
+
+impl Output {
+    /// Under an upload limit frames are copied, so that they can be paid for in portions.
+    fn takes_regions(&self) -> bool {
+        self.direct.is_some() && self.upload.portion() == usize::MAX
+    }
+
+    async fn send(&mut self, filled: &Filled) -> Result<(), WireError> {
+        if !filled.regions.is_empty() {
+            return self.write(&filled.buffer, &filled.regions).await;
+        }
+        for portion in filled.buffer.chunks(self.upload.portion()) {
+            self.upload.pay(portion.len()).await;
+            self.write(portion, &[]).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, mut buffer: &[u8], regions: &[(usize, Region)]) -> Result<(), WireError> {
+        if let Some(direct) = &mut self.direct {
+            direct.send(std::mem::take(&mut buffer), regions, self.stall).await?;
+        }
+        write_all(&mut self.writer, buffer, self.stall).await
+    }
+}
+
+/// Sends until all senders are gone or the socket fails.
 pub(crate) async fn write_lanes(
     mut lanes: LaneReceivers,
-    mut socket: impl AsyncWrite + Unpin,
+    mut output: Output,
     provider: Arc<impl Provider>,
-    stall: Duration,
-    upload: Throttle,
 ) -> Result<(), WireError> {
     while let Some((lane, first)) = lanes.next().await {
         let mut bytes = first.0.size();
@@ -191,26 +226,24 @@ pub(crate) async fn write_lanes(
         let share = if lane == Lane::Demand as usize { &lanes.demanded } else { &lanes.batches };
         let _room = if bytes > FREE_BYTES { Some(share.wait_for(bytes).await) } else { None };
         let stored = batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_)));
+        let filled = Filled::new(bytes, output.takes_regions());
         let filled = match stored {
-            false => fill(batch, bytes, &lanes.cancelled),
+            false => fill(batch, filled, &lanes.cancelled),
             true => {
                 let cancelled = lanes.cancelled.clone();
-                let filling = tokio::task::spawn_blocking(move || fill(batch, bytes, &cancelled));
+                let filling = tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled));
                 filling.await.map_err(std::io::Error::from)?
             }
         };
         filled.refunds.iter().for_each(|bytes| lanes.credit.grant(*bytes));
-        for portion in filled.buffer.chunks(upload.portion()) {
-            upload.pay(portion.len()).await;
-            write_all(&mut socket, portion, stall).await?;
-        }
+        output.send(&filled).await?;
         drop(filled.marks);
         provider.uploaded(filled.stored_bytes);
         for (serving, frame_bytes) in filled.servings {
             serving.answered(frame_bytes).iter().for_each(|served| provider.served(served));
         }
     }
-    Ok(socket.shutdown().await?)
+    Ok(output.writer.shutdown().await?)
 }
 
 async fn write_all(
@@ -243,6 +276,9 @@ struct Filled {
     /// As long as all frames are; up to `end` it is filled.
     buffer: Buffer,
     end: usize,
+    takes_regions: bool,
+    /// Frames that stay in the page cache, each with its place in `buffer`.
+    regions: Vec<(usize, Region)>,
     stored_bytes: u64,
     /// The questions that are answered, each with the bytes of its frame, or nothing where that is not here after all.
     servings: Vec<(Arc<Serving>, Option<u32>)>,
@@ -253,9 +289,7 @@ struct Filled {
 
 /// A frame that the disk no longer gives is answered as missing: the receiver asks another peer. So is one that the receiver
 /// does not want any more.
-fn fill(batch: Vec<Queued>, bytes: usize, cancelled: &Cancelled) -> Filled {
-    let (servings, marks, refunds) = (Vec::new(), Vec::new(), Vec::new());
-    let mut filled = Filled { buffer: Buffer::new(bytes), end: 0, stored_bytes: 0, servings, marks, refunds };
+fn fill(batch: Vec<Queued>, mut filled: Filled, cancelled: &Cancelled) -> Filled {
     for (outgoing, _quota) in batch {
         match outgoing {
             Outgoing::Mark(mark) => filled.marks.push(mark),
@@ -278,6 +312,20 @@ fn fill(batch: Vec<Queued>, bytes: usize, cancelled: &Cancelled) -> Filled {
 }
 
 impl Filled {
+    fn new(bytes: usize, takes_regions: bool) -> Self {
+        let (regions, servings, marks, refunds) = Default::default();
+        Self {
+            buffer: Buffer::new(bytes),
+            end: 0,
+            takes_regions,
+            regions,
+            stored_bytes: 0,
+            servings,
+            marks,
+            refunds,
+        }
+    }
+
     /// [`Outgoing::size`] has counted it.
     fn append(&mut self, bytes: &[u8]) {
         self.buffer[self.end..self.end + bytes.len()].copy_from_slice(bytes);
@@ -288,22 +336,41 @@ impl Filled {
         if header.length > MAX_PAYLOAD_BYTES {
             return Err(std::io::ErrorKind::FileTooLarge.into());
         }
-        let start = self.end;
-        self.append(&header.encode());
-        self.append(prefix);
-        let data = &mut self.buffer[self.end..self.end + region.length as usize];
-        match region.file.read_exact_at(data, region.offset) {
-            Ok(()) => {
-                self.end += data.len();
-                self.stored_bytes += u64::from(region.length);
-            }
-            Err(error) => {
-                self.end = start;
-                return Err(error);
-            }
+        let is_as_stored = header.coding != Coding::Zstd;
+        if self.takes_regions
+            && is_as_stored
+            && region.length >= zero_copy::MIN_BYTES
+            && zero_copy::load(region)
+        {
+            self.append(&header.encode());
+            self.append(prefix);
+            self.regions.push((self.end, region.clone()));
+            self.stored_bytes += u64::from(region.length);
+            return Ok(());
         }
+        let start = self.end + HEADER_BYTES + prefix.len();
+        let (coding, bytes) =
+            read_coded(region, header.coding, &mut self.buffer[start..][..region.length as usize])?;
+        self.append(&Header { coding, length: (prefix.len() + bytes) as u32, ..header }.encode());
+        self.append(prefix);
+        self.end += bytes;
+        self.stored_bytes += bytes as u64;
         Ok(())
     }
+}
+
+/// Reads a region into `out`, which has its length. Returns the coding and the length of the result.
+fn read_coded(region: &Region, coding: Coding, out: &mut [u8]) -> std::io::Result<(Coding, usize)> {
+    if coding != Coding::Zstd {
+        return region.file.read_exact_at(out, region.offset).map(|()| (coding, out.len()));
+    }
+    let mut data = Buffer::new(out.len());
+    region.file.read_exact_at(&mut data, region.offset)?;
+    if let Some(bytes) = (data.len() <= MAX_DECODED_BYTES).then(|| compress(&data, out)).flatten() {
+        return Ok((Coding::Zstd, bytes));
+    }
+    out.copy_from_slice(&data);
+    Ok((Coding::Incompressible, out.len()))
 }
 
 #[cfg(test)]

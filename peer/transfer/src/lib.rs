@@ -10,7 +10,8 @@
 //! |---|---|---|
 //! | 0 | 1 | kind |
 //! | 1 | 1 | lane ([`d7y_types::Lane`]): 0 demand, 1 prefetch, 2 preheat, 3 background |
-//! | 2 | 2 | reserved: 0, and whoever receives it does not look |
+//! | 2 | 1 | coding, see below; a value that the receiver does not know counts as 0 |
+//! | 3 | 1 | reserved: 0, and ignored by the receiver |
 //! | 4 | 4 | stream: the client's number for a layer on this connection |
 //! | 8 | 4 | number: a chunk, or what the kind says |
 //! | 12 | 4 | payload bytes, at most [`MAX_PAYLOAD_BYTES`]; in Hellos and from a client [`MAX_REQUEST_BYTES`] |
@@ -41,6 +42,11 @@
 //! A Holding without bits says that the layer is unknown, or known with another chunk table; the client may bind the same stream again. A later Holding
 //! replaces the first: the server sends one when it has more haves than the connection takes. Of a pack that is bound to several streams, haves come on the newest.
 //!
+//! Coding (`docs/adr/0041`): a client puts 2 in an Open, Get or GetFor to ask for compression of chunks that are stored uncompressed. In
+//! a Staged or Frame, 0 means a frame that is always sent as stored, 1 a raw chunk that was not asked for with compression, 2 a raw chunk
+//! as one zstd frame with a content size of at most 1 MiB, and 3 a raw chunk that zstd did not shrink. Credit counts the decoded length.
+//! Release 7c55f28 sends 0 and ignores the byte.
+//!
 //! Tickets (`docs/adr/0023`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a
 //! Bind without one as that of an unknown layer: no bits, no Have, every chunk Missing. A ticket is the BLAKE3 of task and [`Channel`], keyed with the
 //! key of the blob in an Open and with that of the table in a Bind. So it is of no use on another connection.
@@ -69,6 +75,7 @@ mod answers;
 mod cancelled;
 mod client;
 mod codec;
+mod compression;
 mod connection;
 mod credit;
 mod forward;
@@ -85,6 +92,7 @@ mod silence;
 mod throttle;
 mod ticket;
 mod wire;
+mod zero_copy;
 
 pub use answers::Event;
 pub use client::{Client, ClientError, Connection, OpenStream, identify};

@@ -20,6 +20,8 @@ pub struct Region {
     pub file: Arc<File>,
     pub offset: u64,
     pub length: u32,
+    /// True for uncompressed data that is sent compressed to a client that asks for it.
+    pub is_compressible: bool,
 }
 
 /// A public key and its signature.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use d7y_types::{Caller, Content, Lane, PackId, Sha256Digest, TableHash};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
+use crate::codec::{Coding, Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
 use crate::ticket::Ticket;
 
 /// A task that is opened at another peer.
@@ -96,7 +96,9 @@ impl Open {
         let asked =
             Asked { content: &self.content, grant, relay, index_only: self.index_only, ticket: self.ticket };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
-        frame(Header::new(Kind::Open, self.from, self.purpose as u32, payload.len()), &payload)
+        let header = Header::new(Kind::Open, self.from, self.purpose as u32, payload.len());
+        // Uncompressed chunks are staged for followers only while the origin is slower than the builder, so the CPU time is there.
+        frame(Header { coding: Coding::Zstd, ..header }, &payload)
     }
 }
 
@@ -105,7 +107,7 @@ impl Open {
 pub(crate) enum Request {
     Open(Box<Open>),
     Bind { stream: u32, pack: PackId, ticket: Option<Ticket> },
-    Get { stream: u32, lane: Lane, chunks: Vec<u32>, caller: Option<Caller> },
+    Get { chunks: Vec<u32>, caller: Option<Caller> },
     Cancel { stream: u32, chunks: Vec<u32> },
     Want { stream: u32, lane: Lane, chunks: Vec<u32> },
     Credit { bytes: u32 },
@@ -140,10 +142,10 @@ impl Request {
                 let pack = PackId { layer: Sha256Digest(layer), table: TableHash(table) };
                 Ok(Self::Bind { stream, pack, ticket })
             }
-            Kind::Get => Ok(Self::Get { stream, lane, chunks: numbers(payload)?, caller: None }),
+            Kind::Get => Ok(Self::Get { chunks: numbers(payload)?, caller: None }),
             Kind::GetFor => {
                 let (caller, chunks) = numbers_for(payload)?;
-                Ok(Self::Get { stream, lane, chunks, caller })
+                Ok(Self::Get { chunks, caller })
             }
             Kind::Want => Ok(Self::Want { stream, lane, chunks: numbers(payload)? }),
             Kind::Cancel => Ok(Self::Cancel { stream, chunks: numbers(payload)? }),

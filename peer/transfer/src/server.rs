@@ -10,18 +10,19 @@ use tokio::io::BufReader;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::codec::{Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
-use crate::connection::{Undecided, read_hello, send_hello};
+use crate::codec::{Coding, Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
+use crate::connection::{Hello, Undecided, read_hello, send_hello};
 use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
-use crate::lanes::{Lanes, Memory, Stored, lanes, write_lanes};
+use crate::lanes::{Lanes, Memory, Output, Stored, lanes, write_lanes};
 use crate::paced::Paced;
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
 use crate::throttle::Throttle;
 use crate::ticket::{Channel, Ticket};
-use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter};
+use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter, for_sending};
+use crate::zero_copy::DirectSocket;
 
 /// The end of a server, in two steps.
 #[derive(Clone)]
@@ -48,6 +49,8 @@ pub struct ServerLimits {
     /// A client that takes no byte of what it asked for, or says nothing while a piece waits for credit, for this long is cut off.
     pub stall: Duration,
     pub upload: Throttle,
+    /// Let the kernel encrypt, where it can, so that frames are sent with `sendfile` as on plaintext connections.
+    pub kernel_tls: bool,
 }
 
 impl Default for ServerLimits {
@@ -59,6 +62,7 @@ impl Default for ServerLimits {
             hello: Duration::from_secs(5),
             stall: Duration::from_secs(60),
             upload: Throttle::default(),
+            kernel_tls: false,
         }
     }
 }
@@ -148,12 +152,12 @@ impl<P: Provider> Server<P> {
         // Who has said nothing yet has asked for nothing.
         let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted, seen, place));
         let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
-        let (Greeted { mut reader, writer, hello, channel }, party, _place) =
+        let (Greeted { mut reader, writer, hello, channel }, Admitted { party, place: _place, direct }) =
             greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
         let Self { provider, limits, memory, stop: Stop { closing, stopping, under_way }, .. } = self;
         let (lanes, receivers) = lanes(&memory, &party);
-        let mut sending =
-            std::pin::pin!(write_lanes(receivers, writer, provider.clone(), limits.stall, limits.upload));
+        let output = Output { writer, direct, stall: limits.stall, upload: limits.upload };
+        let mut sending = std::pin::pin!(write_lanes(receivers, output, provider.clone()));
         let connection = Connection {
             provider,
             asker: hello.name(),
@@ -192,30 +196,54 @@ impl<P: Provider> Server<P> {
         accepted: Accepted,
         address: IpAddr,
         place: Quota,
-    ) -> Result<(Greeted, Party, Quota), WireError> {
-        let wire: Box<dyn Wire> = match accepted {
-            Accepted::Tcp(socket) => match self.identity.accept(socket).await? {
-                (stream, caller) if caller.may_act_as(Component::Peer) => Box::new(stream),
-                _ => return Err(WireError::Protocol("not a peer")),
-            },
-            Accepted::Wire(wire) => wire,
+    ) -> Result<(Greeted, Admitted), WireError> {
+        let (wire, admitted, hello, channel) = match accepted {
+            Accepted::Tcp(socket) => {
+                let (mut stream, caller) = self.identity.accept(socket).await?;
+                if !caller.may_act_as(Component::Peer) {
+                    return Err(WireError::Protocol("not a peer"));
+                }
+                let (admitted, hello, channel) = self.admit(&mut stream, address, place).await?;
+                let (wire, direct) = for_sending(stream, self.limits.kernel_tls)?;
+                (wire, Admitted { direct, ..admitted }, hello, channel)
+            }
+            Accepted::Wire(mut wire) => {
+                let (admitted, hello, channel) = self.admit(&mut *wire, address, place).await?;
+                (wire, admitted, hello, channel)
+            }
         };
-        let (exporter, certified) = (exporter(&*wire)?, certified_name(&*wire));
+        let (reader, mut writer) = tokio::io::split(wire);
+        // A client of another version learns from the answer why it is not served.
+        send_hello(&mut writer, &self.provider.peer_id(), self.provider.asks_for_tickets()).await?;
+        hello.check_version()?;
+        Ok((Greeted { reader: BufReader::new(reader), writer, hello, channel }, admitted))
+    }
+
+    /// Counts the connection against its host's limit, and reads the client's hello.
+    async fn admit(
+        &self,
+        mut wire: &mut dyn Wire,
+        address: IpAddr,
+        place: Quota,
+    ) -> Result<(Admitted, Hello, Channel), WireError> {
+        let (exporter, certified) = (exporter(wire)?, certified_name(wire));
         let party = Party { address, name: certified.as_deref().map(Arc::from) };
         // It may have a name now.
         drop(place);
         let place =
             self.places.take(&party, 1).ok_or(WireError::Protocol("too many connections of one host"))?;
-        let (reader, mut writer) = tokio::io::split(wire);
-        let mut reader = BufReader::new(reader);
-        let hello = read_hello(&mut reader).await?;
+        let hello = read_hello(&mut wire).await?;
         hello.check_name(certified.as_deref())?;
-        // A client of another version learns from the answer why it is not served.
-        send_hello(&mut writer, &self.provider.peer_id(), self.provider.asks_for_tickets()).await?;
-        hello.check_version()?;
         let channel = exporter.between(&hello.name(), &self.provider.peer_id());
-        Ok((Greeted { reader, writer, hello, channel }, party, place))
+        Ok((Admitted { party, place, direct: None }, hello, channel))
     }
+}
+
+/// What the server alone holds of a connection.
+struct Admitted {
+    party: Party,
+    place: Quota,
+    direct: Option<DirectSocket>,
 }
 
 struct Connection<P> {
@@ -272,13 +300,11 @@ impl<P: Provider> Connection<P> {
                         channel: self.channel,
                     };
                     let feed = self.provider.open(*open, asker);
-                    return self.open(feed, reader).await;
+                    return self.open(feed, header.coding, reader).await;
                 }
                 Request::Credit { .. } => return Err(WireError::Protocol("credit without an open")),
                 Request::Bind { stream, pack, ticket } => !self.bind(stream, pack, ticket).await?,
-                Request::Get { stream, lane, chunks, caller } => {
-                    !self.get(stream, lane, &chunks, caller).await?
-                }
+                Request::Get { chunks, caller } => !self.get(header, &chunks, caller).await?,
                 Request::Want { stream, lane, chunks } => {
                     if let Some(pack) = self.admitted(stream)? {
                         self.provider.wanted(pack, lane, chunks);
@@ -312,10 +338,10 @@ impl<P: Provider> Connection<P> {
     }
 
     /// Opens a task: all that this connection is for from now on.
-    async fn open(mut self, feed: Feed, reader: &mut Reader) -> Result<(), WireError> {
+    async fn open(mut self, feed: Feed, coding: Coding, reader: &mut Reader) -> Result<(), WireError> {
         let under_way = self.under_way.take();
         let forwarding = async {
-            forward(feed, &self.lanes, self.stall).await?;
+            forward(feed, coding, &self.lanes, self.stall).await?;
             if let Some(under_way) = under_way {
                 self.lanes.mark(&under_way).await;
             }
@@ -383,11 +409,11 @@ impl<P: Provider> Connection<P> {
 
     async fn get(
         &mut self,
-        stream: u32,
-        lane: Lane,
+        request: Header,
         chunks: &[u32],
         caller: Option<Caller>,
     ) -> Result<bool, WireError> {
+        let Header { stream, lane, coding, .. } = request;
         let Some(pack) = self.admitted(stream)? else { return Ok(self.refuse(stream, chunks).await) };
         self.requests += 1;
         let rates = self.provider.upload_rates(pack);
@@ -396,6 +422,7 @@ impl<P: Provider> Connection<P> {
             let sent = match self.provider.frame(pack, number) {
                 Some(region) => {
                     let header = Header::new(Kind::Frame, stream, number, region.length as usize);
+                    let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
                     let (request, serving) = (self.requests, serving.clone());
                     let stored = Stored { header, prefix: Bytes::new(), region, request, serving };
                     self.paced.send(&self.lanes, lane, stored, &rates).await

@@ -4,14 +4,16 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
+use std::sync::Once;
 
-use d7y_identity::{Component, Identity, Stream};
+use d7y_identity::{Component, Identity, KernelTls, Offloaded, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, DuplexStream, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 use tokio::sync::mpsc;
 
 use crate::connection::{Hello, prepare_client};
 use crate::ticket::{Channel, Exporter};
+use crate::zero_copy::DirectSocket;
 
 /// Bytes on their way in each direction of a wire in memory.
 const IN_MEMORY_BYTES: usize = 64 << 10;
@@ -29,6 +31,13 @@ pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {
 impl Wire for Stream {
     fn tls(&self) -> Option<&Stream> {
         matches!(self, Self::Tls(_)).then_some(self)
+    }
+}
+
+/// Its name and its exporter were taken before the kernel got it.
+impl Wire for KernelTls {
+    fn tls(&self) -> Option<&Stream> {
+        None
     }
 }
 
@@ -65,6 +74,31 @@ pub(crate) fn exporter(wire: &dyn Wire) -> io::Result<Exporter> {
 /// The only peer id that the other side may say, where its certificate has a name.
 pub(crate) fn certified_name(wire: &dyn Wire) -> Option<String> {
     wire.tls()?.name()
+}
+
+/// A server's wire, and its socket if `sendfile` can write to it. With `kernel_tls`, the client must be waiting for the server's hello.
+pub(crate) fn for_sending(
+    stream: Stream,
+    kernel_tls: bool,
+) -> io::Result<(Box<dyn Wire>, Option<DirectSocket>)> {
+    static WARNING: Once = Once::new();
+    match stream {
+        Stream::Plain(socket) => {
+            DirectSocket::plaintext(&socket).map(|direct| (Box::new(socket) as _, Some(direct)))
+        }
+        Stream::Tls(tls) if kernel_tls => match KernelTls::offload(tls)? {
+            Offloaded::Yes(tls) => {
+                DirectSocket::kernel_tls(tls.socket()).map(|direct| (Box::new(tls) as _, Some(direct)))
+            }
+            Offloaded::No(tls, error) => {
+                WARNING.call_once(|| {
+                    tracing::warn!(%error, "failed to use kernel TLS, so the peer encrypts uploads itself; run `modprobe tls`, or unset transfer.kernelTls");
+                });
+                Ok((Box::new(Stream::Tls(tls)), None))
+            }
+        },
+        stream => Ok((Box::new(stream), None)),
+    }
 }
 
 /// A wire that is being laid.

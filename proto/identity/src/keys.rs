@@ -217,6 +217,8 @@ impl Shown {
             .and_then(|config| config.with_client_cert_verifier(verifier).with_single_cert(chain, key))
             .map_err(io::Error::other)?;
         (server.send_tls13_tickets, server.session_storage) = (0, Arc::new(NoServerSessionStorage {}));
+        // For `KernelTls`.
+        server.enable_secret_extraction = true;
         Ok((Arc::new(client).into(), Arc::new(server).into()))
     }
 }

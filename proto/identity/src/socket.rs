@@ -27,6 +27,15 @@ impl<S> Socket<S> {
     pub fn new(inner: S) -> Self {
         Self { inner, buffer: None, unread: 0..0 }
     }
+
+    pub fn get_ref(&self) -> &S {
+        &self.inner
+    }
+
+    /// Drops the bytes that were received and not read yet.
+    pub fn into_inner(self) -> S {
+        self.inner
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {

@@ -21,8 +21,8 @@ pub enum Stream {
 /// An encrypted connection. Nothing more is read or written once the other side is revoked.
 #[derive(Debug)]
 pub struct Tls {
-    stream: TlsStream<Socket>,
-    other: Option<Revocable>,
+    pub(crate) stream: TlsStream<Socket>,
+    pub(crate) other: Option<Revocable>,
 }
 
 impl Stream {

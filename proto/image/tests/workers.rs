@@ -70,7 +70,7 @@ fn slow_workers_stop_the_reader_and_the_last_chunk_is_flushed() {
     let archive = tar(&[Item::file("words", words.take(4 << 20).collect::<Vec<u8>>())]);
     let (read, spec) = (AtomicUsize::new(0), layer_ref(&archive, &archive, Compression::None));
     let mut sink = Watching { read: &read, most_ahead: 0, unflushed: 0 };
-    let options = BuildOptions { workers: 2, zstd_level: 9, ..BuildOptions::default() };
+    let options = BuildOptions { workers: 2, zstd_level: Some(9), ..BuildOptions::default() };
     build_layer(&spec, Counted(&archive, &read), &mut sink, &options).unwrap();
     assert!(sink.most_ahead <= 24, "{} chunks", sink.most_ahead);
     assert_eq!(sink.unflushed, 0);

@@ -26,7 +26,7 @@ fn options() -> BuildOptions {
         chunks: 4096,
         ..Limits::default()
     };
-    BuildOptions { zstd_level: 1, limits, ..BuildOptions::default() }
+    BuildOptions { zstd_level: Some(1), limits, ..BuildOptions::default() }
 }
 
 /// Reads an archive to its end.

@@ -47,7 +47,12 @@ impl Liar {
             lie,
             openings: AtomicUsize::new(0),
             looks: AtomicUsize::new(0),
-            zeros: Region { file: Arc::new(file), offset: 0, length: ZEROS.len() as u32 },
+            zeros: Region {
+                file: Arc::new(file),
+                offset: 0,
+                length: ZEROS.len() as u32,
+                is_compressible: false,
+            },
             haves: broadcast::Sender::new(1),
         });
         let never = CancellationToken::new();

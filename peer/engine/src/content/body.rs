@@ -1,10 +1,13 @@
 //! The body of an origin's reply, pumped into a blocking reader.
 
 use std::io::{self, Read};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d7y_origin::{BlobStream, FileStream, OriginError};
+use d7y_peer_core::policy::is_origin_the_limit;
 use d7y_types::TaskId;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -22,6 +25,8 @@ const READ_AHEAD: usize = 16;
 pub enum Stream {
     Blob(Box<BlobStream>),
     File(Box<FileStream>),
+    /// A blob that comes over several connections.
+    Ranges(BoxStream<'static, Result<Bytes, OriginError>>),
     Peers(Parts),
 }
 
@@ -104,6 +109,7 @@ impl Stream {
         match self {
             Self::Blob(blob) => blob.next().await,
             Self::File(file) => file.next().await,
+            Self::Ranges(ranges) => ranges.next().await,
             Self::Peers(parts) => parts.next().await,
         }
     }
@@ -115,8 +121,25 @@ pub struct Body {
     parts: mpsc::Receiver<Option<Result<Bytes, OriginError>>>,
     rest: Bytes,
     has_ended: bool,
+    /// The time of the first part, and the time that was spent waiting for later ones.
+    waits: Option<(Instant, Duration)>,
+    /// True while the reader could take the content faster than it comes.
+    pub is_the_limit: Arc<AtomicBool>,
     /// The reason why the content ended early, when it was the origin's fault.
     pub failure: Option<OriginError>,
+}
+
+impl Body {
+    fn receive(&mut self) -> Option<Option<Result<Bytes, OriginError>>> {
+        let began = Instant::now();
+        let part = self.parts.blocking_recv();
+        let now = Instant::now();
+        let (first, waited) =
+            self.waits.map_or((now, Duration::ZERO), |(first, waited)| (first, waited + (now - began)));
+        self.waits = Some((first, waited));
+        self.is_the_limit.store(is_origin_the_limit(waited, now - first), Ordering::Relaxed);
+        part
+    }
 }
 
 impl Read for Body {
@@ -125,7 +148,7 @@ impl Read for Body {
             if self.has_ended {
                 return Ok(0);
             }
-            match self.parts.blocking_recv() {
+            match self.receive() {
                 None => return Err(io::Error::other("nobody reads the origin any more")),
                 Some(None) => self.has_ended = true,
                 Some(Some(Ok(part))) => self.rest = part,
@@ -151,7 +174,8 @@ impl OriginReads {
         work: impl FnOnce(Body) -> Result<T, OpenFailure> + Send + 'static,
     ) -> Result<T, OpenFailure> {
         let (parts, received) = mpsc::channel(READ_AHEAD);
-        let body = Body { parts: received, rest: Bytes::new(), has_ended: false, failure: None };
+        let (rest, waits, is_the_limit, failure) = Default::default();
+        let body = Body { parts: received, rest, has_ended: false, waits, is_the_limit, failure };
         let work = meter.spawn_blocking(move || work(body));
         // What comes through peers is counted and paid for where it is received.
         let from_peers = matches!(stream, Stream::Peers(_));

@@ -3,11 +3,12 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d7y_image::{
-    BuildError, BuildOptions, Checkpoint, Chunk, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
-    rebuild_layer,
+    BuildError, BuildOptions, Checkpoint, Chunk, ChunkSink, Codec, LayerIndex, build_erofs_layer,
+    build_layer, rebuild_layer,
 };
 use d7y_origin::BlobStream;
 use d7y_peer_core::policy::REPLIES;
@@ -16,7 +17,7 @@ use d7y_types::{FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
 use crate::content::body::{Body, Parts, Stream};
-use crate::content::{OriginReads, stage};
+use crate::content::{OriginReads, parallel, stage};
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::meter::Meter;
@@ -25,6 +26,8 @@ use crate::progress::Provenance;
 
 /// While more chunks are under way, followers are woken once for this many.
 const REPORT_CHUNKS: u32 = 8;
+/// The same while they are sent no chunks, and only learn of the progress.
+const REPORT_WITHHELD_CHUNKS: u32 = 128;
 /// A layer gets two workers, and one more for each this many bytes of its blob: an image's many small layers are built at
 /// the same time, and each worker has about 2 MiB of tables and buffers.
 const BYTES_PER_WORKER: u64 = 16 << 20;
@@ -43,7 +46,7 @@ impl OriginReads {
         let (mut reply, mut wrong_digests) = (1, 0);
         loop {
             // What the origin itself found to be bad it has asked for again by now.
-            let opening = Box::pin(async { self.open_reply(layer, reply).await.map(Stream::from) });
+            let opening = Box::pin(self.open_first(layer, reply));
             let error = match self.read_reply(layer, reporter, opening).await? {
                 Ok(ready) => return Ok(ready),
                 Err(error) => error,
@@ -92,7 +95,10 @@ impl OriginReads {
             reporter: reporter.clone(),
             staged: 0,
             reported: 0,
+            is_origin_the_limit: None,
         };
+        let is_uncompressed = self.store.keeps_uncompressed(layer.size);
+        let options = self.options_for(layer, is_uncompressed);
         let (this, reference) = (self.clone(), layer.clone());
         let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
@@ -100,7 +106,8 @@ impl OriginReads {
             reporter.came(|| Provenance::Registry(layer.into()));
         }
         self.pump(layer.task(), stream, &reporter.meter, move |body| {
-            let index = match this.build(&reference, body, &mut sink)? {
+            sink.is_origin_the_limit = is_uncompressed.then(|| body.is_the_limit.clone());
+            let index = match this.build(&reference, body, &mut sink, &options)? {
                 Ok(index) => index,
                 Err(error) => return Ok(Err(error)),
             };
@@ -164,7 +171,7 @@ impl OriginReads {
         let mut sink = MissingSink { is_part: true, ..sink };
         let blob = self.origin.open_blob(name, checkpoint.blob_offset()).await;
         let blob = blob.map_err(|error| failure::of_origin(&error))?;
-        let options = self.options();
+        let options = self.options_for(name, sink.is_uncompressed());
         let work = move |mut body: Body| {
             let chunks = sink.chunks.clone();
             let built = rebuild_layer(&checkpoint, &chunks, &mut body, &mut sink, &options);
@@ -207,8 +214,9 @@ impl OriginReads {
     ) -> Result<ReadAgain, OpenFailure> {
         let (this, reference) = (self.clone(), name.clone());
         let blob = self.open_reply(name, reply).await?;
+        let options = self.options_for(name, sink.is_uncompressed());
         let work = move |body| {
-            let built = this.build(&reference, body, &mut sink)?;
+            let built = this.build(&reference, body, &mut sink, &options)?;
             Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
         };
         self.pump(name.task(), blob.into(), &Meter::default(), work).await
@@ -217,6 +225,18 @@ impl OriginReads {
     /// The bitmap of the form in which this peer keeps layers: seeds pass frames on, nodes mount the unpacked data.
     fn wanted<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
         if self.devices { layer.readable() } else { layer.shareable() }
+    }
+
+    /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections.
+    async fn open_first(&self, layer: &LayerRef, reply: u32) -> Result<Stream, OpenFailure> {
+        let connections = if reply == 1 { self.layer_connections } else { 1 };
+        match parallel::open(&self.origin, layer, connections)
+            .await
+            .map_err(|error| failure::of_origin(&error))?
+        {
+            Some(ranges) => Ok(Stream::Ranges(ranges)),
+            None => self.open_reply(layer, reply).await.map(Stream::from),
+        }
     }
 
     /// After a bad reply the registry itself is asked, past its mirrors.
@@ -229,19 +249,29 @@ impl OriginReads {
     }
 
     pub(super) fn options(&self) -> BuildOptions {
-        BuildOptions { zstd_level: self.zstd_level, ..BuildOptions::default() }
+        BuildOptions { zstd_level: Some(self.zstd_level), ..BuildOptions::default() }
     }
 
-    fn build(&self, layer: &LayerRef, mut body: Body, sink: &mut impl ChunkSink) -> Built<LayerIndex> {
-        let mut options = self.options();
-        options.workers = options.workers.min(2 + (layer.size / BYTES_PER_WORKER) as usize);
+    fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> BuildOptions {
+        let options = self.options();
+        let workers = options.workers.min(2 + (layer.size / BYTES_PER_WORKER) as usize);
+        BuildOptions { workers, zstd_level: options.zstd_level.filter(|_| !is_uncompressed), ..options }
+    }
+
+    fn build(
+        &self,
+        layer: &LayerRef,
+        mut body: Body,
+        sink: &mut impl ChunkSink,
+        options: &BuildOptions,
+    ) -> Built<LayerIndex> {
         let built = match layer.format {
             Format::Erofs => self
                 .store
                 .scratch(layer.task())
                 .map_err(BuildError::Sink)
-                .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, &options)),
-            _ => build_layer(layer, &mut body, sink, &options),
+                .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, options)),
+            _ => build_layer(layer, &mut body, sink, options),
         };
         match (body.failure.take(), built) {
             (Some(origin), Err(_)) => Err(failure::of_origin(&origin)),
@@ -268,6 +298,8 @@ struct StagingSink {
     /// The number of chunks that are staged, and the number that followers know of.
     staged: u32,
     reported: u32,
+    /// Present for an uncompressed layer, whose chunks go to followers only while this is true.
+    is_origin_the_limit: Option<Arc<AtomicBool>>,
 }
 
 impl ChunkSink for StagingSink {
@@ -281,7 +313,11 @@ impl ChunkSink for StagingSink {
     }
 
     fn flush(&mut self) {
-        if std::mem::replace(&mut self.reported, self.staged) < self.staged {
+        let withholds = self.is_origin_the_limit.as_ref().is_some_and(|is| !is.load(Ordering::Relaxed));
+        let least = if withholds && self.reported > 0 { REPORT_WITHHELD_CHUNKS } else { 1 };
+        if self.staged - self.reported >= least {
+            self.reported = self.staged;
+            self.reporter.withhold_chunks(withholds);
             self.reporter.staged(self.staged);
         }
     }
@@ -316,6 +352,13 @@ struct MissingSink {
     is_part: bool,
     other_chunks: bool,
     is_done: bool,
+}
+
+impl MissingSink {
+    /// True when the known table has no compressed chunk. The frames must be made as they were, whatever the settings are now.
+    fn is_uncompressed(&self) -> bool {
+        self.chunks.iter().all(|chunk| chunk.codec != Codec::Zstd)
+    }
 }
 
 impl ChunkSink for MissingSink {

@@ -6,6 +6,7 @@ pub mod key;
 mod layer;
 mod local;
 mod mirrored;
+mod parallel;
 mod published;
 pub mod ranges;
 mod seekable;
@@ -43,6 +44,7 @@ pub struct OriginReads {
     pub rates: Arc<Rates>,
     pub ranges: Ranges,
     pub zstd_level: i32,
+    pub layer_connections: usize,
     /// True when this peer's layers are mounted, rather than only passed on.
     pub devices: bool,
 }

@@ -13,6 +13,12 @@ use super::{Entry, FetchLoop};
 use crate::metrics::Source;
 use crate::pipeline::{self, Settled};
 
+/// A frame, and the bytes in which it travelled.
+struct Received {
+    frame: Bytes,
+    wire_bytes: u64,
+}
+
 impl FetchLoop {
     pub(super) fn dialled(&mut self, link: ParentId, client: Option<Client>) {
         let event = self.links.dialled(link, client).map_or(LinkEvent::Unreachable, LinkEvent::Connected);
@@ -21,8 +27,8 @@ impl FetchLoop {
 
     pub(super) fn said(&mut self, link: ParentId, said: Said) {
         let event = match said {
-            Said::Frame { pack, number, frame } => {
-                self.verify(link, pack, number, frame);
+            Said::Frame { pack, number, frame, wire_bytes } => {
+                self.verify(link, pack, number, Received { frame, wire_bytes: wire_bytes.into() });
                 LinkEvent::Heard
             }
             Said::Missing { pack, number } if self.entry_of(pack).is_some() => {
@@ -79,7 +85,8 @@ impl FetchLoop {
     }
 
     /// Verifies and keeps a frame on the blocking pool; nobody sees it before.
-    fn verify(&self, link: ParentId, pack: PackId, number: u32, frame: Bytes) {
+    fn verify(&self, link: ParentId, pack: PackId, number: u32, received: Received) {
+        let Received { frame, wire_bytes } = received;
         let (Some(entry), Some(from)) = (self.entry_of(pack), self.links.get(link)) else { return };
         let Some(chunk) = entry.chunks.get(number as usize).copied() else { return };
         if self.core.is_present(pack.layer, number) {
@@ -96,8 +103,8 @@ impl FetchLoop {
             match outcome {
                 Settled::Rejected => metrics.rejected(source),
                 _ => {
-                    metrics.received_chunk(source, frame.len() as u64);
-                    metrics.tally.received(layer.digest(), source, frame.len() as u64);
+                    metrics.received_chunk(source, wire_bytes);
+                    metrics.tally.received(layer.digest(), source, wire_bytes);
                 }
             }
             let _ = commands.blocking_send(Command::Settled { from: Some(link), layer, number, outcome });

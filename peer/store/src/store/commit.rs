@@ -17,6 +17,16 @@ use crate::segment::{Record, SMALL_FILE_BYTES};
 use crate::staging::{Keep, Staging};
 
 impl Store {
+    /// Sets the blob size from which layers are kept without compression. 0, as at first, means never.
+    pub fn set_uncompressed_from(&self, blob_bytes: u64) {
+        self.uncompressed_from_bytes.store(blob_bytes, Ordering::Relaxed);
+    }
+
+    /// True when a layer with a blob of this size is to be built without compression. It is then stored once, without a pack.
+    pub fn keeps_uncompressed(&self, blob_bytes: u64) -> bool {
+        (1..=blob_bytes).contains(&self.uncompressed_from_bytes.load(Ordering::Relaxed))
+    }
+
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
         match content.into() {
@@ -41,7 +51,13 @@ impl Store {
                 Staging::create(directory, content, Keep::Device, self.staged_bytes.clone())
             }));
         }
-        let keep = if self.options.devices { Keep::FramesAndDevice } else { Keep::Frames };
+        let keep = match self.options.devices {
+            is_mounted if content.bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) => {
+                Keep::LargeLayer { is_mounted }
+            }
+            true => Keep::FramesAndDevice,
+            false => Keep::Frames,
+        };
         let staging =
             Staging::create(self.staging_path(&task.to_hex()), content, keep, self.staged_bytes.clone());
         self.noted(staging.map(Arc::new))
@@ -56,7 +72,7 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        self.make_room_for(staging.cost(frame, data), staging.reference(), staging.reference().task())?;
+        self.make_room_for(staging.cost_of(&chunk), staging.reference(), staging.reference().task())?;
         self.noted(staging.push(chunk, frame, data))
     }
 
@@ -69,7 +85,7 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        let bytes = staging.cost(frame, data);
+        let bytes = staging.cost_of(&chunk);
         match self.make_room(bytes, staging.reference().task()) {
             Err(StoreError::Full(Shortage::Limit)) if !self.free.is_short(&self.options.directory, bytes) => {
             }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -44,6 +44,7 @@ pub struct Fake {
     pub asked_holdings: watch::Sender<usize>,
     pub uploaded: AtomicU64,
     pub served: Mutex<Vec<Served>>,
+    pub is_compressible: AtomicBool,
     file: Arc<File>,
 }
 
@@ -67,13 +68,15 @@ impl Fake {
             asked_holdings: watch::Sender::new(0),
             uploaded: AtomicU64::new(0),
             served: Mutex::default(),
+            is_compressible: AtomicBool::new(false),
             file: Arc::new(file),
         })
     }
 
     pub fn region(&self, number: u32) -> Region {
         let offset = u64::from(number) * u64::from(FRAME_BYTES);
-        Region { file: self.file.clone(), offset, length: FRAME_BYTES }
+        let is_compressible = self.is_compressible.load(Ordering::Relaxed);
+        Region { file: self.file.clone(), offset, length: FRAME_BYTES, is_compressible }
     }
 
     /// The provider's end of the next opening.

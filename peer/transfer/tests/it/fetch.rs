@@ -39,7 +39,7 @@ async fn chunks_come_as_asked_and_what_is_not_here_is_missing(over: Over) {
     let mut told = Vec::new();
     for _ in 0..5 {
         match fetching.event().await {
-            Event::Frame { pack: PACK, number, frame } => {
+            Event::Frame { pack: PACK, number, frame, .. } => {
                 assert_eq!((frame.len(), &frame[..4]), (FRAME_BYTES as usize, &number.to_le_bytes()[..]));
                 told.push((number, true));
             }

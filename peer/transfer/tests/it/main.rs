@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod compression;
 mod credit;
 mod drain;
 mod fake;

@@ -30,7 +30,13 @@ struct Aside {
 
 impl Default for Digester {
     fn default() -> Self {
-        Self { part: Vec::new(), sha: Sha::Here(Context::new(&SHA256)) }
+        Context::new(&SHA256).into()
+    }
+}
+
+impl From<Context> for Digester {
+    fn from(sha: Context) -> Self {
+        Self { part: Vec::new(), sha: Sha::Here(sha) }
     }
 }
 

@@ -152,10 +152,14 @@ impl Queue {
         state.under_way() <= self.most_chunks / 2
     }
 
-    fn work(&self, zstd_level: i32, output: &Mutex<Output<'_, impl ChunkSink>>) -> Result<(), BuildError> {
-        let mut compressor = Compressor::new(zstd_level).map_err(BuildError::Compress)?;
+    fn work(
+        &self,
+        zstd_level: Option<i32>,
+        output: &Mutex<Output<'_, impl ChunkSink>>,
+    ) -> Result<(), BuildError> {
+        let mut compressor = zstd_level.map(Compressor::new).transpose().map_err(BuildError::Compress)?;
         while let Some((place, job, frame)) = self.next_job() {
-            let encoded = encode(job, frame, &mut compressor).map_err(BuildError::Compress)?;
+            let encoded = encode(job, frame, compressor.as_mut()).map_err(BuildError::Compress)?;
             let mut state = lock(&self.state);
             let slot = place - state.delivered;
             state.slots[slot] = Some(encoded);
@@ -249,11 +253,12 @@ impl<S: ChunkSink> Output<'_, S> {
     }
 }
 
-fn encode(job: Job, mut frame: Vec<u8>, compressor: &mut Compressor<'_>) -> std::io::Result<Encoded> {
+fn encode(job: Job, mut frame: Vec<u8>, compressor: Option<&mut Compressor<'_>>) -> std::io::Result<Encoded> {
     if job.data.is_empty() {
         return Ok(Encoded { job, codec: Codec::Zero, hash: ChunkHash([0; 32]), frame });
     }
     let hash = ChunkHash(*blake3::hash(&job.data).as_bytes());
+    let Some(compressor) = compressor else { return Ok(Encoded { job, codec: Codec::Raw, hash, frame }) };
     frame.clear();
     frame.reserve_exact(zstd::zstd_safe::compress_bound(job.data.len()));
     compressor.compress_to_buffer(&job.data, &mut frame)?;

@@ -1,8 +1,9 @@
 //! Builds the index of a plain OCI layer while its blob streams past, once.
 //!
-//! The caller's thread reads, decompresses and parses; two threads hash the blob and what is in it; [`BuildOptions::workers`] threads
-//! hash and compress chunks, and hand them to the sink in device order without waiting for the next read.
+//! The caller's thread reads and decompresses. One thread hashes the blob, and one hashes and parses the tar. [`BuildOptions::workers`]
+//! threads hash and compress chunks, and hand them to the sink in device order without waiting for the next read.
 
+mod blocks;
 mod device;
 mod digest;
 mod encode;
@@ -55,7 +56,8 @@ pub trait ChunkSink: Send {
 
 #[derive(Debug, Clone)]
 pub struct BuildOptions {
-    pub zstd_level: i32,
+    /// With `None` no chunk is compressed: each frame is the chunk's data.
+    pub zstd_level: Option<i32>,
     /// Uncompressed; a multiple of 4,096, at most [`MAX_CHUNK_BYTES`].
     pub chunk_bytes: u32,
     /// For files longer than [`LARGE_FILE_BYTES`].
@@ -109,7 +111,7 @@ impl Default for Limits {
 impl Default for BuildOptions {
     fn default() -> Self {
         Self {
-            zstd_level: ZSTD_LEVEL,
+            zstd_level: Some(ZSTD_LEVEL),
             chunk_bytes: CHUNK_BYTES,
             large_chunk_bytes: LARGE_CHUNK_BYTES,
             checkpoint_every: CHECKPOINT_EVERY,
@@ -232,11 +234,17 @@ pub fn build_layer(
 ) -> Result<LayerIndex, BuildError> {
     check_options(options)?;
     let (read, chunks) = encode::run(sink, options, Before::default(), |encoder| {
-        let plain = Plain::new(spec, compressed, options).map_err(BuildError::Decompress)?;
-        let mut tar = TarReader::new(BufReader::with_capacity(READ_BYTES, plain));
-        let read = read_layer(&mut tar, Device::new(encoder, options));
-        let failed_at = tar.entry_offset();
-        tar.into_inner().into_inner().finish(spec, read, failed_at)
+        let mut plain = Plain::new(spec, compressed, options).map_err(BuildError::Decompress)?;
+        let parsed = plain.parse_aside(|blocks| {
+            let mut tar = TarReader::new(blocks);
+            let read = read_layer(&mut tar, Device::new(encoder, options));
+            let failed_at = tar.entry_offset();
+            // The diff id covers the bytes behind the end of the archive too.
+            let rest = |read| std::io::copy(tar.into_inner(), &mut std::io::sink()).map(|_| read);
+            (read.and_then(|read| rest(read).map_err(|error| Stop::Tar(TarError::Io(error)))), failed_at)
+        });
+        let (read, failed_at) = parsed.map_err(BuildError::Threads)?;
+        plain.finish(spec, read, failed_at)
     })?;
     let ((tree, places), inlets, samples) = read;
     Ok(LayerIndex { samples, checkpoints: places.join(inlets), ..assemble(spec, &tree, chunks)? })

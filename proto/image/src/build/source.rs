@@ -7,6 +7,7 @@ use std::io::{self, BufReader, Chain, Cursor, Read};
 
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
+use super::blocks::{self, Blocks};
 use super::digest::Digester;
 use super::gzip::Gzip;
 use super::{BuildOptions, Limit, Limits, READ_BYTES};
@@ -88,6 +89,17 @@ impl<R: Read> Plain<R> {
         })
     }
 
+    /// Decodes the stream from its beginning on this thread, while another one hashes it and runs `parse`. The diff id is right only if
+    /// `parse` reads to the end.
+    pub(super) fn parse_aside<T: Send>(
+        &mut self,
+        parse: impl FnOnce(&mut Blocks) -> T + Send,
+    ) -> io::Result<T> {
+        let (parsed, sha) = blocks::parse_aside(|out| self.decode(out), parse)?;
+        self.sha = sha.into();
+        Ok(parsed)
+    }
+
     /// Reads what is left of the uncompressed stream.
     pub(super) fn drain(&mut self) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
@@ -121,6 +133,17 @@ impl<R: Read> Plain<R> {
         (self.sha.finish(), blob)
     }
 
+    fn decode(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let bytes = match &mut self.decoder {
+            Decoder::None(blob) => blob.read(out),
+            Decoder::Gzip(gzip) => gzip.read(out),
+            Decoder::Zstd(zstd) => zstd.read(out),
+        }?;
+        self.bytes += bytes as u64;
+        self.check_limits()?;
+        Ok(bytes)
+    }
+
     fn check_limits(&mut self) -> io::Result<()> {
         let blob_bytes = self.decoder.blob().bytes;
         let Limits { uncompressed_bytes, expansion_ratio, ratio_from_bytes, .. } = self.limits;
@@ -138,14 +161,8 @@ impl<R: Read> Plain<R> {
 
 impl<R: Read> Read for Plain<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let bytes = match &mut self.decoder {
-            Decoder::None(blob) => blob.read(out),
-            Decoder::Gzip(gzip) => gzip.read(out),
-            Decoder::Zstd(zstd) => zstd.read(out),
-        }?;
+        let bytes = self.decode(out)?;
         self.sha.update(&out[..bytes]);
-        self.bytes += bytes as u64;
-        self.check_limits()?;
         Ok(bytes)
     }
 }

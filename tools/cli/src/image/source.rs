@@ -57,7 +57,7 @@ pub trait Source {
 
     fn read_whole(&self, layer: &LayerRef, device: Option<&File>) -> Result<LayerIndex> {
         // Nobody keeps the frames.
-        self.build(layer, &mut Device(device), &BuildOptions { zstd_level: -50, ..BuildOptions::default() })
+        self.build(layer, &mut Device(device), &BuildOptions { zstd_level: None, ..BuildOptions::default() })
     }
 
     fn build(

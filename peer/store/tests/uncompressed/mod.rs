@@ -1,0 +1,85 @@
+//! Large layers, which are stored once and without a pack.
+
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use d7y_image::{Codec, IndexSigner};
+use d7y_store::{Layer, Store, StoreOptions};
+
+use crate::fixture::{CHUNK_BYTES, Fixture, commit, layer_of};
+
+/// Chunks 1 and 2 are zeros, and those in `raw` are not compressed.
+fn layer(name: u8, raw: &[usize]) -> Fixture {
+    let data = [1, 0, 0, 2, 3].map(|byte| vec![byte; if byte == 0 { 0 } else { CHUNK_BYTES }]);
+    let mut layer = layer_of(name, data.to_vec(), 3);
+    let mut pack_offset = 0;
+    for (n, chunk) in layer.index.chunks.iter_mut().enumerate() {
+        if raw.contains(&n) {
+            (chunk.codec, chunk.frame_bytes) = (Codec::Raw, CHUNK_BYTES as u32);
+            layer.frames[n] = layer.data[n].clone();
+        }
+        chunk.pack_offset = pack_offset;
+        pack_offset += u64::from(chunk.frame_bytes);
+    }
+    layer.sealed = IndexSigner::from_hex(&"11".repeat(32)).unwrap().seal(&layer.index).unwrap();
+    layer
+}
+
+fn open(directory: &Path, devices: bool, uncompressed_from: u64) -> Store {
+    let store =
+        Store::open(StoreOptions { directory: directory.into(), limit_bytes: 1 << 30, devices }).unwrap();
+    store.set_uncompressed_from(uncompressed_from);
+    store
+}
+
+fn frames(layer: &Layer) -> Vec<Vec<u8>> {
+    let frame = |number| {
+        let place = layer.frame(number).unwrap();
+        let mut frame = vec![0; place.length as usize];
+        place.file.read_exact_at(&mut frame, place.offset).unwrap();
+        frame
+    };
+    (0..layer.chunk_count()).map(frame).collect()
+}
+
+#[test]
+fn all_frames_are_served_whatever_the_table_the_role_and_the_setting() {
+    let tables: [&[usize]; 4] = [&[0, 3, 4], &[0, 4], &[3], &[]];
+    let settings = [(true, 1000), (false, 1000), (true, 1001), (false, 0)];
+    for (raw, (devices, from)) in tables.into_iter().flat_map(|raw| settings.map(|setting| (raw, setting))) {
+        for staged in [0, 4, 5] {
+            let (directory, fixture) = (tempfile::tempdir().unwrap(), layer(1, raw));
+            let case = format!("raw {raw:?}, devices {devices}, from {from}, staged {staged}");
+            let store = open(directory.path(), devices, from);
+            let layer = commit(&store, &fixture, staged);
+            for n in (staged..5).filter(|n| !fixture.data[*n].is_empty()) {
+                store.keep(&layer, n as u32, &fixture.frames[n], &fixture.data[n]).unwrap();
+            }
+            let kept_bytes = store.usage().kept_bytes;
+            drop((layer, store));
+
+            // The setting of the next start does not matter.
+            let store = open(directory.path(), devices, 0);
+            let layer = store.layer(fixture.reference.digest).unwrap();
+            let is_uncompressed = raw.len() == 3 && from == 1000;
+            assert_eq!(layer.is_uncompressed(), is_uncompressed, "{case}");
+            assert_eq!(layer.paths().device.with_file_name("pack").exists(), !is_uncompressed, "{case}");
+            assert!(frames(&layer) == fixture.frames, "{case}");
+            assert!(!devices || layer.readable().is_full(), "{case}");
+            assert_eq!(store.usage().kept_bytes, kept_bytes, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_new_version_takes_its_chunks_from_the_old_one() {
+    for (old, devices) in [(&[0, 3, 4][..], true), (&[0, 3, 4], false), (&[], true)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, new) = (open(directory.path(), devices, 1), layer(2, &[0, 3, 4]));
+        commit(&store, &layer(1, old), 5);
+        let layer = commit(&store, &new, 0);
+        assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
+        assert!([0, 3, 4].into_iter().all(|number| store.take_duplicate(&layer, number).unwrap()));
+        assert!(frames(&layer) == new.frames, "{old:?}, {devices}");
+    }
+}

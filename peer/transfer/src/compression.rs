@@ -1,0 +1,242 @@
+//! Compression per link, for chunks that are stored uncompressed.
+//!
+//! A client asks for zstd with each request, or does not. [`Chooser`] decides that from the rate at which content has arrived either
+//! way. The server compresses with [`compress`] just before it sends, and the client undoes that with [`decode`], so the layers above
+//! see only the stored frame. A peer that knows nothing of this never asks, and is never asked with any effect.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
+use tokio::time::Instant;
+use zstd::bulk::{Compressor, Decompressor};
+
+use crate::codec::{Coding, Header, Kind, RECORD_BYTES, WireError};
+
+/// As small as gzip, so that a slow link carries no more than in a plain pull.
+const LEVEL: i32 = 3;
+/// The longest frame that may travel compressed: the longest chunk of a layer.
+pub(crate) const MAX_DECODED_BYTES: usize = 1 << 20;
+/// A sample has at least this much content and lasts at least this long, which is several time slices of a busy processor.
+const SAMPLE_BYTES: u64 = 512 << 10;
+const SAMPLE_TIME: Duration = Duration::from_millis(20);
+/// Below this rate on the wire (160 Mbit/s) the link is the limit and not the codec, so raw chunks are not even tried.
+const SLOW_BYTES_PER_SECOND: f64 = 20e6;
+/// The weight of a new sample in the rate of the current choice.
+const GAIN: f64 = 0.25;
+/// After a trial of raw chunks has lost, this many times as many samples pass before the next one, up to the second number.
+const BACKOFF: u32 = 8;
+const MAX_PAUSE_SAMPLES: u32 = 512;
+
+/// Compresses `data` into `out`. Returns the length, or `None` if the result would not be shorter.
+pub(crate) fn compress(data: &[u8], out: &mut [u8]) -> Option<usize> {
+    thread_local! {
+        static ENCODER: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
+    }
+    ENCODER.with_borrow_mut(|encoder| {
+        if encoder.is_none() {
+            *encoder = Compressor::new(LEVEL).ok();
+        }
+        encoder.as_mut()?.compress_to_buffer(data, out).ok().filter(|bytes| *bytes < data.len())
+    })
+}
+
+/// Returns a frame as it was before the server compressed it, with the length of that in its header.
+pub(crate) fn decode(header: Header, payload: Bytes) -> Result<(Header, Bytes), WireError> {
+    thread_local! {
+        static DECODER: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
+    }
+    let prefix_bytes = match (header.coding, header.kind) {
+        (Coding::Zstd, Kind::Frame) => 0,
+        (Coding::Zstd, Kind::Staged) => RECORD_BYTES,
+        _ => return Ok((header, payload)),
+    };
+    let decoded = DECODER.with_borrow_mut(|decoder| {
+        let (prefix, frame) = payload.split_at_checked(prefix_bytes)?;
+        let bytes = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
+        let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_DECODED_BYTES)?;
+        let mut decoded = Buffer::new(prefix_bytes + bytes);
+        decoded[..prefix_bytes].copy_from_slice(prefix);
+        if decoder.is_none() {
+            *decoder = Decompressor::new().ok();
+        }
+        let made = decoder.as_mut()?.decompress_to_buffer(frame, &mut decoded[prefix_bytes..]).ok()?;
+        (made == bytes).then(|| decoded.freeze())
+    });
+    let decoded = decoded.ok_or(WireError::Protocol("a compressed chunk that does not decode"))?;
+    Ok((Header { length: decoded.len() as u32, ..header }, decoded))
+}
+
+/// Decides for one connection whether to ask for compressed chunks.
+///
+/// It measures content per second while requests are open, so the link, both processors and any rate limit all count. It begins with
+/// compression, tries raw chunks if the wire is fast, and keeps whichever delivers more.
+#[derive(Debug)]
+pub(crate) struct Chooser {
+    mode: Mode,
+    sample: Sample,
+    /// The time of the last answer, or of the first request after the connection was idle.
+    busy_since: Instant,
+    /// Content bytes per second with compression; `None` before the first sample.
+    compressed_rate: Option<f64>,
+    /// The pause that follows the next lost trial, in samples.
+    next_pause: u32,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Mode {
+    /// With the number of samples until raw chunks may be tried.
+    Compressed(u32),
+    Trial,
+    /// With the content bytes per second.
+    Raw(f64),
+}
+
+#[derive(Debug, Default)]
+struct Sample {
+    content_bytes: u64,
+    wire_bytes: u64,
+    time: Duration,
+}
+
+impl Chooser {
+    pub fn new(now: Instant) -> Self {
+        let (mode, sample) = (Mode::Compressed(0), Sample::default());
+        Self { mode, sample, busy_since: now, compressed_rate: None, next_pause: BACKOFF }
+    }
+
+    /// The coding to put in a request.
+    pub fn wanted(&self) -> Coding {
+        if matches!(self.mode, Mode::Compressed(_)) { Coding::Zstd } else { Coding::Stored }
+    }
+
+    /// Notes a request on a connection that had none open.
+    pub fn resume(&mut self, now: Instant) {
+        self.busy_since = now;
+    }
+
+    /// Notes a frame that has arrived and was decoded.
+    pub fn arrived(&mut self, coding: Coding, wire_bytes: u32, content_bytes: u32, now: Instant) {
+        let took = now.saturating_duration_since(std::mem::replace(&mut self.busy_since, now));
+        let asked_for = match coding {
+            Coding::Stored => return,
+            Coding::Raw => Coding::Stored,
+            Coding::Zstd | Coding::Incompressible => Coding::Zstd,
+        };
+        // It answers a request from before the last change.
+        if asked_for != self.wanted() {
+            return;
+        }
+        self.sample.content_bytes += u64::from(content_bytes);
+        self.sample.wire_bytes += u64::from(wire_bytes);
+        self.sample.time += took;
+        if self.sample.content_bytes >= SAMPLE_BYTES && self.sample.time >= SAMPLE_TIME {
+            let sample = std::mem::take(&mut self.sample);
+            self.mode = self.after(&sample);
+        }
+    }
+
+    fn after(&mut self, sample: &Sample) -> Mode {
+        let per_second = |bytes: u64| bytes as f64 / sample.time.as_secs_f64();
+        let rate = per_second(sample.content_bytes);
+        let average = |old: f64| old + GAIN * (rate - old);
+        let is_better = |raw: f64| self.compressed_rate.is_none_or(|compressed| raw > compressed);
+        match self.mode {
+            Mode::Compressed(pause) => {
+                self.compressed_rate = Some(self.compressed_rate.map_or(rate, average));
+                match pause == 0 && per_second(sample.wire_bytes) >= SLOW_BYTES_PER_SECOND {
+                    true => Mode::Trial,
+                    false => Mode::Compressed(pause.saturating_sub(1)),
+                }
+            }
+            Mode::Trial if is_better(rate) => {
+                self.next_pause = BACKOFF;
+                Mode::Raw(rate)
+            }
+            Mode::Trial => {
+                let pause = self.next_pause;
+                self.next_pause = (pause * BACKOFF).min(MAX_PAUSE_SAMPLES);
+                Mode::Compressed(pause)
+            }
+            Mode::Raw(old) if is_better(average(old)) && rate >= SLOW_BYTES_PER_SECOND => {
+                Mode::Raw(average(old))
+            }
+            Mode::Raw(_) => {
+                self.compressed_rate = None;
+                Mode::Compressed(0)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHUNK_BYTES: u32 = 128 << 10;
+
+    /// The share of 1 GiB that travels raw after each change of the link's rate. Rates are in MB/s, and chunks shrink to a third.
+    fn raw_shares(codec: f64, links: &[f64]) -> Vec<f64> {
+        let mut now = Instant::now();
+        let mut chooser = Chooser::new(now);
+        let mut share = |link: &f64| {
+            let mut raw = 0;
+            for _ in 0..8192 {
+                let is_raw = chooser.wanted() != Coding::Zstd;
+                let (coding, wire_bytes, rate) = match is_raw {
+                    true => (Coding::Raw, CHUNK_BYTES, *link),
+                    false => (Coding::Zstd, CHUNK_BYTES / 3, codec.min(3.0 * link)),
+                };
+                now += Duration::from_secs_f64(f64::from(CHUNK_BYTES) / rate / 1e6);
+                chooser.arrived(coding, wire_bytes, CHUNK_BYTES, now);
+                raw += u32::from(is_raw);
+            }
+            f64::from(raw) / 8192.0
+        };
+        links.iter().map(&mut share).collect()
+    }
+
+    #[test]
+    fn chunks_travel_raw_only_where_the_link_is_faster_than_the_codec() {
+        let table: [(_, _, &[_], _); 7] = [
+            ("100 Mbit/s", 350.0, &[12.5], 0.0..=0.0),
+            ("500 Mbit/s", 350.0, &[62.5], 0.0..=0.01),
+            ("2 Gbit/s", 350.0, &[250.0], 0.0..=0.02),
+            ("2 Gbit/s and a slow processor", 100.0, &[250.0], 0.98..=1.0),
+            ("10 Gbit/s", 350.0, &[1250.0], 0.98..=1.0),
+            ("a fast link that becomes slow", 350.0, &[1250.0, 62.5], 0.0..=0.02),
+            (
+                "a slow link that becomes fast",
+                350.0,
+                &[62.5, 1250.0, 1250.0, 1250.0, 1250.0, 1250.0],
+                1.0..=1.0,
+            ),
+        ];
+        for (link, codec, rates, expected) in table {
+            let shares = raw_shares(codec, rates);
+            assert!(expected.contains(shares.last().unwrap()), "{link}: {shares:?}");
+        }
+    }
+
+    #[test]
+    fn decode_restores_a_frame_and_rejects_damaged_or_oversized_ones() {
+        let decoded = |kind, payload: &[u8]| {
+            let header = Header { coding: Coding::Zstd, ..Header::new(kind, 0, 0, payload.len()) };
+            decode(header, Bytes::copy_from_slice(payload)).map(|(header, bytes)| (header.length, bytes))
+        };
+        let (data, mut frame) = (vec![7; 9000], vec![0; 9000]);
+        let bytes = compress(&data, &mut frame).unwrap();
+        frame.truncate(bytes);
+        assert_eq!(decoded(Kind::Frame, &frame).unwrap(), (9000, data.clone().into()));
+        let record = [1; RECORD_BYTES];
+        let staged = decoded(Kind::Staged, &[&record, &*frame].concat()).unwrap();
+        assert_eq!(staged, (9040, [&record, &*data].concat().into()));
+
+        let oversized = zstd::bulk::compress(&vec![7; MAX_DECODED_BYTES + 1], 1).unwrap();
+        for bad in [&frame[..bytes - 1], &oversized, &frame.repeat(2), b"", b"no zstd"] {
+            assert!(decoded(Kind::Frame, bad).is_err() && decoded(Kind::Staged, bad).is_err());
+        }
+        assert_eq!(compress(b"short", &mut [0; 5]), None);
+    }
+}

@@ -1,0 +1,69 @@
+//! Layers of `store.uncompressedFrom` and more: indexed and stored without compression, and compressed for each link.
+
+use d7y_chassis::config::ByteSize;
+use d7y_origin::testing::{FakeRegistry, Turn};
+use d7y_peer::{Config, Role};
+
+use crate::layer::TestLayer;
+use crate::rig::{Cluster, Peer};
+use crate::{SOON, blob_requests};
+
+const UPLOADED: &str = "d7y_peer_uploaded_bytes_total";
+
+async fn start(cluster: &Cluster, name: &str, seeds: &[&Peer], uncompressed_from: u64) -> Peer {
+    let change = |config: &mut Config| {
+        config.role = if name == "seed" { Role::Seed } else { Role::Node };
+        config.fetch.background = name != "lazy";
+        config.store.uncompressed_from = ByteSize::bytes(uncompressed_from);
+    };
+    cluster.start_with(name, seeds, change).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peers_with_any_settings_share_one_copy_and_the_link_carries_it_compressed() {
+    for (of_seed, of_node) in [(1, 1), (1, 0), (0, 1)] {
+        let (registry, layer, cluster) =
+            (FakeRegistry::start().await, TestLayer::with_zeros(4, 150_000), Cluster::new());
+        let reference = layer.push(&registry);
+        let seed = start(&cluster, "seed", &[], of_seed).await;
+        let node = start(&cluster, "lazy", &[&seed], of_node).await;
+        node.assert_reads(&reference, &layer).await;
+        assert_eq!(blob_requests(&registry), 1);
+        let has_pack = |peer: &Peer| peer.file_of(&reference, "pack").exists();
+        assert_eq!((has_pack(&seed), has_pack(&node)), (of_seed == 0, of_seed == 0 || of_node == 0));
+        // 450,000 bytes of two bits each. That is less than a connection measures before it tries raw chunks.
+        seed.wait_for_metric(UPLOADED, 112_500.0).await;
+        assert!(seed.metric(UPLOADED).await < 225_000.0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chunks_go_ahead_of_the_index_while_the_origin_is_slow() {
+    let (registry, layer, cluster) =
+        (FakeRegistry::start().await, TestLayer::with_zeros(60, 150_000), Cluster::new());
+    let reference = layer.push(&registry);
+    let seed = start(&cluster, "seed", &[], 1).await;
+    let node = start(&cluster, "node", &[&seed], 1).await;
+    // The blob takes half a minute.
+    registry.then([Turn::Drip(layer.blob.len() / 300)]);
+    tokio::select! {
+        opened = node.client.open_layer(&reference, SOON * 10) => panic!("{opened:?}"),
+        () = seed.wait_for_metric(UPLOADED, 1.0) => assert!(!seed.file_of(&reference, "index").exists()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_chunk_is_made_again_as_it_was_after_the_setting_has_changed() {
+    let (registry, layer, cluster) =
+        (FakeRegistry::start().await, TestLayer::with_zeros(4, 150_000), Cluster::new());
+    let reference = layer.push(&registry);
+    let seed = start(&cluster, "seed", &[], 1).await;
+    seed.client.open_layer(&reference, SOON).await.unwrap();
+    seed.damage_device(&reference);
+    seed.reboot(&reference);
+    seed.stop().await;
+
+    let seed = start(&cluster, "seed", &[], 0).await;
+    start(&cluster, "lazy", &[&seed], 1).await.assert_reads(&reference, &layer).await;
+    assert_eq!(blob_requests(&registry), 2);
+}
