@@ -55,13 +55,18 @@ fn disk_form_meets_its_targets() -> Result<()> {
         guest.run(
             "for name in dev proc sys; do mkdir -p /root/$name && mount -o bind /$name /root/$name; done",
         )?;
-        let line = guest.run(&format!("{} 2>/tmp/errors | head -n 1", command_line(&image)?))?;
+        let line = guest.run(&format!(
+            "{} >/tmp/out 2>/tmp/errors & app=$!; until [ -s /tmp/out ] || [ ! -e /proc/$app/exe ]; do sleep 0.2; done; \
+             kill -9 $app 2>/dev/null; wait 2>/dev/null; head -n 1 /tmp/out",
+            command_line(&image)?
+        ))?;
         let by_guest = node.peer.received()?.total();
         ensure!(!line.is_empty(), "the application printed nothing: {}", guest.run("tail /tmp/errors")?);
         println!(
             "first output: {line:?} after {by_guest} bytes in the guest, {expected:?} after {by_runc} with runc"
         );
-        guest.run("umount /root/dev /root/proc /root/sys && mount -o bind /lower /root")?;
+        // The application may have added files to its overlay.
+        guest.run("mount -o bind /lower /root")?;
         let walk = guest.walk("app")?;
         println!("requests of a walk: {walk:?}");
         ensure!(by_guest * 10 <= by_runc * 12 && walk.disk * 20 <= walk.virtio_fs, "a target is missed");
