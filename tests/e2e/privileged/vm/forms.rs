@@ -147,6 +147,7 @@ fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
 fn add_handlers(lab: &Lab, node: &mut D7yNode, containerd: &Containerd) -> Result<()> {
     let (plugin, directory) = match containerd {
         Containerd::Packaged => ("io.containerd.grpc.v1.cri", PathBuf::from("/usr/bin")),
+        Containerd::Unpacked(directory) => ("io.containerd.grpc.v1.cri", directory.clone()),
         Containerd::Built(directory) => ("io.containerd.cri.v1.runtime", directory.clone()),
     };
     let (shims, mut config) = (node.node.host.dir.join("bin"), fs::read_to_string(node.node.config_file())?);
