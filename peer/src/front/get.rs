@@ -200,23 +200,17 @@ async fn blocking(answer: impl FnOnce() -> Result<Answer, OpenFailure> + Send + 
 
 /// The progress of a whole file, with the hashes of these pieces.
 fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress {
-    let (piece_bytes, piece_hashes) = hashes(chunks);
+    let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
+    let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
     FileProgress {
         piece_bytes,
-        piece_hashes,
+        piece_hashes: even.flat_map(|chunk| chunk.hash.0).collect(),
         done: true,
         bytes_done: task.content_bytes(),
         bytes_total: task.content_bytes(),
         digest: task.content_digest().0.to_vec(),
         ..progress
     }
-}
-
-/// The length of a file's first piece, and the hashes of the pieces of that length.
-fn hashes(chunks: &[Chunk]) -> (u64, Vec<u8>) {
-    let piece_bytes = chunks.first().map_or(0, |first| first.bytes());
-    let even = chunks.iter().take(MAX_HASHES).take_while(|chunk| chunk.bytes() == piece_bytes);
-    (piece_bytes, even.flat_map(|chunk| chunk.hash.0).collect())
 }
 
 pub async fn read(
@@ -332,8 +326,8 @@ fn check_digest(services: &Services, task: &Arc<Layer>) -> Result<(), OpenFailur
 /// The device of a file that is not whole yet; says which of its pieces are there.
 fn so_far(services: &Services, task: TaskId, progress: &mut FileProgress) -> Option<File> {
     if let Some(task) = services.store.layer(task) {
-        (progress.piece_bytes, progress.piece_hashes) = hashes(&task.held_chunks()?);
-        progress.pieces_here = task.readable().to_bytes();
+        (progress.piece_bytes, progress.pieces_here) =
+            (task.held_chunks()?.first()?.bytes(), task.readable().to_bytes());
         return task.open_device().ok();
     }
     let staging = services.engine.opening(task)?.borrow().staging.clone()?;

@@ -1,8 +1,7 @@
 //! The copy of a file out of the peer's store, begun while the rest of it still comes.
 //!
-//! Until the file is whole the peer may read pieces anew, or take them from somebody else. So a copied piece counts only if the table of
-//! the whole file has its hash. The peer gives that hash for a piece that it has verified against a table, and the kernel copies such a
-//! piece. Any other piece is hashed here.
+//! Until the file is whole the peer may read pieces anew, or take them from somebody else. So each piece is hashed as it is copied, and
+//! counts only if the table of the whole file has that hash.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -11,7 +10,6 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use d7y_proto::local::FileProgress;
-use rustix::fs::copy_file_range;
 
 /// Then the command can be ended, and asks the peer again.
 const STEP: Duration = Duration::from_millis(200);
@@ -46,33 +44,13 @@ impl Ahead {
         let numbers = (0..here.len() * 8).filter(|number| here[number / 8] >> (number % 8) & 1 == 1);
         for number in numbers.take_while(|_| began.elapsed() < STEP) {
             let at = (number * self.piece.len()) as u64;
-            let verified = progress.piece_hashes.as_chunks().0.get(number);
-            let verified = verified.filter(|_| progress.piece_bytes == self.piece.len() as u64);
             if !self.copied.contains_key(&at)
-                && let Ok(hash) = self.copy(from, at, verified)
+                && from.read_exact_at(&mut self.piece, at).is_ok()
+                && self.to.write_all_at(&self.piece, at).is_ok()
             {
-                self.copied.insert(at, hash);
+                self.copied.insert(at, blake3::hash(&self.piece));
             }
         }
-    }
-
-    /// Copies one piece and returns its hash.
-    fn copy(
-        &mut self,
-        from: &File,
-        at: u64,
-        verified: Option<&[u8; blake3::OUT_LEN]>,
-    ) -> io::Result<blake3::Hash> {
-        let bytes = self.piece.len();
-        // It fails between two file systems.
-        if let Some(hash) = verified
-            && copy_file_range(from, Some(&mut { at }), &self.to, Some(&mut { at }), bytes) == Ok(bytes)
-        {
-            return Ok((*hash).into());
-        }
-        from.read_exact_at(&mut self.piece, at)?;
-        self.to.write_all_at(&self.piece, at)?;
-        Ok(verified.map_or_else(|| blake3::hash(&self.piece), |hash| (*hash).into()))
     }
 
     /// Copies all else of the whole file.
@@ -106,20 +84,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_piece_is_copied_again_unless_the_table_has_it_as_it_was_copied() {
-        // The pieces are staged, or verified against another table.
-        for early in [&[][..], &[b"aa", b"XX", b"..", b"d\0"]] {
-            check(hashes(early)).await;
-        }
-    }
-
-    fn hashes(pieces: &[&[u8; 2]]) -> Vec<u8> {
-        pieces.iter().flat_map(|piece| *blake3::hash(*piece).as_bytes()).collect()
-    }
-
-    async fn check(early_hashes: Vec<u8>) {
         let to = file(b"");
         let mut ahead = Ahead { to: to.try_clone().unwrap(), copied: HashMap::new(), piece: vec![0; 2] };
-        let piece_hashes = hashes(&[b"aa", b"bb", b"cc", b"d\0"]);
+        let piece_hashes =
+            [b"aa", b"bb", b"cc", b"d\0"].iter().flat_map(|piece| *blake3::hash(*piece).as_bytes()).collect();
         let progress = FileProgress {
             piece_bytes: 2,
             pieces_here: vec![0b11011],
@@ -127,7 +95,7 @@ mod tests {
             bytes_total: 7,
             ..FileProgress::default()
         };
-        ahead.step(&file(b"aaXX..d\0YY"), &FileProgress { piece_hashes: early_hashes, ..progress.clone() });
+        ahead.step(&file(b"aaXX..d\0YY"), &progress);
         // The first one is not looked at again.
         ahead.finish(file(b"..bbccd\0"), &progress).await.unwrap();
         (&to).rewind().unwrap();
