@@ -281,7 +281,8 @@ impl Engine {
 
     /// False when this seed could not keep all of a task. The disk may take its time to say so.
     async fn has_room_for(&self, content: &Content) -> bool {
-        let Some(bytes) = content.bytes().filter(|bytes| self.config.seed && *bytes >= ROOM_LOOK_BYTES)
+        let Some(bytes) =
+            self.store.expected_bytes(content).filter(|bytes| self.config.seed && *bytes >= ROOM_LOOK_BYTES)
         else {
             return true;
         };

@@ -242,8 +242,9 @@ impl Preheater {
     async fn fits_above_floor(&self, content: &Content) -> bool {
         let store = self.services.store.clone();
         let Some(bytes) = content.bytes().filter(|_| !store.has(content.task())) else { return true };
-        // A layer is kept both compressed and unpacked.
+        // A small layer is kept both compressed and unpacked, and a large one only unpacked.
         let least = if content.is_verbatim() { bytes } else { bytes.saturating_mul(2) };
+        let least = least.max(store.expected_bytes(content).unwrap_or(0));
         tokio::task::spawn_blocking(move || store.make_room_above_floor(least)).await.unwrap_or(true)
     }
 

@@ -253,8 +253,7 @@ impl Transfer<'_> {
         let Ok(theirs) = self.source.chunk(self.of) else { return Ok(None) };
         let alike = same_frame(&theirs, chunk);
         // Between devices a chunk can share its blocks, and damage must not take it from a mount.
-        let is_on_devices =
-            self.store.keeps_devices() && self.layer.is_uncompressed() && self.source.is_uncompressed();
+        let is_on_devices = self.store.keeps_devices() && self.source.is_uncompressed();
         if !alike || is_on_devices || !self.source.shareable().get(self.of) {
             return Ok(None);
         }

@@ -27,6 +27,13 @@ impl Store {
         (1..=blob_bytes).contains(&self.uncompressed_from_bytes.load(Ordering::Relaxed))
     }
 
+    /// An estimate of the bytes of a task's frames, before its index is known. Layers usually expand to three times their blob.
+    pub fn expected_bytes(&self, content: &Content) -> Option<u64> {
+        let bytes = content.bytes()?;
+        let expands = !content.is_verbatim() && !content.is_seekable() && self.keeps_uncompressed(bytes);
+        Some(if expands { bytes.saturating_mul(3) } else { bytes })
+    }
+
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
         match content.into() {

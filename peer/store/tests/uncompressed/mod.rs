@@ -83,3 +83,24 @@ fn a_new_version_takes_its_chunks_from_the_old_one() {
         assert!(frames(&layer) == new.frames, "{old:?}, {devices}");
     }
 }
+
+#[test]
+fn damage_that_another_layer_finds_is_left_for_the_scrub_to_repair() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), true, 1);
+    let old = commit(&store, &layer(1, &[0, 3, 4]), 5);
+    let new = commit(&store, &layer(2, &[0]), 0);
+    old.device_file().write_all_at(b"damage", 0).unwrap();
+    store.find_duplicates(&new).unwrap();
+    assert!(!store.take_duplicate(&new, 0).unwrap());
+    assert!(old.readable().get(0), "the scrub skips a chunk that is withdrawn");
+}
+
+#[test]
+fn room_is_estimated_for_the_uncompressed_size() {
+    for (from, expected) in [(1000, 3000), (1001, 1000), (0, 1000)] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(directory.path(), false, from);
+        assert_eq!(store.expected_bytes(&layer(1, &[]).reference.into()), Some(expected));
+    }
+}
