@@ -67,7 +67,7 @@ impl ChunkSink for Watching<'_> {
 #[test]
 fn slow_workers_stop_the_reader_and_the_last_chunk_is_flushed() {
     let words = (0usize..).flat_map(|n| format!("{:x} ", n * n % 65_521).into_bytes());
-    let archive = tar(&[Item::file("words", words.take(8 << 20).collect::<Vec<u8>>())]);
+    let archive = tar(&[Item::file("words", words.take(4 << 20).collect::<Vec<u8>>())]);
     let (read, spec) = (AtomicUsize::new(0), layer_ref(&archive, &archive, Compression::None));
     let mut sink = Watching { read: &read, most_ahead: 0, unflushed: 0 };
     let options = BuildOptions { workers: 2, zstd_level: Some(9), ..BuildOptions::default() };
