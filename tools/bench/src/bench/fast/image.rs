@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -79,8 +78,8 @@ fn index(lab: &Lab, cluster: &Cluster, image: &Image, recorder: &mut Recorder) -
     File::open(image.blob(digest))?.read_exact(&mut magic)?;
     let (program, compression) =
         if magic == [0x1f, 0x8b] { ("igzip", Compression::Gzip) } else { ("zstd", Compression::Zstd) };
-    let mut decode = command(program, ["-dc"]);
-    decode.stdin(File::open(image.blob(digest))?).stdout(Stdio::null());
+    let mut decode = command("sh", ["-c", r#"exec "$0" -dc <"$1" >/dev/null"#, program]);
+    decode.arg(image.blob(digest));
     recorder.time(Step { name: DECODE, baseline: None, bytes: *size }, &[], || {
         crate::rig::command::run(&mut decode)
     })?;
