@@ -206,6 +206,7 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
         piece_bytes,
         piece_hashes: even.flat_map(|chunk| chunk.hash.0).collect(),
         done: true,
+        device_version: task.device_version(),
         bytes_done: task.content_bytes(),
         bytes_total: task.content_bytes(),
         digest: task.content_digest().0.to_vec(),
@@ -326,11 +327,13 @@ fn check_digest(services: &Services, task: &Arc<Layer>) -> Result<(), OpenFailur
 /// The device of a file that is not whole yet; says which of its pieces are there.
 fn so_far(services: &Services, task: TaskId, progress: &mut FileProgress) -> Option<File> {
     if let Some(task) = services.store.layer(task) {
+        progress.device_version = task.device_version();
         (progress.piece_bytes, progress.pieces_here) =
             (task.held_chunks()?.first()?.bytes(), task.readable().to_bytes());
         return task.open_device().ok();
     }
     let staging = services.engine.opening(task)?.borrow().staging.clone()?;
+    progress.device_version = staging.device_version();
     (progress.piece_bytes, progress.pieces_here) =
         (staging.chunk(0)?.0.bytes(), vec![u8::MAX; staging.len() as usize / 8]);
     File::open(staging.device_path()).ok()

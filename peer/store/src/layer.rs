@@ -17,6 +17,7 @@ use crate::form::{DEVICE, Form, PACK, bits_of, clone_range, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::{Table, table_key};
+use crate::version::Version;
 use crate::written::Written;
 
 mod recheck;
@@ -64,6 +65,7 @@ pub struct Layer {
     writing: [Mutex<()>; WRITERS],
     pub(crate) duplicates: Duplicates,
     pub(crate) written: Written,
+    pub(crate) version: Version,
     /// While it is being sent.
     shared_index: Mutex<Weak<Vec<u8>>>,
     /// Of frames that were not fetched because another layer had the chunk.
@@ -127,6 +129,7 @@ impl Layer {
             writing: Default::default(),
             duplicates: Duplicates::default(),
             written: Written::default(),
+            version: Version::default(),
             shared_index: Mutex::default(),
             reused_bytes: AtomicU64::new(0),
         }
@@ -299,6 +302,11 @@ impl Layer {
         &self.device.file
     }
 
+    /// A number above 0 that stays the same while no readable piece is withdrawn or rewritten. Read it before [`Self::readable`].
+    pub fn device_version(&self) -> u64 {
+        self.version.get()
+    }
+
     /// Reads from the device. The caller has made sure that the chunks are readable.
     pub fn read_device(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
         self.device.file.read_exact_at(out, offset)
@@ -370,7 +378,7 @@ impl Layer {
     /// same file.
     pub(crate) fn mend_data(&self, number: u32, offset: u64, data: &[u8]) -> io::Result<()> {
         let _writing = self.writing(number);
-        self.device.file.write_all_at(data, offset)
+        self.version.change(|| self.device.file.write_all_at(data, offset))
     }
 
     pub(crate) fn files(&self) -> [&File; 2] {
@@ -439,7 +447,7 @@ impl Layer {
 
     /// The chunk is not readable until it has been fetched and written anew, in the same place.
     pub(crate) fn withdraw_data(&self, number: u32) -> Result<(), StoreError> {
-        if self.device.bits.clear(number).map_err(StoreError::io(&self.directory))? {
+        if self.version.change(|| self.device.bits.clear(number)).map_err(StoreError::io(&self.directory))? {
             self.kept.subtract(self.chunk(number)?.bytes());
         }
         Ok(())

@@ -56,6 +56,7 @@ mod summary;
 mod table;
 mod uncached;
 mod verify;
+mod version;
 mod written;
 
 pub use access::Visibility;

@@ -16,6 +16,7 @@ use crate::form::{DEVICE, PACK, bits_of, clone_range, memory_file, needs_no_pack
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::Shortage;
 use crate::segment::SMALL_FILE_BYTES;
+use crate::version::Version;
 
 /// The records of the proven pieces of a file.
 const PROVEN: &str = "proven";
@@ -45,6 +46,7 @@ pub struct Staging {
     /// The bytes of all that is being staged; the store's limit counts them.
     total_bytes: Arc<AtomicU64>,
     pub(crate) last_use: Mutex<Instant>,
+    pub(crate) version: Version,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +104,7 @@ impl Staging {
             bytes: AtomicU64::new(0),
             total_bytes,
             last_use: Mutex::new(Instant::now()),
+            version: Version::default(),
         })
     }
 
@@ -141,6 +144,7 @@ impl Staging {
             bytes,
             total_bytes,
             last_use,
+            version: Version::default(),
         })
     }
 
@@ -182,6 +186,7 @@ impl Staging {
             bytes: AtomicU64::new(0),
             total_bytes,
             last_use: Mutex::new(Instant::now()),
+            version: Version::default(),
         };
         staging.count(bytes);
         Ok(Some(staging))
@@ -194,6 +199,11 @@ impl Staging {
     /// Nothing is there of a small file.
     pub fn device_path(&self) -> PathBuf {
         self.directory.join(DEVICE)
+    }
+
+    /// See [`crate::Layer::device_version`], which continues this one after a commit.
+    pub fn device_version(&self) -> u64 {
+        self.version.get()
     }
 
     /// The bytes of the one piece that the index has, where those are staged.
@@ -292,7 +302,8 @@ impl Staging {
         if let Some(pack) = &self.pack {
             pack.set_len(first.pack_offset)?;
         }
-        self.device.as_ref().map_or(Ok(()), |device| device.set_len(first.device_range().offset))
+        let cut = |device: &Arc<File>| device.set_len(first.device_range().offset);
+        self.version.change(|| self.device.as_ref().map_or(Ok(()), cut))
     }
 
     /// Counts bytes towards the store's limit until the layer is dropped or handed over.

@@ -337,3 +337,15 @@ fn a_bad_sector_under_an_index_costs_the_layer_and_not_its_image() {
     assert_eq!(fs::read(&index).unwrap_err().raw_os_error(), Some(nix::libc::EIO));
     assert!(store.forget_if_damaged(&layer) && !store.holds(&layer));
 }
+
+#[test]
+fn a_repair_changes_the_device_version() {
+    let rig = Rig::new(noise(), 4);
+    let version = || rig.layer().unwrap().device_version();
+    let before = version();
+    rig.scrub();
+    assert_eq!(version(), before);
+    flip(&rig.file("device"), 0);
+    rig.scrub();
+    assert_ne!(version(), before);
+}

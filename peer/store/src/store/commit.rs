@@ -150,6 +150,7 @@ impl Store {
         staging.settle(index, sealed, &self.boot)?;
         let target = self.layer_path(index.layer);
         let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
+        layer.version.inherit(&staging.version);
         layer.note_all_written();
         layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
         self.keep_few(index.layer)?;

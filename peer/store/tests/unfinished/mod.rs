@@ -173,3 +173,28 @@ fn scratch_counts_towards_the_limit_while_it_lives_and_has_no_name() {
     drop(scratch);
     assert_eq!(store.usage().kept_bytes, 0);
 }
+
+/// `d7y get` keeps the pieces that it copied early if the version is still the same.
+#[test]
+fn device_version_changes_only_when_a_piece_is_replaced() {
+    let (file, other) = (Task::file(1, &[1, 2, 3, 4, 5, 6]), Task::file(1, &[1, 2, 9, 4, 5, 6]));
+    for (case, staged, truncated, is_same) in [
+        ("appended and committed", &file, false, true),
+        ("truncated and read again", &file, true, false),
+        ("the index has another piece", &other, false, false),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(directory.path(), ROOMY);
+        let staging = store.stage(&file.content).unwrap();
+        let first = staging.device_version();
+        staged.pieces[0].push(&store, &staging).unwrap();
+        if truncated {
+            staging.truncate(0).unwrap();
+        }
+        for piece in &staged.pieces[staging.len() as usize..] {
+            piece.push(&store, &staging).unwrap();
+        }
+        let layer = store.commit(&staging, &file.index, &file.sealed).unwrap();
+        assert_eq!(layer.device_version() == first, is_same, "{case}");
+    }
+}

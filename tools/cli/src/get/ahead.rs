@@ -1,104 +1,188 @@
-//! The copy of a file out of the peer's store, begun while the rest of it still comes.
+//! Copies a file out of the peer's store while the rest of it is still arriving.
 //!
-//! Until the file is whole the peer may read pieces anew, or take them from somebody else. So each piece is hashed as it is copied, and
-//! counts only if the table of the whole file has that hash.
+//! The peer has verified each piece, and the kernel copies it. Until the file is whole the peer may still replace pieces, which changes
+//! its device's version. A piece is copied again at the end unless the whole file has the version under which it was copied.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use d7y_proto::local::FileProgress;
+use rustix::fs::FallocateFlags;
+
+use super::LOOK_EVERY;
 
 /// Then the command can be ended, and asks the peer again.
 const STEP: Duration = Duration::from_millis(200);
 /// As the peer cuts files; of longer pieces none is copied ahead.
 const MAX_PIECE_BYTES: u64 = 1 << 20;
+/// The pieces of the last two intervals between requests are copied after the download, so these intervals are short.
+const LOOK_NEAR_END: Duration = Duration::from_millis(50);
+const EXT4_MAGIC: u64 = 0xef53;
 
 pub struct Ahead {
     to: File,
-    /// By the byte with which they begin.
-    copied: HashMap<u64, blake3::Hash>,
-    piece: Vec<u8>,
+    /// On ext4 a write to allocated blocks takes a fifth less CPU. On btrfs allocating would turn compression off.
+    allocates: bool,
+    source: Source,
+    /// The numbers of the pieces that were copied from `source`.
+    copied: HashSet<u64>,
+}
+
+/// One state of the peer's file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Source {
+    inode: u64,
+    version: u64,
+    piece_bytes: u64,
+}
+
+impl Source {
+    /// `None` if nothing can be copied ahead. Peers of 7c55f28 give no version.
+    fn of(file: &File, progress: &FileProgress) -> Option<Self> {
+        let (version, piece_bytes) = (progress.device_version, progress.piece_bytes);
+        let is_usable = version != 0 && (1..=MAX_PIECE_BYTES).contains(&piece_bytes);
+        is_usable.then_some(Self { inode: file.metadata().ok()?.ino(), version, piece_bytes })
+    }
 }
 
 impl Ahead {
     /// Nothing where the file system shares blocks: there the whole takes no time.
     pub fn begin(from: &File, progress: &FileProgress, to: &File) -> Option<Self> {
-        if !(1..=MAX_PIECE_BYTES).contains(&progress.piece_bytes)
-            || rustix::fs::ioctl_ficlone(to, from).is_ok()
-        {
-            return None;
-        }
-        Some(Self {
-            to: to.try_clone().ok()?,
-            copied: HashMap::new(),
-            piece: vec![0; progress.piece_bytes as usize],
-        })
+        let source = Source::of(from, progress).filter(|_| rustix::fs::ioctl_ficlone(to, from).is_err())?;
+        Self::new(source, to)
+    }
+
+    fn new(source: Source, to: &File) -> Option<Self> {
+        let allocates =
+            rustix::fs::fstatfs(to).is_ok_and(|found| u64::try_from(found.f_type) == Ok(EXT4_MAGIC));
+        Some(Self { to: to.try_clone().ok()?, allocates, source, copied: HashSet::new() })
     }
 
     /// Copies for a moment. What fails is left for the end, where it is said.
     pub fn step(&mut self, from: &File, progress: &FileProgress) {
+        let Some(source) = Source::of(from, progress) else { return };
+        if source != self.source {
+            (self.source, self.copied) = (source, HashSet::new());
+        }
         let (began, here) = (Instant::now(), &progress.pieces_here);
-        let numbers = (0..here.len() * 8).filter(|number| here[number / 8] >> (number % 8) & 1 == 1);
-        for number in numbers.take_while(|_| began.elapsed() < STEP) {
-            let at = (number * self.piece.len()) as u64;
-            if !self.copied.contains_key(&at)
-                && from.read_exact_at(&mut self.piece, at).is_ok()
-                && self.to.write_all_at(&self.piece, at).is_ok()
-            {
-                self.copied.insert(at, blake3::hash(&self.piece));
+        for number in (0..here.len() * 8).filter(|number| here[number / 8] >> (number % 8) & 1 == 1) {
+            let number = number as u64;
+            if self.copied.contains(&number) {
+                continue;
+            }
+            if self.copy(from, number * source.piece_bytes, source.piece_bytes).is_ok() {
+                self.copied.insert(number);
+            }
+            if began.elapsed() >= STEP {
+                return;
             }
         }
     }
 
     /// Copies all else of the whole file.
-    pub async fn finish(mut self, mut whole: File, progress: &FileProgress) -> io::Result<()> {
-        let length = self.piece.len() as u64;
-        let mut hashes =
-            progress.piece_hashes.chunks_exact(blake3::OUT_LEN).filter(|_| progress.piece_bytes == length);
-        for at in (0..progress.bytes_total).step_by(self.piece.len()) {
-            if hashes.next().zip(self.copied.get(&at)).is_some_and(|(wanted, copied)| copied == wanted) {
-                continue;
+    pub async fn finish(self, whole: File, progress: &FileProgress) -> io::Result<()> {
+        let length = self.source.piece_bytes;
+        // The peer sends a hash for each of the first pieces that have the usual length. Only those lie where they were expected.
+        let unchanged = match Source::of(&whole, progress) == Some(self.source) {
+            true => (progress.piece_hashes.len() / blake3::OUT_LEN) as u64,
+            false => 0,
+        };
+        for number in 0..progress.bytes_total.div_ceil(length) {
+            if number >= unchanged || !self.copied.contains(&number) {
+                let at = number * length;
+                self.copy(&whole, at, length.min(progress.bytes_total - at))?;
+                tokio::task::yield_now().await;
             }
-            whole.seek(SeekFrom::Start(at))?;
-            self.to.seek(SeekFrom::Start(at))?;
-            let bytes = length.min(progress.bytes_total - at);
-            if io::copy(&mut (&whole).take(bytes), &mut self.to)? < bytes {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            tokio::task::yield_now().await;
         }
         self.to.set_len(progress.bytes_total)
+    }
+
+    fn copy(&self, mut from: &File, at: u64, bytes: u64) -> io::Result<()> {
+        let mut to = &self.to;
+        if self.allocates {
+            // The write reports a full disk.
+            let _ = rustix::fs::fallocate(to, FallocateFlags::KEEP_SIZE, at, bytes);
+        }
+        from.seek(SeekFrom::Start(at))?;
+        to.seek(SeekFrom::Start(at))?;
+        match io::copy(&mut from.take(bytes), &mut to)? < bytes {
+            true => Err(io::ErrorKind::UnexpectedEof.into()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Chooses the interval between two requests for progress.
+#[derive(Default)]
+pub struct Pace {
+    bytes_done: Option<u64>,
+}
+
+impl Pace {
+    /// The interval is short if, at the rate of the `last` one, the rest of the file arrives within two long ones.
+    pub fn next_wait(&mut self, progress: &FileProgress, last: Duration) -> Duration {
+        let FileProgress { bytes_done, bytes_total, .. } = *progress;
+        let gained =
+            self.bytes_done.replace(bytes_done).map_or(0, |before| bytes_done.saturating_sub(before));
+        let arrives = u128::from(gained) * 2 * LOOK_EVERY.as_millis() / last.as_millis();
+        let left = u128::from(bytes_total.saturating_sub(bytes_done));
+        if (1..=arrives).contains(&left) { LOOK_NEAR_END } else { LOOK_EVERY }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt;
+
     use super::*;
 
     fn file(bytes: &[u8]) -> File {
         tempfile::tempfile().inspect(|file| file.write_all_at(bytes, 0).unwrap()).unwrap()
     }
 
-    #[tokio::test]
-    async fn a_piece_is_copied_again_unless_the_table_has_it_as_it_was_copied() {
-        let to = file(b"");
-        let mut ahead = Ahead { to: to.try_clone().unwrap(), copied: HashMap::new(), piece: vec![0; 2] };
-        let piece_hashes =
-            [b"aa", b"bb", b"cc", b"d\0"].iter().flat_map(|piece| *blake3::hash(*piece).as_bytes()).collect();
-        let progress = FileProgress {
+    fn progress(device_version: u64, hashes: usize) -> FileProgress {
+        let (pieces_here, piece_hashes) = (vec![0b11011], vec![0; hashes * blake3::OUT_LEN]);
+        FileProgress {
+            device_version,
             piece_bytes: 2,
-            pieces_here: vec![0b11011],
+            pieces_here,
             piece_hashes,
             bytes_total: 7,
-            ..FileProgress::default()
-        };
-        ahead.step(&file(b"aaXX..d\0YY"), &progress);
-        // The first one is not looked at again.
-        ahead.finish(file(b"..bbccd\0"), &progress).await.unwrap();
-        (&to).rewind().unwrap();
-        assert_eq!(io::read_to_string(to).unwrap(), "aabbccd");
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn requests_are_frequent_only_while_the_end_is_near() {
+        let (mut pace, mut wait) = (Pace::default(), LOOK_EVERY);
+        for (bytes_done, millis) in [(500, 250), (600, 250), (800, 50), (840, 50), (840, 250), (1000, 250)] {
+            wait =
+                pace.next_wait(&FileProgress { bytes_done, bytes_total: 1000, ..Default::default() }, wait);
+            assert_eq!(wait.as_millis(), millis, "at {bytes_done}");
+        }
+    }
+
+    /// The peer's file changes in every piece, so the output shows when each one was copied.
+    #[tokio::test]
+    async fn only_pieces_of_the_final_version_are_kept() {
+        for (case, last, is_same_file, expected) in [
+            ("unchanged", progress(5, 4), true, "aabbCCd"),
+            ("a piece was replaced", progress(6, 4), true, "AABBCCD"),
+            ("an older peer took over", progress(0, 4), true, "AABBCCD"),
+            ("pieces of uneven length", progress(5, 1), true, "aaBBCCD"),
+            ("another file", progress(5, 4), false, "AABBCCD"),
+        ] {
+            let (from, to) = (file(b"aabb..d\0YY"), file(b""));
+            let mut ahead = Ahead::new(Source::of(&from, &progress(5, 0)).unwrap(), &to).unwrap();
+            ahead.step(&from, &progress(5, 0));
+            let whole = if is_same_file { from } else { file(b"") };
+            whole.write_all_at(b"AABBCCD\0", 0).unwrap();
+            ahead.finish(whole, &last).await.unwrap();
+            (&to).rewind().unwrap();
+            assert_eq!(io::read_to_string(to).unwrap(), expected, "{case}");
+        }
     }
 }

@@ -29,7 +29,7 @@ use futures_util::{StreamExt, stream};
 use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
 
-use self::ahead::Ahead;
+use self::ahead::{Ahead, Pace};
 use self::args::Priority;
 use self::checksum::hex;
 use self::output::{Draft, Target};
@@ -338,6 +338,7 @@ async fn from_peer(
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
     let mut once = single_response(&first);
     let (mut begun, mut so_far): (Option<(Draft, Ahead)>, _) = (None, None);
+    let (mut wait, mut pace) = (LOOK_EVERY, Pace::default());
     loop {
         let copying = async {
             let (from, progress) = so_far.take()?;
@@ -349,7 +350,7 @@ async fn from_peer(
             begun = Some((draft, step.await.ok()?));
             Some(())
         };
-        let (answer, _) = tokio::join!(ask_once(client, ask.clone()), copying);
+        let (answer, _) = tokio::join!(ask_once(client, ask.clone(), wait), copying);
         let notices = answer.iter().flat_map(|(progress, _)| &progress.notices);
         for notice in notices.filter(|notice| said.is_first(notice)) {
             bar.suspend(|| eprintln!("d7y: {notice}"));
@@ -375,6 +376,7 @@ async fn from_peer(
                     });
                     ask.ahead = begun.is_some();
                 }
+                wait = if ask.ahead { pace.next_wait(&progress, wait) } else { LOOK_EVERY };
                 so_far = from.zip(Some(progress));
             }
             // Another version has taken its place.
@@ -407,8 +409,9 @@ fn single_response(first: &GetFile) -> Option<GetFile> {
 async fn ask_once(
     client: &LocalClient,
     ask: GetFile,
+    wait: Duration,
 ) -> Result<(FileProgress, Option<std::fs::File>), ClientError> {
-    node_peer::unless_forwarded(client, client.get_file(ask, LOOK_EVERY, ANSWER_WITHIN)).await
+    node_peer::unless_forwarded(client, client.get_file(ask, wait, ANSWER_WITHIN)).await
 }
 
 fn failed(error: ClientError) -> Failed {

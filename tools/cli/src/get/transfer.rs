@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::checksum::hex;
 use super::output::{Draft, Target};
-use super::{Failed, SIGNALLED, ask_once, bar, failed, from_peer, say};
+use super::{Failed, LOOK_EVERY, SIGNALLED, ask_once, bar, failed, from_peer, say};
 use crate::signals;
 
 /// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
@@ -79,7 +79,7 @@ pub(super) async fn receive(
         }
         let rest = GetFile { file: whole.file.clone(), send_from: Some(at), ..ask.clone() };
         // Without bytes while the peer fetches again what it has evicted meanwhile.
-        let (next, _) = ask_once(client, rest).await.map_err(failed)?;
+        let (next, _) = ask_once(client, rest, LOOK_EVERY).await.map_err(failed)?;
         if next.done && next.sent.is_empty() {
             return Err(failed(ClientError::Malformed));
         }
