@@ -141,7 +141,7 @@ impl Engine {
         };
         let rechecker = rechecker(&context, &upstream, &tasks);
         let this = Arc::new(Self {
-            origin_reads: origin_reads(&config, ranges, &store, &upstream.trust),
+            origin_reads: origin_reads(&config, ranges, &upstream),
             dedup: Dedup::new(store.clone(), upstream.trust.clone(), config.background),
             config,
             store,
@@ -429,14 +429,9 @@ fn rechecker(context: &FetchContext, upstream: &Upstream, tasks: &Tasks) -> Rech
     }
 }
 
-fn origin_reads(
-    config: &EngineConfig,
-    ranges: Ranges,
-    store: &Arc<Store>,
-    trust: &Arc<Trust>,
-) -> OriginReads {
+fn origin_reads(config: &EngineConfig, ranges: Ranges, upstream: &Upstream) -> OriginReads {
     let Ranges { origin, metrics, rates, .. } = ranges.clone();
-    let (store, trust) = (store.clone(), trust.clone());
+    let Upstream { store, trust, workers, .. } = upstream.clone();
     let EngineConfig { zstd_level, layer_connections, .. } = *config;
     OriginReads {
         origin,
@@ -445,6 +440,7 @@ fn origin_reads(
         metrics,
         rates,
         ranges,
+        workers,
         zstd_level,
         layer_connections,
         devices: !config.seed,

@@ -23,10 +23,10 @@ use crate::fetch::Fetcher;
 use crate::metrics::{Metrics, Source};
 use crate::openings::{Reporter, WORKING_EVERY};
 use crate::pipeline::Workers;
+use crate::pipeline::staged::{Destination, Staged, Step};
 use crate::progress::Provenance;
 use crate::rates::Rates;
 use crate::seeds::SeedBook;
-use crate::staged::{Destination, Staged, Step};
 use crate::trust::Trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -45,7 +45,6 @@ pub mod seeds;
 mod shown;
 mod slots;
 mod small;
-mod staged;
 pub mod starts;
 pub mod tally;
 pub mod traces;
@@ -57,4 +56,4 @@ mod testing;
 
 pub use access::{Access, PrivateContent};
 pub use content::{is_guarded, is_local, is_named_by_diff_id};
-pub use staged::may_be_staged;
+pub use pipeline::staged::may_be_staged;

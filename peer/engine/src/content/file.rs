@@ -9,11 +9,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_image::{Chunk, Codec, LayerIndex};
+use d7y_image::{Codec, LayerIndex};
 use d7y_origin::{FileAccess, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion};
+use parking_lot::Mutex;
 
 use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
@@ -23,7 +24,7 @@ use crate::fetch::Fetcher;
 use crate::meter::Meter;
 use crate::names::Name;
 use crate::openings::Reporter;
-use crate::pipeline::FileDigest;
+use crate::pipeline::{FileDigest, FilePieces, keep_verified};
 use crate::progress::Provenance;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
@@ -162,19 +163,27 @@ impl OriginReads {
             OpenFailure::new(FailureCode::Misnamed, problem)
         };
         let bytes = file.version.bytes.unwrap_or_default();
-        while pieces.bytes < bytes {
-            let mut buffer = Buffer::new(piece_bytes(&file.version) as usize);
-            if reporter.given_up.is_cancelled() {
-                return Err(OpenFailure::new(FailureCode::Unavailable, "the import was broken off"));
+        let reports = reporter.clone();
+        let mut writes = self.writes(&pieces, move |_| reports.working());
+        let mut read = || {
+            while pieces.bytes < bytes {
+                let mut buffer = Buffer::new(piece_bytes(&file.version) as usize);
+                if reporter.given_up.is_cancelled() {
+                    return Err(OpenFailure::new(FailureCode::Unavailable, "the import was broken off"));
+                }
+                let length = (bytes - pieces.bytes).min(buffer.len() as u64) as usize;
+                from.read_exact_at(&mut buffer[..length], pieces.bytes).map_err(|error| {
+                    match error.kind() {
+                        io::ErrorKind::UnexpectedEof => changed(),
+                        _ => OpenFailure::internal(&error),
+                    }
+                })?;
+                writes.push(pieces.add(buffer, length)).map_err(kept_not)?;
             }
-            let length = (bytes - pieces.bytes).min(buffer.len() as u64) as usize;
-            from.read_exact_at(&mut buffer[..length], pieces.bytes).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => changed(),
-                _ => OpenFailure::internal(&error),
-            })?;
-            pieces.push(&self.store, buffer, length).map_err(kept_not)?;
-            reporter.working();
-        }
+            Ok(())
+        };
+        let read = read();
+        writes.flush().map_err(kept_not).and(read)?;
         if from.read_at(&mut [0], bytes).map_err(|error| OpenFailure::internal(&error))? > 0 {
             return Err(changed());
         }
@@ -204,8 +213,36 @@ impl OriginReads {
         &self,
         pieces: &mut FileRead,
         file: &FileRef,
+        body: Body,
+        reporter: &Reporter,
+    ) -> Result<(), OpenFailure> {
+        let (staging, trust, reports) = (pieces.staging.clone(), self.trust.clone(), reporter.clone());
+        let sealed = Mutex::new(None::<(u32, Instant)>);
+        let mut writes = self.writes(pieces, move |count| {
+            reports.staged(count);
+            // Signs now and then what is there, for followers.
+            let mut sealed = sealed.lock();
+            if sealed.is_none_or(|(last, at)| at.elapsed() >= SEAL_AFTER || count >= last + count / SEAL_PART)
+            {
+                let task = staging.reference().task();
+                reports.sealed(count, trust.seal_pieces(task, &staging.hash_of_records(count)));
+                *sealed = Some((count, Instant::now()));
+            }
+        });
+        let read = Self::cut_pieces(pieces, file, body, reporter, &mut writes);
+        writes.flush().map_err(kept_not).and(read)
+    }
+
+    fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {
+        FilePieces::new(self.store.clone(), pieces.staging.clone(), &self.workers, written)
+    }
+
+    fn cut_pieces(
+        pieces: &mut FileRead,
+        file: &FileRef,
         mut body: Body,
         reporter: &Reporter,
+        writes: &mut FilePieces,
     ) -> Result<(), OpenFailure> {
         let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
         loop {
@@ -221,24 +258,11 @@ impl OriginReads {
                 reporter.supplied();
                 // Not before: what was there is given under this name only once its registry has sent something.
                 reporter.came(|| Provenance::Registry(file.clone().into()));
-                let count = pieces.push(&self.store, buffer, filled).map_err(kept_not)?;
-                reporter.staged(count);
-                self.seal(pieces, reporter);
+                writes.push(pieces.add(buffer, filled)).map_err(kept_not)?;
             }
             if filled < length {
                 return Ok(());
             }
-        }
-    }
-
-    /// Signs now and then what is there, for those who follow.
-    fn seal(&self, pieces: &mut FileRead, reporter: &Reporter) {
-        let count = pieces.staging.len();
-        let is_due = pieces.sealed_at.is_none_or(|last| last.elapsed() >= SEAL_AFTER);
-        if is_due || count >= pieces.sealed + count / SEAL_PART {
-            let task = pieces.staging.reference().task();
-            reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.hash_of_records(count)));
-            (pieces.sealed, pieces.sealed_at) = (count, Some(Instant::now()));
         }
     }
 
@@ -303,11 +327,8 @@ impl OriginReads {
                 let problem = "the file's origin has other bytes than the ones that are known";
                 return Err(OpenFailure::new(FailureCode::Changed, problem));
             }
-            let uncached = match self.store.keep(task, number, &data, &data) {
-                Ok(()) => None,
-                Err(StoreError::Full(_)) => Some(Bytes::from(data)),
-                Err(error) => return Err(OpenFailure::internal(&error)),
-            };
+            let uncached = keep_verified(&self.store, task, number, Some(&data), &data);
+            let uncached = uncached.map_err(|error| OpenFailure::internal(&error))?;
             fetcher.settled_from_origin(task, number, uncached);
         }
         Ok(missing.end)
@@ -325,8 +346,6 @@ struct FileRead {
     /// The hash of the piece that a resumed read begins with, until the origin has sent the same. An older peer may have signed
     /// pieces of another response.
     overlap: Option<ChunkHash>,
-    sealed: u32,
-    sealed_at: Option<Instant>,
 }
 
 impl FileRead {
@@ -338,15 +357,7 @@ impl FileRead {
         let last = last.map(|(chunk, _)| (chunk.device_range().offset, chunk.hash));
         // Whether the last one was whole nobody knows.
         staging.truncate(staging.len().saturating_sub(1)).map_err(failed)?;
-        let mut this = Self {
-            hash: FileDigest::new(),
-            bytes: 0,
-            piece_bytes: None,
-            overlap: None,
-            sealed: 0,
-            sealed_at: None,
-            staging,
-        };
+        let mut this = Self { hash: FileDigest::new(), bytes: 0, piece_bytes: None, overlap: None, staging };
         while let Some((chunk, place)) = this.staging.chunk(this.count()) {
             let mut data = vec![0; chunk.bytes() as usize];
             let is_read =
@@ -374,35 +385,14 @@ impl FileRead {
         self.piece_bytes.map_or(0, |length| (self.bytes / length) as u32)
     }
 
-    /// Adds the first bytes of a buffer as a piece, padded to whole blocks; returns how many there are.
-    fn push(
-        &mut self,
-        store: &d7y_store::Store,
-        mut buffer: Buffer,
-        filled: usize,
-    ) -> Result<u32, StoreError> {
+    /// Counts and hashes the first bytes of a buffer. Returns them as a piece, padded to whole blocks.
+    fn add(&mut self, mut buffer: Buffer, filled: usize) -> Bytes {
         let padded = filled.next_multiple_of(BLOCK_BYTES as usize);
         buffer[filled..padded].fill(0);
         let buffer = buffer.freeze();
         self.hash.update(buffer.slice(..filled));
-        let data = &buffer[..padded];
-        let last = self.staging.len().checked_sub(1).and_then(|last| self.staging.chunk(last));
-        let (device_block, pack_offset) = last.map_or((0, 0), |(last, _)| {
-            (last.device_block + last.blocks, last.pack_offset + u64::from(last.frame_bytes))
-        });
-        let is_zero = data.iter().all(|byte| *byte == 0);
-        let (codec, hash) = match is_zero {
-            true => (Codec::Zero, ChunkHash([0; 32])),
-            false => (Codec::Raw, ChunkHash(*blake3::hash(data).as_bytes())),
-        };
-        let frame = if is_zero { &[][..] } else { data };
-        let (blocks, frame_bytes) = ((padded as u64 / BLOCK_BYTES) as u32, frame.len() as u32);
-        let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
-        let count = store.push(&self.staging, chunk, frame, frame)? + 1;
-        // This peer has read it itself.
-        self.staging.prove(count)?;
         self.bytes += filled as u64;
-        Ok(count)
+        buffer.slice(..padded)
     }
 }
 

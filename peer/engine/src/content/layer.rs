@@ -1,18 +1,15 @@
 //! Reading a layer from its origin: once, front to back, while chunks flow on.
 
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use d7y_image::{
-    BuildError, BuildOptions, Checkpoint, Chunk, ChunkSink, Codec, LayerIndex, build_erofs_layer,
-    build_layer, rebuild_layer,
+    BuildError, BuildOptions, Checkpoint, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
+    rebuild_layer,
 };
 use d7y_origin::BlobStream;
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Bitmap, Layer, Staging, Store, StoreError};
+use d7y_store::{Bitmap, Layer, StoreError};
 use d7y_types::{FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
@@ -22,12 +19,9 @@ use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::meter::Meter;
 use crate::openings::Reporter;
+use crate::pipeline::sinks::{MissingSink, StagingSink};
 use crate::progress::Provenance;
 
-/// While more chunks are under way, followers are woken once for this many.
-const REPORT_CHUNKS: u32 = 8;
-/// The same while they are sent no chunks, and only learn of the progress.
-const REPORT_WITHHELD_CHUNKS: u32 = 128;
 /// A layer gets two workers, and one more for each this many bytes of its blob: an image's many small layers are built at
 /// the same time, and each worker has about 2 MiB of tables and buffers.
 const BYTES_PER_WORKER: u64 = 16 << 20;
@@ -89,14 +83,7 @@ impl OriginReads {
     ) -> Built<Arc<Layer>> {
         let staging = stage(&self.store, &layer.into()).await?;
         reporter.staging(&staging);
-        let mut sink = StagingSink {
-            store: self.store.clone(),
-            staging: staging.clone(),
-            reporter: reporter.clone(),
-            staged: 0,
-            reported: 0,
-            is_origin_the_limit: None,
-        };
+        let mut sink = StagingSink::new(self.store.clone(), staging.clone(), reporter.clone());
         let is_uncompressed = self.store.keeps_uncompressed(layer.size);
         let options = self.options_for(layer, is_uncompressed);
         let (this, reference) = (self.clone(), layer.clone());
@@ -291,38 +278,6 @@ async fn checkpoint_before(layer: &Arc<Layer>, chunk: u32) -> Result<Option<Chec
     found.map_err(|error: StoreError| OpenFailure::internal(&error))
 }
 
-struct StagingSink {
-    store: Arc<Store>,
-    staging: Arc<Staging>,
-    reporter: Reporter,
-    /// The number of chunks that are staged, and the number that followers know of.
-    staged: u32,
-    reported: u32,
-    /// Present for an uncompressed layer, whose chunks go to followers only while this is true.
-    is_origin_the_limit: Option<Arc<AtomicBool>>,
-}
-
-impl ChunkSink for StagingSink {
-    fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
-        self.store.push_needed(&self.staging, *chunk, frame, data).map_err(io::Error::other)?;
-        self.staged = number + 1;
-        if self.reported == 0 || self.staged - self.reported >= REPORT_CHUNKS {
-            self.flush();
-        }
-        Ok(())
-    }
-
-    fn flush(&mut self) {
-        let withholds = self.is_origin_the_limit.as_ref().is_some_and(|is| !is.load(Ordering::Relaxed));
-        let least = if withholds && self.reported > 0 { REPORT_WITHHELD_CHUNKS } else { 1 };
-        if self.staged - self.reported >= least {
-            self.reported = self.staged;
-            self.reporter.withhold_chunks(withholds);
-            self.reporter.staged(self.staged);
-        }
-    }
-}
-
 /// The result of one origin reply for a layer whose index is known.
 struct ReadAgain {
     built: Result<LayerIndex, BuildError>,
@@ -336,58 +291,4 @@ fn changed() -> OpenFailure {
     let problem = "the layer no longer yields the chunks in its index: the registry has changed it, or the index was built by \
                    another version; push the image anew, or, once the registry has the right one, restart this peer";
     OpenFailure::new(FailureCode::Changed, problem)
-}
-
-/// Keeps what is missing, up to the last of it, and reads on past what is something else: only the whole reply shows whose
-/// fault that is.
-struct MissingSink {
-    layer: Arc<Layer>,
-    chunks: Arc<[Chunk]>,
-    store: Arc<Store>,
-    fetcher: Fetcher,
-    devices: bool,
-    /// The last chunk that was missing at first.
-    last: u32,
-    /// Ends at the first chunk that is something else.
-    is_part: bool,
-    other_chunks: bool,
-    is_done: bool,
-}
-
-impl MissingSink {
-    /// True when the known table has no compressed chunk. The frames must be made as they were, whatever the settings are now.
-    fn is_uncompressed(&self) -> bool {
-        self.chunks.iter().all(|chunk| chunk.codec != Codec::Zstd)
-    }
-}
-
-impl ChunkSink for MissingSink {
-    fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
-        let known = self.chunks.get(number as usize);
-        let Some(known) = known.filter(|known| known.hash == chunk.hash && known.blocks == chunk.blocks)
-        else {
-            self.other_chunks = true;
-            return if self.is_part { Err(io::Error::other("it has another chunk here")) } else { Ok(()) };
-        };
-        if number > self.last && !self.other_chunks {
-            self.is_done = true;
-            return Err(io::Error::other("nothing is missing any more"));
-        }
-        let here = if self.devices { self.layer.readable() } else { self.layer.shareable() };
-        if here.get(number) {
-            return Ok(());
-        }
-        // The frame may differ in its compression; then only the uncompressed form is of use.
-        let kept = match known == chunk {
-            true => self.store.keep(&self.layer, number, frame, data),
-            false => self.store.keep_data(&self.layer, number, data),
-        };
-        let uncached = match kept {
-            Ok(()) => None,
-            Err(StoreError::Full(_)) => Some(Bytes::copy_from_slice(data)),
-            Err(error) => return Err(io::Error::other(error)),
-        };
-        self.fetcher.settled_from_origin(&self.layer, number, uncached);
-        Ok(())
-    }
 }

@@ -31,6 +31,7 @@ use crate::fetch::Fetcher;
 use crate::metrics::Metrics;
 use crate::names::Name;
 use crate::openings::Reporter;
+use crate::pipeline::Workers;
 use crate::rates::Rates;
 use crate::trust::Trust;
 
@@ -43,6 +44,7 @@ pub struct OriginReads {
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
     pub ranges: Ranges,
+    pub workers: Workers,
     pub zstd_level: i32,
     pub layer_connections: usize,
     /// True when this peer's layers are mounted, rather than only passed on.

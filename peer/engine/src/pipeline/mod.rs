@@ -1,11 +1,15 @@
-//! The stages that a piece from another peer passes after it was received: decode, verify, write and commit.
+//! The stages that every piece passes after it was received: decode, verify, write and commit. No other module writes a piece.
 //!
 //! The stages overlap with receiving, and run on as many cores as the process may use. [`Workers`] are the threads, which all tasks
-//! share. A piece that was requested by its index goes through [`keep`], in any order. Pieces that arrive before their index are
-//! verified in any order too, and [`Ordered`] commits them in sequence. [`FileDigest`] hashes a whole file beside these stages.
+//! share. A piece that was requested by its index goes through [`keep`], in any order. Pieces without an index are hashed in any order
+//! too, and [`ordered`] commits them in sequence: [`staged`] takes those of a peer, and [`FilePieces`] those of an origin.
+//! [`FileDigest`] hashes a whole file beside these stages. The layer builder has its own workers, and ends in one of the [`sinks`].
 
 mod digest;
+mod file;
 mod ordered;
+pub(crate) mod sinks;
+pub(crate) mod staged;
 mod workers;
 
 use bytes::Bytes;
@@ -13,7 +17,7 @@ use d7y_image::Chunk;
 use d7y_store::{Layer, Store, StoreError};
 
 pub use self::digest::FileDigest;
-pub use self::ordered::Ordered;
+pub use self::file::FilePieces;
 pub use self::workers::Workers;
 use crate::failure::chain;
 
@@ -27,12 +31,29 @@ pub(crate) enum Settled {
 /// Decodes, verifies and stores a frame.
 pub(crate) fn keep(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, frame: &[u8]) -> Settled {
     let Ok(data) = d7y_store::verified(chunk, frame) else { return Settled::Rejected };
-    match store.keep(layer, number, frame, &data) {
-        Ok(()) => Settled::Kept,
-        Err(StoreError::Full(_)) => Settled::Uncached(data.into_owned().into()),
+    match keep_verified(store, layer, number, Some(frame), &data) {
+        Ok(uncached) => uncached.map_or(Settled::Kept, Settled::Uncached),
         Err(error) => {
             tracing::error!(error = chain(&error), "a chunk could not be written and is served uncached");
             Settled::Uncached(data.into_owned().into())
         }
+    }
+}
+
+/// Stores a verified chunk, with its frame if that is the one in the index. Returns the data if the store has no space for it.
+pub(crate) fn keep_verified(
+    store: &Store,
+    layer: &Layer,
+    number: u32,
+    frame: Option<&[u8]>,
+    data: &[u8],
+) -> Result<Option<Bytes>, StoreError> {
+    let kept = match frame {
+        Some(frame) => store.keep(layer, number, frame, data),
+        None => store.keep_data(layer, number, data),
+    };
+    match kept {
+        Err(StoreError::Full(_)) => Ok(Some(Bytes::copy_from_slice(data))),
+        kept => kept.map(|()| None),
     }
 }

@@ -75,9 +75,23 @@ impl<T: Send + 'static, E: Send + 'static> Ordered<T, E> {
         if self.finished == self.submitted {
             return None;
         }
-        let result = self.results.recv().await?;
+        self.results.recv().await.map(|result| self.count(result))
+    }
+
+    /// Takes the results that are there, and blocks for more until `is_enough` or all steps are finished. Returns the first error.
+    pub fn block_until(&mut self, is_enough: impl Fn(&Self) -> bool) -> Result<(), E> {
+        while self.finished < self.submitted {
+            let result =
+                if is_enough(self) { self.results.try_recv().ok() } else { self.results.blocking_recv() };
+            let Some(result) = result else { break };
+            self.count(result)?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, result: Result<T, E>) -> Result<T, E> {
         self.finished = if result.is_ok() { self.finished + 1 } else { self.submitted };
-        Some(result)
+        result
     }
 }
 

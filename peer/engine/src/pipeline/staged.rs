@@ -15,7 +15,8 @@ use crate::content::stage;
 use crate::failure::OpenFailure;
 use crate::metrics::{Metrics, Source};
 use crate::openings::Reporter;
-use crate::pipeline::{Ordered, Workers};
+use crate::pipeline::ordered::Ordered;
+use crate::pipeline::workers::Workers;
 use crate::trust::Trust;
 
 /// Chunks taken in advance, in order. A full disk ends the taking; what is missing is fetched later.

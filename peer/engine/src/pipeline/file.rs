@@ -1,0 +1,77 @@
+//! Pieces of a file that a blocking thread reads from an origin or a local file. Workers hash them, and append them in order.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_image::{Chunk, Codec};
+use d7y_store::{Staging, Store, StoreError};
+use d7y_types::{BLOCK_BYTES, ChunkHash};
+
+use super::ordered::Ordered;
+use super::workers::Workers;
+
+/// Call [`Self::flush`] before the staging files are used in any other way.
+pub struct FilePieces {
+    writer: Arc<Writer>,
+    steps: Ordered<(), StoreError>,
+}
+
+struct Writer {
+    store: Arc<Store>,
+    staging: Arc<Staging>,
+    written: Box<dyn Fn(u32) + Send + Sync>,
+}
+
+impl FilePieces {
+    /// `written` is called after each piece, with the number of pieces that are staged.
+    pub fn new(
+        store: Arc<Store>,
+        staging: Arc<Staging>,
+        workers: &Workers,
+        written: impl Fn(u32) + Send + Sync + 'static,
+    ) -> Self {
+        let panicked =
+            || StoreError::Io { path: "staging".into(), source: io::Error::other("a worker panicked") };
+        Self {
+            writer: Arc::new(Writer { store, staging, written: Box::new(written) }),
+            steps: Ordered::new(workers, panicked),
+        }
+    }
+
+    /// Queues a piece of whole blocks. Blocks while the byte budget is used up. An error is that of an earlier piece, and ends the file.
+    pub fn push(&mut self, data: Bytes) -> Result<(), StoreError> {
+        self.steps.block_until(Ordered::has_room)?;
+        let writer = self.writer.clone();
+        self.steps.submit(data.len(), move || {
+            let hash = data.iter().any(|byte| *byte != 0).then(|| ChunkHash(*blake3::hash(&data).as_bytes()));
+            move || writer.append(&data, hash)
+        });
+        Ok(())
+    }
+
+    /// Blocks until all pieces are written.
+    pub fn flush(mut self) -> Result<(), StoreError> {
+        self.steps.block_until(|_| false)
+    }
+}
+
+impl Writer {
+    /// A piece of zeros has no hash.
+    fn append(&self, data: &[u8], hash: Option<ChunkHash>) -> Result<(), StoreError> {
+        let Self { store, staging, written } = self;
+        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+        let (device_block, pack_offset) = last.map_or((0, 0), |(last, _)| {
+            (last.device_block + last.blocks, last.pack_offset + u64::from(last.frame_bytes))
+        });
+        let (codec, hash, frame) =
+            hash.map_or((Codec::Zero, ChunkHash([0; 32]), &[][..]), |hash| (Codec::Raw, hash, data));
+        let (blocks, frame_bytes) = ((data.len() as u64 / BLOCK_BYTES) as u32, frame.len() as u32);
+        let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
+        let count = store.push(staging, chunk, frame, frame)? + 1;
+        // This peer has read it itself.
+        staging.prove(count)?;
+        written(count);
+        Ok(())
+    }
+}

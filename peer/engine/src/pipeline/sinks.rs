@@ -1,0 +1,104 @@
+//! The last stage of the layer builder: writes its chunks to the store, in order.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use d7y_image::{Chunk, ChunkSink, Codec};
+use d7y_store::{Layer, Staging, Store};
+
+use super::keep_verified;
+use crate::fetch::Fetcher;
+use crate::openings::Reporter;
+
+/// While more chunks are under way, followers are woken once for this many.
+const REPORT_CHUNKS: u32 = 8;
+/// The same while they are sent no chunks, and only learn of the progress.
+const REPORT_WITHHELD_CHUNKS: u32 = 128;
+
+/// Appends the chunks of a layer that has no index yet.
+pub struct StagingSink {
+    store: Arc<Store>,
+    staging: Arc<Staging>,
+    reporter: Reporter,
+    /// The number of chunks that are staged, and the number that followers know of.
+    staged: u32,
+    reported: u32,
+    /// Present for an uncompressed layer, whose chunks go to followers only while this is true.
+    pub is_origin_the_limit: Option<Arc<AtomicBool>>,
+}
+
+impl StagingSink {
+    pub fn new(store: Arc<Store>, staging: Arc<Staging>, reporter: Reporter) -> Self {
+        Self { store, staging, reporter, staged: 0, reported: 0, is_origin_the_limit: None }
+    }
+}
+
+impl ChunkSink for StagingSink {
+    fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
+        self.store.push_needed(&self.staging, *chunk, frame, data).map_err(io::Error::other)?;
+        self.staged = number + 1;
+        if self.reported == 0 || self.staged - self.reported >= REPORT_CHUNKS {
+            self.flush();
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) {
+        let withholds = self.is_origin_the_limit.as_ref().is_some_and(|is| !is.load(Ordering::Relaxed));
+        let least = if withholds && self.reported > 0 { REPORT_WITHHELD_CHUNKS } else { 1 };
+        if self.staged - self.reported >= least {
+            self.reported = self.staged;
+            self.reporter.withhold_chunks(withholds);
+            self.reporter.staged(self.staged);
+        }
+    }
+}
+
+/// Keeps what is missing, up to the last of it, and reads on past what is something else: only the whole reply shows whose
+/// fault that is.
+pub struct MissingSink {
+    pub layer: Arc<Layer>,
+    pub chunks: Arc<[Chunk]>,
+    pub store: Arc<Store>,
+    pub fetcher: Fetcher,
+    pub devices: bool,
+    /// The last chunk that was missing at first.
+    pub last: u32,
+    /// Ends at the first chunk that is something else.
+    pub is_part: bool,
+    pub other_chunks: bool,
+    pub is_done: bool,
+}
+
+impl MissingSink {
+    /// True when the known table has no compressed chunk. The frames must be made as they were, whatever the settings are now.
+    pub fn is_uncompressed(&self) -> bool {
+        self.chunks.iter().all(|chunk| chunk.codec != Codec::Zstd)
+    }
+}
+
+impl ChunkSink for MissingSink {
+    fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
+        let known = self.chunks.get(number as usize);
+        let Some(known) = known.filter(|known| known.hash == chunk.hash && known.blocks == chunk.blocks)
+        else {
+            self.other_chunks = true;
+            return if self.is_part { Err(io::Error::other("it has another chunk here")) } else { Ok(()) };
+        };
+        if number > self.last && !self.other_chunks {
+            self.is_done = true;
+            return Err(io::Error::other("nothing is missing any more"));
+        }
+        let here = if self.devices { self.layer.readable() } else { self.layer.shareable() };
+        if here.get(number) {
+            return Ok(());
+        }
+        // The frame may differ in its compression; then only the uncompressed form is of use.
+        let frame = (known == chunk).then_some(frame);
+        let uncached =
+            keep_verified(&self.store, &self.layer, number, frame, data).map_err(io::Error::other)?;
+        self.fetcher.settled_from_origin(&self.layer, number, uncached);
+        Ok(())
+    }
+}
