@@ -18,7 +18,8 @@ use super::site::{Site, tool};
 const REVISIONS: [(&str, &str); 4] = [("main", "a"), ("v1", "b"), ("refs/pr/1", "c"), ("a/b", "d")];
 const FIVE_MINUTES: Duration = Duration::from_secs(300);
 
-/// Every repository of this hub has the same paths. Those named `gated` need the token `hf_good`.
+/// Every repository of this hub has the same paths. Those named `gated` need the token `hf_good`. In place of a file, `portal`
+/// sends a sign-in page, `sso` redirects to one, and `short` sends fewer bytes than it lists.
 struct Hub {
     /// Files that end with `.bin` are in Git LFS.
     paths: Vec<String>,
@@ -66,6 +67,16 @@ impl Hub {
                 let is_d7y = request.header("user-agent").is_some_and(|agent| agent.starts_with("d7y"));
                 assert!(!is_d7y || request.header("authorization").is_none());
                 return request.file("ETag: \"stored\"", &large(&path.join("/")));
+            }
+            ["sign-in"] | ["hub", "org", "portal", "resolve", ..] => {
+                return Message::new("200\nContent-Type: text/html", "<html>sign in</html>");
+            }
+            ["hub", "org", "sso", "resolve", ..] => {
+                let host = request.header("host").unwrap();
+                return Message::new(&format!("302\nLocation: http://{host}/sign-in"), "");
+            }
+            ["hub", "org", "short", "resolve", commit, ..] => {
+                return request.file(&format!("ETag: \"1\"\nX-Repo-Commit: {commit}"), b"short");
             }
             ["hub", rest @ ..] => rest,
             _ => return not_found("EntryNotFound"),
@@ -268,6 +279,24 @@ async fn get_lists_one_directory_and_warns_without_the_tree_api() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn get_refuses_a_hub_file_without_a_commit_or_with_another_length() {
+    let ((hub, _), site) = (Hub::new(0).start().await, Site::start().await);
+    let _node = site.peer("node", &[], allow(&hub)).await;
+    let get = get(&hub, "node");
+    for (args, expected) in [
+        ("portal", "without X-Repo-Commit"),
+        ("sso", "without X-Repo-Commit"),
+        ("short", "with 64 bytes, but sent 5"),
+        ("short -e none.sock", "with 64 bytes, but sent 5"),
+    ] {
+        let script =
+            format!("if {get} -o out hf://org/{args} 2>&1; then false; fi; test ! -e out/config.json");
+        let said = site.sh(None, &script).await;
+        assert!(said.contains(expected), "{args}: {said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn get_agrees_with_hf_download_on_names_revisions_and_tokens() {
     let Some(_) = tool("python/bin/hf") else { return };
     let ((hub, _), site) = (Hub::new(2).start().await, Site::start().await);
@@ -290,6 +319,8 @@ async fn get_agrees_with_hf_download_on_names_revisions_and_tokens() {
         ("HF_TOKEN_PATH=saved/token", "org/gated --repo-type space", "spaces/org/gated", true),
         ("", &format!("org/model --revision {commit}"), &format!("org/model --hf-revision {commit}"), true),
         ("", "org/model --revision missing", "org/model@missing", false),
+        ("", "org/portal config.json", "org/portal/config.json", false),
+        ("", "org/sso config.json", "org/sso/config.json", false),
     ];
     for (row, (environment, theirs, ours, succeeds)) in rows.iter().enumerate() {
         let hf = format!(

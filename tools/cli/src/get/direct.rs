@@ -27,25 +27,27 @@ pub async fn get(
     bar.set_length(version.bytes.unwrap_or_default());
     let is_http = TreeProtocol::of(&download.url).is_none();
     if !is_http || version.is_named() || digest.is_some() {
-        match write(file.whole(), digest, rate, target, bar).await {
+        match write(file.whole(), located, rate, target, bar).await {
             // The file changes, or its servers disagree on its validators. One response is still one version.
             Err(error) if is_http && matches!(error.downcast_ref(), Some(OriginError::Changed { .. })) => {}
             done => return done,
         }
     }
-    write(file.one_response(), digest, rate, target, bar).await
+    write(file.one_response(), located, rate, target, bar).await
 }
 
 async fn write(
     mut parts: Parts,
-    digest: Option<Sha256Digest>,
+    located: &Located,
     rate: u64,
     target: &Target,
     bar: &ProgressBar,
 ) -> Result<()> {
     bar.set_position(0);
     let (mut draft, mut hash, mut paid) = (target.begin()?, Sha256::new(), Instant::now());
+    let mut length = 0;
     while let Some((_, bytes)) = parts.try_next().await? {
+        length += bytes.len() as u64;
         hash.update(&bytes);
         draft.file.write_all(&bytes).context("cannot write the file")?;
         bar.inc(bytes.len() as u64);
@@ -55,7 +57,8 @@ async fn write(
         }
     }
     let found = Sha256Digest(hash.finalize().into());
-    if digest.is_some_and(|wanted| wanted != found) {
+    located.check_length(length)?;
+    if located.download().digest.is_some_and(|wanted| wanted != found) {
         bail!("the file has the digest {found}, not the one that was asked for");
     }
     bar.finish_and_clear();

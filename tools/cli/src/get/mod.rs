@@ -263,6 +263,7 @@ impl<'a> Getter<'a> {
             Ok(brought) => {
                 bar.finish_and_clear();
                 self.bars.remove(&bar);
+                located.check_length(brought.progress.bytes_total)?;
                 let progress = brought.put(target).await?;
                 self.bars.suspend(|| say(target, &progress, began.elapsed()));
                 return Ok(());

@@ -161,7 +161,9 @@ impl Repository {
     pub async fn pin(&self, url: &str) -> Result<String> {
         let pinned = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
             Resolved::File(found) => found.pin(url),
-            Resolved::Other(answer) => self.check(&answer).map(|()| None).context(self.name.path.clone())?,
+            Resolved::Other(answer) => {
+                self.check_file(&answer).map(|()| None).context(self.name.path.clone())?
+            }
         };
         Ok(pinned.unwrap_or_else(|| url.to_owned()))
     }
@@ -174,12 +176,23 @@ impl Repository {
         let (url, digest, needs_token) =
             match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
                 Resolved::File(found) => (found.file.url, found.file.digest, found.access.has_headers()),
-                Resolved::Other(answer) => self.check(&answer).map(|()| (url.to_owned(), None, true))?,
+                Resolved::Other(answer) => self.check_file(&answer).map(|()| (url.to_owned(), None, true))?,
             };
         let token = self.authorization.iter().filter(|_| needs_token).filter_map(|value| value.to_str().ok());
         let headers =
             token.map(|value| Header { name: "Authorization".into(), value: value.into() }).collect();
         Ok(Download { digest, ..Download::new(url, headers) })
+    }
+
+    /// A hub names the commit in every response for a file. A sign-in page, or a redirect to one, does not.
+    fn check_file<B>(&self, answer: &Response<B>) -> Result<()> {
+        self.check(answer)?;
+        ensure!(
+            answer.headers().contains_key("x-repo-commit"),
+            "the hub answers {} without X-Repo-Commit, so this may be a sign-in page and not the file; check the hub's endpoint and your token",
+            answer.status()
+        );
+        Ok(())
     }
 
     fn check<B>(&self, answer: &Response<B>) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use d7y_origin::{DirectFile, FileAccess, Origin, Renewal, SignedUrl};
 use futures_util::FutureExt;
 
@@ -12,13 +12,29 @@ use super::{Download, Source};
 pub struct Located {
     first: Download,
     url: SignedUrl,
+    /// The length in a hub's listing, for a file without a digest. The listing is of one commit, so the length cannot change.
+    listed_bytes: Option<u64>,
 }
 
 impl Located {
     /// `first` is where `source` has located `found`.
     pub fn new(source: &Arc<Source>, found: &Found, first: Download) -> Self {
         let renewal = first.url.contains('?').then(|| renewal(source, found, &first));
-        Self { url: SignedUrl::new(first.url.clone(), renewal), first }
+        let is_of_hub = matches!(**source, Source::Hub(_) | Source::ModelScope(_));
+        let listed_bytes = found.version.bytes.filter(|_| is_of_hub && first.digest.is_none());
+        Self { url: SignedUrl::new(first.url.clone(), renewal), first, listed_bytes }
+    }
+
+    /// Fails if a hub has listed the file with another length.
+    pub fn check_length(&self, bytes: u64) -> Result<()> {
+        match self.listed_bytes {
+            Some(listed) if listed != bytes => {
+                bail!(
+                    "the hub lists the file with {listed} bytes, but sent {bytes}; check the hub's endpoint and your token"
+                )
+            }
+            _ => Ok(()),
+        }
     }
 
     /// With the newest URL.
