@@ -149,6 +149,18 @@ impl OriginError {
         self
     }
 
+    /// True when the host could not answer, as opposed to refusing the request. A TLS error is no outage, because another server may be
+    /// answering for the host.
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Self::Connect { .. } | Self::Timeout { .. } | Self::RateLimited { .. } => true,
+            Self::Refused { status, .. } => {
+                status.is_server_error() || *status == StatusCode::REQUEST_TIMEOUT
+            }
+            _ => false,
+        }
+    }
+
     /// A short, lasting name of the kind of failure, for metrics and for the reference of errors.
     pub fn code(&self) -> &'static str {
         match self {

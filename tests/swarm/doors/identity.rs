@@ -165,6 +165,39 @@ async fn responses_without_a_validator_are_never_joined() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_copy_is_served_in_an_outage_but_not_after_a_refusal() {
+    let storage = Scripted::start(|request| Message::new(&request.path()[1..], "")).await;
+    let failure = Arc::new(parking_lot::Mutex::new(None::<String>));
+    let shown = failure.clone();
+    let origin = Scripted::start(move |request| match shown.lock().as_deref() {
+        Some(head) => Message::new(head, ""),
+        None => request.file("ETag: \"1\"", &body(1)),
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    let without_retries = |config: &mut Config| {
+        on_loopback(config);
+        config.origin.retry.attempts = std::num::NonZeroU32::MIN;
+    };
+    let _node = site.peer("node", &[], without_retries).await;
+    let url = format!("http://{}/a", origin.address);
+    assert!(get(&site, "node", &url).await.0 == Some(body(1)));
+    let redirect = |status: u16| format!("302\nLocation: http://{}/{status}", storage.address);
+    for (head, is_served) in [
+        (redirect(403), false),
+        (redirect(404), false),
+        ("451".to_owned(), false),
+        ("400".to_owned(), false),
+        (redirect(502), true),
+        ("503".to_owned(), true),
+        ("408".to_owned(), true),
+    ] {
+        *failure.lock() = Some(head.clone());
+        let (got, said) = get(&site, "node", &url).await;
+        assert!(got == is_served.then(|| body(1)), "{head}: {said}");
+    }
+}
+
 /// As after an older seed has passed on the beginning of a sign-in page.
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_pieces_of_another_response_are_not_continued() {

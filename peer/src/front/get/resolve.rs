@@ -120,10 +120,8 @@ impl Resolved {
             Err(error) => error,
         };
         let failure = of_origin(&error);
-        // After a TLS error another server may be answering for the origin.
-        let is_away = failure.code == FailureCode::Unavailable && !matches!(error, OriginError::Tls { .. });
         // Other protocols have no status that tells a refusal from an outage.
-        if !is_away || !self.is_http() || self.access.has_headers() || fresh {
+        if !error.is_outage() || !self.is_http() || self.access.has_headers() || fresh {
             return Err(failure);
         }
         self.file.version = last_version(services, &self.file).await.ok_or_else(|| failure.clone())?;

@@ -15,7 +15,8 @@ use crate::doors::site::Site;
 use crate::rig::Peer;
 
 const ORIGINS: u64 = 48;
-const REQUESTS: usize = 4;
+/// The origin refuses the last one.
+const REQUESTS: usize = 5;
 const AT_ONCE: usize = 4;
 /// Three pieces, so that half of a response leaves one in the store.
 const BYTES: usize = 150_000;
@@ -81,6 +82,8 @@ struct Model {
     redirects: usize,
     /// Of the next GET.
     fault: Option<Fault>,
+    /// The status of every response after the file is withdrawn.
+    refusal: Option<&'static str>,
 }
 
 fn pick<T: Copy>(random: &Ids, choices: &[T]) -> T {
@@ -106,12 +109,14 @@ impl Model {
             generation: 0,
             redirects: 0,
             fault: None,
+            refusal: None,
         }
     }
 
     /// What a direct request of this caller returns; nothing where it is refused.
     fn body(&self, caller: usize, generation: usize) -> Option<Vec<u8>> {
         let variant = match (self.audience, caller) {
+            _ if self.refusal.is_some() => return None,
             (Audience::Unauthorized, 0) => return None,
             (Audience::SignInPage, 0) => return Some(vec![b' '; BYTES]),
             (Audience::EachCaller | Audience::EachCallerByVary, _) => caller,
@@ -128,7 +133,7 @@ impl Model {
         let caller = CALLERS.iter().position(sends).unwrap_or(0);
         let is_download = request.method() == "GET" && request.header("range") != Some("bytes=0-0");
         match (self.body(caller, 0), self.audience, caller) {
-            (None, ..) => return Message::new("401", ""),
+            (None, ..) => return Message::new(self.refusal.unwrap_or("401"), ""),
             (Some(page), Audience::SignInPage, 0) => return chunked(Message::new("200", page), false),
             _ => {}
         }
@@ -200,7 +205,7 @@ async fn check(site: &Site, proxy: &Peer, seed: u64) {
     let answering = model.clone();
     let origin = Scripted::start(move |request| answering.lock().answer(request)).await;
     let mut history = Vec::new();
-    for _ in 0..REQUESTS {
+    for request in 1..=REQUESTS {
         let caller = pick(&random, &[0, 0, 1, 2, 3]);
         let (one, two) = (Client::Get("one"), Client::Get("two"));
         let client =
@@ -213,6 +218,8 @@ async fn check(site: &Site, proxy: &Peer, seed: u64) {
             let mut model = model.lock();
             model.generation += pick(&random, &[0, 0, 1]);
             model.fault = fault;
+            model.refusal =
+                (request == REQUESTS).then(|| pick(&random, &["400", "402", "403", "410", "451"]));
             (model.generation, model.body(caller, model.generation))
         };
         history.push((client, CALLERS[caller], fault, before));
