@@ -31,7 +31,7 @@ pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSe
         if let Some(Page { links, .. }) = page.take() {
             for link in links {
                 let Some(path) = path_below(&top, &link) else { continue };
-                if !seen.insert((path.clone(), is_directory(&link))) {
+                if !seen.insert((path.clone(), is_directory(&link), link.query().map(str::to_owned))) {
                     continue;
                 }
                 size.add(link.as_str())?;
@@ -178,8 +178,12 @@ impl Page {
             let Some(target) = tag.attributes.get(&b"href"[..]) else { continue };
             // A page may be in any encoding, and the server expects its own bytes back.
             let target = percent_encode(target.trim_ascii(), CONTROLS).to_string();
-            // Links that sort the page differ from it only in the query.
-            let Ok(link) = base.join(&target).map(|link| without_query(&link)) else { continue };
+            let Ok(mut link) = base.join(&target) else { continue };
+            link.set_fragment(None);
+            // The query of a directory or of this page only sorts it. The query of a file may select its content.
+            if is_directory(&link) || [url.path(), base.path()].contains(&link.path()) {
+                link.set_query(None);
+            }
             match tag.name.as_slice() {
                 b"base" => base = link,
                 b"a" if path_below(&page.directory, &link).is_some() && seen.insert(link.clone()) => {
