@@ -198,6 +198,39 @@ async fn the_last_copy_is_served_in_an_outage_but_not_after_a_refusal() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn headers_withheld_after_a_redirect_are_named_as_the_cause() {
+    let other = Scripted::start(|request| match request.path() {
+        "/file" => request.file("ETag: \"1\"", &body(1)),
+        "/page" => Message::new("200\nContent-Type: text/html", "<html>sign in</html>"),
+        status => Message::new(&status[1..], ""),
+    });
+    let other = other.await;
+    let at = other.address;
+    let origin = Scripted::start(move |request| {
+        Message::new(&format!("302\nLocation: http://{at}{}", request.target()), "")
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    let _node = site.peer("node", &[], on_loopback).await;
+    for (args, succeeds) in [
+        ("401 -H 'X-Api-Key: a'", false),
+        ("403 -H 'X-Api-Key: a' -e none.sock", false),
+        ("page -H 'X-Api-Key: a'", false),
+        ("page -H 'X-Api-Key: a' -e none.sock", false),
+        ("page?Expires=1\\&Signature=a -H 'X-Api-Key: a'", true),
+        ("page", true),
+        ("file -H 'X-Api-Key: a'", true),
+    ] {
+        let (got, said) = get(&site, "node", &format!("http://{}/{args}", origin.address)).await;
+        assert_eq!(
+            (got.is_some(), said.contains("headers were not sent")),
+            (succeeds, !succeeds),
+            "{args}: {said}"
+        );
+    }
+    assert!(other.asked().iter().all(|request| request.header("x-api-key").is_none()));
+}
+
 /// As after an older seed has passed on the beginning of a sign-in page.
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_pieces_of_another_response_are_not_continued() {

@@ -3,7 +3,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{ACCEPT, ACCEPT_LANGUAGE, CONTENT_RANGE, LOCATION, RANGE, USER_AGENT};
+use http::header::{
+    ACCEPT, ACCEPT_LANGUAGE, AUTHORIZATION, CONTENT_RANGE, COOKIE, LOCATION, RANGE, USER_AGENT,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -24,6 +26,9 @@ use crate::transport::{Ask, Body, HttpClient, Lane, Paused, Transport};
 const MAX_REDIRECTS: usize = 20;
 /// The caller's headers that follow a redirect to another host. Any other one may be a credential.
 const HARMLESS: [HeaderName; 3] = [ACCEPT, ACCEPT_LANGUAGE, USER_AGENT];
+/// The headers that curl also withholds from another host.
+const LOGINS: [HeaderName; 2] = [AUTHORIZATION, COOKIE];
+const WITHHELD: &str = "your headers were not sent to this host, because a redirect led to it";
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
 
@@ -69,6 +74,8 @@ pub(super) struct FileReply {
     headers: HeaderMap,
     url: Url,
     speaker: Speaker,
+    /// Some of the caller's headers were not sent, because a redirect led to another host.
+    lacks_headers: bool,
     pub body: Body,
 }
 
@@ -185,6 +192,26 @@ impl FileClient {
         headers
     }
 
+    fn withheld(&self, speaker: Speaker) -> impl Iterator<Item = &HeaderName> {
+        self.headers.keys().filter(move |name| speaker != Speaker::Registry && !HARMLESS.contains(name))
+    }
+
+    /// Refuses an HTML page from a host to which curl would have sent more headers. A signed URL needs none.
+    fn unless_sign_in_page(&self, reply: FileReply) -> Result<FileReply, OriginError> {
+        let differs_from_curl = self.withheld(reply.speaker).any(|name| !LOGINS.contains(name));
+        if differs_from_curl
+            && reply.status.is_success()
+            && reply.head.is_html()
+            && !is_signed(reply.url.as_str())
+        {
+            let problem = format!(
+                "{WITHHELD}, and it sent an HTML page that may be a sign-in page; if you trust this host, give its URL instead"
+            );
+            return Err(TreeFault::Denied.at(&reply.host, problem));
+        }
+        Ok(reply)
+    }
+
     async fn follow(
         &self,
         mut url: Url,
@@ -209,7 +236,9 @@ impl FileClient {
                 let (host, headers, body) = (reply.host, reply.headers, reply.body);
                 let head =
                     FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &url);
-                return Ok(FileReply { host, status, head, headers, url, speaker, body });
+                let lacks_headers = self.withheld(speaker).next().is_some();
+                let reply = FileReply { host, status, head, headers, url, speaker, lacks_headers, body };
+                return self.unless_sign_in_page(reply);
             }
             // Its head came without one: where this leads no rule of the proxy has seen.
             if self.is_proxied {
@@ -304,7 +333,7 @@ impl FileReply {
     }
 
     pub fn refusal(self) -> OriginError {
-        let Self { host, status, headers, url, speaker, .. } = self;
+        let Self { host, status, headers, url, speaker, lacks_headers, .. } = self;
         let (retry_after, detail) = (retry_after(&headers), Detail::default());
         match status.as_u16() {
             // What a signed URL led to is asked for anew with the first one.
@@ -312,6 +341,13 @@ impl FileReply {
                 OriginError::NoAccess { host, status }
             }
             404 | 410 if speaker == Speaker::Registry => OriginError::NoFile { host, status },
+            401 | 403 if lacks_headers => OriginError::Refused {
+                host,
+                speaker,
+                status,
+                retry_after,
+                detail: Detail(WITHHELD.to_owned()),
+            },
             429 => OriginError::RateLimited { host, retry_after, detail },
             _ => OriginError::Refused { host, speaker, status, retry_after, detail },
         }
