@@ -80,6 +80,9 @@ for format in --text --binary --tag; do
     at one get -r "$HTTP/pub/" -o got --checksums sums
     (cd got && sha256sum --strict --quiet -c ../sums) && rm -r got
 done
+{ cat sums; sha256sum list; } >more-sums
+refused 'not listed: "list"' at one get -r "$HTTP/pub/" -o got --checksums more-sums
+refused 'not listed: "list"' at one mount "$HTTP/pub/" mounted --checksums more-sums
 sed -i "s/$(sha256 www/pub/lost+found/c)/$(sha256 list)/" sums
 refused lost+found/c at one get -r "$HTTP/pub/" -o got --checksums sums
 rm -r got

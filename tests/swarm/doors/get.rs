@@ -42,12 +42,16 @@ async fn lists_globs_and_checksums_say_which_files_come() {
         .for_each(|name| drop(site.serve(&format!("pub/{name}"), (*name).into())));
     let _node = site.peer("node", &[], |_| {}).await;
     site.sh(None, "cd www/pub; sha256sum a.bin b.txt sub/c.bin > ../../sums; echo changed > b.txt").await;
+    site.sh(None, "cd www/pub/sub; sha256sum c.bin | sed 'p; s/c.bin/gone/' > ../../../more").await;
     let wrong = "0".repeat(64);
     for (args, expected) in [
         ("-r $HTTP/pub --include '*.bin' --exclude old/", "0 a.bin sub/c.bin"),
         ("-r $HTTP/pub --include '*.none'", "1"),
         ("-r $HTTP/pub --checksums sums", "1 a.bin sub/c.bin"),
         ("$HTTP/pub/b.txt --checksums sums", "1"),
+        ("-r $HTTP/pub/sub --checksums more", "1"),
+        ("-r $HTTP/pub/sub --checksums more --include '*'", "0 c.bin"),
+        ("$HTTP/pub/sub/c.bin --checksums more", "0 c.bin"),
         ("-i - <<< \"# two\n$HTTP/pub/a.bin\r\n$HTTP/pub/b.txt  x/y\"", "0 a.bin x/y"),
         (&format!("-i - <<< \"$HTTP/pub/a.bin sha256:{wrong}\n$HTTP/pub/b.txt\""), "1 b.txt"),
         ("-i - <<< \"$HTTP/pub/a.bin ../x\"", "1"),

@@ -194,6 +194,9 @@ impl<'a> Getter<'a> {
         let directory = directory(self.args, &self.source)?;
         ensure!(self.args.checksum.is_none(), "--checksum is of one file; for many there is --checksums");
         let files = self.source.choose(&self.args.choice, &self.config).await?;
+        if let Some(checksums) = &self.checksums {
+            checksums.require_all(&files, &self.args.choice)?;
+        }
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
             bail!("there are {} files, and --max-files allows {most}", files.len());
         }

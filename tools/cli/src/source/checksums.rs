@@ -1,6 +1,6 @@
 //! `--checksums`: the formats that `sha256sum -c` reads, and that of `openssl dgst`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,16 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use d7y_types::Sha256Digest;
 
-use super::found::below;
+use super::args::Choice;
+use super::found::{Found, below};
 use super::typed;
 
 const FORMATS: &str =
     "expected 64 hex digits and a path, or `SHA256 (PATH) = DIGITS`; for a digest alone use --digest";
 /// The beginnings of the names of algorithms that a file may list beside SHA-256.
 const OTHER_ALGORITHMS: [&[u8]; 5] = [b"MD5", b"SHA", b"BLAKE", b"RMD", b"SM3"];
+/// An error names at most this many paths.
+const MAX_NAMED_PATHS: usize = 20;
 
 #[derive(Default)]
 pub struct Checksums {
@@ -44,6 +47,29 @@ impl Checksums {
     pub fn of(&self, path: &Path) -> Result<Sha256Digest> {
         let digest = self.exact.get(path).or_else(|| self.trimmed.get(path));
         digest.copied().with_context(|| format!("--checksums has no line for {}", path.display()))
+    }
+
+    /// Fails, as `sha256sum -c` does, if a line is for none of the `files`. With `--include` or `--exclude` that is intended.
+    pub fn require_all(&self, files: &[Found], choice: &Choice) -> Result<()> {
+        if !choice.include.is_empty() || !choice.exclude.is_empty() {
+            return Ok(());
+        }
+        let listed: HashSet<&Path> = files.iter().map(|file| file.path.as_path()).collect();
+        let is_listed = |path: &Path| {
+            let trimmed = below(OsStr::from_bytes(path.as_os_str().as_bytes().trim_ascii()));
+            listed.contains(path) || trimmed.is_ok_and(|trimmed| listed.contains(trimmed.as_path()))
+        };
+        let mut missing: Vec<_> = self.exact.keys().filter(|path| !is_listed(path.as_path())).collect();
+        missing.sort();
+        let named: Vec<_> = missing.iter().take(MAX_NAMED_PATHS).map(|path| format!("{path:?}")).collect();
+        ensure!(
+            missing.is_empty(),
+            "{} of the files in --checksums are not listed: {}{}; to continue without them, add --include '*'",
+            missing.len(),
+            named.join(", "),
+            if missing.len() > named.len() { " and more" } else { "" }
+        );
+        Ok(())
     }
 
     fn add(&mut self, line: &[u8]) -> Result<()> {

@@ -18,12 +18,18 @@ const NO_VALIDATOR: &str = "its origin sends neither ETag nor Last-Modified that
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
+    let (origin, checksums) = (source::origin(config)?, choice.checksums()?);
     let mut files = match source.file().filter(|_| !choice.recursive && !url.ends_with('/')) {
         Some(name) => vec![single(source, source.find(name, url, choice).await?).await?],
-        None => source.choose(choice, config).await?,
+        None => {
+            let files = source.choose(choice, config).await?;
+            if let Some(checksums) = &checksums {
+                checksums.require_all(&files, choice)?;
+            }
+            files
+        }
     };
     files.sort_by(|one, other| one.path.cmp(&other.path));
-    let (origin, checksums) = (source::origin(config)?, choice.checksums()?);
     let fixing = files.into_iter().map(async |mut file| {
         file.digest =
             found::agreed([checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?, file.digest])?;
