@@ -231,6 +231,28 @@ async fn headers_withheld_after_a_redirect_are_named_as_the_cause() {
     assert!(other.asked().iter().all(|request| request.header("x-api-key").is_none()));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_digest_decides_when_head_states_another_length() {
+    let origin = Scripted::start(|request| match (request.method(), request.path()) {
+        ("HEAD", "/bare") => Message::new("200", "another page"),
+        ("HEAD", _) => Message::new("200\nETag: \"1\"", "another page"),
+        _ => request.file("ETag: \"1\"", &body(1)),
+    });
+    let (origin, site) = (origin.await, Site::start().await);
+    site.serve("right", body(1));
+    site.serve("wrong", body(2));
+    let _peers = site.swarm(on_loopback).await;
+    for (node, name, digest_of, expected) in [
+        ("one", "bare", "right", Some(body(1))),
+        ("two", "tagged", "right", Some(body(1))),
+        ("one", "tagged", "wrong", None),
+    ] {
+        let digest = format!("--digest sha256:$(sha256sum www/{digest_of} | cut -c-64)");
+        let (got, said) = get(&site, node, &format!("http://{}/{name} {digest}", origin.address)).await;
+        assert!(got == expected, "{name} {digest_of}: {said}");
+    }
+}
+
 /// As after an older seed has passed on the beginning of a sign-in page.
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_pieces_of_another_response_are_not_continued() {

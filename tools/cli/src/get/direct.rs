@@ -4,15 +4,16 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use d7y_origin::{Origin, OriginError, Parts, TreeProtocol};
-use d7y_types::Sha256Digest;
+use d7y_origin::{Origin, OriginError, Parts, TreeProtocol, file_url};
+use d7y_peer::Config;
+use d7y_types::{ByteRange, Sha256Digest};
 use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::output::Target;
-use crate::source::Located;
+use crate::source::{self, Located};
 
 /// Reads the file as curl would, at `rate` bytes a second unless that is 0, and checks the digest that the user gave.
 pub async fn get(
@@ -34,6 +35,19 @@ pub async fn get(
         }
     }
     write(file.one_response(), located, rate, target, bar).await
+}
+
+/// True when a GET of one byte shows another version than HEAD does. The peer cannot read such a file, but [`get`] can. Asking first
+/// keeps a wrong digest from costing one more download.
+pub async fn get_contradicts_head(located: &Located, config: &Config) -> bool {
+    let Ok(mut file) = source::origin(config).and_then(|origin| located.direct(&origin)) else {
+        return false;
+    };
+    if file_url(&located.download().url).is_err() || file.identify().await.is_err() {
+        return false;
+    }
+    let mut first = file.range(ByteRange::new(0, 1));
+    matches!(first.try_next().await, Err(OriginError::Changed { .. }))
 }
 
 async fn write(

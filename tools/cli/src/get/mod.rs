@@ -73,6 +73,8 @@ enum Failed {
     Peer(String),
     /// The origin would say the same.
     File(String),
+    /// The bytes do not have the digest, or a response is not of the version that the origin named before.
+    Mismatch(String),
     Denied(String),
 }
 
@@ -275,6 +277,11 @@ impl<'a> Getter<'a> {
             Err(Failed::Denied(problem)) if download.blob().is_some() => problem,
             Err(Failed::Denied(problem)) => return Err(self.source.denied(problem)),
             Err(Failed::File(problem)) => bail!("{problem}"),
+            Err(Failed::Mismatch(problem)) => {
+                let may_retry = download.digest.is_some() && !self.args.disable_back_to_source;
+                ensure!(may_retry && direct::get_contradicts_head(&located, &self.config).await, problem);
+                "the origin's responses to HEAD and GET describe different files".to_owned()
+            }
             Err(Failed::Peer(problem)) => problem,
         };
         ensure!(!self.args.disable_back_to_source, failed);
@@ -421,9 +428,8 @@ async fn ask_once(
 fn failed(error: ClientError) -> Failed {
     match error {
         ClientError::Refused { reason: Reason::Unauthorized, message } => Failed::Denied(message),
-        ClientError::Refused { reason: Reason::NotFound | Reason::Misnamed, message } => {
-            Failed::File(message)
-        }
+        ClientError::Refused { reason: Reason::NotFound, message } => Failed::File(message),
+        ClientError::Refused { reason: Reason::Misnamed, message } => Failed::Mismatch(message),
         ClientError::Refused { message, .. } => Failed::Peer(message),
         other => Failed::Peer(other.to_string()),
     }

@@ -42,7 +42,12 @@ pub async fn export(
                     say(&target, &brought.put(&target).await?, began.elapsed());
                     return Ok(ExitCode::SUCCESS);
                 }
-                Err(Failed::Peer(problem) | Failed::File(problem) | Failed::Denied(problem)) => {
+                Err(
+                    Failed::Peer(problem)
+                    | Failed::File(problem)
+                    | Failed::Mismatch(problem)
+                    | Failed::Denied(problem),
+                ) => {
                     first_problem.get_or_insert(problem);
                 }
             }
