@@ -44,7 +44,9 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
     };
     // Where nobody answers nobody may ever: a registry that only containerd reaches.
     let passing = match error {
-        OriginError::RateLimited { .. } | OriginError::Truncated { .. } => true,
+        OriginError::RateLimited { .. }
+        | OriginError::FileRateLimited { .. }
+        | OriginError::Truncated { .. } => true,
         OriginError::Refused { status, .. } => status.is_server_error(),
         _ => false,
     };

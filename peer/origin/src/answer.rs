@@ -168,7 +168,9 @@ impl OriginError {
         let (speaker, answer) = match self {
             Self::Unauthorized { answer, .. } => (Speaker::Registry, *answer),
             Self::NotFound { .. } | Self::NoImage { .. } => (Speaker::Registry, Answer::NotFound),
-            Self::RateLimited { .. } => (Speaker::Registry, Answer::RateLimited),
+            Self::RateLimited { .. } | Self::FileRateLimited { .. } => {
+                (Speaker::Registry, Answer::RateLimited)
+            }
             Self::Refused { speaker, status, .. } => (*speaker, Answer::of_status(*status)),
             Self::Truncated { .. } => (Speaker::Storage, Answer::Short),
             Self::TooLong { .. } => (Speaker::Storage, Answer::TooLong),

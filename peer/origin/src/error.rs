@@ -95,6 +95,8 @@ pub enum OriginError {
     Redirect { host: String, fault: RedirectFault },
     #[error("{host} sent an unusable response: {fault}")]
     Protocol { host: String, fault: ProtocolFault },
+    #[error("{host} limits the rate of requests (429); try again later{}, or download fewer files at once", asked_wait(.retry_after))]
+    FileRateLimited { host: String, retry_after: Option<Duration> },
     #[error("{host} has no such file ({status}); check the URL")]
     NoFile { host: String, status: StatusCode },
     #[error(
@@ -146,14 +148,23 @@ impl OriginError {
             let innermost = causes.last().map(ToString::to_string).unwrap_or_default();
             *source = Arc::new(FileCause(innermost));
         }
-        self
+        match self {
+            Self::RateLimited { host, retry_after, .. } => Self::FileRateLimited { host, retry_after },
+            Self::Timeout { host, wait: Wait::Head | Wait::Pace } => {
+                Self::Timeout { host, wait: Wait::SlowFile }
+            }
+            other => other,
+        }
     }
 
     /// True when the host could not answer, as opposed to refusing the request. A TLS error is no outage, because another server may be
     /// answering for the host.
     pub fn is_outage(&self) -> bool {
         match self {
-            Self::Connect { .. } | Self::Timeout { .. } | Self::RateLimited { .. } => true,
+            Self::Connect { .. }
+            | Self::Timeout { .. }
+            | Self::RateLimited { .. }
+            | Self::FileRateLimited { .. } => true,
             Self::Refused { status, .. } => {
                 status.is_server_error() || *status == StatusCode::REQUEST_TIMEOUT
             }
@@ -168,7 +179,7 @@ impl OriginError {
             Self::Credentials { .. } => "origin-credentials",
             Self::NotFound { .. } => "origin-not-found",
             Self::NoImage { .. } => "origin-no-image",
-            Self::RateLimited { .. } => "origin-rate-limited",
+            Self::RateLimited { .. } | Self::FileRateLimited { .. } => "origin-rate-limited",
             Self::Refused { .. } => "origin-refused",
             Self::Truncated { .. } | Self::NotResumable { .. } => "origin-truncated",
             Self::TooLong { .. } => "origin-too-long",
@@ -208,7 +219,9 @@ impl OriginError {
     /// The time for which the host asked us to stay away.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::RateLimited { retry_after, .. } | Self::Refused { retry_after, .. } => *retry_after,
+            Self::RateLimited { retry_after, .. }
+            | Self::FileRateLimited { retry_after, .. }
+            | Self::Refused { retry_after, .. } => *retry_after,
             _ => None,
         }
     }
@@ -252,6 +265,8 @@ pub enum Wait {
     Pace,
     /// Bytes that advance the read, over all attempts.
     Progress,
+    /// `Head` or `Pace` at the origin of a file, for which no mirror can be configured.
+    SlowFile,
 }
 
 impl Wait {
@@ -262,6 +277,7 @@ impl Wait {
             Self::Response | Self::Token => "raise origin.timeouts.response",
             Self::Body => "raise origin.timeouts.idle",
             Self::Progress => "raise origin.timeouts.noProgress",
+            Self::SlowFile => "try again later",
             // Several connections were tried, and no longer patience makes them faster.
             Self::Head | Self::Pace => "use a mirror",
         }
@@ -278,6 +294,7 @@ impl fmt::Display for Wait {
             Self::Token => "a token",
             Self::Pace => "more than a drip of bytes",
             Self::Progress => "any progress",
+            Self::SlowFile => "the file",
         })
     }
 }
@@ -348,6 +365,10 @@ fn after(wait: &Option<Duration>) -> String {
     wait.map(|wait| format!(" {} s", wait.as_secs())).unwrap_or_default()
 }
 
+fn asked_wait(wait: &Option<Duration>) -> String {
+    wait.map(|wait| format!(" (it asks for {} s)", wait.as_secs())).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -377,6 +398,15 @@ mod tests {
             }
             Value::Array(items) => items.iter().for_each(|item| keys(item, &format!("{path}[]"), found)),
             _ => {}
+        }
+    }
+
+    #[test]
+    fn only_a_slow_registry_gets_the_advice_to_use_a_mirror() {
+        for wait in [super::Wait::Head, super::Wait::Pace] {
+            let error = super::OriginError::Timeout { host: "host".into(), wait };
+            assert!(error.to_string().contains("mirror"), "{error}");
+            assert!(!error.for_file().to_string().contains("mirror"), "{wait:?}");
         }
     }
 

@@ -300,7 +300,7 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
 
 /// Waits for the next attempt, if there is to be one.
 pub(super) async fn rest(patience: &mut Patience, error: OriginError) -> Result<(), OriginError> {
-    let Some(delay) = patience.next_delay(&error, rand::random()) else { return Err(error) };
+    let Some(delay) = patience.next_delay(&error, rand::random()) else { return Err(error.for_file()) };
     tracing::debug!(%error, ?delay, "the origin of a file failed, asking again");
     patience.rest_until(Instant::now() + delay).await;
     Ok(())
@@ -348,7 +348,7 @@ impl FileReply {
                 retry_after,
                 detail: Detail(WITHHELD.to_owned()),
             },
-            429 => OriginError::RateLimited { host, retry_after, detail },
+            429 => OriginError::FileRateLimited { host, retry_after },
             _ => OriginError::Refused { host, speaker, status, retry_after, detail },
         }
     }

@@ -116,7 +116,8 @@ async fn refusals_are_told_apart_repeated_only_where_that_may_help_and_show_no_q
         let found =
             origin().find_file(&server.url("/file?key=secret"), &FileAccess::default()).await.map(drop);
         assert_eq!((kind(&found).as_str(), server.asked().len()), (expected, requests), "{status}");
-        assert!(!everything(&found.unwrap_err()).contains("secret"), "{status}");
+        let said = everything(&found.unwrap_err());
+        assert!(!said.contains("secret") && !said.contains("mirror"), "{said}");
     }
 }
 
