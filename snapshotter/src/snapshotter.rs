@@ -133,6 +133,7 @@ impl Snapshotter {
                         upper: None,
                         lowers: vec![snapshotter.place.not_mounted(row.id)],
                         id_maps: None,
+                        xino: false,
                     }
                     .mounts())
                 })
@@ -436,7 +437,7 @@ impl Snapshotter {
             true => self.place.below_one_directory(lowers).map_err(LayerError::from)?,
             false => lowers,
         };
-        Ok(Stack { upper, lowers, id_maps })
+        Ok(Stack { upper, lowers, id_maps, xino: false })
     }
 
     /// Refuses owners that cannot be given: better no container than one whose files belong to nobody.

@@ -136,6 +136,7 @@ pub fn mounted_disk(mounts: &[Mount]) -> Result<PathBuf> {
     let (lower, upper) =
         option(overlay, "lowerdir").zip(option(overlay, "upperdir")).context("not a writable overlay")?;
     ensure!(overlay.r#type == "overlay" && !lower.contains(':'), "expected one lower directory: {overlay:?}");
+    ensure!(option(overlay, "xino") == Some("on"), "virtio-fs would show ambiguous inodes: {overlay:?}");
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     let at = |line: &str| line.split(' ').nth(4).unwrap_or_default().to_owned();
     let line = table.lines().find(|line| at(line) == lower).context("the lower directory is not a mount")?;

@@ -19,7 +19,7 @@ const MKFS: &str = "kata.mkfs";
 const APPLY: &str = "new pods use it";
 
 /// The first Kata releases that accept `layerDisk`, `disk`, and `disk` without a writable disk.
-const LAYER_DISK_SINCE: (u32, u32) = (3, 19);
+const LAYER_DISK_SINCE: (u32, u32) = (3, 23);
 const DISK_SINCE: (u32, u32) = (3, 29);
 const MEMORY_UPPER_SINCE: (u32, u32) = (3, 32);
 /// With one thread, every request of a pod waits behind a read of missing data.

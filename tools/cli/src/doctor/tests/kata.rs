@@ -65,6 +65,15 @@ pub const ROWS: &[Row] = &[
         )],
     },
     Row {
+        what: "the Go runtime is too old for a disk",
+        broken: |node, _| install(node, "Golang", "3.22.0", TUNED, Some("layerDisk")),
+        bad: &[(
+            "kata.runtime",
+            Failed,
+            "set `vm.runtimes: [{name: io.containerd.kata-qemu.v2, rootfs: share}]` in DIR/snapshotter.yaml; systemctl restart d7y-snapshotter",
+        )],
+    },
+    Row {
         what: "mkfs.ext4 is missing",
         broken: |node, _| {
             install(node, "Rust", "4.1.0", TUNED, Some("disk"));
