@@ -17,7 +17,7 @@ use crate::denied::Denied;
 use crate::differ::{Differ, Unpackings};
 use crate::error::SnapshotError;
 use crate::id_maps::IdMaps;
-use crate::keys::is_unpacking;
+use crate::keys::{image_volume, is_unpacking};
 use crate::layers::{Backing, ChainLayer, Disks, LayerError, Layers, Mounted, Needs, Pins};
 use crate::left::Left;
 use crate::meta::{
@@ -437,7 +437,8 @@ impl Snapshotter {
             true => self.place.below_one_directory(lowers).map_err(LayerError::from)?,
             false => lowers,
         };
-        Ok(Stack { upper, lowers, id_maps, xino: false })
+        // No container's record names an image volume, so any of them may be shared with a virtual machine.
+        Ok(Stack { upper, lowers, id_maps, xino: image_volume(&row.name).is_some() })
     }
 
     /// Refuses owners that cannot be given: better no container than one whose files belong to nobody.

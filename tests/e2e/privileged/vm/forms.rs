@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
 use d7y_bench::rig::client::{Api, CRI_NAMESPACE, Cri, PAUSE};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::compare::{self, Tree};
 use d7y_bench::rig::image::Content;
 use d7y_bench::rig::lab::Lab;
@@ -38,11 +39,26 @@ fn share_needs_no_configuration() -> Result<()> {
 
             let beside = Api.hold(&node.node, &wanted, driver)?;
             ensure!(driver == "fuse" || ambiguous_inodes(&beside.rootfs)? > 0, "the host's overlay would do");
+            image_volume_has_distinct_inodes(&snapshots, "guest").context(driver)?;
             snapshots.commit("guest", "committed")?;
             ensure!(mounts_below(&root).is_empty(), "a committed snapshot is still mounted");
         }
         Ok(())
     })
+}
+
+/// The CRI mounts an image volume on the host, and Kata shares that mount by virtio-fs.
+fn image_volume_has_distinct_inodes(snapshots: &Snapshots<'_>, sibling: &str) -> Result<()> {
+    let target = snapshots.node.host.dir.join("image-volumes/pod").join("a".repeat(64));
+    let mounts = snapshots.prepare(&target.to_string_lossy(), Some(sibling), &[])?;
+    is_host_form(&mounts)?;
+    fs::create_dir_all(&target)?;
+    let mount_options = mounts[0].options.join(",");
+    run(command("mount", ["-t", "overlay", "-o", &mount_options, "overlay"]).arg(&target))?;
+    let ambiguous = ambiguous_inodes(&target);
+    run(command("umount", ["--lazy"]).arg(&target))?;
+    ensure!(ambiguous? == 0, "files of an image volume share an inode number");
+    Ok(())
 }
 
 #[test]
