@@ -9,6 +9,9 @@ use parking_lot::Mutex;
 use crate::layers::MountId;
 use crate::meta::SnapshotId;
 
+/// The extension of a file while [`write_whole`] writes it.
+const PARTIAL: &str = "partial";
+
 /// Where the snapshotter keeps things.
 ///
 /// | Path | Content |
@@ -95,6 +98,7 @@ impl Place {
 
     /// Deletes all others: their mounts ended with the machine, and what was known of them went with the run directory.
     pub fn keep_bootstraps(&self, is_mounted: impl Fn(MountId) -> bool) {
+        remove_partial_files(&self.bootstraps());
         let found = numbers_in(&self.bootstraps()).unwrap_or_default().into_iter().map(MountId);
         for id in found.filter(|id| !is_mounted(*id)) {
             let _ = std::fs::remove_file(self.bootstrap(id));
@@ -205,9 +209,18 @@ pub fn is_mount_point(directory: &Path) -> io::Result<bool> {
 
 /// A crash leaves the whole file or none.
 pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let partial = path.with_extension("partial");
-    std::fs::write(&partial, bytes)?;
-    std::fs::rename(&partial, path)
+    let partial = path.with_extension(PARTIAL);
+    std::fs::write(&partial, bytes).and_then(|()| std::fs::rename(&partial, path)).inspect_err(|_| {
+        let _ = std::fs::remove_file(&partial);
+    })
+}
+
+/// Deletes the files that a killed [`write_whole`] left in a directory. No write may be in progress there.
+pub fn remove_partial_files(directory: &Path) {
+    let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == PARTIAL)) {
+        let _ = std::fs::remove_file(path);
+    }
 }
 
 /// Mounts the directory there, unless it is.

@@ -25,7 +25,7 @@ use crate::layers::reads::Source;
 use crate::layers::registry::{MountId, MountRecord, Registry, RegistryError};
 use crate::layers::table::{Layers, switch_flush_off};
 use crate::metrics::Metrics;
-use crate::place::{Place, is_mount_point, numbers_in, write_whole};
+use crate::place::{Place, is_mount_point, numbers_in, remove_partial_files, write_whole};
 
 /// All merged disks of the node.
 pub struct Disks {
@@ -90,6 +90,8 @@ impl Disks {
     pub fn adopt(parts: DisksParts, live: bool) -> Self {
         let disks = Self { parts, known: Mutex::default(), merging: Mutex::default() };
         let place = &disks.parts.place;
+        remove_partial_files(&place.disk_heads());
+        remove_partial_files(&place.disk_records());
         let found =
             [place.disk_records(), place.disk_heads()].map(|path| numbers_in(&path).unwrap_or_default());
         for id in found.into_iter().flatten().map(MountId).collect::<HashSet<_>>() {

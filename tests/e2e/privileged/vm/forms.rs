@@ -201,16 +201,28 @@ fn chains_without_a_disk_fall_back_and_are_counted() -> Result<()> {
         fs::write(Path::new(option(&mounts[0], "upperdir").context("no upperdir")?).join("early"), "")?;
         ensure!(shared_root(&snapshots.assign("written", DISK, "written")?)?.join("early").exists());
 
+        // The metadata of a disk has at least two blocks.
+        let heads = node.node.host.dir.join("snapshotter/d");
+        fs::create_dir_all(&heads)?;
+        run(command("mount", ["-t", "tmpfs", "-o", "size=4k", "tmpfs"]).arg(&heads))?;
+        snapshots.prepare("full", Some("host"), &[])?;
+        ensure!(shared_root(&snapshots.assign("full", DISK, "full")?)?.join("bin/busybox").exists());
+        ensure!(fs::read_dir(&heads)?.count() == 0, "a failed merge left a file");
+        run(command("umount", ["--lazy"]).arg(&heads))?;
+
         snapshots.mounts("mixed")?;
-        for (reason, expected) in [("Unpacked", 2), ("Written", 1)] {
+        for (reason, expected) in [("Unpacked", 2), ("Written", 1), ("Failed", 1)] {
             let counted =
                 metric(&node.snapshotter, "d7y_snapshotter_vm_fallbacks_total", &[("reason", reason)])?;
             ensure!(counted == expected, "{counted} fallbacks for {reason}");
         }
 
+        let partial = [heads.join("999.partial"), heads.with_file_name("b").join("999.partial")];
+        partial.iter().try_for_each(|path| fs::write(path, "left by kill -9"))?;
         let nowhere = format!("containerd.socket={}", lab.dir().join("nowhere.sock").display());
         node.snapshotter.restart_with(lab, &options(&[&nowhere]))?;
         wait_until("containerd reconnects", || Ok(snapshots.mounts("empty").is_ok()))?;
+        ensure!(!partial.iter().any(|path| path.exists()), "a partial file survived the restart");
         fails_with(snapshots.mounts("mixed"), "check containerd.socket")
     })
 }
