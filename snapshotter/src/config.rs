@@ -151,6 +151,11 @@ impl fmt::Display for Rootfs {
 }
 
 impl VmConfig {
+    /// Whether any runtime is configured for a merged disk.
+    pub fn has_disks(&self) -> bool {
+        self.runtimes.iter().any(|runtime| runtime.rootfs != Rootfs::Share)
+    }
+
     /// The form for a runtime, which is named by its type or by the path of its shim. None if its containers run on the host.
     pub fn rootfs_of(&self, runtime: &str) -> Option<Rootfs> {
         let listed = self.runtimes.iter().find(|listed| listed.name == runtime);

@@ -187,7 +187,7 @@ async fn take_over(
         metrics: metrics.clone(),
     };
     let (layers, disks, guests) = adopt(config, parts, !is_new)?;
-    let session = Arc::new(connection.serve(&place, filesystem)?);
+    let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
     keep_at_service_manager(&session, is_new);
     let content = config.containerd.socket.clone().map(ContainerdContent::new);
     let snapshotter = Snapshotter {

@@ -94,8 +94,13 @@ impl Connection {
         self.live.is_some()
     }
 
-    /// Serves the connection, mounting it first when there is none.
-    pub fn serve(self, place: &Place, filesystem: Arc<dyn Filesystem>) -> Result<Session, SessionError> {
+    /// Serves the connection, mounting it first when there is none. `has_disks` says that it may serve merged disks.
+    pub fn serve(
+        self,
+        place: &Place,
+        filesystem: Arc<dyn Filesystem>,
+        has_disks: bool,
+    ) -> Result<Session, SessionError> {
         let (device, start) = match self.live {
             Some(device) => (device, Start::Attached),
             None => {
@@ -109,7 +114,8 @@ impl Connection {
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);
         let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
         let session = Session::start(device.with_ledger(place.requests()), filesystem, start, threads)?;
-        if start == Start::Fresh && self.driver == Driver::Erofs {
+        // Read-ahead in a merged disk crosses the borders of files. A restart may add the first disk runtime to a live mount.
+        if has_disks || (start == Start::Fresh && self.driver == Driver::Erofs) {
             read_no_further_than_asked(&place.fuse());
         }
         Ok(session)

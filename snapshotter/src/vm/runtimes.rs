@@ -44,7 +44,7 @@ impl Runtimes {
 
     /// Whether any runtime is configured for a merged disk.
     pub fn has_disks(&self) -> bool {
-        self.config.runtimes.iter().any(|runtime| runtime.rootfs != Rootfs::Share)
+        self.config.has_disks()
     }
 
     /// The snapshot's container, if it exists and runs in a virtual machine.

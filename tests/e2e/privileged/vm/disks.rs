@@ -11,6 +11,7 @@ use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::host::Link;
 use d7y_bench::rig::node::Containerd;
 use nix::fcntl::OFlag;
+use nix::sys::stat::{major, minor};
 
 use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, vm_node};
 use crate::images::{Data, Files, noise};
@@ -40,6 +41,10 @@ fn merged_disk_hides_deleted_files_and_survives_kills() -> Result<()> {
                 vm_node(lab, &cluster, driver, Containerd::Packaged, &[&format!("driver={driver}")])?;
             let (disk, _) = disk_files(&Snapshots::of(&node.node).create(&wanted, DISK, "guest")?)?;
             ensure!(node.peer.share_present(&image)? < 0.1, "{driver}: the disk is not lazy");
+            let device = fs::metadata(&disk)?.dev();
+            let setting = format!("/sys/class/bdi/{}:{}/read_ahead_kb", major(device), minor(device));
+            let read_ahead = fs::read_to_string(setting)?;
+            ensure!(read_ahead.trim() == "128", "{driver}: the disk reads {read_ahead} KiB ahead");
             wait_parked(&node)?;
             node.node.host.limit(Link(Some(4)))?;
             let reading = std::thread::spawn(move || read_directly(&disk));
