@@ -16,7 +16,8 @@ use d7y_fuse::mounts::{self, MountPoint};
 use tonic::Code;
 
 use crate::layers::{Backing, Registry};
-use crate::place::Place;
+use crate::meta::SnapshotId;
+use crate::place::{Place, is_mount_point, numbers_in};
 use crate::resolve::{containerd, in_namespace};
 use crate::vm::GuestRecord;
 
@@ -53,8 +54,7 @@ pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, re
         tracing::error!(path = %mount.path.display(), "a mount lost its files with the FUSE connection");
     }
     let mut lost: Vec<_> = lost.into_iter().map(Lost::Mount).collect();
-    for (id, guest) in GuestRecord::read_all(place) {
-        GuestRecord::delete(place, id);
+    for (id, guest) in forget_guests(place) {
         if guest.is_served {
             tracing::error!(
                 container = guest.container,
@@ -69,6 +69,27 @@ pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, re
         stopping.run_until_cancelled(kill_all(socket, lost)).await;
         Ok::<_, Infallible>(())
     });
+}
+
+/// Unmounts the overlays of guests, and deletes and returns their records. An overlay on complete layers stays, with its record: its
+/// guest still uses it, and the next `Mounts` would put a second overlay on the same upper directory.
+fn forget_guests(place: &Place) -> Vec<(SnapshotId, GuestRecord)> {
+    let (kept, forgotten): (Vec<_>, Vec<_>) =
+        GuestRecord::read_all(place).into_iter().partition(|(id, guest)| {
+            !guest.is_served && is_mount_point(&place.guest_mount_point(*id)).unwrap_or(false)
+        });
+    let kept: HashSet<SnapshotId> = kept.into_iter().map(|(id, _)| id).collect();
+    let mounted = numbers_in(&place.guest_mount_points()).unwrap_or_default().into_iter().map(SnapshotId);
+    for id in mounted.filter(|id| !kept.contains(id)) {
+        if let Err(error) = mounts::unmount_lazy(&place.guest_mount_point(id)) {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(snapshot = %id, error, "failed to unmount a shared root that lost its files");
+        }
+    }
+    for (id, _) in &forgotten {
+        GuestRecord::delete(place, *id);
+    }
+    forgotten
 }
 
 async fn kill_all(socket: PathBuf, mut lost: Vec<Lost>) {

@@ -160,8 +160,12 @@ impl Place {
         self.run.join("v")
     }
 
+    pub fn disk_mount_points(&self) -> PathBuf {
+        self.vm_mount_points().join("d")
+    }
+
     pub fn disk_mount_point(&self, id: MountId) -> PathBuf {
-        self.vm_mount_points().join("d").join(id.to_string())
+        self.disk_mount_points().join(id.to_string())
     }
 
     pub fn guest_records(&self) -> PathBuf {
@@ -172,8 +176,12 @@ impl Place {
         self.guest_records().join(id.to_string())
     }
 
+    pub fn guest_mount_points(&self) -> PathBuf {
+        self.vm_mount_points().join("g")
+    }
+
     pub fn guest_mount_point(&self, id: SnapshotId) -> PathBuf {
-        self.vm_mount_points().join("g").join(id.to_string())
+        self.guest_mount_points().join(id.to_string())
     }
 
     /// Makes all layers of an idmapped snapshot lie below one directory: containerd clones the one that all have in common,

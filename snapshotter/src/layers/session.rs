@@ -188,8 +188,9 @@ fn driver_of(mount: &MountPoint) -> Option<Driver> {
     }
 }
 
+/// Leaves the overlays of guests to `lost::kill_containers`, because those on complete layers still work.
 fn clear(place: &Place) -> Result<(), SessionError> {
-    for directory in [place.vm_mount_points(), place.mount_points(), place.fuse()] {
+    for directory in [place.disk_mount_points(), place.mount_points(), place.fuse()] {
         for mount in mounts::mount_points_below(&directory)? {
             tracing::info!(path = %mount.path.display(), "unmounting what a snapshotter before left");
             mounts::unmount_lazy(&mount.path)?;

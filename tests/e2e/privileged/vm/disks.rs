@@ -5,15 +5,17 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, RUNTIMES, Snapshots};
-use d7y_bench::rig::cluster::Cluster;
+use d7y_bench::rig::client::Wanted;
+use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, RUNTIMES, SHARE, Snapshots};
+use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::host::Link;
+use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Containerd;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
 
-use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, vm_node};
+use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, shared_root, vm_node};
 use crate::images::{Data, Files, noise};
 use crate::stage::{UNLIMITED, in_lab, metric, node, options, push, wait_parked, wait_until, warm_with};
 
@@ -24,7 +26,7 @@ const MAX_SIZE: &str = "containerd.io/snapshot/max-size";
 fn merged_disk_hides_deleted_files_and_survives_kills() -> Result<()> {
     in_lab(|lab| {
         let image = image_with_secrets(lab, FILES, &[])?;
-        let (cluster, wanted, complete) = warm_with(lab, &image, &[RUNTIMES, "trace.window=0s"])?;
+        let (cluster, wanted, mut complete) = warm_with(lab, &image, &[RUNTIMES, "trace.window=0s"])?;
         let expected =
             fs::read(disk_files(&Snapshots::of(&complete.node).create(&wanted, DISK, "guest")?)?.0)?;
         let direct = metric(&complete.snapshotter, "d7y_snapshotter_mounts_total", &[("kind", "Direct")])?;
@@ -56,8 +58,27 @@ fn merged_disk_hides_deleted_files_and_survives_kills() -> Result<()> {
             node.node.host.limit(UNLIMITED)?;
             ensure!(reading.join().expect("the reader does not panic")? == expected, "{driver}: wrong bytes");
         }
-        Ok(())
+        complete_share_outlives_the_connection(lab, &mut complete, &wanted)
     })
+}
+
+/// The node already has one container with a disk, which does not outlive it.
+fn complete_share_outlives_the_connection(lab: &Lab, node: &mut D7yNode, wanted: &Wanted) -> Result<()> {
+    let snapshots = Snapshots::of(&node.node);
+    let root = shared_root(&snapshots.create(wanted, SHARE, "share")?)?;
+    // Like a guest, this keeps the overlay alive, so a second one would have another device number.
+    let in_use = File::open(&root)?;
+    node.peer.service.daemon.kill()?;
+    node.snapshotter.daemon.kill()?;
+    node.peer.service.restart(lab)?;
+    node.snapshotter.restart(lab)?;
+    wait_until("containerd reconnects", || Ok(snapshots.usage_bytes("share").is_ok()))?;
+    let records = fs::read_dir(node.node.host.dir.join("run/g"))?.count();
+    ensure!(records == 1, "{records} guests have a record");
+    ensure!(shared_root(&snapshots.mounts("share")?)? == root);
+    ensure!(fs::metadata(&root)?.dev() == in_use.metadata()?.dev(), "the snapshot has a second overlay");
+    ensure!(fs::read_to_string(root.join("a"))? == VISIBLE);
+    Ok(())
 }
 
 /// Bypasses the page cache, in reads that begin and end inside blocks and cross the borders of extents.
