@@ -63,6 +63,25 @@ pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, re
             lost.push(Lost::Guest(guest, place.guest_record(id)));
         }
     }
+    spawn_kills(tasks, socket, lost);
+}
+
+/// Kills the guests whose merged disk could not be served again after a restart. Their records must be deleted already.
+pub fn kill_guests(
+    tasks: &Tasks,
+    socket: Option<PathBuf>,
+    place: &Place,
+    guests: Vec<(SnapshotId, GuestRecord)>,
+) {
+    let mut lost = Vec::new();
+    for (id, guest) in guests {
+        tracing::error!(container = guest.container, "a virtual machine lost its merged disk");
+        lost.push(Lost::Guest(guest, place.guest_record(id)));
+    }
+    spawn_kills(tasks, socket, lost);
+}
+
+fn spawn_kills(tasks: &Tasks, socket: Option<PathBuf>, lost: Vec<Lost>) {
     let Some(socket) = socket.filter(|_| !lost.is_empty()) else { return };
     let stopping = tasks.shutdown().stopping();
     tasks.spawn("lost containers", OnEnd::Expected, async move {

@@ -186,7 +186,7 @@ async fn take_over(
         place: place.clone(),
         metrics: metrics.clone(),
     };
-    let (layers, disks, guests) = adopt(config, parts, !is_new)?;
+    let (layers, disks, guests) = adopt(config, tasks, parts, !is_new)?;
     let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
     keep_at_service_manager(&session, is_new);
     let content = config.containerd.socket.clone().map(ContainerdContent::new);
@@ -225,6 +225,7 @@ async fn take_over(
 /// Takes over the previous snapshotter's layers, disks and guests. `live` says that its FUSE connection outlived it.
 fn adopt(
     config: &Config,
+    tasks: &Tasks,
     parts: LayersParts,
     live: bool,
 ) -> anyhow::Result<(Arc<Layers>, Arc<Disks>, Guests)> {
@@ -240,7 +241,9 @@ fn adopt(
     };
     let disks = Arc::new(Disks::adopt(parts, live));
     layers.adopt(live)?;
-    let guests = Guests::adopt(place, Arc::clone(&disks), metrics, config.vm.writable_disk_size.as_u64());
+    let (guests, without_disk) =
+        Guests::adopt(place.clone(), Arc::clone(&disks), metrics, config.vm.writable_disk_size.as_u64());
+    lost::kill_guests(tasks, config.containerd.socket.clone(), &place, without_disk);
     Ok((layers, disks, guests))
 }
 

@@ -92,8 +92,8 @@ impl Disks {
         let place = &disks.parts.place;
         remove_partial_files(&place.disk_heads());
         remove_partial_files(&place.disk_records());
-        let found =
-            [place.disk_records(), place.disk_heads()].map(|path| numbers_in(&path).unwrap_or_default());
+        let found = [place.disk_records(), place.disk_heads(), place.disk_mount_points()]
+            .map(|path| numbers_in(&path).unwrap_or_default());
         for id in found.into_iter().flatten().map(MountId).collect::<HashSet<_>>() {
             let record = fs::read(place.disk_record(id)).ok().filter(|_| live);
             match record.map(|record| disks.serve(id, serde_json::from_slice(&record)?)) {
@@ -234,6 +234,7 @@ impl Disks {
     fn delete(&self, id: MountId) {
         let place = &self.parts.place;
         self.parts.filesystem.hide(id);
+        let _ = mounts::unmount_lazy(&place.disk_mount_point(id));
         let _ = fs::remove_dir(place.disk_mount_point(id));
         let _ = fs::remove_file(place.disk_record(id));
         let _ = fs::remove_file(place.disk_head(id));

@@ -38,9 +38,14 @@ struct Guest {
 }
 
 impl Guests {
-    /// Takes over the records of the previous snapshotter.
-    pub fn adopt(place: Place, disks: Arc<Disks>, metrics: Metrics, writable_bytes: u64) -> Self {
-        let mut attached = HashMap::new();
+    /// Takes over the records of the previous snapshotter. Also returns the guests whose disk is gone, which must be killed.
+    pub fn adopt(
+        place: Place,
+        disks: Arc<Disks>,
+        metrics: Metrics,
+        writable_bytes: u64,
+    ) -> (Self, Vec<(SnapshotId, GuestRecord)>) {
+        let (mut attached, mut without_disk) = (HashMap::new(), Vec::new());
         for (id, record) in GuestRecord::read_all(&place) {
             let disk = record.disk.and_then(|disk| disks.get(MountId(disk)));
             if disk.is_some() == record.disk.is_some() {
@@ -48,9 +53,10 @@ impl Guests {
                     .insert(id, Arc::new(Guest { rootfs: record.rootfs, disk, is_released: false.into() }));
             } else {
                 GuestRecord::delete(&place, id);
+                without_disk.push((id, record));
             }
         }
-        Self { place, disks, metrics, writable_bytes, attached: Mutex::new(attached) }
+        (Self { place, disks, metrics, writable_bytes, attached: Mutex::new(attached) }, without_disk)
     }
 
     /// Translates the host's `stack` of an active snapshot. `is_served` tells whether one of its layers is read through FUSE.

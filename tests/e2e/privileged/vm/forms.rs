@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
-use d7y_bench::rig::client::{Api, CRI_NAMESPACE, Cri, PAUSE};
+use d7y_bench::rig::client::{Api, CRI_NAMESPACE, Cri, PAUSE, Started};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::compare::{self, Tree};
@@ -150,6 +150,9 @@ fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
             .context("a user namespace beside guests")?;
     }
 
+    damaged_disks_kill_their_containers(lab, &mut node, &layer, &share)?;
+    let (layer, _) = start_with(&with("layer"), &node, &wanted, "again")?;
+
     // Without both daemons the FUSE connection ends, and the kubelet must get to restart these containers.
     node.peer.service.daemon.kill()?;
     node.snapshotter.daemon.kill()?;
@@ -158,6 +161,26 @@ fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
     wait_until("the containers are killed", || {
         Ok([&share, &layer].iter().all(|container| mounts_below(&container.rootfs).is_empty()))
     })
+}
+
+fn damaged_disks_kill_their_containers(
+    lab: &Lab,
+    node: &mut D7yNode,
+    layer: &Started,
+    share: &Started,
+) -> Result<()> {
+    wait_parked(node)?;
+    node.snapshotter.daemon.kill()?;
+    for record in fs::read_dir(node.node.host.dir.join("run/d"))? {
+        fs::write(record?.path(), "damaged")?;
+    }
+    node.snapshotter.restart(lab)?;
+    let snapshots = Snapshots { node: &node.node, namespace: CRI_NAMESPACE };
+    wait_until("containerd reconnects", || Ok(snapshots.mounts(&share.id).is_ok()))?;
+    ensure!(mounts_below(&node.node.host.dir.join("run/v/d")).is_empty(), "a damaged disk is still mounted");
+    wait_until("the disk's container is killed", || Ok(mounts_below(&layer.rootfs).is_empty()))?;
+    ensure!(!mounts_below(&share.rootfs).is_empty(), "a container without a disk was killed");
+    Ok(())
 }
 
 fn add_handlers(lab: &Lab, node: &mut D7yNode, containerd: &Containerd) -> Result<()> {
