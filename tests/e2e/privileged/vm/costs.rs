@@ -15,13 +15,13 @@ use d7y_bench::rig::node::Containerd;
 use d7y_bench::rig::usage::memory_of;
 use serde_json::Value;
 
-use super::qemu::{self, Guest};
+use super::qemu::{self, Guest, Walk};
 use super::{disk_files, merges, shared_root, small_files, vm_node};
 use crate::stage::{UNLIMITED, in_lab, push, start};
 
 const PODS: u64 = 20;
 
-/// The guest runs only with `--full`.
+/// The guests run only with `--full`.
 #[test]
 fn disk_form_meets_its_targets() -> Result<()> {
     in_lab(|lab| {
@@ -49,29 +49,43 @@ fn disk_form_meets_its_targets() -> Result<()> {
             return Ok(());
         }
         let Some(kernel) = qemu::kernel(lab) else { return Ok(()) };
-        let (expected, by_runc) = start_with_runc(lab, &cluster, &wanted)?;
-        let root = shared_root(&snapshots.create(&wanted, SHARE, "share")?)?;
-        let mut guest = Guest::boot(lab, &kernel, &[("app", &root)], &disks)?;
+        let mut guest = Guest::boot(lab, "start", &kernel, &[], &disks)?;
         guest.run(
             "for name in dev proc sys; do mkdir -p /root/$name && mount -o bind /$name /root/$name; done",
         )?;
-        let line = guest.run(&format!(
-            "{} >/tmp/out 2>/tmp/errors & app=$!; until [ -s /tmp/out ] || [ ! -e /proc/$app/exe ]; do sleep 0.2; done; \
-             kill -9 $app 2>/dev/null; wait 2>/dev/null; head -n 1 /tmp/out",
+        guest.begin(&format!(
+            "mkfifo /tmp/out; {} >/tmp/out 2>/tmp/errors & app=$!; head -n 1 /tmp/out; \
+             kill -9 $app 2>/dev/null; wait 2>/dev/null",
             command_line(&image)?
         ))?;
+
+        // A large application needs minutes under emulation. Meanwhile another node and another guest give the other figures.
+        let other = vm_node(lab, &cluster, "runc", Containerd::Packaged, &[])?;
+        let (expected, by_runc) = start_with_runc(&other, &wanted)?;
+        let walk = walk_both_forms(lab, &kernel, &other, &wanted)?;
+        println!("requests of a walk: {walk:?}, ratio {:.3}", walk.disk as f64 / walk.virtio_fs as f64);
+
+        let line = guest.finish()?;
         let by_guest = node.peer.received()?.total();
-        ensure!(!line.is_empty(), "the application printed nothing: {}", guest.run("tail /tmp/errors")?);
         println!(
-            "first output: {line:?} after {by_guest} bytes in the guest, {expected:?} after {by_runc} with runc"
+            "first output: {line:?} after {by_guest} bytes in the guest, {expected:?} after {by_runc} with runc, ratio {:.2}",
+            by_guest as f64 / by_runc as f64
         );
-        // The application may have added files to its overlay.
-        guest.run("mount -o bind /lower /root")?;
-        let walk = guest.walk("app")?;
-        println!("requests of a walk: {walk:?}");
+        ensure!(
+            !line.is_empty() && line == expected.trim(),
+            "the guest printed {line:?}, not {expected:?}: {}",
+            guest.run("tail /tmp/errors")?
+        );
         ensure!(by_guest * 10 <= by_runc * 12 && walk.disk * 20 <= walk.virtio_fs, "a target is missed");
         Ok(())
     })
+}
+
+fn walk_both_forms(lab: &Lab, kernel: &Path, node: &D7yNode, wanted: &Wanted) -> Result<Walk> {
+    let snapshots = Snapshots::of(&node.node);
+    let root = shared_root(&snapshots.create(wanted, SHARE, "share")?)?;
+    let disks = disk_files(&snapshots.create(wanted, DISK, "disk")?)?;
+    Guest::boot(lab, "walk", kernel, &[("app", &root)], &disks)?.walk("app")
 }
 
 fn more_pods_are_cheap(node: &D7yNode, wanted: &Wanted) -> Result<()> {
@@ -91,9 +105,8 @@ fn more_pods_are_cheap(node: &D7yNode, wanted: &Wanted) -> Result<()> {
 }
 
 /// The first line of the image's command on an empty node, and the bytes that the node has received by then.
-fn start_with_runc(lab: &Lab, cluster: &Cluster, wanted: &Wanted) -> Result<(String, u64)> {
-    let node = vm_node(lab, cluster, "runc", Containerd::Packaged, &[])?;
-    let (_container, line) = start(&node, wanted, "runc")?;
+fn start_with_runc(node: &D7yNode, wanted: &Wanted) -> Result<(String, u64)> {
+    let (_container, line) = start(node, wanted, "runc")?;
     Ok((line, node.peer.received()?.total()))
 }
 

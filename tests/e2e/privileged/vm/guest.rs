@@ -52,7 +52,8 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
         let root = shared_root(&Snapshots::of(&nodes[0].node).create(&wanted, SHARE, "guest")?)?;
         let disks = disk_files(&Snapshots::of(&nodes[1].node).create(&wanted, DISK, "guest")?)?;
         let for_runc = Api.hold(&host.node, &wanted, "host")?;
-        let mut guest = Guest::boot(lab, &kernel, &[("app", &root), ("host", &for_runc.rootfs)], &disks)?;
+        let mut guest =
+            Guest::boot(lab, "guest", &kernel, &[("app", &root), ("host", &for_runc.rootfs)], &disks)?;
         let walk = guest.walk("app")?;
         ensure!(walk.lines > 300 && walk.disk > 0 && walk.disk * 20 <= walk.virtio_fs, "{walk:?}");
         for node in &nodes {

@@ -66,15 +66,18 @@ pub fn kernel(lab: &Lab) -> Option<PathBuf> {
 }
 
 impl Guest {
-    /// Each of the `shared` directories appears at `/shared/NAME`. `disks` are the merged and the writable disk.
+    /// Each of the `shared` directories appears at `/shared/NAME`. `disks` are the merged and the writable disk. `name` tells
+    /// the files of a lab's guests apart.
     pub fn boot(
         lab: &Lab,
+        name: &str,
         kernel: &Path,
         shared: &[(&str, &Path)],
         disks: &(PathBuf, PathBuf),
     ) -> Result<Self> {
-        let (fs_socket, port_socket) = (lab.dir().join("virtiofsd.sock"), lab.dir().join("port.sock"));
-        let virtiofsd = share(lab, shared, &fs_socket)?;
+        let (fs_socket, port_socket) =
+            (lab.dir().join(format!("{name}-fs.sock")), lab.dir().join(format!("{name}-port.sock")));
+        let virtiofsd = share(lab, name, shared, &fs_socket)?;
         let listener = UnixListener::bind(&port_socket)?;
         listener.set_nonblocking(true)?;
         let options = format!(
@@ -92,13 +95,13 @@ impl Guest {
         qemu.arg("-kernel")
             .arg(entry(&kernel.join("boot"), "vmlinuz")?)
             .arg("-initrd")
-            .arg(initramfs(lab, kernel)?);
+            .arg(initramfs(lab, name, kernel)?);
         // Without no_timer_check, the kernel panics on a busy host.
         qemu.args([
             "-append",
             "console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests mitigations=off",
         ]);
-        let (qemu, mut port) = (lab.start("qemu", &mut qemu)?, None);
+        let (qemu, mut port) = (lab.start(&format!("{name}-qemu"), &mut qemu)?, None);
         qemu.wait_ready(SOON, || {
             port = listener.accept().ok();
             port.is_some()
@@ -167,8 +170,9 @@ impl Drop for Guest {
 }
 
 /// Starts virtiofsd with Kata's default arguments, and with a log of its requests.
-fn share(lab: &Lab, shared: &[(&str, &Path)], socket: &Path) -> Result<Daemon> {
-    let directory = lab.dir().join("shared");
+fn share(lab: &Lab, guest: &str, shared: &[(&str, &Path)], socket: &Path) -> Result<Daemon> {
+    let directory = lab.dir().join(format!("{guest}-shared"));
+    fs::create_dir_all(&directory)?;
     for (name, root) in shared {
         make_dir(directory.join(name))?;
         run(command("mount", ["--bind"]).arg(root).arg(directory.join(name)))?;
@@ -176,7 +180,7 @@ fn share(lab: &Lab, shared: &[(&str, &Path)], socket: &Path) -> Result<Daemon> {
     let options = format!("source={},cache=auto,announce_submounts,log_level=debug", directory.display());
     let socket_path = format!("--socket-path={}", socket.display());
     let virtiofsd = lab.start(
-        "virtiofsd",
+        &format!("{guest}-virtiofsd"),
         &mut command(VIRTIOFSD, [&socket_path, "--thread-pool-size=1", "-o", &options]),
     )?;
     virtiofsd
@@ -184,8 +188,9 @@ fn share(lab: &Lab, shared: &[(&str, &Path)], socket: &Path) -> Result<Daemon> {
     Ok(virtiofsd)
 }
 
-fn initramfs(lab: &Lab, kernel: &Path) -> Result<PathBuf> {
-    let (root, archive) = (busybox(lab, "initramfs")?, lab.dir().join("initramfs.cpio"));
+fn initramfs(lab: &Lab, guest: &str, kernel: &Path) -> Result<PathBuf> {
+    let root = busybox(lab, &format!("{guest}-initramfs"))?;
+    let archive = lab.dir().join(format!("{guest}-initramfs.cpio"));
     let modules = entry(&kernel.join("lib/modules"), "6.")?.join("kernel");
     make_dir(root.join("modules"))?;
     for (number, module) in MODULES.iter().enumerate() {
