@@ -240,6 +240,10 @@ fn chains_without_a_disk_fall_back_and_are_counted() -> Result<()> {
             ensure!(counted == expected, "{counted} fallbacks for {reason}");
         }
 
+        let id_maps = ["containerd.io/snapshot/uidmapping", "containerd.io/snapshot/gidmapping"];
+        snapshots.prepare("users", Some("host"), &id_maps.map(|label| (label, "0:100000:65536")))?;
+        fails_with(snapshots.assign("users", SHARE, "users"), "hostUsers: false")?;
+
         let partial = [heads.join("999.partial"), heads.with_file_name("b").join("999.partial")];
         partial.iter().try_for_each(|path| fs::write(path, "left by kill -9"))?;
         let nowhere = format!("containerd.socket={}", lab.dir().join("nowhere.sock").display());

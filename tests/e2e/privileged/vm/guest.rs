@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use d7y_bench::rig::client::Api;
-use d7y_bench::rig::client::vm::{DISK, SHARE, Snapshots};
+use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk};
 use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::command::{command, run};
+use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare::{self, Kind};
 use d7y_bench::rig::host::Link;
 use d7y_bench::rig::image::{Content, Image};
@@ -69,6 +69,9 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
         let found = guest.run("strings -n 20 /dev/vda | grep -o 'marker-of-[a-z-]*' | sort -u")?;
         ensure!(found == VISIBLE, "the raw disk must have neither {HIDDEN} nor {OF_ANOTHER_IMAGE}: {found}");
 
+        let layer_disk = Snapshots::of(&nodes[1].node).create(&wanted, LAYER_DISK, "layer")?;
+        layer_disk_runs_with_writes_in_memory(&mut guest, &layer_disk, &disks.0)?;
+
         guest.run("echo written >/shared/app/new && echo changed >/root/a && grep -q changed /root/a")?;
         ensure!(fs::read_to_string(root.join("new"))? == "written\n");
         fails_with(guest.run("dd if=/dev/zero of=/root/large bs=1M count=25"), "No space left")?;
@@ -77,6 +80,20 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
         ensure!((10 << 20..25 << 20).contains(&used), "the full disk uses {used} bytes");
         Ok(())
     })
+}
+
+/// Kata's Go runtime attaches the source of the host's EROFS mount. That is the file which the guest has `attached` already.
+fn layer_disk_runs_with_writes_in_memory(guest: &mut Guest, mounts: &[Mount], attached: &Path) -> Result<()> {
+    let source =
+        output(command("findmnt", ["--noheadings", "--output", "SOURCE"]).arg(mounted_disk(mounts)?))?;
+    ensure!(Path::new(source.trim()) == attached, "layerDisk has another disk: {source}");
+    guest.run(
+        "mkdir /memory /layer && mount -t tmpfs tmpfs /memory && mkdir /memory/fs /memory/work && \
+         mount -t overlay -o lowerdir=/lower,upperdir=/memory/fs,workdir=/memory/work overlay /layer",
+    )?;
+    let written = guest.run("chroot /layer /program && echo +new >>/layer/a && cat /memory/fs/a")?;
+    ensure!(written == format!("{VISIBLE}+new"), "the guest's memory has {written:?}");
+    Ok(())
 }
 
 fn sums_are_right_despite_kills(

@@ -27,7 +27,7 @@ use crate::stage::{UNLIMITED, metric, options};
 use crate::tar::Tar;
 
 const RUNC: &str = "io.containerd.runc.v2";
-/// The content of a file that a container sees, and of two that upper layers delete and replace.
+/// The content of a file that a container sees, and of those that upper layers delete, replace, or hide by an opaque directory.
 const VISIBLE: &str = "marker-of-a-visible-file";
 const HIDDEN: &str = "marker-of-a-hidden-file";
 
@@ -47,16 +47,22 @@ fn vm_node(
 fn image_with_secrets(lab: &Lab, files: Files, more: &[Content<'_>]) -> Result<Image> {
     let base = busybox(lab, "base")?;
     let mut lower = Tar::default();
-    for (name, content) in
-        [("a", VISIBLE), ("deleted", HIDDEN), ("e", VISIBLE), ("replaced", HIDDEN), ("z", VISIBLE)]
-    {
+    for (name, content) in [
+        ("a", VISIBLE),
+        ("deleted", HIDDEN),
+        ("e", VISIBLE),
+        ("replaced", HIDDEN),
+        ("opaque/old", HIDDEN),
+        ("z", VISIBLE),
+    ] {
         lower = lower.file(name.as_bytes(), content.as_bytes());
     }
     for number in 0..files.count {
         lower = lower.file(Files::name(number).as_bytes(), &files.content(number));
     }
+    let upper = Tar::default().file(b".wh.deleted", b"").file(b"replaced", b"new");
     let (lower, upper) =
-        (lower.end(), Tar::default().file(b".wh.deleted", b"").file(b"replaced", b"new").end());
+        (lower.end(), upper.file(b"opaque/.wh..wh..opq", b"").file(b"opaque/new", b"new").end());
     let layers = [Content::Tree(&base), Content::Tar(&lower), Content::Tar(&upper)];
     assemble(lab, "secrets", &STAY, &[&layers, more].concat())
 }
