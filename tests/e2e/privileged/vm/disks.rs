@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use d7y_bench::rig::client::Wanted;
-use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, RUNTIMES, SHARE, Snapshots};
+use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, RUNTIMES, SHARE, Snapshots, mounted_disk};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::host::Link;
@@ -47,6 +47,7 @@ fn merged_disk_hides_deleted_files_and_survives_kills() -> Result<()> {
             let setting = format!("/sys/class/bdi/{}:{}/read_ahead_kb", major(device), minor(device));
             let read_ahead = fs::read_to_string(setting)?;
             ensure!(read_ahead.trim() == "128", "{driver}: the disk reads {read_ahead} KiB ahead");
+            mounted_disk(&Snapshots::of(&node.node).create(&wanted, LAYER_DISK, "layer")?)?;
             wait_parked(&node)?;
             node.node.host.limit(Link(Some(4)))?;
             let reading = std::thread::spawn(move || read_directly(&disk));

@@ -2,10 +2,12 @@
 
 mod installed;
 
+use d7y_fuse::mounts::FileBackedErofs;
 use d7y_snapshotter::config::Rootfs;
 use toml_edit::Item;
 
 use super::check::{Check, Mend};
+use super::kernel::Scratch;
 use super::machine::Machine;
 use super::settings::Settings;
 use crate::containerd::{Document, NAME as PLUGIN};
@@ -13,6 +15,7 @@ use installed::{KataConfig, Runtime, Shim};
 
 const RUNTIME: &str = "kata.runtime";
 const CONFIDENTIAL: &str = "kata.confidential";
+const EROFS: &str = "kata.erofs";
 const VIRTIO_FS: &str = "kata.virtiofs";
 const TIMEOUT: &str = "kata.timeout";
 const MKFS: &str = "kata.mkfs";
@@ -31,7 +34,8 @@ const TIMEOUT_MARGIN: u64 = 60;
 pub fn check(containerd: &Document, settings: &Settings, machine: &impl Machine) -> Vec<Check> {
     let vm = &settings.snapshotter.vm;
     let runtimes = installed::runtimes(containerd, vm, machine);
-    let mut checks: Vec<_> = runtimes.iter().flat_map(|runtime| examine(runtime, settings)).collect();
+    let mut checks: Vec<_> =
+        runtimes.iter().flat_map(|runtime| examine(runtime, settings, machine)).collect();
     let formats = vm.writable_disk_size.as_u64() > 0
         && vm.runtimes.iter().any(|runtime| runtime.rootfs == Rootfs::Disk);
     if formats && machine.find_program("mkfs.ext4").is_none() {
@@ -42,7 +46,7 @@ pub fn check(containerd: &Document, settings: &Settings, machine: &impl Machine)
     checks
 }
 
-fn examine(runtime: &Runtime, settings: &Settings) -> Vec<Check> {
+fn examine(runtime: &Runtime, settings: &Settings, machine: &impl Machine) -> Vec<Check> {
     let Runtime { name, rootfs, .. } = runtime;
     if let Some(other) = runtime.snapshotter.as_ref().filter(|snapshotter| *snapshotter != PLUGIN) {
         return vec![Check::ok(
@@ -56,7 +60,9 @@ fn examine(runtime: &Runtime, settings: &Settings) -> Vec<Check> {
             runtime.shim.as_ref().map_or("containerd-shim-kata-v2".into(), |path| path.to_string_lossy());
         return vec![Check::warning(RUNTIME, detail, Mend::run(format!("{program} --version")))];
     };
-    let Some(config) = KataConfig::read(runtime, shim) else { return vec![form(runtime, shim, settings)] };
+    let mut checks = vec![form(runtime, shim, settings)];
+    checks.extend(host_mount(runtime, settings, machine));
+    let Some(config) = KataConfig::read(runtime, shim) else { return checks };
     let is_set = |section, key| config.get(section, key).0.and_then(Item::as_bool) == Some(true);
     if is_set("hypervisor", "confidential_guest") || is_set("runtime", "experimental_force_guest_pull") {
         let detail = format!(
@@ -64,10 +70,9 @@ fn examine(runtime: &Runtime, settings: &Settings) -> Vec<Check> {
         );
         return vec![Check::ok(CONFIDENTIAL, detail)];
     }
-    [Some(form(runtime, shim, settings)), virtio_fs(runtime, &config), timeout(name, &config, settings)]
-        .into_iter()
-        .flatten()
-        .collect()
+    checks.extend(virtio_fs(runtime, &config));
+    checks.extend(timeout(name, &config, settings));
+    checks
 }
 
 /// Whether the shim accepts the configured form.
@@ -86,10 +91,37 @@ fn form(Runtime { name, rootfs, .. }: &Runtime, shim: Shim, settings: &Settings)
             Check::ok(RUNTIME, format!("{detail}; it also accepts `{best}` (docs/how-to/kata.md)"))
         }
         _ => {
-            let mend = settings.set_snapshotter(format!("vm.runtimes: [{{name: {name}, rootfs: {best}}}]"));
+            let mend = set_form(name, best, settings);
             Check::failed(RUNTIME, format!("{detail}, which it does not accept as a disk"), mend)
         }
     }
+}
+
+/// `layerDisk` needs the host's kernel to mount the disk. That file is in the FUSE mount, so neither the driver nor the file system of
+/// `rootDirectory` matters.
+fn host_mount(
+    Runtime { name, rootfs, .. }: &Runtime,
+    settings: &Settings,
+    machine: &impl Machine,
+) -> Option<Check> {
+    if *rootfs != Rootfs::LayerDisk || !machine.is_root() {
+        return None;
+    }
+    let scratch = Scratch::near(&settings.snapshotter.root_directory).ok()?;
+    let FileBackedErofs::KernelRefuses(why) = machine.erofs(&scratch).ok()? else { return None };
+    let detail = format!(
+        "{name} always falls back from `layerDisk` to `share`, because {why}; it needs Linux 6.12 or newer"
+    );
+    Some(Check::warning(EROFS, detail, set_form(name, Rootfs::Share, settings)))
+}
+
+/// The line replaces all of `vm.runtimes`, so it repeats the other entries.
+fn set_form(name: &str, rootfs: Rootfs, settings: &Settings) -> Mend {
+    let entries = settings.snapshotter.vm.runtimes.iter().map(|listed| {
+        let rootfs = if listed.name == name { rootfs } else { listed.rootfs };
+        format!("{{name: {}, rootfs: {rootfs}}}", listed.name)
+    });
+    settings.set_snapshotter(format!("vm.runtimes: [{}]", entries.collect::<Vec<_>>().join(", ")))
 }
 
 fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Option<Check> {
@@ -98,6 +130,16 @@ fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Opt
         (Rootfs::Share, "none") => {
             let detail = format!(
                 "{name} gets `rootfs: share` but has no virtio-fs; enable that, or give it a disk in vm.runtimes"
+            );
+            return Some(Check::warning(
+                VIRTIO_FS,
+                detail,
+                Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
+            ));
+        }
+        (_, "none") => {
+            let detail = format!(
+                "{name} has no virtio-fs, so a container that falls back from `{rootfs}` to `share` does not start, for example on a layer that containerd unpacked"
             );
             return Some(Check::warning(
                 VIRTIO_FS,

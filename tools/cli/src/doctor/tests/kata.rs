@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::json;
 
 use super::site::Site;
-use super::{Node, Row};
+use super::{KERNEL, Node, Row, old_kernel};
 use crate::doctor::check::State::{Failed, Warning};
 
 const NAME: &str = "io.containerd.kata-qemu.v2";
@@ -71,6 +71,35 @@ pub const ROWS: &[Row] = &[
             "kata.runtime",
             Failed,
             "set `vm.runtimes: [{name: io.containerd.kata-qemu.v2, rootfs: share}]` in DIR/snapshotter.yaml; systemctl restart d7y-snapshotter",
+        )],
+    },
+    Row {
+        what: "the kernel cannot mount layerDisk, and another runtime is listed",
+        broken: |node, _| {
+            install(node, "Golang", "4.1.0", TUNED, None);
+            node.machine.erofs = old_kernel();
+            let other = json!({"name": "io.containerd.other.v2", "rootfs": "disk"});
+            node.snapshotter["vm"] = json!({"runtimes": [other, {"name": NAME, "rootfs": "layerDisk"}]});
+        },
+        bad: &[
+            ("kernel.erofs", Warning, KERNEL),
+            (
+                "kata.erofs",
+                Warning,
+                "set `vm.runtimes: [{name: io.containerd.other.v2, rootfs: disk}, {name: io.containerd.kata-qemu.v2, rootfs: share}]` \
+                 in DIR/snapshotter.yaml; systemctl restart d7y-snapshotter",
+            ),
+        ],
+    },
+    Row {
+        what: "a disk has no virtio-fs to fall back to",
+        broken: |node, _| {
+            install(node, "Rust", "4.1.0", "[hypervisor.qemu]\nshared_fs = 'none'\n", Some("disk"))
+        },
+        bad: &[(
+            "kata.virtiofs",
+            Warning,
+            "set `shared_fs = \"virtio-fs\"` in DIR/kata.toml; new pods use it",
         )],
     },
     Row {
