@@ -44,9 +44,9 @@ pub struct Config {
     pub jobs: JobsConfig,
     pub hub: HubConfig,
     pub hosts: HostsConfig,
-    /// With whom schedulers and peers have to share a secret.
+    /// Authentication between the cluster's daemons.
     pub cluster: ClusterConfig,
-    /// How registries are reached to find out what an image's name means.
+    /// How the manager connects to registries to resolve image names.
     pub origin: OriginConfig,
     pub log: LogConfig,
     pub tracing: TracingConfig,
@@ -145,7 +145,7 @@ impl Default for HubConfig {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct HostsConfig {
-    /// The life of the certificates of hosts that have joined with a token, up to 90 days; they renew them after two thirds of it.
+    /// Lifetime of the certificates of hosts that joined with a token, up to 90 days. Hosts renew them after two thirds of that time.
     pub certificate_life: HumanDuration,
     /// `NAMESPACE/NAME` of the Kubernetes service account whose pods may join as their Nodes. The manager must run in a pod of that
     /// cluster, and revokes a host whose Node is deleted. The Helm chart sets this key.
@@ -248,22 +248,28 @@ impl Validate for Config {
         let listens = [("grpc.listen", &self.grpc), ("metrics.listen", &self.metrics)];
         for (key, other) in listens {
             if other.listen == self.rest.listen && other.listen.port() != 0 {
-                faults.push(Fault::new(key, format!("{} is rest.listen too", other.listen)));
+                faults.push(Fault::new(key, format!("{} is already used by rest.listen", other.listen)));
             }
         }
         if self.rest.certificate.as_os_str().is_empty() != self.rest.key.as_os_str().is_empty() {
-            faults.push(Fault::new("rest.certificate", "goes with rest.key; set both, or none"));
+            faults.push(Fault::new(
+                "rest.certificate",
+                "must be set together with rest.key; set both or neither",
+            ));
         }
         if self.grpc.listen == self.metrics.listen && self.grpc.listen.port() != 0 {
-            faults.push(Fault::new("metrics.listen", format!("{} is grpc.listen too", self.grpc.listen)));
+            faults.push(Fault::new(
+                "metrics.listen",
+                format!("{} is already used by grpc.listen", self.grpc.listen),
+            ));
         }
         let key = self.secrets.key.expose();
         if !key.is_empty() && Vault::new(key).is_err() {
-            let problem = "must be 64 hex digits; `openssl rand -hex 32` makes them";
+            let problem = "must be 64 hex digits; generate them with `openssl rand -hex 32`";
             faults.push(Fault::new("secrets.key", problem));
         }
         if !key.is_empty() && self.secrets.key_file.is_some() {
-            faults.push(Fault::new("secrets.keyFile", "is set beside secrets.key; remove one of them"));
+            faults.push(Fault::new("secrets.keyFile", "conflicts with secrets.key; remove one of them"));
         }
         let password = self.initial_root_password.expose();
         if !password.is_empty() && password.chars().count() < MIN_PASSWORD_CHARS {
@@ -278,7 +284,7 @@ impl DatabaseConfig {
     fn fault(&self) -> Option<Fault> {
         let url = Some(self.url.expose()).filter(|url| !url.is_empty())?;
         if self.url_file.is_some() {
-            return Some(Fault::new("database.urlFile", "is set beside database.url; remove one of them"));
+            return Some(Fault::new("database.urlFile", "conflicts with database.url; remove one of them"));
         }
         url.parse::<Location>().err().map(|error| Fault::new("database.url", error.to_string()))
     }

@@ -27,7 +27,7 @@ const ROLES: [(&str, &[Component]); 3] = [
 ];
 /// The longest life of a token.
 const MAX_TOKEN_LIFE: Duration = Duration::from_secs(366 * 24 * 3600);
-const NAMES: &str = "a host's name has 1 to 253 letters, digits, dots, dashes and underscores";
+const NAMES: &str = "a host name must have 1 to 253 letters, digits, dots, dashes or underscores";
 
 /// The door for hosts, and the gRPC service for their operator.
 #[derive(Debug, Clone)]
@@ -43,11 +43,11 @@ enum Refusal {
     NoKubernetes,
     #[error(transparent)]
     Review(#[from] ReviewError),
-    #[error("its database failed; its log says how")]
+    #[error("a database operation failed; see the manager's log")]
     Database(#[from] DbError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("it stops")]
+    #[error("the manager is shutting down")]
     Stopped(#[from] tokio::task::JoinError),
 }
 
@@ -86,7 +86,7 @@ impl Registrar for Hosts {
                 self.count("refused");
                 match &refusal {
                     Refusal::Database(error) => drop(internal(error)),
-                    _ => tracing::debug!(%from, "a host gets no certificate: {refusal}"),
+                    _ => tracing::debug!(%from, "refused to issue a host certificate: {refusal}"),
                 }
                 refusal.to_string()
             })
@@ -125,7 +125,7 @@ impl Hosts {
         let found = self.0.db.revoke_host(name, self.0.clock.wall()).await?;
         // Also without one: the attempt before may have failed just here.
         self.0.issuing.list_revoked(&self.0.db).await?;
-        Ok(found.inspect(|_| tracing::info!(name, "a host is revoked")))
+        Ok(found.inspect(|_| tracing::info!(name, "revoked a host")))
     }
 
     /// Revokes each Kubernetes Node that is deleted, for as long as it is polled.
@@ -290,13 +290,13 @@ impl hosts_server::Hosts for Hosts {
                 }
                 other => other,
             },
-            None => return Err(Status::invalid_argument("name a host or a token")),
+            None => return Err(Status::invalid_argument("specify a host or a token")),
         };
         match was_there.map_err(|error| internal(&error))? {
             true => Ok(Response::new(wire::Done {})),
             false => Err(Status::not_found(
-                "there is no such host or token, or it is revoked already: `d7y cluster hosts` lists them. A host that has the cluster's secret is kept \
-                 out by changing that",
+                "there is no such host or token, or it is already revoked; `d7y cluster hosts` lists them. \
+                 To remove a host that has the cluster secret, change the secret",
             )),
         }
     }
@@ -313,14 +313,14 @@ pub(crate) fn audited_token(row: &join_token::Model) -> Value {
 
 fn fault_of_token(roles: &[String], name: Option<&str>, uses: u32, life: Duration) -> Option<&'static str> {
     if roles.is_empty() || !roles.iter().all(|asked| ROLES.iter().any(|role| role.0 == asked)) {
-        Some("a token's roles are one or more of node, seed and scheduler")
+        Some("a token's roles must be one or more of node, seed and scheduler")
     } else if name.is_some_and(|name| !is_host_name(name)) {
         Some(NAMES)
     } else if uses == 0 || (name.is_some() && uses > 1) {
-        Some("a token is for one host or more, and with a name for one")
+        Some("a token must allow at least one use, and exactly one if it has a host name")
     } else {
         (life.is_zero() || life > MAX_TOKEN_LIFE)
-            .then_some("a token lives for some time, and at most 366 days")
+            .then_some("a token's lifetime must be more than 0 and at most 366 days")
     }
 }
 

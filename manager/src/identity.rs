@@ -24,11 +24,11 @@ const TOKEN_PREFIX: &str = "d7y_";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
-    #[error("a password cannot be hashed")]
+    #[error("failed to hash a password")]
     Hash(#[from] argon2::password_hash::Error),
-    #[error("hashing a password was cut short")]
+    #[error("password hashing was interrupted")]
     Aborted(#[from] tokio::task::JoinError),
-    #[error("too many passwords are looked at just now; try again in a second")]
+    #[error("too many password checks are in progress; try again in a second")]
     Busy,
 }
 

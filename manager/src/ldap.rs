@@ -72,16 +72,16 @@ impl LdapConfig {
             (
                 "ldap.url",
                 self.address().is_some(),
-                "must be ldaps://HOST or ldap://HOST, with a port or without",
+                "must be ldaps://HOST or ldap://HOST, with an optional port",
             ),
-            ("ldap.baseDn", !self.base_dn.is_empty(), "is needed with ldap.url"),
+            ("ldap.baseDn", !self.base_dn.is_empty(), "is required when ldap.url is set"),
             ("ldap.filter", is_filter, "must be a filter with {name} in it, such as (uid={name})"),
             (
                 "ldap.bindPassword",
                 self.bind_dn.is_empty() == self.bind_password.is_empty(),
-                "goes with ldap.bindDn",
+                "must be set together with ldap.bindDn",
             ),
-            ("ldap.mappings", !self.mappings.is_empty(), "is empty, so that nobody could sign in"),
+            ("ldap.mappings", !self.mappings.is_empty(), "is empty, so no user could sign in"),
         ];
         let failed = checks.into_iter().filter(|(_, holds, _)| self.is_set() && !holds);
         failed.map(|(key, _, problem)| Fault::new(key, problem)).collect()
@@ -94,19 +94,19 @@ impl LdapConfig {
             return Ok(None);
         }
         let asked = async {
-            let url = self.address().context("ldap.url is none")?;
+            let url = self.address().context("ldap.url is not a valid URL")?;
             let (connection, mut ldap) =
                 LdapConnAsync::from_url_with_settings(self.settings(&url)?, &url).await?;
             let asking = async move { self.ask(&mut ldap, name, password).await };
             // The connection ends with its last handle.
             tokio::join!(asking, connection.drive()).0
         };
-        tokio::time::timeout(PATIENCE, asked).await.context("it has not answered in time")?
+        tokio::time::timeout(PATIENCE, asked).await.context("the LDAP server did not respond in time")?
     }
 
     async fn ask(&self, ldap: &mut Ldap, name: &str, password: &Secret) -> anyhow::Result<Option<Person>> {
         let bound = ldap.simple_bind(&self.bind_dn, self.bind_password.expose()).await?;
-        bound.success().context("it refuses ldap.bindDn")?;
+        bound.success().context("the LDAP server rejected the bind as ldap.bindDn")?;
         let (filter, wanted) = (self.filter_for(name), vec![&*self.groups_attribute, IDS[0], IDS[1]]);
         let search = ldap.with_search_options(SearchOptions::new().sizelimit(2));
         let (found, _) =

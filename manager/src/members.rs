@@ -157,7 +157,7 @@ impl Members {
             return Err(component.denied());
         }
         if !caller.may_be_named(&register.name) {
-            return Err(Status::permission_denied("the caller's certificate has another name"));
+            return Err(Status::permission_denied("the name does not match the caller's certificate"));
         }
         let cluster = self.cluster(&register.cluster).await?;
         let seen = caller.address.map(|address| address.ip());
@@ -182,14 +182,14 @@ impl Members {
         loop {
             let message = tokio::select! {
                 biased;
-                () = closing.cancelled() => return "the manager stops".to_owned(),
+                () = closing.cancelled() => return "the manager is shutting down".to_owned(),
                 message = tokio::time::timeout(patience, inbound.message()) => message,
             };
             let message = match message {
                 Ok(Ok(Some(message))) => message.message,
                 Ok(Ok(None)) => return "it closed its stream".to_owned(),
                 Ok(Err(status)) => return format!("its stream broke: {}", status.message()),
-                Err(_) => return format!("it was silent for {patience:?}"),
+                Err(_) => return format!("it sent no heartbeat for {patience:?}"),
             };
             if let (Some(Message::Peers(seen)), Kind::Scheduler) = (message, member.kind) {
                 crowd.unwritten = Some(peers(seen));
@@ -236,14 +236,15 @@ impl Members {
         let known = self.manager.db.known_clusters().await.map_err(|error| unavailable(&error))?;
         let name: String = name.chars().take(MAX_NAME_BYTES).collect();
         Err(Status::not_found(format!(
-            "there is no cluster {name:?}, {known}; create it with POST /api/v1/clusters, or correct manager.cluster"
+            "there is no cluster {name:?} ({known}); create it with POST /api/v1/clusters, or correct manager.cluster"
         )))
     }
 }
 
 pub(crate) fn name(name: String) -> Result<String, Status> {
     let sound = (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic());
-    let refuse = || Status::invalid_argument("a name has 1 to 253 printable ASCII characters without spaces");
+    let refuse =
+        || Status::invalid_argument("a name must have 1 to 253 printable ASCII characters without spaces");
     if sound { Ok(name) } else { Err(refuse()) }
 }
 
@@ -274,7 +275,7 @@ pub(crate) fn unavailable(error: &DbError) -> Status {
 
 pub(crate) fn internal(error: &dyn std::error::Error) -> Status {
     tracing::error!("the database failed: {error}");
-    Status::internal("the manager's database failed; its log says how")
+    Status::internal("a database operation failed; see the manager's log")
 }
 
 fn millis(span: Duration) -> u32 {

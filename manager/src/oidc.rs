@@ -116,7 +116,7 @@ impl Relying {
             .set_redirect_uri(RedirectUrl::new(redirect_url(provider))?);
         let request = client.exchange_code(AuthorizationCode::new(code))?.set_pkce_verifier(flow.verifier());
         let tokens = request.request_async(self).await?;
-        let token = tokens.id_token().context("it has given no ID token")?;
+        let token = tokens.id_token().context("the provider returned no ID token")?;
         let subject = token.claims(&client.id_token_verifier(), &flow.nonce())?.subject().to_string();
         // The claim with the groups has any name, which no type knows.
         let text = token.to_string();
@@ -126,7 +126,10 @@ impl Relying {
         if let Some(url) = client.user_info_url().filter(|_| claim(&claims, &provider.groups_claim).is_null())
         {
             claims = self.user_info(url, tokens.access_token().secret()).await?;
-            ensure!(claims["sub"] == subject, "its userinfo is about somebody else");
+            ensure!(
+                claims["sub"] == subject,
+                "the provider's userinfo describes a different user than the ID token"
+            );
         }
         let groups = match claim(&claims, &provider.groups_claim) {
             Value::Array(all) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
@@ -143,7 +146,11 @@ impl Relying {
     async fn user_info(&self, url: &str, access_token: &str) -> anyhow::Result<Value> {
         let request = http::Request::get(url).header(header::AUTHORIZATION, format!("Bearer {access_token}"));
         let answer = self.call(request.body(Vec::new())?).await?;
-        ensure!(answer.status().is_success(), "its userinfo answers {}", answer.status());
+        ensure!(
+            answer.status().is_success(),
+            "the provider's userinfo endpoint returned {}",
+            answer.status()
+        );
         Ok(serde_json::from_slice(answer.body())?)
     }
 

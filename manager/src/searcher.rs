@@ -27,31 +27,31 @@ const MAX_PATTERNS_BYTES: usize = 1 << 20;
 /// Clusters whose scopes stay compiled.
 const KEPT: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not 0");
 
-/// The nodes that a cluster is for.
+/// Rules that assign nodes to a cluster. A node joins the cluster with the highest score.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Scopes {
-    /// Names of data centres, with | between them: 0.25 for one of them.
+    /// Data centre names, separated by |. A match scores 0.25.
     pub idc: String,
-    /// From the largest area down, with | between them: 0.028 for each of the first five that a node has too.
+    /// Location from the largest area to the smallest, separated by |. Each leading part that matches scores 0.028, up to five.
     pub location: String,
-    /// Networks such as 10.0.0.0/8: 0.3 for an address in one.
+    /// Networks such as 10.0.0.0/8. An address in one of them scores 0.3.
     pub cidrs: Vec<String>,
-    /// Regular expressions: 0.3 for a name that has a match.
+    /// Regular expressions. A host name that matches one of them scores 0.3.
     pub hostnames: Vec<String>,
 }
 
-/// A node, as it is held against scopes.
+/// The properties of a node that are matched against scopes.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Whereabouts {
-    /// The node's address: that of its transfer.advertise or transfer.listen, else the one that the manager sees.
+    /// The node's address: its transfer.advertise or transfer.listen, or else the address that the manager sees.
     pub ip: Option<IpAddr>,
-    /// Its peerId, which is the host's name unless it is set.
+    /// The node's peerId, which defaults to its host name.
     pub hostname: String,
-    /// Its manager.idc.
+    /// The node's manager.idc setting.
     pub idc: String,
-    /// Its manager.location.
+    /// The node's manager.location setting.
     pub location: String,
 }
 
@@ -129,7 +129,7 @@ impl Scopes {
         let text = serde_json::json!(self).to_string();
         if text.len() > MAX_SCOPES_BYTES {
             return Err(
-                "a cluster's scopes have at most 16 KiB; a pattern or a network stands for many hosts"
+                "a cluster's scopes are limited to 16 KiB; use a pattern or a network to match many hosts"
                     .to_owned(),
             );
         }
@@ -138,7 +138,7 @@ impl Scopes {
 
     fn compile(self) -> Result<Compiled, String> {
         let network = |text: &String| {
-            text.parse().map_err(|_| format!("scopes.cidrs: {text:?} is no network such as 10.0.0.0/8"))
+            text.parse().map_err(|_| format!("scopes.cidrs: {text:?} is not a network such as 10.0.0.0/8"))
         };
         let networks = self.cidrs.iter().map(network).collect::<Result<_, _>>()?;
         let hostnames = RegexSetBuilder::new(&self.hostnames).size_limit(MAX_PATTERNS_BYTES).build();

@@ -55,7 +55,9 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
         Some(key) => String::from_utf8_lossy(&key).into_owned(),
         // Also one that was never synced: nothing was sealed with it.
         None if config.secrets.key_file.is_none() => return Ok(None),
-        None => return Err(failed(io::Error::new(io::ErrorKind::NotFound, "there is no key in it")).into()),
+        None => {
+            return Err(failed(io::Error::new(io::ErrorKind::NotFound, "the file contains no key")).into());
+        }
     };
     Vault::new(key.trim()).map(Some).with_context(|| {
         format!(
@@ -105,7 +107,7 @@ pub(crate) fn stored_web(config: &Config, identity: &Identity) -> anyhow::Result
         return Ok(Some(web));
     }
     let path = config.directory.join(BROWSER_CERTIFICATE);
-    let remedy = || format!("cannot use {}; when it is removed, another is made", path.display());
+    let remedy = || format!("cannot use {}; delete it to have a new one generated", path.display());
     if durable::read(&path).with_context(remedy)?.is_none() {
         return Ok(None);
     }

@@ -67,18 +67,21 @@ pub(crate) fn parse(
         let known = settings(of).iter().find(|(known, _)| known == key);
         let (key, check) = known.ok_or_else(|| {
             let key: String = key.chars().take(64).collect();
-            format!("{key:?} cannot be set from here; what can is {}", keys(of).join(", "))
+            format!(
+                "{key:?} cannot be set through the manager; the supported keys are {}",
+                keys(of).join(", ")
+            )
         })?;
         let value = match value {
             Value::Null => None,
             Value::String(text) => Some(text.clone()),
             Value::Number(number) => Some(number.to_string()),
             Value::Array(_) => Some(value.to_string()),
-            _ => return Err(format!("{key} is text, a number, or null to leave it to each host")),
+            _ => return Err(format!("{key} must be text, a number, or null to use each host's own value")),
         };
         if let Some(value) = &value {
             if value.chars().count() > MAX_VALUE_CHARS {
-                return Err(format!("{key} has at most {MAX_VALUE_CHARS} characters"));
+                return Err(format!("{key} must have at most {MAX_VALUE_CHARS} characters"));
             }
             check(value).map_err(|problem| format!("{key}: {problem}"))?;
         }
@@ -100,7 +103,7 @@ impl Validate for Patterns {
 
 fn log_level(text: &str) -> Result<(), String> {
     if text.trim().is_empty() {
-        return Err("is empty; say error, warn, info, debug or trace".to_owned());
+        return Err("is empty; use error, warn, info, debug or trace".to_owned());
     }
     let faults = LogConfig { level: text.to_owned(), ..LogConfig::default() }.validate();
     faults.into_iter().next().map_or(Ok(()), |fault| Err(fault.problem))
@@ -151,7 +154,7 @@ mod tests {
             (Of::Peer, json!({ "store.limit": 1_073_741_824 }), Ok(1)),
             (Of::Peer, json!({ "store.limit": "1KiB" }), Err("at least 1MiB")),
             (Of::Peer, json!({ "store.limit": "much" }), Err("store.limit: ")),
-            (Of::Peer, json!({ "store.limit": true }), Err("is text, a number, or null")),
+            (Of::Peer, json!({ "store.limit": true }), Err("must be text, a number, or null")),
             (Of::Peer, json!({ "store.scrub.rate": 0, "store.scrub.interval": "2days" }), Ok(2)),
             (Of::Peer, json!({ "rates.upload": 0, "rates.download": "1GiB" }), Ok(2)),
             (Of::Peer, json!({ "rates.backToSource": 100 }), Err("at least 1MiB")),
@@ -162,7 +165,7 @@ mod tests {
                 Of::Peer,
                 json!({ "store.directory": "/" }),
                 Err(
-                    "what can is log.level, rates.backToSource, rates.download, rates.taskUpload, rates.upload, store.limit",
+                    "the supported keys are log.level, rates.backToSource, rates.download, rates.taskUpload, rates.upload, store.limit",
                 ),
             ),
             (Of::Peer, json!({ "applications": "[{name: a, quota: 1GiB, priority: low}]" }), Ok(1)),
@@ -184,7 +187,7 @@ mod tests {
             (Of::Peer, json!({ "proxy.block": ["^https://a\\.example/"] }), Ok(1)),
             (Of::Peer, json!({ "proxy.block": ["("] }), Err("unclosed group")),
             (Of::Scheduler, json!({ "log.level": "warn" }), Ok(1)),
-            (Of::Scheduler, json!({ "store.limit": "1GiB" }), Err("what can is log.level")),
+            (Of::Scheduler, json!({ "store.limit": "1GiB" }), Err("the supported keys are log.level")),
         ];
         for (of, wanted, expected) in table {
             let wanted = serde_json::from_value(wanted).unwrap();

@@ -80,22 +80,22 @@ pub(crate) struct Cluster {
     pub history: VecDeque<Sample>,
 }
 
-/// Of all connected peers of a role; `traffic` is since their schedulers started.
+/// Totals of all connected peers of one role. `traffic` is counted since their schedulers started.
 #[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
 pub(crate) struct Sum {
     count: u64,
     store_bytes: u64,
     traffic: Traffic,
     per_second: Traffic,
-    /// The numbers of cold starts by their time, since each node's snapshotter started.
+    /// Histogram of cold start times, since each node's snapshotter started.
     cold_starts: [u64; Vitals::COLD_START_CLASSES],
 }
 
-/// Unix milliseconds; bytes a second from origins, from seeds, from nodes.
+/// A Unix time in milliseconds, followed by the bytes per second from origins, seeds and nodes.
 #[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
 pub(crate) struct Sample(i64, u64, u64, u64);
 
-/// Something that is wrong now.
+/// A current problem.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(rename = "LiveProblem")]
 pub(crate) struct Problem {
@@ -104,7 +104,7 @@ pub(crate) struct Problem {
     pub detail: String,
 }
 
-/// The worst first.
+/// The kind of a problem, ordered from most to least severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Trouble {
@@ -202,7 +202,7 @@ impl Survey {
         match tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await {
             Ok(Ok(census)) => Ok(census.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                Err("it is older than the manager".into())
+                Err("its version is older than the manager's".into())
             }
             Ok(Err(status)) => Err(said(&status)),
             Err(_) => Err(format!("no answer in {EVERY:?}")),

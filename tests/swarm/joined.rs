@@ -299,7 +299,7 @@ async fn cve_2025_59353_a_token_gives_what_it_was_made_for_and_no_more() {
     let (ones, forged) = (key(), format!("{}{}", &many[..69], "0".repeat(32)));
     let table = [
         (&old, "late", key(), Err("expired")),
-        (&withdrawn.token, "late", key(), Err("taken back")),
+        (&withdrawn.token, "late", key(), Err("expired or revoked")),
         (&forged, "forger", key(), Err("unknown")),
         (&twice, "one", ones.clone(), Ok("one")),
         // Its answer was lost.

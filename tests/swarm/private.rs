@@ -191,7 +191,9 @@ async fn where_there_are_no_tokens_the_job_says_what_the_seed_lacks() {
     let ended = site.wait_for_job(job).await;
     assert_eq!(ended["state"], "FAILURE", "{ended}");
     let note = ended["note"].as_str().unwrap();
-    for part in ["passwords do not leave the manager", "on each seed peer", "origin.dockerConfig"] {
+    for part in
+        ["never sends passwords to peers", "on each seed and each selected node", "origin.dockerConfig"]
+    {
         assert!(note.contains(part), "{note:?} lacks {part:?}");
     }
     assert!(!note.contains(PASSWORD));

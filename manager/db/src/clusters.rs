@@ -109,9 +109,9 @@ impl Database {
         let clusters = Entity::find().order_by_asc(Column::Id).limit(NAMED).all(&self.connection).await?;
         let names: Vec<_> = clusters.iter().map(|cluster| format!("{:?}", cluster.name)).collect();
         Ok(if names.is_empty() {
-            "there is none yet".to_owned()
+            "no cluster exists yet".to_owned()
         } else {
-            format!("there are {}", names.join(", "))
+            format!("known clusters: {}", names.join(", "))
         })
     }
 

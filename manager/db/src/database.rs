@@ -45,11 +45,13 @@ pub enum DbError {
     #[error("cannot open {database}; {remedy}")]
     Open { database: String, remedy: &'static str, source: sqlx::Error },
     /// Nothing of it is changed.
-    #[error("{database} was written by a newer manager ({found}); start that one, or restore an older copy")]
+    #[error(
+        "{database} was written by a newer manager ({found}); start that version, or restore an older backup"
+    )]
     Newer { database: String, found: String },
     #[error(
-        "this manager's key for stored secrets is not that of the database's first manager; give all replicas that one \
-         (secrets.keyFile; by default it is secrets.key in the first one's directory)"
+        "this manager's encryption key differs from the one that the database was created with; give all \
+         replicas the same key (secrets.keyFile; by default secrets.key in the first manager's directory)"
     )]
     OtherKey,
     #[error(
@@ -57,9 +59,9 @@ pub enum DbError {
         copy.display()
     )]
     Backup { copy: PathBuf, source: std::io::Error },
-    #[error("the tables of the database cannot be brought up to date")]
+    #[error("failed to migrate the database")]
     Migrate(#[source] DbErr),
-    #[error("the manager's database failed; the manager's log says how")]
+    #[error("a database operation failed; see the manager's log")]
     Statement(#[source] DbErr),
     #[error("{0}")]
     Unavailable(Outage, #[source] DbErr),
@@ -67,19 +69,19 @@ pub enum DbError {
     Unfit(#[source] DbErr),
     #[error(transparent)]
     Vault(#[from] VaultError),
-    #[error("there is already one with this name")]
+    #[error("this name is already in use")]
     Taken,
-    #[error("the token has been taken back")]
+    #[error("the token has been revoked")]
     Revoked,
-    #[error("nobody else may do everything; make another root user first")]
+    #[error("no other user has full permissions; create another root user first")]
     LastRoot,
-    #[error("there is no such role; `d7y role ls` has those that there are")]
+    #[error("there is no such role; `d7y role ls` lists the roles")]
     NoRole,
-    #[error("{0} still has this role; give it another one first")]
+    #[error("{0} still has this role; assign another role first")]
     RoleInUse(String),
-    #[error("a user has at most 1000 {0}; end some first")]
+    #[error("a user can have at most 1000 {0}; delete some first")]
     TooMany(&'static str),
-    #[error("somebody has changed it meanwhile; look at it again")]
+    #[error("it was changed by another request; read it again and retry")]
     Changed,
 }
 
@@ -176,7 +178,9 @@ impl Database {
 pub(crate) async fn connect(location: &Location, duty: Duty) -> Result<DatabaseConnection, DbError> {
     let remedy = match location {
         Location::File(_) => "check the directory's owner and free space",
-        Location::Postgres(_) | Location::MySql(_) => "see whether its server runs and takes this URL",
+        Location::Postgres(_) | Location::MySql(_) => {
+            "check that the database server is running and that the URL is correct"
+        }
     };
     let connected = location.connect(duty).await;
     connected.map_err(|source| DbError::Open { database: location.to_string(), remedy, source })

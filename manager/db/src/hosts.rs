@@ -37,15 +37,19 @@ pub struct NewHost<'a> {
 /// The reason why a host gets no certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unadmitted {
-    #[error("the token is unknown, used up, expired or taken back; `d7y cluster join-token` makes another")]
+    #[error(
+        "the token is unknown, used up, expired or revoked; create another with `d7y cluster join-token`"
+    )]
     Token,
-    #[error("another host has the name {0}; revoke that, or join with a token that was made with --name {0}")]
+    #[error(
+        "another host has the name {0}; revoke that host, or join with a token that was created with --name {0}"
+    )]
     Taken(String),
     #[error("a seed or a scheduler has the name {0}")]
     NotANode(String),
     #[error("this host has been revoked; it can join again with a new token")]
     Revoked,
-    #[error("this host is unknown here; it has to join again with a new token")]
+    #[error("the manager does not know this host; join again with a new token")]
     Unknown,
 }
 

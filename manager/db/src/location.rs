@@ -38,7 +38,7 @@ pub enum LocationError {
         "is not of the form postgres://USER:PASSWORD@HOST/DATABASE or mysql://...; write / ? # of a password as %2F %3F %23"
     )]
     Form,
-    #[error("has a parameter that is none of {}, or a wrong value for one", .0.join(", "))]
+    #[error("has an unknown parameter or an invalid value; the supported parameters are {}", .0.join(", "))]
     Parameter(&'static [&'static str]),
 }
 

@@ -8,11 +8,11 @@ use sqlx::postgres::PgDatabaseError;
 /// A state of the database that no request is to blame for, and that passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Outage {
-    #[error("the manager's database is down, or too slow; see whether it runs, and how busy it is")]
+    #[error("the manager's database is down, or too slow; check that it is running and not overloaded")]
     Silent,
-    #[error("the manager's database is read-only; make it writable, or name its primary in database.url")]
+    #[error("the manager's database is read-only; make it writable, or set database.url to the primary")]
     ReadOnly,
-    #[error("the manager's database is full; give it more room")]
+    #[error("the manager's database is full; free or add disk space")]
     Full,
 }
 

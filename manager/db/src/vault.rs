@@ -23,11 +23,11 @@ enum Login {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VaultError {
-    #[error("the key for secrets is not 64 hex digits; `openssl rand -hex 32` makes one")]
+    #[error("the key for secrets is not 64 hex digits; generate one with `openssl rand -hex 32`")]
     Key,
     #[error("a stored secret cannot be read with this key; restore the key, or store the secret again")]
     Open,
-    #[error("the system gives no random numbers")]
+    #[error("the system's random number generator failed")]
     Random,
 }
 

@@ -74,8 +74,9 @@ impl Access {
         matches!(self.known, Some(PullAccess::Password)).then(|| {
             let registry = &image.registry;
             format!(
-                "{registry} gives no tokens, and passwords do not leave the manager: on each seed peer and each chosen node, run \
-                 `docker login {registry}`, or name a file with its credentials under origin.dockerConfig"
+                "{registry} does not issue tokens, and the manager never sends passwords to peers; on each \
+                 seed and each selected node, run `docker login {registry}`, or set origin.dockerConfig to \
+                 a file with the credentials"
             )
         })
     }

@@ -38,7 +38,7 @@ const IDLE_STEP_EVERY: Duration = Duration::from_secs(3);
 /// How long a job is tried although something that it needs is not there at all.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How the note of a job begins that had only too little time.
-pub(crate) const OUT_OF_TIME: &str = "not done within its time";
+pub(crate) const OUT_OF_TIME: &str = "timed out";
 /// What a step may take when the job's time is over: it may find that all is done.
 const LAST_STEP: Duration = Duration::from_secs(2);
 /// What a job has left at least when a process finds it.
@@ -255,7 +255,7 @@ impl CarryOn {
     }
 
     async fn step(&self, job: &job::Model, driver: &mut Driver) -> Result<Step, DbError> {
-        let broken = || Step::Fails("the job's row is malformed; preheat again".to_owned());
+        let broken = || Step::Fails("the job's database record is malformed; start a new preheat".to_owned());
         let clusters: Option<Vec<i64>> = serde_json::from_str(&job.clusters).ok();
         let (Some(Terms { args, chosen, keyring, .. }), Some(clusters)) = (Terms::of(job), clusters) else {
             return Ok(broken());

@@ -142,7 +142,7 @@ impl Manager {
     /// The rest of a job that has failed: the same layers, for the peers that lack some and the clusters in which it never began.
     pub(crate) async fn rest_of(&self, job: &job::Model) -> Result<Wish, Unwished> {
         let nothing =
-            || Unwished::Conflict(format!("job {} has left nothing to do; start a new preheat", job.id));
+            || Unwished::Conflict(format!("job {} has nothing left to retry; start a new preheat", job.id));
         let Terms { args, mut chosen, missed, .. } = Terms::of(job).ok_or_else(nothing)?;
         let (rows, existing) = (self.db.placements(job.id).await?, self.db.clusters().await?);
         let has_begun = |cluster: i64| rows.iter().any(|row| row.cluster_id == cluster);
@@ -170,7 +170,7 @@ impl Manager {
             clusters,
             chosen,
             resolved,
-            ..Wish::new(args, format!("the rest of job {}", job.id), timeout)
+            ..Wish::new(args, format!("retry of job {}", job.id), timeout)
         })
     }
 
@@ -235,7 +235,7 @@ fn find(known: &[cluster::Model], id: i64) -> Result<&cluster::Model, Unwished> 
 fn unknown(cluster: &str, known: &[cluster::Model]) -> Unwished {
     let names: Vec<_> = known.iter().take(NAMED).map(|cluster| format!("{:?}", cluster.name)).collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    Unwished::Unknown(format!("there is no cluster {cluster}, there are {names}"))
+    Unwished::Unknown(format!("there is no cluster {cluster} (known clusters: {names})"))
 }
 
 /// The peers with these addresses or names; each has to be one's.

@@ -12,7 +12,7 @@ pub(crate) const MAX_IPS: usize = 1000;
 const MAX_NAME_BYTES: usize = 253;
 pub(super) const MAX_PLATFORM_BYTES: usize = 64;
 
-/// The content of a preheat, and the peers that are to have it. No credentials.
+/// The content to preheat and the target peers. Contains no credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PreheatArgs {
     /// An image with its registry and tag or digest, or the display name of the files.
@@ -28,7 +28,7 @@ pub(crate) struct PreheatArgs {
     /// The number of nodes to preheat, or of seeds with all_seed_peers.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub count: Option<u32>,
-    /// Exactly the peers with these addresses or names.
+    /// Addresses or names of the peers to preheat.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub ips: Vec<String>,
     /// The job succeeds if this percentage of the nodes in its scope has the content, offline nodes included.
@@ -36,7 +36,7 @@ pub(crate) struct PreheatArgs {
     pub min_share: Option<u32>,
 }
 
-/// An image when it is left out.
+/// The type of content. Default: image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PreheatKind")]
 #[serde(rename_all = "lowercase")]
@@ -73,7 +73,7 @@ impl PreheatArgs {
         let platform = match self.platform.as_str() {
             "" => Platform::own(),
             text if text.len() > MAX_PLATFORM_BYTES => {
-                return Err("the platform is os/architecture".to_owned());
+                return Err("the platform must have the form os/architecture".to_owned());
             }
             text => text.parse().map_err(|error| format!("{error}"))?,
         };
@@ -85,7 +85,7 @@ impl PreheatArgs {
             (1..=MAX_NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())
         };
         if self.ips.len() > MAX_IPS || !self.ips.iter().all(is_name) {
-            return Err("ips are at most 1000 addresses or names of peers".to_owned());
+            return Err("ips must list at most 1000 peer addresses or names".to_owned());
         }
         let url = match self.kind {
             Kind::Image => self.url.parse::<ImageName>().map_err(|error| error.to_string())?.to_string(),
@@ -113,7 +113,7 @@ impl PreheatArgs {
     fn parsed_scope(&self) -> Result<Scope, String> {
         match (Scope::parse(&self.scope, self.percentage)?, self.count) {
             (scope, None) => Ok(scope),
-            (_, Some(0)) => Err("count is 1 or more".to_owned()),
+            (_, Some(0)) => Err("count must be at least 1".to_owned()),
             (Scope::AllSeeds, Some(count)) => Ok(Scope::Seeds(count)),
             (_, Some(count)) => Ok(Scope::Nodes(count)),
         }
@@ -135,7 +135,7 @@ impl Scope {
     fn share(percent: u32) -> Result<Self, String> {
         match percent {
             1..=100 => Ok(Self::Share(percent)),
-            _ => Err("a share is from 1% to 100%".to_owned()),
+            _ => Err("a share must be from 1% to 100%".to_owned()),
         }
     }
 

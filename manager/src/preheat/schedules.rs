@@ -22,15 +22,15 @@ pub(crate) const MAX_CRON_BYTES: usize = 128;
 /// The first time after `now` that five fields of crontab(5) name, in UTC.
 pub(crate) fn next_time(cron: &str, now: Timestamp) -> Result<Timestamp, String> {
     let refuse = |why: &dyn std::fmt::Display| {
-        format!("cron is minute, hour, day, month and weekday in UTC, such as \"0 3 * * *\": {why}")
+        format!("cron must be minute, hour, day, month and weekday in UTC, such as \"0 3 * * *\": {why}")
     };
     if cron.len() > MAX_CRON_BYTES || !cron.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
-        return Err(refuse(&"it has at most 128 printable ASCII characters"));
+        return Err(refuse(&"it must have at most 128 printable ASCII characters"));
     }
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
     let times = parser.parse(cron).map_err(|error| refuse(&error))?;
     let now = DateTime::from_timestamp(now.0.div_euclid(1000), 0).unwrap_or_default();
-    let next = times.find_next_occurrence(&now, false).map_err(|_| refuse(&"this time never comes"))?;
+    let next = times.find_next_occurrence(&now, false).map_err(|_| refuse(&"it never matches a date"))?;
     Ok(Timestamp(next.timestamp_millis()))
 }
 
@@ -92,16 +92,20 @@ impl Manager {
         let conflict = |why: &str| Unwished::Conflict(why.to_owned());
         let user = match self.db.user(row.user_id).await? {
             Some(user) if may_preheat(self, &user).await? => user,
-            _ => return Err(conflict("its user is disabled, or may not preheat any more")),
+            _ => {
+                return Err(conflict(
+                    "the schedule's user is disabled, or no longer has permission to preheat",
+                ));
+            }
         };
         if let Some(last) = row.last_job_id
             && self.db.job(last).await?.is_some_and(|job| job.state == JobState::Pending)
         {
-            return Err(conflict(&format!("job {last} was still under way")));
+            return Err(conflict(&format!("job {last} was still running")));
         }
         let (Ok(args), Ok(clusters)) = (serde_json::from_str(&row.args), serde_json::from_str(&row.clusters))
         else {
-            return Err(conflict("its row is malformed; make it again"));
+            return Err(conflict("the schedule's database record is malformed; create the schedule again"));
         };
         let timeout = Duration::from_secs(row.timeout_seconds.unsigned_abs());
         let wish = Wish { clusters, ..Wish::new(args, format!("schedule {}", row.id), timeout) };

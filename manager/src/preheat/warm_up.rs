@@ -52,11 +52,11 @@ impl warm_ups_server::WarmUps for WarmUps {
         }
         if !caller.may_be_named(&asked.peer_id) {
             return Err(Status::permission_denied(
-                "a node warms up itself alone; its certificate has another name",
+                "a node can request a warm-up only for itself, but its certificate has another name",
             ));
         }
         if asked.platform.len() > MAX_PLATFORM_BYTES || asked.platform.parse::<Platform>().is_err() {
-            return Err(Status::invalid_argument("the platform is os/architecture"));
+            return Err(Status::invalid_argument("the platform must have the form os/architecture"));
         }
         let cluster =
             self.0.db.cluster_named(&name(asked.cluster)?).await.map_err(|error| unavailable(&error))?;
@@ -99,7 +99,7 @@ impl Manager {
             node = self.db.warm_up(cluster.id, &node.peer).await?.unwrap_or(node);
         }
         let Some(wave) = node.wave else {
-            return Ok(all(State::Pending, "it waits for the next wave of nodes"));
+            return Ok(all(State::Pending, "waiting for the next wave of nodes"));
         };
         let mut report = Vec::new();
         for (image, known) in images.iter().zip(self.progress(&node, wave, &images).await?) {
@@ -122,7 +122,7 @@ impl Manager {
                 return Ok(Ok(last));
             }
             if Duration::from_millis(node.asked_at.abs_diff(last.asked_at)) < AGAIN_AFTER {
-                return Ok(Err("this node has begun another warm-up a moment ago"));
+                return Ok(Err("this node started another warm-up a moment ago"));
             }
             if let Some(wave) = last.wave {
                 let progress = self.progress(&last, wave, images).await?;
@@ -133,7 +133,7 @@ impl Manager {
             }
         }
         if !self.db.has_peer(node.cluster_id, &node.peer).await? {
-            return Ok(Err("this node's peer is not with a scheduler of the cluster yet"));
+            return Ok(Err("this node's peer is not connected to a scheduler of the cluster yet"));
         }
         self.db.keep_warm_up(node.clone()).await?;
         Ok(Ok(node))
@@ -172,7 +172,7 @@ impl Manager {
     ) -> Result<wire::WarmUpImage, DbError> {
         let cluster = node.cluster_id;
         if self.room(cluster).await? == 0 {
-            return Ok(said(image, State::Pending, "it waits for the jobs of other nodes"));
+            return Ok(said(image, State::Pending, "waiting for the jobs of other nodes"));
         }
         let (url, platform, scope) = (image.to_owned(), node.platform.clone(), "all_peers".to_owned());
         let args = PreheatArgs { url, platform, scope, ..PreheatArgs::default() };

@@ -260,7 +260,7 @@ impl Caller {
         csrf_token: &HeaderValue,
         address: IpAddr,
     ) -> Result<Self, ApiError> {
-        let over = || ApiError::unauthorized("the session is over; sign in again");
+        let over = || ApiError::unauthorized("the session has ended; sign in again");
         let hash =
             session_hash(cookie(headers, COOKIE).ok_or_else(over)?, csrf_token.to_str().map_err(|_| over())?);
         let found = app.db.session(&hash, app.clock.wall()).await?;
@@ -278,7 +278,7 @@ impl Caller {
         let Some((token, user, scopes)) = good else {
             if app.logins.pace.admit(Payer::Strangers, Cost::Refusal).is_ok() {
                 Record::of_login(address)
-                    .by("", "a token that is not good")
+                    .by("", "an invalid token")
                     .refused(app, StatusCode::UNAUTHORIZED)
                     .await;
             }

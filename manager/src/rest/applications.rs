@@ -25,7 +25,7 @@ use super::versions::{IfMatch, Tagged};
 use crate::manager::App;
 use crate::settings::{self, APPLICATIONS, Of};
 
-/// The programs of a cluster that give this name with their downloads. Sizes are for each peer; 0B is no limit.
+/// Priority and limits for downloads that carry this application name. Sizes apply to each peer; 0B means no limit.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Application")]
 pub(super) struct ApplicationView {
@@ -53,14 +53,14 @@ pub(super) struct Within {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct InCluster {
-    /// The name of its cluster; `default` without it.
+    /// Name of the cluster. Default: `default`.
     cluster: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewApplication {
-    /// As its programs say it with --application or X-Dragonfly-Application.
+    /// The name that clients send with --application or X-Dragonfly-Application.
     name: String,
     #[serde(flatten)]
     with: ApplicationPatch,
@@ -69,14 +69,14 @@ pub(super) struct NewApplication {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ApplicationPatch {
-    /// low, normal or high: that of its requests, unless they ask for low or high themselves.
+    /// Priority of its requests: low, normal or high. A request that asks for low or high overrides it.
     #[schemars(with = "Option<String>", extend("enum" = ["low", "normal", "high", null]))]
     priority: Option<Priority>,
-    /// Bytes per second that its files receive on each peer, such as 200MiB; 0 for no limit.
+    /// Download limit on each peer in bytes per second, such as 200MiB. 0 means no limit.
     rate: Option<String>,
-    /// The same for what each peer sends of them.
+    /// Upload limit on each peer in bytes per second. 0 means no limit.
     upload_rate: Option<String>,
-    /// Bytes that its files keep in each peer's store; 0 for no limit.
+    /// Maximum size of its files in each peer's store. 0 means no limit.
     quota: Option<String>,
 }
 
@@ -230,5 +230,5 @@ fn place(cluster: &cluster::Model, all: &[ApplicationConfig], name: &str) -> Res
 }
 
 fn no_cluster(name: &str) -> ApiError {
-    ApiError::not_found(format!("there is no cluster \"{name:.64}\"; name yours with `cluster`"))
+    ApiError::not_found(format!("there is no cluster \"{name:.64}\"; specify yours with `cluster`"))
 }

@@ -93,7 +93,7 @@ impl Record {
         let change =
             answer.extensions_mut().remove().map(|Change(change)| change.to_string()).unwrap_or_default();
         if let Err(error) = app.db.finish_audit(id, answer.status().as_u16().into(), change).await {
-            tracing::warn!(id, "an audit record lacks its outcome: {error}");
+            tracing::warn!(id, "failed to store the outcome of an audit record: {error}");
         }
         answer
     }
@@ -103,20 +103,20 @@ impl Record {
     }
 }
 
-/// A change that somebody asked for, or a refusal.
+/// A requested change, or a refused request.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Audit")]
 pub(super) struct AuditView {
     id: i64,
     created_at: String,
-    /// A user's name; empty for a stranger.
+    /// The user's name. Empty if the caller was not authenticated.
     actor: String,
     /// `password`, `session 3`, `token 5` or `provider NAME`.
     credential: String,
     address: String,
     method: String,
     path: String,
-    /// Of the answer; null while there is none.
+    /// HTTP status of the response. Null if none has been recorded.
     status: Option<i32>,
     before: Value,
     after: Value,
@@ -138,7 +138,7 @@ pub(super) async fn list(
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ExportFrom {
-    /// The id of the last record that you have; from the oldest when left out.
+    /// Return the records after this id. Default: start at the oldest record.
     after: Option<i64>,
 }
 

@@ -29,9 +29,10 @@ impl<S: Send + Sync, T: DeserializeOwned + JsonSchema> FromRequest<S> for Sent<T
 
 fn fit(value: &mut Value, schema: &Value) -> Result<(), ApiError> {
     match value {
-        Value::Array(_) if schema.get("properties").is_some() => {
-            Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "the body has a list where fields belong"))
-        }
+        Value::Array(_) if schema.get("properties").is_some() => Err(ApiError::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "the request body has an array where an object is expected",
+        )),
         Value::Array(items) => items.iter_mut().try_for_each(|item| fit(item, &schema["items"])),
         Value::Object(fields) => {
             fields.iter_mut().try_for_each(|(name, field)| fit(field, &schema["properties"][name]))

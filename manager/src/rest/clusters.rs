@@ -27,27 +27,27 @@ const MAX_NAME_CHARS: usize = 64;
 const MAX_BIO_CHARS: usize = 1024;
 const MAX_WARM_UP_IMAGES: usize = 32;
 
-/// One swarm: its schedulers, its seed peers and its nodes.
+/// A cluster: schedulers, seeds and nodes that share data.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Cluster")]
 pub(super) struct ClusterView {
     id: i64,
     name: String,
     bio: String,
-    /// Of schedulers and seed peers that name no cluster, and of nodes that no scopes fit.
+    /// Whether this cluster gets the schedulers and seeds that name no cluster, and the nodes that match no scopes.
     is_default: bool,
     /// The same as `id`, for Dragonfly's clients.
     scheduler_cluster_id: i64,
     seed_peer_cluster_id: i64,
     scopes: Scopes,
-    /// The switch without which no preheat begins in it.
+    /// Whether preheats are allowed in this cluster.
     preheats: bool,
-    /// The switch without which its schedulers take no peers.
+    /// Whether this cluster's schedulers accept peers.
     schedule: bool,
-    /// Images that a node takes before it is ready.
+    /// Images that a new node downloads before it is ready.
     warm_up: Vec<String>,
     scheduler_cluster_config: BTreeMap<String, String>,
-    /// Empty: seed peers are set as all peers are.
+    /// Always empty. Seeds use `peer_cluster_config`.
     seed_peer_cluster_config: BTreeMap<String, String>,
     peer_cluster_config: BTreeMap<String, String>,
     created_at: String,
@@ -58,38 +58,38 @@ impl Listed for ClusterView {
     const FIELDS: &'static [&'static str] = &["id", "name", "is_default", "preheats", "schedule", "bio"];
 }
 
-/// Other keys, which Dragonfly's clients send, are passed over.
+/// A new cluster. Unknown keys, such as those of Dragonfly's clients, are ignored.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct NewCluster {
     /// 1 to 64 letters, digits, '.', '_' and '-'.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     name: String,
-    /// For people.
+    /// Description.
     #[serde(default)]
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: String,
-    /// The nodes that it is for, unless they name a cluster.
+    /// Rules that assign nodes to this cluster, unless they name a cluster themselves.
     scopes: Option<Scopes>,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ClusterPatch {
-    /// For people.
+    /// Description.
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
-    /// The nodes that it is for, unless they name a cluster; in place of all scopes that it had.
+    /// Rules that assign nodes to this cluster, unless they name a cluster themselves. Replaces all existing scopes.
     scopes: Option<Scopes>,
-    /// False to refuse preheats in it.
+    /// Whether preheats are allowed in this cluster.
     preheats: Option<bool>,
-    /// False to have its schedulers refuse all peers, which go on with the seeds; no preheat begins then.
+    /// Whether the schedulers accept peers. If false, peers keep using the seeds and no preheat starts.
     schedule: Option<bool>,
-    /// Images that a node takes before it is ready.
+    /// Images that a new node downloads before it is ready.
     #[schemars(length(max = MAX_WARM_UP_IMAGES))]
     warm_up: Option<Vec<String>>,
-    /// Keys of its peers' configuration; null leaves one to each host again.
+    /// Configuration keys for the cluster's peers. Null removes a key, so that each host's own value applies.
     peer_cluster_config: BTreeMap<String, Value>,
-    /// The same for its schedulers.
+    /// Configuration keys for the cluster's schedulers. Null removes a key.
     scheduler_cluster_config: BTreeMap<String, Value>,
 }
 
@@ -100,7 +100,7 @@ pub(super) struct ClusterKeys {
     scheduler_cluster_config: Vec<&'static str>,
 }
 
-/// The points of a cluster for a node.
+/// How well a cluster's scopes match a node.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Fit {
     cluster: String,
@@ -110,7 +110,7 @@ pub(super) struct Fit {
     location: f64,
     default: f64,
     sum: f64,
-    /// The node is sent here, unless it names a cluster.
+    /// Whether the node is assigned to this cluster, unless it names a cluster itself.
     chosen: bool,
 }
 
@@ -136,10 +136,10 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Sent(new): Sent<NewCluster>,
 ) -> Changed<Tagged<ClusterView>> {
-    caller.reach.is_needed_whole("make a cluster")?;
+    caller.reach.is_needed_whole("create a cluster")?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
-        return Err(ApiError::bad("a cluster's name has 1 to 64 letters, digits, '.', '_' and '-'"));
+        return Err(ApiError::bad("a cluster's name must have 1 to 64 letters, digits, '.', '_' or '-'"));
     }
     let with = ClusterPatch { bio: Some(new.bio), scopes: new.scopes, ..ClusterPatch::default() };
     let cluster =
@@ -157,10 +157,12 @@ pub(super) async fn change(
 ) -> Changed<Tagged<ClusterView>> {
     let before = find(&app, &caller, id).await?;
     if wanted.scopes.is_some() {
-        caller.reach.is_needed_whole("set scopes, which draw nodes from other clusters")?;
+        caller.reach.is_needed_whole("set scopes, because they can take nodes from other clusters")?;
     }
     if wanted.warm_up.is_some() {
-        caller.reach.is_needed_whole("set warm_up, whose images are read with the stored logins")?;
+        caller
+            .reach
+            .is_needed_whole("set warm_up, because its images are pulled with the stored registry logins")?;
     }
     let change = wanted.check().map_err(ApiError::bad)?;
     let seen = version.seen(&before, &ClusterView::from(&before))?;
@@ -256,10 +258,10 @@ fn audited(row: &cluster::Model) -> Value {
 impl ClusterPatch {
     fn check(self) -> Result<ClusterChange, String> {
         if self.bio.as_ref().is_some_and(|bio| bio.chars().count() > MAX_BIO_CHARS) {
-            return Err("bio has at most 1024 characters".to_owned());
+            return Err("bio must have at most 1024 characters".to_owned());
         }
         if self.warm_up.as_ref().is_some_and(|images| images.len() > MAX_WARM_UP_IMAGES) {
-            return Err("warm_up has at most 32 images".to_owned());
+            return Err("warm_up must have at most 32 images".to_owned());
         }
         let name = |image: &String| match image.parse::<ImageName>() {
             Ok(name) => Ok(name.to_string()),

@@ -18,7 +18,7 @@ struct Built;
 pub(super) async fn page() -> Result<Response, ApiError> {
     let missing = || {
         ApiError::not_found(
-            "this manager was built without its console: cargo xtask console, then build it again",
+            "this manager was built without its console; run `cargo xtask console`, then build it again",
         )
     };
     let (file, nonce) =
@@ -36,7 +36,7 @@ pub(super) async fn page() -> Result<Response, ApiError> {
 
 /// Their names change with their content.
 pub(super) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Result<Response, ApiError> {
-    let missing = || ApiError::not_found("the console has no such file; load its page again");
+    let missing = || ApiError::not_found("the console has no such file; reload the page");
     let kind = match name.rsplit_once('.').filter(|_| !name.contains(['/', '\\'])) {
         Some((_, "js")) => "text/javascript; charset=utf-8",
         Some((_, "css")) => "text/css; charset=utf-8",

@@ -17,12 +17,12 @@ use crate::manager::App;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct NewCredential {
-    /// `host` or `host:port` as image names have it.
+    /// The registry's `host` or `host:port`, as it appears in image names.
     registry: String,
-    /// At the registry.
+    /// User name at the registry.
     #[schemars(length(min = 1))]
     username: String,
-    /// Never shown again.
+    /// Password at the registry. It is never shown again.
     #[schemars(with = "d7y_chassis::Secret")]
     password: String,
 }
@@ -58,7 +58,7 @@ pub(super) async fn keep(State(app): State<App>, Sent(new): Sent<NewCredential>)
     let registry = host.ok().map(|name| name.registry).filter(|host| *host == new.registry);
     let registry = registry.ok_or_else(|| ApiError::bad("registry must be a host or host:port"))?;
     if new.username.is_empty() || new.password.is_empty() {
-        return Err(ApiError::bad("username and password are needed"));
+        return Err(ApiError::bad("username and password are required"));
     }
     let login = RegistryLogin::password(new.username, new.password);
     let place = (registry.to_ascii_lowercase(), AnyJob::Yes);

@@ -10,7 +10,7 @@ use super::openapi::{Operation, taken};
 use super::permission::Permission;
 use super::routes::Route;
 
-const TOKENS: &str = "A personal access token. To make the first one, name and password are taken too (Basic); they are slow and throttled";
+const TOKENS: &str = "A personal access token. Basic authentication with a user name and password also works, to create the first token; it is slow and throttled";
 
 pub(super) fn of(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12().for_serialize();

@@ -14,15 +14,15 @@ pub(super) const PROBLEM: &str = "application/problem+json";
 /// Of what axum says about a request that it cannot parse, which may repeat a part of that.
 const MAX_REJECTION_BYTES: usize = 4096;
 
-/// The body of every refusal and failure (RFC 9457).
+/// The body of every error response (RFC 9457).
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ProblemDetails<'a> {
-    /// The status in words.
+    /// The HTTP status as text.
     title: &'a str,
     status: u16,
-    /// One sentence: what is wrong, and what to do.
+    /// What went wrong, and what to do.
     detail: &'a str,
-    /// The same, where Dragonfly's clients look for it.
+    /// A copy of `detail`, for Dragonfly's clients.
     message: &'a str,
 }
 

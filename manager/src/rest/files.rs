@@ -36,13 +36,13 @@ pub(super) fn schema(_: &mut SchemaGenerator) -> Schema {
 pub(super) fn tasks(files: &[FileRef]) -> Result<(String, Vec<Content>), ApiError> {
     if !(1..=MAX_FILES).contains(&files.len()) {
         return Err(ApiError::bad(format!(
-            "args of type file need from 1 to {MAX_FILES} files; `d7y preheat URL` finds them"
+            "args of type file need from 1 to {MAX_FILES} files; `d7y preheat URL` builds the list"
         )));
     }
     let tasks = files.iter().map(task).collect::<Option<Vec<_>>>();
     let tasks = tasks.ok_or_else(|| {
         ApiError::bad(
-            "a file has an http or https url without a login, a length, and a digest, entity tag or date",
+            "each file needs an http or https url without a login, a length, and a digest, entity tag or date",
         )
     })?;
     Ok((Sha256Digest::of_fields(tasks.iter().map(|task| task.task().to_hex())).to_string(), tasks))

@@ -28,12 +28,12 @@ const DEFAULT_TOKEN_LIFE: Duration = Duration::from_secs(3600);
 pub(super) struct JoinedHost {
     id: i64,
     name: String,
-    /// Of `node`, `seed` and `scheduler`, with commas between them.
+    /// Comma-separated roles: `node`, `seed` or `scheduler`.
     roles: String,
-    /// Of the token that it has joined with.
+    /// Id of the token that the host joined with.
     token_id: i64,
     created_at: String,
-    /// The end of its last certificate; it renews that itself.
+    /// Expiry of the host's latest certificate. The host renews it automatically.
     expired_at: String,
     revoked_at: Option<String>,
 }
@@ -43,14 +43,14 @@ pub(super) struct JoinedHost {
 #[schemars(rename = "JoinToken")]
 pub(super) struct JoinTokenView {
     id: i64,
-    /// Of `node`, `seed` and `scheduler`, with commas between them.
+    /// Comma-separated roles: `node`, `seed` or `scheduler`.
     roles: String,
-    /// The name that its one host gets.
+    /// The name assigned to the host that uses this token.
     name: Option<String>,
     uses_left: i64,
     created_at: String,
     expired_at: String,
-    /// For `d7y cluster join`; only when it is made.
+    /// The token for `d7y cluster join`. It is returned only when it is created.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
 }
@@ -58,16 +58,16 @@ pub(super) struct JoinTokenView {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewJoinToken {
-    /// The roles of its hosts: node, seed, scheduler. Default: node.
+    /// Roles that joining hosts may have: node, seed, scheduler. Default: node.
     #[schemars(length(min = 1), inner(pattern("^(node|seed|scheduler)$")))]
     roles: Option<Vec<String>>,
-    /// The name that its one host gets; a host that has it is revoked when the token is used.
+    /// Name to assign to the single host that uses this token. An existing host with that name is then revoked.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,253}$"))]
     name: Option<String>,
     /// The number of hosts that may join with it. Default: 1.
     #[schemars(range(min = 1))]
     uses: Option<u32>,
-    /// The time for which it can be used, such as 2h, up to 366 days; its hosts stay after that. Default: 1h.
+    /// Lifetime of the token, such as 2h, up to 366 days. Hosts that have joined stay after it expires. Default: 1h.
     #[schemars(with = "Option<String>")]
     ttl: Option<HumanDuration>,
 }
@@ -100,7 +100,7 @@ pub(super) async fn list(
 }
 
 pub(super) async fn revoke(State(app): State<App>, Path(name): Path<String>) -> Changed<StatusCode> {
-    let missing = "there is no such host, or it is revoked already; one that has the cluster's secret is kept out by changing that";
+    let missing = "there is no such host, or it is already revoked; to remove a host that has the cluster secret, change the secret";
     let host = Hosts(app).revoke_named(&name).await?.ok_or_else(|| ApiError::not_found(missing))?;
     Ok((audit::changed(audited_host(&host), ()), StatusCode::OK))
 }
@@ -124,7 +124,7 @@ pub(super) async fn create_token(
         life: new.ttl.map_or(DEFAULT_TOKEN_LIFE, HumanDuration::get),
     };
     if caller.until.is_some_and(|until| until < app.clock.wall().plus(terms.life)) {
-        let problem = "a join token may not outlive the token that it is made with; give it a shorter ttl";
+        let problem = "a join token cannot outlive the token that creates it; use a shorter ttl";
         return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
     }
     let (row, token) = Hosts(app).issue_token(terms).await.map_err(|error| match error {

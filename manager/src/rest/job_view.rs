@@ -13,7 +13,7 @@ use super::listing::Listed;
 use super::pages::time;
 use crate::preheat::{OUT_OF_TIME, PreheatArgs, Terms};
 
-/// One preheat.
+/// A preheat job.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Job")]
 pub(super) struct JobView {
@@ -28,22 +28,22 @@ pub(super) struct JobView {
     kind: String,
     /// PENDING, SUCCESS or FAILURE.
     state: &'static str,
-    /// The same as in `args`.
+    /// A copy of `args.url`.
     url: String,
     args: PreheatArgs,
-    /// 0 for a warm-up.
+    /// Id of the user who started the job. 0 for a warm-up.
     user_id: i64,
     scheduler_clusters: Vec<JobCluster>,
-    /// The same again.
+    /// A copy of `scheduler_clusters`, for Dragonfly's clients.
     seed_peer_clusters: Vec<JobCluster>,
     /// Why the job failed, what it waits for, or which peers it did not reach.
     note: String,
-    /// Failed because its time was over.
+    /// Whether the job failed because it timed out.
     overdue: bool,
-    /// The digest that the name meant, once that is known.
+    /// The manifest digest that the image name resolved to, once it is known.
     manifest: Option<String>,
     result: JobResult,
-    /// Not in lists.
+    /// Detailed progress. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<JobProgress>,
 }
@@ -62,37 +62,37 @@ impl Listed for JobView {
     const TIMES: &'static [&'static str] = &["url", "created_at"];
 }
 
-/// A cluster of a job.
+/// A cluster in which a job runs.
 #[derive(Clone, Serialize, JsonSchema)]
 struct JobCluster {
     id: i64,
 }
 
-/// The outcome in Dragonfly's form; lists name no peers in it.
+/// The result in Dragonfly's format. Its peers are omitted in lists of jobs.
 #[derive(Serialize, JsonSchema)]
 struct JobResult {
     group_uuid: String,
     state: &'static str,
     created_at: String,
     updated_at: String,
-    /// Always one.
+    /// Always has one element.
     job_states: Vec<JobPart>,
 }
 
-/// The one part of a job.
+/// The state of a job in Dragonfly's format.
 #[derive(Serialize, JsonSchema)]
 struct JobPart {
     task_uuid: String,
     task_name: &'static str,
     state: &'static str,
     results: Vec<ClusterResult>,
-    /// The job's note, when it has failed.
+    /// The job's note, if the job failed.
     error: String,
     created_at: String,
     ttl: u8,
 }
 
-/// The peers of a cluster that have all, and those that have failed.
+/// The peers of a cluster that succeeded, and those that failed.
 #[derive(Serialize, JsonSchema)]
 struct ClusterResult {
     success_tasks: Vec<PeerResult>,
@@ -100,24 +100,24 @@ struct ClusterResult {
     scheduler_cluster_id: i64,
 }
 
-/// The image on one peer.
+/// The result on one peer.
 #[derive(Serialize, JsonSchema)]
 struct PeerResult {
     url: String,
     hostname: String,
     /// Always empty.
     ip: &'static str,
-    /// The reason of a failure.
+    /// The reason for a failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     description: Option<String>,
 }
 
-/// Each layer on each peer.
+/// The progress of each layer on each peer.
 #[derive(Serialize, JsonSchema)]
 struct JobProgress {
     layers: Vec<JobLayer>,
     placements: Vec<JobPlacement>,
-    /// Known once the job has ended. At most 1000.
+    /// Peers that the job did not reach, at most 1000. Known once the job has ended.
     missed: Vec<MissedPeer>,
 }
 
@@ -133,17 +133,17 @@ struct JobLayer {
     tracked: bool,
 }
 
-/// One layer on one peer.
+/// The progress of one layer on one peer.
 #[derive(Serialize, JsonSchema)]
 struct JobPlacement {
     scheduler_cluster_id: i64,
     peer: String,
-    /// Its place in `layers`, from 0.
+    /// Index into `layers`, starting at 0.
     layer: i32,
     /// waiting, fetching, done or failed.
     state: &'static str,
     bytes_done: i64,
-    /// 0 while it is not known.
+    /// Total size in bytes. 0 until it is known.
     bytes_total: i64,
     error: String,
 }

@@ -30,10 +30,10 @@ use crate::preheat::{DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, T
 
 pub(super) const MAX_BIO_CHARS: usize = 1024;
 
-/// Other keys, which Harbor and Dragonfly's clients send, are passed over.
+/// A new job. Unknown keys, such as those of Harbor and Dragonfly's clients, are ignored.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct JobRequest {
-    /// For people.
+    /// Description.
     #[serde(default)]
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
@@ -42,18 +42,18 @@ pub(super) struct JobRequest {
     #[schemars(extend("enum" = ["preheat"]))]
     kind: String,
     args: ArgsRequest,
-    /// Ids of the clusters; without any, all that have a scheduler and take preheats.
+    /// Ids of the clusters. Default: all clusters that have a scheduler and allow preheats.
     #[serde(default)]
     scheduler_cluster_ids: Option<Vec<i64>>,
-    /// The same by name.
+    /// Names of the clusters, as an alternative to their ids.
     #[serde(default)]
     clusters: Vec<String>,
 }
 
-/// The content, and the peers that are to have it.
+/// The content to preheat and the target peers.
 #[derive(Default, Deserialize, JsonSchema)]
 struct ArgsRequest {
-    /// An image, unless it is `file`.
+    /// `image` or `file`. Default: `image`.
     #[serde(rename = "type", default)]
     #[schemars(extend("enum" = ["", "image", "file"]))]
     kind: String,
@@ -64,20 +64,20 @@ struct ArgsRequest {
     #[serde(default)]
     #[schemars(schema_with = "files::schema")]
     files: Vec<FileRef>,
-    /// Such as linux/arm64; the manager's own without it.
+    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
     #[serde(default)]
     platform: Option<String>,
-    /// single_seed_peer (also without it), all_seed_peers, all_peers, or a share of the nodes such as 25%.
+    /// single_seed_peer (the default), all_seed_peers, all_peers, or a share of the nodes such as 25%.
     #[serde(default)]
     scope: String,
-    /// With all_peers: this share of the nodes, from 1 to 100. With another scope, 0 is the same as leaving it out.
+    /// With all_peers, the percentage of nodes to preheat, from 1 to 100. With another scope, 0 is the same as leaving it out.
     #[serde(default)]
     #[schemars(range(max = 100))]
     percentage: Option<u32>,
-    /// So many nodes; with all_seed_peers so many seeds. Comes before `percentage`. 0 is the same as leaving it out.
+    /// Number of nodes to preheat, or of seeds with all_seed_peers. Overrides `percentage`. 0 is the same as leaving it out.
     #[serde(default)]
     count: Option<u32>,
-    /// Exactly the peers with these addresses or names. Comes before `scope` and `count`.
+    /// Addresses or names of the peers to preheat. Overrides `scope` and `count`.
     #[serde(default)]
     #[schemars(length(max = MAX_IPS))]
     ips: Option<Vec<String>>,
@@ -86,23 +86,23 @@ struct ArgsRequest {
     #[serde(default)]
     #[schemars(range(min = 1, max = 100))]
     min_share: Option<u32>,
-    /// Nanoseconds; an hour for 0, at most a week.
+    /// Time limit in nanoseconds, at most a week. 0 means one hour.
     #[serde(default)]
     timeout: u64,
     #[serde(flatten)]
     login: BroughtLogin,
 }
 
-/// A login at the image's registry for this job alone; it is forgotten at the job's end.
+/// A registry login for this job only. It is deleted when the job ends.
 #[derive(Default, Deserialize, JsonSchema)]
 pub(super) struct BroughtLogin {
-    /// At the image's registry, for this job alone.
+    /// Registry user for this job only.
     #[serde(default)]
     username: Option<String>,
-    /// Forgotten at the job's end.
+    /// Registry password. It is deleted when the job ends.
     #[serde(default)]
     password: Option<Secret>,
-    /// Only `Authorization` is taken, in place of a name and a password.
+    /// Only `Authorization` is used, as an alternative to a user name and password.
     #[serde(default)]
     headers: Option<HashMap<String, Secret>>,
 }
@@ -156,7 +156,7 @@ impl BroughtLogin {
                 return Ok(Some(RegistryLogin::password(username, password.expose().to_owned())));
             }
             (None, None) => {}
-            _ => return Err(ApiError::bad("username and password go together")),
+            _ => return Err(ApiError::bad("username and password must be given together")),
         }
         let header =
             self.headers.iter().flatten().find(|(name, _)| name.eq_ignore_ascii_case("authorization"));
@@ -237,7 +237,7 @@ pub(super) async fn end(
     let job = find(&app, &caller, id).await?;
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
-    app.db.end_job(job.id, JobState::Failure, &format!("ended by {by}"), now).await?;
+    app.db.end_job(job.id, JobState::Failure, &format!("cancelled by {by}"), now).await?;
     tracing::info!(job = id, by, "a job was cancelled");
     Ok(StatusCode::OK)
 }
@@ -261,7 +261,7 @@ pub(super) fn made(job: &job::Model) -> Extension<Change> {
 pub(super) fn bio(text: String) -> Result<String, ApiError> {
     match text.chars().count() <= MAX_BIO_CHARS && !text.contains('\0') {
         true => Ok(text),
-        false => Err(ApiError::bad("bio has at most 1024 characters, none of them NUL")),
+        false => Err(ApiError::bad("bio must have at most 1024 characters and no NUL")),
     }
 }
 

@@ -66,7 +66,7 @@ impl<S: Send + Sync, T: Listed> FromRequestParts<S> for Listing<T> {
                         _ => true,
                     };
                     if !is_sound {
-                        return Err(ApiError::bad(format!("{field} is of the type {}", kind::<T>(field))));
+                        return Err(ApiError::bad(format!("{field} must be of type {}", kind::<T>(field))));
                     }
                     selection.equal.push((field, value));
                 }
@@ -85,7 +85,7 @@ fn kind<T: Listed>(field: &str) -> String {
 fn known(name: &str, fields: &[&'static str]) -> Result<&'static str, ApiError> {
     fields.iter().copied().find(|field| *field == name).ok_or_else(|| {
         let name: String = name.chars().take(64).collect();
-        ApiError::bad(format!("{name:?} is none of this list's fields: {}", fields.join(", ")))
+        ApiError::bad(format!("{name:?} is not a field of this list; the fields are: {}", fields.join(", ")))
     })
 }
 
@@ -136,14 +136,18 @@ impl<T: Listed> Input for Listing<T> {
     fn describe(operation: &mut Operation<'_>) {
         let columns = [T::FIELDS, T::TIMES].concat();
         for field in T::FIELDS {
-            operation.query(field, "Only rows with this value", json!({ "type": kind::<T>(field) }));
+            operation.query(field, "Return only rows with this value", json!({ "type": kind::<T>(field) }));
         }
-        operation.query("search", "Only rows with this in one of their texts", json!({ "type": "string" }));
+        operation.query(
+            "search",
+            "Return only rows in which a text field contains this text",
+            json!({ "type": "string" }),
+        );
         let orders: Vec<_> =
             columns.iter().flat_map(|field| [(*field).to_owned(), format!("-{field}")]).collect();
         operation.query(
             "sort",
-            "By this field; descending with - before it",
+            "Field to sort by; prefix it with - for descending order",
             json!({ "type": "string", "enum": orders }),
         );
         PageQuery::describe(operation);

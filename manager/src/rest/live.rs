@@ -34,16 +34,16 @@ const MAX_PARENTS: usize = 64;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Overview {
-    /// The manager's.
+    /// The manager's version.
     version: &'static str,
-    /// The manager's own, such as with its database.
+    /// Problems of the manager itself, such as an unavailable database.
     problems: Vec<Problem>,
     clusters: Vec<LiveCluster>,
-    /// The longest time of each class of `cold_starts` but the last, which has none.
+    /// Upper bound in milliseconds of each bucket of `cold_starts`. The last bucket has no bound.
     cold_start_bounds_ms: &'static [u64],
 }
 
-/// A cluster at the last survey.
+/// A cluster's state when the manager last polled its schedulers.
 #[derive(Serialize, JsonSchema)]
 struct LiveCluster {
     id: i64,
@@ -53,7 +53,7 @@ struct LiveCluster {
     nodes: Sum,
     /// Known nodes and seeds that are connected to no scheduler. `/api/v1/peers/offline` lists them.
     offline: usize,
-    /// The worst 20.
+    /// The 20 most severe problems.
     problems: Vec<Problem>,
     problem_count: usize,
 }
@@ -76,23 +76,24 @@ pub(super) struct LivePeer {
     problems: Vec<Problem>,
 }
 
-/// A peer with its answer.
+/// A peer and the details that it reported.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Inspected {
     #[serde(flatten)]
     peer: LivePeer,
-    /// The reason why it has not answered.
+    /// The reason why the peer did not respond.
     silent: Option<String>,
-    /// Names of the peers that it fetches from.
+    /// Names of the peers that it downloads from.
     parents: Vec<String>,
-    /// The 500 that were used last.
+    /// The 500 most recently used tasks.
     tasks: Vec<Task>,
     task_count: u64,
     // Not taken apart here: it is the peer's word, and could take many times its size.
-    /// Its last starts of containers, as `d7y why -o json` prints them; null when no snapshotter answers.
+    /// Its recent container starts, as `d7y why -o json` prints them. Null if no snapshotter responds.
     #[schemars(with = "Value")]
     starts: Option<Box<RawValue>>,
-    /// The time (`at`) of the last `d7y doctor` on its host, and its `checks` of kernel, containerd, disks and registries; null when none has run.
+    /// The time (`at`) of the last `d7y doctor` run on its host, and its `checks` of kernel, containerd, disks and registries.
+    /// Null if it has never run.
     #[schemars(with = "Value")]
     doctor: Option<Box<RawValue>>,
 }
@@ -100,9 +101,9 @@ pub(super) struct Inspected {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct LiveImage {
     name: String,
-    /// The digest of its manifest.
+    /// The digest of the image's manifest.
     manifest: String,
-    /// The lowest first.
+    /// The image's layers, starting with the base layer.
     layers: Vec<LiveLayer>,
 }
 
@@ -110,23 +111,23 @@ pub(super) struct LiveImage {
 struct LiveLayer {
     task: String,
     digest: String,
-    /// Bytes at the registry.
+    /// Size at the registry, in bytes.
     size: u64,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct LiveHolders {
-    /// One page of them.
+    /// One page of the peers that have these tasks.
     holders: Vec<LiveHolder>,
-    /// Peers that have anything of these tasks.
+    /// Number of peers that have any part of these tasks.
     count: usize,
-    /// Peers that have all of them whole.
+    /// Number of peers that have all of these tasks completely.
     whole: usize,
-    /// For each task, the peers that have it whole.
+    /// For each task, the number of peers with a complete copy.
     copies: Vec<u64>,
-    /// Schedulers that could not be asked, with the reason.
+    /// Schedulers that could not be queried, with the reason.
     silent: Vec<String>,
-    /// Of the five holders with the least room, the nearest to eviction first.
+    /// Retention on the five holders with the least free space, ordered by nearest eviction.
     tenures: Vec<PeerTenure>,
 }
 
@@ -139,34 +140,34 @@ struct LiveHolder {
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct OfCluster {
-    /// A cluster's id; without it the sum of all.
+    /// A cluster's id. Default: the sum of all clusters.
     cluster: Option<i64>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct WhichPeers {
-    /// Only those of the cluster with this id.
+    /// Return only the peers of the cluster with this id.
     cluster: Option<i64>,
-    /// Only those with this in their name, address or version.
+    /// Return only peers whose name, address or version contains this text.
     #[serde(default)]
     search: String,
-    /// The greatest first, and by name after that.
+    /// Field to sort by, in descending order. Ties are sorted by name.
     #[serde(default)]
     sort: PeerOrder,
 }
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Named {
-    /// Such as registry.example/app:1.2.
+    /// Image name, such as registry.example/app:1.2.
     #[schemars(length(min = 1))]
     name: String,
-    /// Such as linux/arm64; the manager's own without it.
+    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
     platform: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Located {
-    /// 1 to 128 digests (sha256:...) with commas between them.
+    /// 1 to 128 comma-separated digests (sha256:...).
     #[schemars(pattern("^sha256:[0-9a-f]{64}(,sha256:[0-9a-f]{64}){0,127}$"))]
     tasks: String,
 }
@@ -266,7 +267,7 @@ pub(super) async fn peer(
     let cluster = surveyed.get(&id).filter(|_| caller.reach.has(id)).ok_or_else(missing)?;
     let (peer, scheduler) = cluster.peer(&name).ok_or_else(missing)?;
     let report = match peer.vitals.as_ref().is_some_and(|vitals| vitals.version.is_empty()) {
-        true => Err("the peer is too old to be asked; upgrade it".to_owned()),
+        true => Err("the peer's version is too old for this request; upgrade it".to_owned()),
         false => app.survey.inspect(scheduler, name).await,
     };
     let (silent, report) = (report.as_ref().err().cloned(), report.unwrap_or_default());
@@ -317,7 +318,7 @@ pub(super) async fn holders(
         located.tasks.split(',').map(|task| Some(task.parse::<Sha256Digest>().ok()?.0.to_vec())).collect();
     let tasks = tasks
         .filter(|tasks| tasks.len() <= LocateRequest::MAX_TASKS)
-        .ok_or_else(|| ApiError::bad("tasks are 1 to 128 digests (sha256:...) with commas between them"))?;
+        .ok_or_else(|| ApiError::bad("tasks must be 1 to 128 comma-separated digests (sha256:...)"))?;
     let surveyed = app.survey.clusters();
     let clusters: Vec<_> = surveyed.iter().filter(|(id, _)| caller.reach.has(**id)).collect();
     let schedulers: Vec<_> = clusters.iter().flat_map(|(_, cluster)| &cluster.schedulers).collect();

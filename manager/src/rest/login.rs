@@ -202,9 +202,9 @@ impl<'a> Attempt<'a> {
         let logins = &self.app.logins;
         let _place = logins.place_to_ask().map_err(|busy| self.given_up(busy))?;
         let person = logins.ldap.check(name, password).await.map_err(|error| {
-            tracing::warn!("the directory of ldap.url cannot be asked: {error:#}");
+            tracing::warn!("failed to query the LDAP directory at ldap.url: {error:#}");
             let problem =
-                "the directory cannot be asked; see the manager's log, or use a personal access token";
+                "failed to query the LDAP directory; see the manager's log, or use a personal access token";
             self.given_up(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem))
         })?;
         let Some(person) = person else {

@@ -19,7 +19,7 @@ pub(super) struct SchedulerView {
     #[serde(flatten)]
     member: MemberView,
     scheduler_cluster_id: i64,
-    /// `schedule` and `preheat`, as far as its cluster's switches are on.
+    /// `schedule` and `preheat`, if they are enabled for its cluster.
     features: Vec<&'static str>,
 }
 
@@ -46,7 +46,7 @@ struct MemberView {
     updated_at: String,
 }
 
-/// A node or a seed peer that has a session with a scheduler.
+/// A node or seed that is connected to a scheduler.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ConnectedPeer")]
 pub(super) struct PeerView {
@@ -62,7 +62,7 @@ pub(super) struct PeerView {
 struct HostPart {
     id: i64,
     host_name: String,
-    /// As it advertises itself; may be a name.
+    /// The address that the peer advertises. It may be a host name.
     ip: String,
     port: u16,
     /// Always `active`.

@@ -48,16 +48,16 @@ impl<T> IntoResponse for Page<T> {
 impl<T: JsonSchema> Output for Page<T> {
     fn describe(operation: &mut Operation<'_>) {
         <Json<Vec<T>> as Output>::describe(operation);
-        operation.header("Link", "The other pages (RFC 8288)");
-        operation.header("X-Total-Count", "The rows of all pages");
+        operation.header("Link", "Links to the other pages (RFC 8288)");
+        operation.header("X-Total-Count", "Total number of rows on all pages");
     }
 }
 
 impl Input for PageQuery {
     fn describe(operation: &mut Operation<'_>) {
         let whole = |default: u64| json!({ "type": "integer", "minimum": 0, "default": default });
-        operation.query("page", "From 1", whole(1));
-        operation.query("per_page", "At most 10000 are given", whole(DEFAULT_PER_PAGE));
+        operation.query("page", "Page number, starting at 1", whole(1));
+        operation.query("per_page", "Rows per page; at most 10000 are returned", whole(DEFAULT_PER_PAGE));
     }
 }
 
@@ -69,7 +69,7 @@ impl TryFrom<PageParameters> for PageQuery {
         let size = given.per_page.unwrap_or(DEFAULT_PER_PAGE).clamp(1, MAX_PER_PAGE);
         match number.checked_mul(size).is_some_and(|rows| i64::try_from(rows).is_ok()) {
             true => Ok(Self { number, size }),
-            false => Err(format!("there is no page {number}; the header Link of page 1 names the last one")),
+            false => Err(format!("there is no page {number}; the Link header of page 1 names the last page")),
         }
     }
 }
@@ -79,7 +79,7 @@ impl<S: Send + Sync> FromRequestParts<S> for PageQuery {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let given = Query::<PageParameters>::from_request_parts(parts, state).await;
-        let malformed = |_| ApiError::bad("page and per_page are whole numbers from 1");
+        let malformed = |_| ApiError::bad("page and per_page must be whole numbers of at least 1");
         given.map_err(malformed)?.0.try_into().map_err(|problem: String| ApiError::bad(problem))
     }
 }

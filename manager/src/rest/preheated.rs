@@ -32,33 +32,33 @@ const MAX_IMAGE_CHARS: usize = 255;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct PreheatedQuery {
-    /// Only this image, or these files, by the name that they were preheated by.
+    /// Return only the image or files that were preheated under this name.
     #[serde(default)]
     image: String,
 }
 
-/// An image or files in one cluster. It has no end in time: it stays until a peer needs the room.
+/// An image or a set of files that was preheated in one cluster. It does not expire; a peer evicts it when it needs the space.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Preheated {
     url: String,
     platform: String,
-    /// The digest that the name meant to the job.
+    /// The manifest digest that the job resolved the name to.
     manifest: String,
     cluster: String,
-    /// The last job that has brought it there.
+    /// Id of the last job that preheated it.
     job_id: i64,
-    /// Of that job.
+    /// State of that job.
     state: &'static str,
     preheated_at: String,
     /// Peers that have all of it now. Files of up to 64 KiB are not tracked, and are assumed to be present.
     whole: usize,
-    /// Peers that have a part.
+    /// Number of peers with a partial copy.
     partial: usize,
-    /// The first 100 of those that have all.
+    /// The first 100 peers with a complete copy.
     holders: Vec<String>,
-    /// One sentence, when a scheduler could not be asked: there may be more.
+    /// Set if a scheduler could not be queried, in which case there may be more holders.
     silent: Option<String>,
-    /// The nearest to eviction first. Of all holders that a page names the five with the least room are asked.
+    /// Retention on the holders, ordered by nearest eviction. For each page, only the five holders with the least free space are queried.
     tenures: Vec<PeerTenure>,
     #[serde(skip)]
     tasks: HashSet<String>,
@@ -89,7 +89,9 @@ pub(super) async fn list(
     let clusters = app.db.clusters().await?;
     let all = brought(&jobs, &clusters, &image);
     if page.of(&all).len() > MAX_ROWS {
-        return Err(ApiError::bad("per_page is at most 50 here: schedulers are asked for each row"));
+        return Err(ApiError::bad(
+            "per_page must be at most 50 for this list, because each row queries the schedulers",
+        ));
     }
     let schedulers = app.alive(Kind::Scheduler).await?;
     let rows = join_all(page.of(&all).iter().map(|brought| held(&app, brought, &schedulers))).await;

@@ -18,17 +18,17 @@ use super::jobs::{self, JobRequest};
 use super::pages::time;
 use crate::manager::App;
 
-/// An image has more keys there: its parts, which the URL names, too.
+/// The image to preheat. Other keys, which repeat parts of the URL, are ignored.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Image {
-    /// Of its manifest.
+    /// URL of the image's manifest.
     url: String,
-    /// Only `Authorization` is taken.
+    /// Only `Authorization` is used.
     #[serde(default)]
     headers: Option<HashMap<String, Secret>>,
 }
 
-/// The number of a job.
+/// The id of a job.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct OldJobId {
     #[serde(rename = "ID")]

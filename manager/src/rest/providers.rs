@@ -26,7 +26,7 @@ use crate::oidc;
 const MAX_MAPPINGS: usize = 64;
 const MAX_SECRET_BYTES: usize = 1024;
 
-/// A place at which people sign in.
+/// An OpenID Connect provider.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "OidcProvider")]
 pub(super) struct ProviderView {
@@ -35,7 +35,7 @@ pub(super) struct ProviderView {
     issuer: String,
     client_id: String,
     external_url: String,
-    /// To be registered at the provider.
+    /// The redirect URL to register at the provider.
     redirect_url: String,
     scopes: Vec<String>,
     groups_claim: String,
@@ -51,26 +51,26 @@ impl Listed for ProviderView {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewProvider {
-    /// On the sign-in page, and before its users' names: 1 to 64 small letters, digits, '.', '_' and '-'.
+    /// Name on the sign-in page, and prefix of its users' names: 1 to 64 lowercase letters, digits, '.', '_' and '-'.
     #[schemars(pattern(LABEL))]
     name: String,
-    /// Exactly as its tokens have it: https://id.example/realms/staff.
+    /// Issuer URL, exactly as it appears in the provider's tokens, such as https://id.example/realms/staff.
     #[schemars(length(max = MAX_TEXT_CHARS))]
     issuer: String,
-    /// The manager's name at the provider.
+    /// The manager's client id at the provider.
     #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
     client_id: String,
-    /// Never shown again.
+    /// The manager's client secret. It is never shown again.
     client_secret: Secret,
-    /// The manager as browsers know it: https://d7y.example:8080.
+    /// The URL at which browsers reach the manager, such as https://d7y.example:8080.
     #[schemars(length(max = MAX_TEXT_CHARS))]
     external_url: String,
-    /// Asked for beside openid; profile and email when left out.
+    /// Scopes to request in addition to openid. Default: profile and email.
     scopes: Option<Vec<String>>,
-    /// The claim with a person's groups, or a path to it with dots; groups when left out.
+    /// The claim that lists a user's groups, or a dotted path to it. Default: groups.
     #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
     groups_claim: Option<String>,
-    /// Roles and clusters by group; the first that fits counts, and who fits none is refused.
+    /// Role and clusters for each group. The first match applies, and users without a match are refused.
     #[schemars(length(max = MAX_MAPPINGS))]
     mappings: Vec<GroupMapping>,
 }
@@ -78,20 +78,20 @@ pub(super) struct NewProvider {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProviderPatch {
-    /// The manager's name at the provider.
+    /// The manager's client id at the provider.
     #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
     client_id: Option<String>,
-    /// Never shown again.
+    /// The manager's client secret. It is never shown again.
     client_secret: Option<Secret>,
-    /// The manager as browsers know it.
+    /// The URL at which browsers reach the manager.
     #[schemars(length(max = MAX_TEXT_CHARS))]
     external_url: Option<String>,
-    /// Asked for beside openid.
+    /// Scopes to request in addition to openid.
     scopes: Option<Vec<String>>,
-    /// The claim with a person's groups, or a path to it with dots.
+    /// The claim that lists a user's groups, or a dotted path to it.
     #[schemars(length(min = 1, max = MAX_TEXT_CHARS))]
     groups_claim: Option<String>,
-    /// In place of all that it had; they hold for each user from his next sign-in.
+    /// Replaces all existing mappings. They apply to each user at the next sign-in.
     #[schemars(length(max = MAX_MAPPINGS))]
     mappings: Option<Vec<GroupMapping>>,
 }
@@ -117,7 +117,7 @@ pub(super) async fn create(
 ) -> Changed<Tagged<ProviderView>> {
     check_label(&new.name)?;
     if new.name == LDAP {
-        return Err(ApiError::bad("the name ldap is that of the configuration's directory; choose another"));
+        return Err(ApiError::bad("the name ldap is reserved for the LDAP directory; choose another"));
     }
     let blank = provider::Model {
         name: new.name,
@@ -191,7 +191,7 @@ impl ProviderPatch {
         }
         let mappings = self.mappings.unwrap_or_else(|| mappings(&row));
         if mappings.len() > MAX_MAPPINGS {
-            return Err(ApiError::bad(format!("a provider has at most {MAX_MAPPINGS} mappings")));
+            return Err(ApiError::bad(format!("a provider can have at most {MAX_MAPPINGS} mappings")));
         }
         for mapping in &mappings {
             check_needed("group", &mapping.group)?;
@@ -207,7 +207,7 @@ impl ProviderPatch {
         check(&row)?;
         if let Some(secret) = self.client_secret {
             if secret.is_empty() || secret.expose().len() > MAX_SECRET_BYTES {
-                return Err(ApiError::bad(format!("client_secret has 1 to {MAX_SECRET_BYTES} bytes")));
+                return Err(ApiError::bad(format!("client_secret must have 1 to {MAX_SECRET_BYTES} bytes")));
             }
             row.seal(&app.vault, secret.expose())?;
         }
@@ -228,14 +228,14 @@ fn check(row: &provider::Model) -> Result<(), ApiError> {
         .find(|(_, text)| oidc::confidential(text).is_none() || text.contains(['?', '#', '@', ' ']))
     {
         Some((field, _)) => {
-            Err(ApiError::bad(format!("{field} is an https:// URL without a query or a login")))
+            Err(ApiError::bad(format!("{field} must be an https:// URL without a query or a login")))
         }
         None => Ok(()),
     }
 }
 
 fn check_needed(field: &str, text: &str) -> Result<(), ApiError> {
-    if text.is_empty() { Err(ApiError::bad(format!("{field} is needed"))) } else { check_text(field, text) }
+    if text.is_empty() { Err(ApiError::bad(format!("{field} is required"))) } else { check_text(field, text) }
 }
 
 async fn authorization_url(app: &App, row: &provider::Model) -> Result<String, ApiError> {

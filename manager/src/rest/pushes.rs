@@ -33,40 +33,40 @@ const MAX_PATTERN_BYTES: usize = 1024;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PushQuery {
-    /// Only these repositories: patterns with commas between them, in which * is any text.
+    /// Preheat only these repositories: comma-separated patterns, in which * matches any text.
     #[schemars(length(max = MAX_PATTERN_BYTES))]
     repository: Option<String>,
-    /// The same for tags.
+    /// Preheat only these tags: comma-separated patterns, in which * matches any text.
     #[schemars(length(max = MAX_PATTERN_BYTES))]
     tag: Option<String>,
-    /// The registry's host as nodes name it, where that is not the one that was pushed to.
+    /// The registry's host as nodes name it, if that differs from the host that was pushed to.
     registry: Option<String>,
-    /// Names of clusters with commas between them; without it all that have a scheduler and take preheats.
+    /// Comma-separated cluster names. Default: all clusters that have a scheduler and allow preheats.
     cluster: Option<String>,
-    /// single-seed (also without it), all-seeds or all-peers.
+    /// single-seed (the default), all-seeds or all-peers.
     scope: Option<String>,
-    /// With all-peers: this share of the nodes.
+    /// With all-peers, the percentage of nodes to preheat.
     #[schemars(range(min = 1, max = 100))]
     percentage: Option<u32>,
-    /// So many nodes; with all-seeds so many seeds.
+    /// Number of nodes to preheat, or of seeds with all-seeds.
     #[schemars(range(min = 1))]
     count: Option<u32>,
-    /// Such as linux/arm64; the manager's own without it.
+    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
     platform: Option<String>,
 }
 
-/// A notification of Distribution, or an event of Harbor in its default form or as a CloudEvent. Other keys are passed over.
+/// A Distribution notification, or a Harbor event in the default or CloudEvents format. Unknown keys are ignored.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Notification {
-    /// Distribution's.
+    /// The events of a Distribution notification.
     events: Vec<DistributionEvent>,
-    /// Harbor's: PUSH_ARTIFACT or harbor.artifact.pushed for a push.
+    /// Harbor's event type. A push is PUSH_ARTIFACT or harbor.artifact.pushed.
     #[serde(rename = "type")]
     kind: String,
-    /// Harbor's default form.
+    /// The payload of a Harbor event in the default format.
     event_data: Option<HarborEvent>,
-    /// Harbor's CloudEvent.
+    /// The payload of a Harbor event in the CloudEvents format.
     data: Option<HarborEvent>,
 }
 
@@ -88,20 +88,20 @@ struct HarborEvent {
 #[serde(default)]
 struct Artifact {
     digest: String,
-    /// Blobs have none, nor have the manifests in an index.
+    /// The tag. Blobs and the manifests in an index have none.
     tag: String,
-    /// Distribution's: of the manifest.
+    /// The manifest's URL, sent by Distribution.
     url: String,
-    /// Harbor's: the image's name.
+    /// The image's name, sent by Harbor.
     resource_url: String,
 }
 
 /// The outcome of a notification.
 #[derive(Default, Serialize, JsonSchema)]
 pub(super) struct Notified {
-    /// The jobs that were begun.
+    /// Ids of the jobs that were started.
     job_ids: Vec<i64>,
-    /// One sentence for each push that was wanted and could not be preheated.
+    /// The reason for each matching push that could not be preheated.
     refused: Vec<String>,
 }
 
@@ -133,7 +133,7 @@ pub(super) async fn notified(
             Ok(new) => planned.push(Planned { cause, earlier, new }),
             Err(Unwished::Database(error)) => return Err(error.into()),
             Err(why) => {
-                tracing::warn!(image = %push.name, by = caller.name, "a push is not preheated: {why}");
+                tracing::warn!(image = %push.name, by = caller.name, "failed to preheat a pushed image: {why}");
                 outcome.refused.push(format!("{}: {why}", push.name));
             }
         }
@@ -200,12 +200,12 @@ impl PushQuery {
     /// For an image that stands for all.
     fn args(&self) -> Result<PreheatArgs, ApiError> {
         if [&self.repository, &self.tag].into_iter().flatten().any(|text| text.len() > MAX_PATTERN_BYTES) {
-            return Err(ApiError::bad("repository and tag have at most 1024 bytes"));
+            return Err(ApiError::bad("repository and tag must have at most 1024 bytes"));
         }
         let registry = self.registry.as_deref().unwrap_or("docker.io");
         let url = format!("{registry}/any/image");
         if !url.parse::<ImageName>().is_ok_and(|name| name.registry == registry) {
-            return Err(ApiError::bad("registry is a host such as registry.example:5000"));
+            return Err(ApiError::bad("registry must be a host such as registry.example:5000"));
         }
         let args = PreheatArgs {
             url,

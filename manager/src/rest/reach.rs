@@ -42,7 +42,7 @@ impl Reach {
             Self::Whole => Ok(()),
             Self::Only(_) => Err(ApiError::new(
                 StatusCode::FORBIDDEN,
-                format!("a tenant may not {to}; ask a user of all clusters"),
+                format!("a tenant may not {to}; ask a user with access to all clusters"),
             )),
         }
     }

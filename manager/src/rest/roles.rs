@@ -24,16 +24,16 @@ pub(super) const LABEL: &str = "^[a-z0-9][a-z0-9._-]{0,63}$";
 const MAX_LABEL_CHARS: usize = 64;
 pub(super) const MAX_TEXT_CHARS: usize = 255;
 
-/// A name for permissions, which users and groups are given.
+/// A named set of permissions that is assigned to users and groups.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Role")]
 pub(super) struct RoleView {
     id: i64,
     name: String,
     bio: String,
-    /// `jobs` to read and write them, `jobs:read` to look at them.
+    /// Permissions, such as `jobs` to read and write jobs, or `jobs:read` to only read them.
     permissions: Vec<String>,
-    /// It cannot be changed or deleted.
+    /// A built-in role cannot be changed or deleted.
     built_in: bool,
 }
 
@@ -45,14 +45,14 @@ impl Listed for RoleView {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewRole {
-    /// 1 to 64 small letters, digits, '.', '_' and '-'.
+    /// 1 to 64 lowercase letters, digits, '.', '_' and '-'.
     #[schemars(pattern(LABEL))]
     name: String,
-    /// For people.
+    /// Description.
     #[serde(default)]
     #[schemars(length(max = MAX_TEXT_CHARS))]
     bio: String,
-    /// `jobs` to read and write them, `jobs:read` to look at them; the role root has all that there are.
+    /// Permissions, such as `jobs` to read and write jobs, or `jobs:read` to only read them. The role root lists all permissions.
     #[schemars(length(max = MAX_RIGHTS))]
     permissions: Vec<String>,
 }
@@ -60,10 +60,10 @@ pub(super) struct NewRole {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RolePatch {
-    /// For people.
+    /// Description.
     #[schemars(length(max = MAX_TEXT_CHARS))]
     bio: Option<String>,
-    /// In place of all that it had; its users have them at once.
+    /// Replaces all existing permissions. The change applies to the role's users immediately.
     #[schemars(length(max = MAX_RIGHTS))]
     permissions: Option<Vec<String>>,
 }
@@ -137,7 +137,7 @@ pub(super) fn check_label(name: &str) -> Result<(), ApiError> {
     match fits && name.len() <= MAX_LABEL_CHARS {
         true => Ok(()),
         false => Err(ApiError::bad(
-            "the name has 1 to 64 small letters and digits, with '.', '_' or '-' behind the first",
+            "the name must have 1 to 64 lowercase letters, digits, '.', '_' or '-', and start with a letter or digit",
         )),
     }
 }
@@ -146,7 +146,9 @@ pub(super) fn check_label(name: &str) -> Result<(), ApiError> {
 pub(super) fn check_text(field: &str, text: &str) -> Result<(), ApiError> {
     match text.chars().count() <= MAX_TEXT_CHARS && !text.contains(char::is_control) {
         true => Ok(()),
-        false => Err(ApiError::bad(format!("{field} is one line of at most {MAX_TEXT_CHARS} characters"))),
+        false => {
+            Err(ApiError::bad(format!("{field} must be one line of at most {MAX_TEXT_CHARS} characters")))
+        }
     }
 }
 
@@ -162,7 +164,7 @@ async fn custom(app: &App, id: i64) -> Result<role::Model, ApiError> {
     if view(&row).built_in {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
-            format!("{} is built in; make a role of your own", row.name),
+            format!("{} is built in; create a custom role instead", row.name),
         ));
     }
     Ok(row)

@@ -101,7 +101,7 @@ impl Routes {
                 let guarded = Guard { app: app.clone(), permission, recorder };
                 router.route(path, handler.route_layer(from_fn_with_state(guarded, guard)))
             });
-        let router = router.fallback(|| async { ApiError::not_found("there is nothing here") });
+        let router = router.fallback(|| async { ApiError::not_found("there is no such path") });
         router.layer(map_response(as_problem)).with_state(app)
     }
 

@@ -21,26 +21,26 @@ use super::versions::{IfMatch, Tagged};
 use crate::manager::App;
 use crate::preheat::{DEFAULT_TIMEOUT, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time};
 
-/// A preheat that is begun again and again, with the rights that its user has then.
+/// A recurring preheat. Each run uses the permissions that the schedule's user has at that time.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Schedule")]
 pub(super) struct ScheduleView {
     id: i64,
-    /// In UTC.
+    /// Cron expression, in UTC.
     cron: String,
-    /// The same as `url` in `args`.
+    /// A copy of `args.url`.
     image: String,
     args: PreheatArgs,
-    /// Empty for all that its user may preheat in.
+    /// Ids of the clusters. Empty means all clusters in which the schedule's user may preheat.
     cluster_ids: Vec<i64>,
     timeout_seconds: i64,
     bio: String,
     paused: bool,
     user_id: i64,
-    /// Null while it is paused.
+    /// Time of the next run. Null while the schedule is paused.
     next_at: Option<String>,
     last_job_id: Option<i64>,
-    /// One sentence, when the last time that was due made no job.
+    /// The reason why the last scheduled run started no job, if it started none.
     note: String,
     created_at: String,
 }
@@ -57,42 +57,42 @@ pub(super) struct NewSchedule {
     /// Minute, hour, day, month and weekday in UTC, such as "0 3 * * *".
     #[schemars(length(min = 1, max = MAX_CRON_BYTES))]
     cron: String,
-    /// Its tag is looked up each time.
+    /// The image to preheat. Its tag is resolved again for each run.
     #[schemars(length(min = 1))]
     image: String,
-    /// Such as linux/arm64; the manager's own without it.
+    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
     platform: Option<String>,
-    /// single-seed (also without it), all-seeds, all-peers, or a share of the nodes such as 25%.
+    /// single-seed (the default), all-seeds, all-peers, or a share of the nodes such as 25%.
     scope: Option<String>,
-    /// So many nodes; with all-seeds so many seeds.
+    /// Number of nodes to preheat, or of seeds with all-seeds.
     #[schemars(range(min = 1))]
     count: Option<u32>,
-    /// Exactly the peers that have these addresses or names at the time.
+    /// Addresses or names of the peers to preheat. They are resolved for each run.
     #[serde(default)]
     #[schemars(length(max = MAX_IPS))]
     ips: Vec<String>,
-    /// Names of clusters; without any, all that have a scheduler and take preheats at the time.
+    /// Names of the clusters. Default: all clusters that have a scheduler and allow preheats at the time of the run.
     #[serde(default)]
     clusters: Vec<String>,
-    /// Of each job; an hour without it, at most a week.
+    /// Time limit for each job in seconds, at most a week. Default: one hour.
     #[schemars(range(min = 1))]
     timeout_seconds: Option<u32>,
-    /// For people.
+    /// Description.
     #[serde(default)]
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: String,
 }
 
-/// The image and its peers stay, as they are preheated with the rights of the schedule's user.
+/// Changes to a schedule. The image and the peers cannot be changed, because the preheat runs with the permissions of the schedule's user.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct SchedulePatch {
     /// Minute, hour, day, month and weekday in UTC.
     #[schemars(length(min = 1, max = MAX_CRON_BYTES))]
     cron: Option<String>,
-    /// True to begin no job; the times that pass meanwhile are not made up for.
+    /// Whether to pause the schedule. Runs that fall within the pause are skipped.
     paused: Option<bool>,
-    /// For people.
+    /// Description.
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
 }
@@ -149,7 +149,7 @@ pub(super) async fn create(
         .await?;
     let row = app.db.add_schedule(row).await?.ok_or_else(|| {
         let most = format!(
-            "a user has at most {MAX_SCHEDULES_OF_A_USER} schedules, all {MAX_SCHEDULES}; delete one"
+            "the limit of {MAX_SCHEDULES_OF_A_USER} schedules per user or {MAX_SCHEDULES} in total is reached; delete one"
         );
         ApiError::new(StatusCode::CONFLICT, most)
     })?;

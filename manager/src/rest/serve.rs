@@ -118,7 +118,9 @@ impl Server {
         let greeting = tokio::time::timeout(self.limits.head, self.door.web.accept(socket));
         let stream = match self.tasks.shutdown().closing().run_until_cancelled(greeting).await {
             Some(Ok(Ok(stream))) => stream,
-            Some(Ok(Err(error))) => return tracing::debug!(%remote, "a connection did not begin: {error}"),
+            Some(Ok(Err(error))) => {
+                return tracing::debug!(%remote, "failed to establish a connection: {error}");
+            }
             Some(Err(_)) | None => return,
         };
         let refused = self.door.refuses(&stream, remote.ip());
@@ -171,8 +173,8 @@ impl Server {
 }
 
 fn speak_https() -> Response {
-    let problem = "speak HTTPS here (https://...): what you sent could be read on its way. Behind a proxy that speaks TLS set rest.plaintext: \
-                   true";
+    let problem = "this port requires HTTPS (https://...), and your request was sent unencrypted. Behind a proxy that \
+     terminates TLS, set rest.plaintext: true";
     ApiError::new(StatusCode::BAD_REQUEST, problem).into_response()
 }
 

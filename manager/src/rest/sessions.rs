@@ -36,28 +36,28 @@ const LIFE: Duration = Duration::from_secs(12 * 3600);
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SignIn {
-    /// Of a user here, or in the directory.
+    /// Name of a local or LDAP user.
     name: String,
-    /// That user's.
+    /// The user's password.
     password: Secret,
 }
 
-/// A new session; its other half is in a cookie.
+/// A new session. The response also sets the session cookie.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct BegunSession {
     id: i64,
-    /// For the header X-CSRF-Token of every request.
+    /// Send this value in the X-CSRF-Token header of every request.
     csrf_token: String,
     expired_at: String,
 }
 
-/// A browser that is signed in.
+/// A console session.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Session")]
 pub(super) struct SessionView {
     id: i64,
     user_id: i64,
-    /// From where it was begun.
+    /// The address from which the user signed in.
     address: String,
     created_at: String,
     expired_at: String,

@@ -28,34 +28,34 @@ const COOKIE: &str = "d7y_sign_in";
 /// For a password and a second factor.
 const TIME_AT_PROVIDER: Duration = Duration::from_secs(600);
 
-/// The ways to sign in beside a password.
+/// The sign-in methods other than a password.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SignInWays {
-    /// Names of OIDC providers, and no more of them.
+    /// Names of the OIDC providers.
     providers: Vec<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Departure {
-    /// Its name.
+    /// The provider's name.
     provider: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ProviderPage {
-    /// For the browser to go to.
+    /// The URL to send the browser to.
     url: String,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProviderAnswer {
-    /// Its name, as the page has it that the browser came back to.
+    /// The provider's name, from the URL that the browser was redirected to.
     provider: String,
-    /// Of that page's query.
+    /// The `code` query parameter of that URL.
     code: Secret,
-    /// Of that page's query.
+    /// The `state` query parameter of that URL.
     state: String,
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn finish(
     let attempt = Attempt::begin(&app, address, &credential)?;
     let flow = cookie(&headers, COOKIE).map(|secret| CodeFlow { provider: &provider, secret });
     let Some(flow) = flow.filter(|flow| flow.state() == answer.state) else {
-        attempt.unconfirmed(&provider.name, "another browser has begun").await;
+        attempt.unconfirmed(&provider.name, "the sign-in was not started in this browser").await;
         return Err(ApiError::unauthorized(
             "this sign-in was not started in this browser, or has expired; sign in again",
         ));
@@ -110,6 +110,5 @@ pub(super) async fn finish(
 
 async fn named(app: &App, name: &str) -> Result<provider::Model, ApiError> {
     let found = app.db.providers().await?.into_iter().find(|row| row.name == name);
-    found
-        .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "there is no such provider; load the page again"))
+    found.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "there is no such provider; reload the page"))
 }

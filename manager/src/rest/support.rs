@@ -40,13 +40,13 @@ static SECRETS: LazyLock<[(Regex, &str); 4]> = LazyLock::new(|| {
     table.map(|(pattern, mask)| (Regex::new(pattern).expect("these are patterns"), mask))
 });
 
-/// The replica of the manager that answers.
+/// The manager replica that handled this request.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Replica {
     version: &'static str,
     /// `SQLite`, `PostgreSQL` or `MySQL`.
     database: &'static str,
-    /// As at its start, with `***` for each secret, set or not.
+    /// The configuration at startup. Every secret is shown as `***`, whether or not it is set.
     configuration: Value,
 }
 
@@ -56,13 +56,13 @@ pub(super) struct SupportBundle {
     created_at: String,
     manager: Replica,
     clusters: Vec<ClusterView>,
-    /// With schedulers and problems.
+    /// The overview, including schedulers and problems.
     overview: Overview,
     seed_peers: Vec<LiveMember>,
-    /// At most 1000, those with problems first.
+    /// At most 1000 peers, those with problems first.
     peers: Vec<LivePeer>,
     throughput: Vec<Sample>,
-    /// The last 100.
+    /// The last 100 jobs.
     jobs: Vec<JobInBrief>,
     /// The lines of the manager's `/metrics`.
     metrics: Vec<String>,
@@ -73,7 +73,7 @@ struct JobInBrief {
     id: i64,
     state: String,
     note: String,
-    /// Its image or files, and its scope.
+    /// The job's image or files, and its scope.
     args: Value,
     clusters: Vec<i64>,
     created_at: String,

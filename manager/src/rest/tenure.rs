@@ -17,16 +17,17 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The one that goes first, first.
 const KEPT: [&str; 4] = ["cached", "image", "pinned", "mounted"];
 
-/// The part of some content that one peer would evict first. Nothing ends at a time.
+/// Retention of the part of some content that a peer would evict first. Content does not expire.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct PeerTenure {
     pub cluster_id: i64,
     peer: String,
-    /// `cached`; `image`, which goes with the node's image or when the disk is full; `pinned` or `mounted`, which stay.
+    /// `cached`; `image`, which is evicted when the node's image is removed or the disk is full; or `pinned` or `mounted`,
+    /// which are not evicted.
     kept: String,
-    /// Since its last use, or since the peer started.
+    /// Seconds since the last use, or since the peer started.
     idle_seconds: u64,
-    /// Of what is cached: about so many bytes of other content can come before it goes, unless it is used meanwhile.
+    /// For cached content: approximately how many bytes of new data the peer can store before it evicts this content, unless it is used again.
     room_bytes: Option<u64>,
 }
 

@@ -275,7 +275,7 @@ async fn jobs_that_cannot_be_are_refused_with_a_sentence() {
             job("preheat", json!({ "url": "app", "scope": "all_peers", "percentage": 101 }), json!({})),
             "1% to 100%",
         ),
-        (job("preheat", json!({ "url": "app", "username": "me" }), json!({})), "go together"),
+        (job("preheat", json!({ "url": "app", "username": "me" }), json!({})), "must be given together"),
         (job("preheat", json!({ "url": "app" }), json!({ "scheduler_cluster_ids": [9] })), "no cluster 9"),
         (job("preheat", json!({ "url": "app" }), json!({ "clusters": ["prod"] })), "no cluster \"prod\""),
     ];
@@ -360,7 +360,7 @@ async fn users_are_made_changed_and_shut_out() {
     ask(Method::PATCH, &one, &root, json!({ "role": "guest" })).await;
     let (status, last) = ask(Method::PATCH, "/api/v1/users/1", &root, json!({ "state": "disable" })).await;
     assert_eq!(status, StatusCode::CONFLICT);
-    assert!(last["message"].as_str().unwrap().contains("make another root user first"), "{last}");
+    assert!(last["message"].as_str().unwrap().contains("create another root user first"), "{last}");
 }
 
 #[tokio::test]

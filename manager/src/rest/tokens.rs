@@ -26,14 +26,14 @@ const PREFIX_CHARS: usize = 12;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct TokenRequest {
-    /// For people: what it is for.
+    /// A name that describes the token's purpose.
     #[schemars(length(min = 1, max = MAX_NAME_CHARS))]
     name: String,
-    /// `jobs` to read and write them, `jobs:read` to look at them; none for everything that the user may do.
+    /// Scopes, such as `jobs` to read and write jobs, or `jobs:read` to only read them. Default: all of the user's permissions.
     #[serde(default)]
     #[schemars(length(max = MAX_RIGHTS))]
     scopes: Vec<String>,
-    /// RFC 3339, in UTC; none for a token that does not expire.
+    /// Expiry time in RFC 3339 format, in UTC. Default: the token does not expire.
     expired_at: Option<String>,
 }
 
@@ -43,13 +43,13 @@ pub(super) struct TokenRequest {
 pub(super) struct TokenView {
     id: i64,
     name: String,
-    /// Its first characters; null for one from before they were kept.
+    /// The token's first characters. Null for a token from a release that did not store them.
     prefix: Option<String>,
     scopes: Vec<String>,
     /// Always `active`, for Dragonfly's clients.
     state: &'static str,
     user_id: i64,
-    /// To within a minute; null when it was never used.
+    /// Time of the last use, accurate to a minute. Null if the token was never used.
     last_used_at: Option<String>,
     expired_at: Option<String>,
     created_at: String,
@@ -64,7 +64,7 @@ impl Listed for TokenView {
 pub(super) struct MadeToken {
     #[serde(flatten)]
     view: TokenView,
-    /// Shown only this once.
+    /// The token. It is shown only once.
     token: String,
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn create(
 ) -> Changed<Json<MadeToken>> {
     check_text("name", &request.name)?;
     if request.name.is_empty() || request.name.chars().count() > MAX_NAME_CHARS {
-        return Err(ApiError::bad("a token's name has 1 to 64 characters"));
+        return Err(ApiError::bad("a token's name must have 1 to 64 characters"));
     }
     let scopes = Right::parse(&request.scopes).map_err(ApiError::bad)?;
     // One without scopes would also be good for the resources of later versions.

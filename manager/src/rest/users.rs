@@ -28,18 +28,18 @@ const MAX_PASSWORD_CHARS: usize = 256;
 /// Of one tenant.
 const MAX_CLUSTERS: usize = 128;
 
-/// Somebody who may ask the manager.
+/// A user of the manager.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "User")]
 pub(super) struct UserView {
     id: i64,
     name: String,
     role: String,
-    /// Ids of those that it is a tenant of; null for a user of all.
+    /// Ids of the clusters that the user is limited to. Null means all clusters.
     clusters: Option<Vec<i64>>,
     /// `enable` or `disable`.
     state: &'static str,
-    /// The OIDC provider that it signs in at, or `ldap`; null for one with a password here.
+    /// The OIDC provider that the user signs in with, or `ldap`. Null for a local user.
     provider: Option<String>,
     created_at: String,
 }
@@ -52,7 +52,7 @@ impl Listed for UserView {
 pub(super) struct MadeUser {
     #[serde(flatten)]
     view: UserView,
-    /// The one that was made up; shown only this once.
+    /// The generated password. It is shown only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     password: Option<String>,
 }
@@ -62,7 +62,7 @@ pub(super) struct MadeUser {
 pub(super) struct Oneself {
     #[serde(flatten)]
     view: UserView,
-    /// Of this request, such as `write jobs`: the role's, less what a tenant cannot have and the token is not good for.
+    /// Effective permissions of this request, such as `write jobs`: those of the role, limited by tenancy and by the token's scopes.
     permissions: Vec<String>,
 }
 
@@ -72,13 +72,13 @@ pub(super) struct NewUser {
     /// 1 to 64 letters, digits, '.', '_', '-' and '@'.
     #[schemars(pattern("^[A-Za-z0-9._@-]{1,64}$"))]
     name: String,
-    /// 8 to 256 characters. One is made up, and shown once, when there is none.
+    /// 8 to 256 characters. If omitted, a password is generated and shown once.
     #[serde(default)]
     password: Option<Secret>,
-    /// `root`, `guest` or one of your own.
+    /// `root`, `guest` or a custom role.
     #[schemars(pattern(LABEL))]
     role: String,
-    /// Ids of the clusters that it is a tenant of; without it, a user of all.
+    /// Ids of the clusters that the user is limited to. Default: all clusters.
     #[schemars(length(max = MAX_CLUSTERS))]
     clusters: Option<Vec<i64>>,
 }
@@ -86,18 +86,18 @@ pub(super) struct NewUser {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UserPatch {
-    /// A disabled user is signed out, and its tokens are refused.
+    /// A disabled user is signed out, and their tokens are refused.
     state: Option<UserState>,
-    /// `root`, `guest` or one of your own.
+    /// `root`, `guest` or a custom role.
     #[schemars(pattern(LABEL))]
     role: Option<String>,
-    /// Ids of the clusters that it is a tenant of; null makes it a user of all.
+    /// Ids of the clusters that the user is limited to. Null means all clusters.
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = MAX_CLUSTERS))]
     clusters: Option<Option<Vec<i64>>>,
 }
 
-/// Dragonfly's words.
+/// Whether a user is enabled. The values are the same as Dragonfly's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum UserState {
@@ -108,7 +108,7 @@ enum UserState {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PasswordReset {
-    /// The one that you have.
+    /// Your current password.
     old_password: Secret,
     /// 8 to 256 characters.
     new_password: Secret,
@@ -140,7 +140,7 @@ pub(super) async fn create(
 ) -> Changed<Json<MadeUser>> {
     let role = roles::to_give(&app, &caller, &new.role).await?;
     if !login::is_name(&new.name) {
-        return Err(ApiError::bad("a user's name has 1 to 64 letters, digits, '.', '_', '-' and '@'"));
+        return Err(ApiError::bad("a user's name must have 1 to 64 letters, digits, '.', '_', '-' or '@'"));
     }
     check_clusters(&app, new.clusters.as_deref()).await?;
     let made_up = new.password.is_none().then(identity::random_password);
@@ -149,7 +149,7 @@ pub(super) async fn create(
     let password_hash = app.logins.hashing.hash(password).await?;
     let account = NewAccount { name: new.name, password_hash, role, clusters: new.clusters };
     let user = app.db.add_account(account, app.clock.wall()).await?;
-    tracing::info!(user = user.name, role = %user.role, "a user was made");
+    tracing::info!(user = user.name, role = %user.role, "a user was created");
     Ok((audit::made(view(&user)), Json(MadeUser { view: view(&user), password: made_up })))
 }
 
@@ -164,7 +164,7 @@ pub(super) async fn change(
     let mut seen = version.seen(&before, &view(&before))?;
     let is_placed_anew = wanted.role.is_some() || wanted.clusters.is_some();
     if is_placed_anew {
-        is_local(&before, "gives the role and the clusters; change its mappings")?;
+        is_local(&before, "determines the role and the clusters; change its mappings")?;
     }
     // Other clusters, and coming back, give the role anew; and that has to be the one that was looked at.
     if is_placed_anew || wanted.state == Some(UserState::Enable) {
@@ -214,7 +214,7 @@ pub(super) async fn reset_password(
         return Err(foreign());
     }
     let user = app.db.user(id).await?.ok_or_else(foreign)?;
-    is_local(&user, "has the password; change it there")?;
+    is_local(&user, "manages the password; change it there")?;
     if login::check(&app, caller.address, &user.name, wanted.old_password).await?.is_none() {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "the old password is wrong"));
     }
@@ -229,7 +229,7 @@ pub(super) async fn reset_password(
 pub(super) async fn check_clusters(app: &App, ids: Option<&[i64]>) -> Result<(), ApiError> {
     let Some(ids) = ids else { return Ok(()) };
     if ids.len() > MAX_CLUSTERS {
-        return Err(ApiError::bad(format!("a tenant has at most {MAX_CLUSTERS} clusters")));
+        return Err(ApiError::bad(format!("a tenant can have at most {MAX_CLUSTERS} clusters")));
     }
     let all = app.db.clusters().await?;
     match ids.iter().find(|id| all.iter().all(|cluster| cluster.id != **id)) {
@@ -258,7 +258,7 @@ fn check_password(password: &Secret) -> Result<(), ApiError> {
     match (MIN_PASSWORD_CHARS..=MAX_PASSWORD_CHARS).contains(&password.expose().chars().count()) {
         true => Ok(()),
         false => Err(ApiError::bad(format!(
-            "a password has {MIN_PASSWORD_CHARS} to {MAX_PASSWORD_CHARS} characters"
+            "a password must have {MIN_PASSWORD_CHARS} to {MAX_PASSWORD_CHARS} characters"
         ))),
     }
 }

@@ -57,7 +57,7 @@ impl Input for IfMatch {
         operation.parameter(json!({
             "name": "If-Match",
             "in": "header",
-            "description": "The ETag that it was read with: 412 when it has been changed since",
+            "description": "The ETag from an earlier read. The request fails with 412 if the resource has changed since",
             "schema": { "type": "string" },
         }));
     }

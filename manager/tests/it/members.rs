@@ -191,7 +191,7 @@ async fn clusters_do_not_mix_and_unknown_ones_are_refused() {
     manager.post("/api/v1/clusters", &serde_json::json!({ "name": "prod" })).await;
     let refused = Member::join(grpc, Kind::Seed, "seed", "test").await.map(drop).unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
-    let known = "there is no cluster \"test\", there are \"default\", \"prod\"; create it with";
+    let known = "there is no cluster \"test\" (known clusters: \"default\", \"prod\"); create it with";
     assert!(refused.message().contains(known), "{refused}");
     assert_eq!(discover(grpc, "test").await.unwrap_err().code(), Code::NotFound);
     let _prod = Member::join(grpc, Kind::Seed, "seed", "prod").await.unwrap();

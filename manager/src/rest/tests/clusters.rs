@@ -49,7 +49,7 @@ async fn a_node_fits_the_cluster_with_the_highest_sum() {
         assert_eq!(each(&fits, "chosen"), json!([true, false, false, false]));
     }
     for (scopes, part) in [
-        (json!({ "cidrs": ["10.1.0.0"] }), "no network such as"),
+        (json!({ "cidrs": ["10.1.0.0"] }), "not a network such as"),
         (json!({ "hostnames": ["("] }), "scopes.hostnames"),
         (json!({ "hostnames": ["(\\w{100}){100}"] }), "size limit"),
         (json!({ "idc": "a".repeat(20_000) }), "16 KiB"),
@@ -169,8 +169,11 @@ async fn a_cluster_is_set_key_by_key_and_faulty_values_change_nothing() {
     assert_eq!(status, StatusCode::OK, "{set}");
     for (body, part) in [
         (peers(json!({ "log.level": "warn", "store.limit": "50KiB" })), "at least 1MiB"),
-        (peers(json!({ "store.directory": "/tmp" })), "cannot be set from here"),
-        (json!({ "scheduler_cluster_config": { "store.limit": "1GiB" } }), "what can is log.level"),
+        (peers(json!({ "store.directory": "/tmp" })), "cannot be set through the manager"),
+        (
+            json!({ "scheduler_cluster_config": { "store.limit": "1GiB" } }),
+            "the supported keys are log.level",
+        ),
     ] {
         let (status, answer) = patch(body).await;
         assert_eq!(status, StatusCode::BAD_REQUEST);

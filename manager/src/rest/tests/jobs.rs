@@ -109,7 +109,7 @@ async fn a_tenant_has_the_jobs_of_his_clusters_and_hears_of_no_other() {
     let stat = api.get("/api/v1/preheated", &tenant).await;
     assert!(stat[0]["job_id"] == 1 && stat[1].is_null(), "{stat}");
     let refused = api.preheat(StatusCode::BAD_REQUEST, &tenant, &["west"], &[]).await;
-    assert_eq!(refused["message"], r#"there is no cluster "west", there are "east""#);
+    assert_eq!(refused["message"], r#"there is no cluster "west" (known clusters: "east")"#);
     api.preheat(StatusCode::BAD_REQUEST, &tenant, &[], &["node-3-0"]).await;
     api.expect(StatusCode::FORBIDDEN, "PATCH /api/v1/clusters/2", &tenant, json!({ "warm_up": ["app"] }))
         .await;
@@ -213,7 +213,7 @@ async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
     };
     assert_eq!(on_day(5).await, (1, Some(1), String::new()), "five times were missed");
     assert_eq!(api.aim(1).await.0, [2]);
-    assert_eq!(on_day(6).await, (1, Some(1), "job 1 was still under way".into()));
+    assert_eq!(on_day(6).await, (1, Some(1), "job 1 was still running".into()));
     api.end_job(1, JobState::Success).await;
     assert_eq!(on_day(6).await.0, 1);
     assert_eq!(on_day(7).await, (2, Some(2), String::new()));
@@ -226,7 +226,10 @@ async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
     assert_eq!(on_day(8).await.0, 2);
     assert_eq!(pause(false).await["user_id"], user, "it does not get the rights of who changes it");
     api.expect(OK, &format!("PATCH /api/v1/users/{user}"), &root, json!({ "state": "disable" })).await;
-    assert_eq!(on_day(9).await, (2, Some(2), "its user is disabled, or may not preheat any more".into()));
+    assert_eq!(
+        on_day(9).await,
+        (2, Some(2), "the schedule's user is disabled, or no longer has permission to preheat".into())
+    );
 
     api.expect(StatusCode::BAD_REQUEST, "PATCH /api/v1/schedules/1", &root, json!({ "cron": "often" })).await;
     api.expect(OK, "DELETE /api/v1/schedules/1", &root, Value::Null).await;
@@ -234,7 +237,7 @@ async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
     while api.manager.db.add_schedule(row.clone()).await.unwrap().is_some() {}
     assert!(says(
         &api.expect(StatusCode::CONFLICT, "POST /api/v1/schedules", &root, new).await,
-        "at most 100"
+        "limit of 100 schedules per user"
     ));
 }
 

@@ -346,7 +346,7 @@ async fn what_is_not_done_in_its_time_ends_with_a_code_of_its_own() {
     registry.always(Turn::StallHead);
     let in_time = ["--scope", "all-peers", "--timeout", "6s"];
     let began = Instant::now();
-    let late = ["overdue", "not done within its time: the registry has not answered yet", "preheat again"];
+    let late = ["overdue", "timed out: the registry has not answered yet", "preheat again"];
     site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late).await;
     assert!(began.elapsed() < Duration::from_secs(20), "it took {:?}", began.elapsed());
     // What failed for another reason is worse than what is late.
@@ -355,7 +355,7 @@ async fn what_is_not_done_in_its_time_ends_with_a_code_of_its_own() {
 
     // The layers are what is missing: the config is served, the blob behind it is not.
     registry.then([Turn::Serve]);
-    let late = ["overdue", "not done within its time: peer node- is still downloading, or offline"];
+    let late = ["overdue", "timed out: peer node- is still downloading, or offline"];
     site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late).await;
 }
 

@@ -66,10 +66,10 @@ async fn a_cluster_is_made_set_explained_and_deleted() {
          default  0.0   0.0       0.0   0.0       0.01     0.01  false\n"
     );
     for (line, code, said) in [
-        ("cluster create east", 6, "already one"),
+        ("cluster create east", 6, "already in use"),
         ("cluster create", 2, "NAME"),
         ("cluster set east --scopes idc", 1, "KEY=VALUE"),
-        ("cluster set east --scopes cidrs=x", 1, "no network"),
+        ("cluster set east --scopes cidrs=x", 1, "not a network"),
         ("cluster rm east", 0, ""),
         ("cluster rm east", 4, "no cluster \"east\""),
         ("cluster get 2", 4, "no cluster 2"),

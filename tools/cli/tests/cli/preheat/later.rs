@@ -65,9 +65,9 @@ async fn a_job_is_cancelled_retried_and_scheduled() {
     site.check(&["--retry", &done[0]["id"].to_string()], 1, &["has not failed"]).await;
     registry.always(Turn::StallHead);
     let stalled = site.json(&[&image, "--wait=false"]).await[0]["id"].to_string();
-    site.check(&["--cancel", &stalled], 0, &["ended by root"]).await;
+    site.check(&["--cancel", &stalled], 0, &["cancelled by root"]).await;
 
     site.check(&[&image, "--schedule", "0 3 * * *"], 0, &["schedule 1", "T03:00:00"]).await;
-    site.check(&[&image, "--schedule", "often"], 1, &["cron is minute, hour"]).await;
+    site.check(&[&image, "--schedule", "often"], 1, &["cron must be minute, hour"]).await;
     site.check(&["hf://org/model", "--schedule", "0 3 * * *"], 1, &["only images"]).await;
 }
