@@ -28,7 +28,7 @@ at one cache pull old --key "$pinned"
 diff -r kernels old
 is "$(received one origin) $(received two origin)" = "0 0"
 mkdir trap victim; ln -s ~/victim trap/1
-refused "is no directory" at one cache pull trap --key "$pinned"
+refused "is not a directory" at one cache pull trap --key "$pinned"
 is -z "$(ls victim)"
 refused kernels at one cache pull none --key $REGISTRY/kernels:b
 

@@ -11,7 +11,7 @@ echo '{"Code": 200, "Success": true, "Data": {"Files": [{"Type": "tree", "Path":
   {"Type": "blob", "Path": "sub/w", "Size": '$bytes', "Revision": "0123abc", "Sha256": "'"$digest"'"}]}}' >www/files.json
 export MODELSCOPE_API_TOKEN=ms_good
 python -c 'import modelscope_hub as hub; hub.HubApi().download_repo("org/model", "model", local_dir="theirs")'
-at one get ms://org/model -o ours 2>&1 | grep "all was here"
+at one get ms://org/model -o ours 2>&1 | grep "already cached"
 at two mount ms://org/model/sub/w mounted
 for got in theirs/sub ours/sub mounted; do cmp $got/w www/signed/weights; done
 copies 1

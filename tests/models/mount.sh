@@ -34,7 +34,7 @@ tensors a & tensors b; wait $!
 is "$(received seed origin) $(received one origin) $(received two origin)" = "$bytes 0 0"
 is "$(sent /signed/)" -lt $((bytes + (5 << 20)))
 python -c 'import gguf, numpy; assert (gguf.GGUFReader("b/sub/model.gguf").tensors[0].data == numpy.random.default_rng(7).random(1 << 18, "float32")).all()'
-at one get hf://org/model/model.safetensors 2>&1 | grep "all was here"
+at one get hf://org/model/model.safetensors 2>&1 | grep "already cached"
 setpriv --reuid 1000 cmp a/model.safetensors - <www/signed/weights
 
 HF_TOKEN=other refused "needs HF_TOKEN" at one mount hf://org/model c
@@ -44,7 +44,7 @@ refused Read-only touch a/new
 
 # A hub that lies about a size.
 sed -i "s/ $bytes,/ $((bytes - 1)),/" www/tree2.json
-refused "not what was listed" at one mount hf://org/model c
+refused "changed since it was listed" at one mount hf://org/model c
 
 # Once mounted, neither the hub nor the peer's configuration is needed, not by the next server either.
 at one mount hf://org/model/model.safetensors c --owner 1000

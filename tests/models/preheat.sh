@@ -51,7 +51,7 @@ web
 refused "needs HF_TOKEN" at one preheat hf://org/model
 export HF_TOKEN=hf_good MODELSCOPE_API_TOKEN=ms_good
 at one preheat hf://org/model ms://org/model $HTTP/many/ -H 'Needless: yes' --scope all-peers 2>preheat.log
-grep -q 'config.json" is left out' preheat.log
+grep -q 'skipping ".*config.json"' preheat.log
 before="$(received one seed) $(received one origin)"
 at one get hf://org/model/model.safetensors; at one get ms://org/model -o ms; at one get -r $HTTP/many/ -o many
 cmp model.safetensors www/signed/weights; cmp ms/w www/signed/weights; diff -r many www/many

@@ -27,7 +27,7 @@ fn converted(lab: &Lab, cluster: &Cluster, image: &Image, format: &str) -> Resul
 
 fn d7y_reads_on_demand(lab: &Lab, cluster: &Cluster, image: &Reference, expected: &Tree) -> Result<()> {
     let inspected = output(&mut d7y_image(lab, "inspect", image)?)?;
-    ensure!(inspected.contains("on demand") && !inspected.contains("whole"), "{inspected}");
+    ensure!(inspected.contains("on demand") && !inspected.contains("in full"), "{inspected}");
     run(&mut d7y_image(lab, "check", image)?)?;
     let node = node(cluster, lab, "node", &[], &[])?;
     let (started, _) = start(&node, &lazily(image.clone()), "app")?;

@@ -103,7 +103,7 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         ensure!(!output(&mut lazy.node.ctr(&["leases", "ls", "-q"]))?.contains("d7y-"), "a lease is left");
         cluster.registry.counter.set_rule(None);
         ensure!(fetch(lab, &lazy, &namespace, &image)?.contains("2 fetched"));
-        ensure!(fetch(lab, &lazy, &namespace, &image)?.contains("lacks no layer"));
+        ensure!(fetch(lab, &lazy, &namespace, &image)?.contains("already has all unpacked layers"));
 
         // Nothing of what follows needs the registry, or the peer.
         cluster

@@ -146,7 +146,7 @@ impl<'a> Author<'a> {
         );
         ensure!(
             said("tree")?.contains(" /d/+link -> 1\n")
-                && said("check")?.contains("chunks have their digests")
+                && said("check")?.contains("chunks match their digests")
         );
         Ok(())
     }

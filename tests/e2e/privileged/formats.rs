@@ -71,7 +71,7 @@ fn each_format_shows_the_tree_of_umoci_with_both_drivers() -> Result<()> {
                 ensure!(report.is_equal(), "{name} on {}: {report}", node.node.host.name);
             }
             let inspected = output(&mut d7y_image(lab, "inspect", &wanted.reference)?)?;
-            ensure!(inspected.contains("on demand") && !inspected.contains("whole"), "{inspected}");
+            ensure!(inspected.contains("on demand") && !inspected.contains("in full"), "{inspected}");
             ensure!(
                 output(&mut d7y_image(lab, "tree", &wanted.reference)?)?.contains("/links/relative -> a\n")
             );
@@ -115,7 +115,8 @@ fn a_table_of_contents_that_has_lost_a_name_is_not_used() -> Result<()> {
             lazily(converter.convert(&push(&cluster, &image)?.reference, "estargz", FORMATS[1].1)?);
         ensure!(start(&node(&cluster, lab, "node", &[], &[])?, &wanted, "latin")?.1 == "right");
         let checked = d7y_image(lab, "check", &wanted.reference)?.output()?;
-        let says_so = String::from_utf8_lossy(&checked.stdout).contains("cannot compare that with its table");
+        let says_so =
+            String::from_utf8_lossy(&checked.stdout).contains("cannot compare it with its table of contents");
         ensure!(says_so && !checked.status.success(), "{checked:?}");
         ensure!(
             metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "without_toc")])?

@@ -42,7 +42,7 @@ cold=$(marks)
 k -n kube-system create serviceaccount stranger
 k -n kube-system create token stranger >account/token
 if warm_up 2>said; then exit 1; fi
-grep 'keeps its taints.*403' said
+grep 'failed to remove the taints.*403' said
 k -n kube-system create token d7y-warm-up >account/token
 if warm_up --on-failure hold; then exit 1; fi
 [ "$(marks)" = "$cold" ]

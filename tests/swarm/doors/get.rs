@@ -28,7 +28,7 @@ async fn a_bucket_is_read_once_by_a_seed_that_has_no_credentials() {
         ! AWS_SECRET_ACCESS_KEY=wrong d7y get --peer two.yaml s3://bucket/m/sub/c 2>&1"
     );
     let refused = site.sh(None, &script).await;
-    assert!(refused.contains("does not give the object to these credentials"), "{refused}");
+    assert!(refused.contains("denied access to the object with these credentials"), "{refused}");
     for (peer, bytes) in peers.iter().zip([(17 << 20) + 5, 0, 0]) {
         assert_eq!(peer.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, f64::from(bytes));
     }
@@ -97,5 +97,5 @@ async fn a_file_that_is_copied_while_it_comes_is_the_file() {
     let _second = site.peer("second", &[&first], |_| {}).await;
     let script = "mkdir out; for at in first second; do d7y get --peer $at.yaml --rate 2MiB $HTTP/a -o out/$at; cmp www/a out/$at; done; ls -A out";
     assert_eq!(site.sh(None, script).await, "first\nsecond");
-    assert!(site.sh(None, "d7y get --peer first.yaml $HTTP/a 2>&1").await.contains("all was here"));
+    assert!(site.sh(None, "d7y get --peer first.yaml $HTTP/a 2>&1").await.contains("already cached"));
 }

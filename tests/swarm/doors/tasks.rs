@@ -46,13 +46,13 @@ async fn an_import_outlives_its_node_at_a_seed() {
         at one task stat small | grep '^until .*unpinned'
         at two task stat $(sum www/large) | grep -v ^id";
     let said = sh(&site, import).await;
-    assert!(said.ends_with("here     nothing\nholders  2 whole, 0 in part: seed (seed), one"), "{said}");
+    assert!(said.ends_with("here     nothing\nholders  2 complete, 0 partial: seed (seed), one"), "{said}");
     one.crash().await;
     let export = "for name in large small empty; do
             at two task export $(sum www/$name) -o out; cmp out www/$name
             at two task export $(sum www/$name | cut -c8-20) -o - | cmp - www/$name
         done
-        told 'in part: seed .seed., two$' two $(sum www/large)";
+        told 'partial: seed .seed., two$' two $(sum www/large)";
     sh(&site, export).await;
 }
 
@@ -140,16 +140,17 @@ async fn nothing_is_imported_but_the_file_that_was_hashed() {
         assert_eq!(imported.map_err(|error| error.reason()), Err(Reason::Misnamed), "{}", hashed.len());
     }
     let script = "refused 'has changed while' at node task import /proc/sys/kernel/random/uuid
-        refused 'not the one that was given' at node task import www/a --digest $(sum www/huge)
+        refused 'digest mismatch' at node task import www/a --digest $(sum www/huge)
         refused 'no room' at node task import www/huge
-        mkfifo pipe; refused 'no plain file' at node task import pipe; refused 'no plain file' at node task import www
+        mkfifo pipe; refused 'not a regular file' at node task import pipe; refused 'not a regular file' at node task import www
         refused 'no peer in reach' at node task export $(sum www/a) -o out
         refused 'has no scheduler' at node task stat $(sum www/a)
         at node task ls -o json";
     assert_eq!(sh(&site, script).await, "[]");
 
     let id = FileRef::imported(Sha256Digest(Sha256::digest(&file).into())).task().to_hex();
-    sh(&site, "at node task import www/a --digest $(sum www/a) 2>&1 | grep 'only through a scheduler'").await;
+    sh(&site, "at node task import www/a --digest $(sum www/a) 2>&1 | grep 'need a scheduler to find it'")
+        .await;
     sh(&site, "at node task export a -o out; cmp out www/a; rm out").await;
     let device =
         std::fs::OpenOptions::new().write(true).open(node.store.join("layers").join(id).join("device"));
@@ -183,9 +184,9 @@ async fn what_takes_a_login_is_not_exported_and_a_digest_opens_nothing_at_anothe
         refused 'only with a login' at one task export {blob} -o out
         refused 'pull its image' at one task export {layer} -o out
         refused 'several files' at one task export $HTTP/ -o out
-        for name in $HTTP/a $(sum a) {layer}; do told 'holders  1 whole, 0 in part: one$' two $name; done
+        for name in $HTTP/a $(sum a) {layer}; do told 'holders  1 complete, 0 partial: one$' two $name; done
         for name in $(sum a) $(sum b) {blob} {layer}; do refused 'no peer in reach' at two task export $name -o out; done
-        at one task stat $HTTP/a | grep -q '^until    room is needed; not used for [0-9]'
+        at one task stat $HTTP/a | grep -q '^until    space is needed; not used for [0-9]'
         at two task stat $HTTP/a -o json | tr -d ' \n'"
     );
     let json = sh(&site, &script).await;

@@ -32,7 +32,7 @@ const ENTRY_BYTES: u64 = 1024;
 #[derive(clap::Args, Debug)]
 pub struct Args {
     directory: PathBuf,
-    /// Its name in a registry, such as registry.example/caches/triton:h100-torch2.9
+    /// Registry reference of the cache, such as registry.example/caches/triton:h100-torch2.9
     #[arg(long, value_name = "REFERENCE")]
     key: ImageName,
 }
@@ -45,7 +45,10 @@ pub fn pull(args: &Args, peer: &NodePeer) -> Result<ExitCode> {
 }
 
 pub fn push(Args { directory, key }: &Args, peer: &NodePeer) -> Result<ExitCode> {
-    ensure!(matches!(key.version, Version::Tag(_)), "push to a tag; the digest is printed then");
+    ensure!(
+        matches!(key.version, Version::Tag(_)),
+        "cannot push to a digest; give a tag, and the digest is printed after the push"
+    );
     let entries = entries(directory).with_context(|| format!("cannot push {}", directory.display()))?;
     let origin = source::origin(&peer.config()?)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -76,15 +79,15 @@ fn entries(top: &Path) -> Result<Vec<Entry>> {
                 all += about.len() + ENTRY_BYTES;
                 ensure!(
                     about.len() <= MAX_FILE_BYTES && all <= MAX_BYTES,
-                    "with {path:?} it is too large: a file has 256 MiB at most, all have 8 GiB"
+                    "{path:?} exceeds the size limit of 256 MiB per file or 8 GiB in total"
                 );
                 entries.push((path, about.len() + ENTRY_BYTES));
             } else {
-                eprintln!("d7y: {path:?} is no plain file, and is left out");
+                eprintln!("d7y: skipping {path:?}, which is not a regular file");
             }
         }
     }
-    ensure!(!entries.is_empty(), "it has no files");
+    ensure!(!entries.is_empty(), "the directory contains no files");
     entries.sort();
     Ok(entries)
 }
@@ -122,7 +125,7 @@ fn pack(top: &Path, entries: &[Entry]) -> Result<Vec<u8>> {
         let after = file.metadata()?;
         ensure!(
             (after.len(), after.modified()?) == (bytes, before.modified()?),
-            "{path:?} is being written; push when that has ended"
+            "{path:?} changed during the push; push again when it is no longer being written"
         );
     }
     Ok(tar.into_inner()?.finish()?)

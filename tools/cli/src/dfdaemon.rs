@@ -30,7 +30,7 @@ const CALLS_PER_CONNECTION: u32 = 64;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Only this user may connect
+    /// Socket to listen on. Only the current user may connect
     #[arg(long, value_name = "PATH", default_value = "/var/run/dragonfly/dfdaemon.sock")]
     socket: PathBuf,
     #[command(flatten)]
@@ -94,7 +94,7 @@ impl Service {
         let output = Path::new(&asked.output_path);
         ensure!(
             output.is_absolute() && asked.range.is_none() && !asked.need_piece_content,
-            "only whole files are written, to an absolute output_path"
+            "only whole files are supported, and output_path must be absolute"
         );
         let mut args = get::Args::of(&d7y_origin::file_url(&asked.url)?.0, output, &self.peer)?;
         (args.choice.tag, args.choice.application, args.choice.filter_query) =
@@ -127,7 +127,7 @@ async fn fetch(args: get::Args, download: Download, bytes: Option<u64>) -> Resul
         .await
         {
             Ok(()) => return Ok(()),
-            Err(error) => eprintln!("d7y: {digest}: {error:#}; asking for its URL"),
+            Err(error) => eprintln!("d7y: {digest}: {error:#}; trying its URL instead"),
         }
     }
     get::one(&args, &download).await

@@ -54,7 +54,7 @@ pub async fn send_over<S: AsyncRead + AsyncWrite + Unpin>(
     let patience = if request.method == "GET" { PATIENCE } else { PATIENCE_OF_A_CHANGE };
     let answer =
         timeout(patience, exchange).await.with_context(|| format!("no answer within {patience:?}"))??;
-    parse(&String::from_utf8_lossy(&answer)).context("what answers there does not speak HTTP")
+    parse(&String::from_utf8_lossy(&answer)).context("the response is not HTTP")
 }
 
 /// HTTP/1.0: the answer's body ends with the connection, no chunks.

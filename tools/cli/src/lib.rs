@@ -78,7 +78,7 @@ enum Command {
     /// Configure Docker to pull from Docker Hub through this node's peer
     #[command(subcommand)]
     Docker(mirror::OfOne),
-    /// Check whether this node can start containers through d7y, and say how to mend what it cannot
+    /// Check whether this node can start containers through d7y, and show how to fix each problem
     Doctor(doctor::Args),
     #[command(flatten)]
     Quick(QuickCommand),
@@ -91,7 +91,7 @@ enum Command {
     Logout,
     /// Write a manual page for each command
     Man {
-        /// Such as /usr/local/share/man/man1
+        /// Output directory, such as /usr/local/share/man/man1
         directory: PathBuf,
     },
     /// Configure container tools to use this node's peer as a registry mirror
@@ -122,7 +122,7 @@ enum Command {
     /// List, pin, remove, import and export this node's cached content
     #[command(visible_alias = "cache")]
     Task(task::Args),
-    /// Wait until this node has the images that its cluster names, then take a taint or label off it
+    /// Wait until this node has its cluster's warm-up images, then remove a taint or label from it
     WarmUp(warm_up::Args),
     /// Explain where the time of a container's start went
     Why(why::Args),

@@ -17,9 +17,9 @@ const HEADING: &str = "# Of d7y mirror config: this node's peer, which has image
 
 #[derive(Subcommand, Debug)]
 pub enum OfAll {
-    /// Print what Docker, Podman, CRI-O and containerd need to pull whole images through this node's peer, install it, or take it out
+    /// Print, install or remove the settings with which Docker, Podman, CRI-O and containerd pull whole images through this node's peer
     Config {
-        /// For these; without one for all that are on this machine
+        /// Programs to configure. Default: all that are installed on this machine
         #[arg(value_enum)]
         clients: Vec<Client>,
         #[command(flatten)]
@@ -29,7 +29,7 @@ pub enum OfAll {
 
 #[derive(Subcommand, Debug)]
 pub enum OfOne {
-    /// Print what it needs to pull whole images through this node's peer, install it, or take it out
+    /// Print, install or remove the settings with which it pulls whole images through this node's peer
     Config(ConfigArgs),
 }
 
@@ -37,26 +37,26 @@ pub enum OfOne {
 pub struct ConfigArgs {
     #[command(flatten)]
     edit: Edit,
-    /// The peer's `mirror.listen`
+    /// Address of the peer's mirror (its key `mirror.listen`)
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:4001", value_parser = host)]
     at: String,
-    /// Registries that Podman and CRI-O are to have from it; may be given many times
+    /// Registry that Podman and CRI-O pull through the mirror. Can be repeated
     #[arg(long, value_name = "HOST", default_value = DOCKER_HUB, value_parser = host)]
     registry: Vec<String>,
-    /// Where these programs have their configuration
+    /// Directory that holds these programs' configuration
     #[arg(long, value_name = "DIR", default_value = "/etc", hide = true)]
     etc: PathBuf,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// Also nerdctl and Kubernetes over it, whatever their snapshotter
+    /// Also covers nerdctl and Kubernetes, with any snapshotter
     Containerd,
-    /// Images of Docker Hub: it has no mirrors of other registries
+    /// Only for Docker Hub images; Docker does not support mirrors of other registries
     Docker,
-    /// Also Buildah and skopeo
+    /// Also covers Buildah and skopeo
     Podman,
-    /// It reads Podman's file
+    /// Uses the same file as Podman
     Crio,
 }
 
@@ -67,7 +67,7 @@ pub fn of_all(OfAll::Config { mut clients, args }: OfAll) -> Result<ExitCode> {
     }
     ensure!(
         !clients.is_empty(),
-        "neither containerd, Docker, Podman nor CRI-O is on this machine; name the one that will be"
+        "found none of containerd, Docker, Podman and CRI-O on this machine; name the program to configure"
     );
     // CRI-O has Podman's directory too, and has to be told of the change.
     if clients.contains(&Client::Crio) {
@@ -83,20 +83,20 @@ pub fn of_one(client: Client, OfOne::Config(args): OfOne) -> Result<ExitCode> {
 fn configure(clients: &[Client], args: &ConfigArgs) -> Result<ExitCode> {
     for client in clients {
         let path = args.etc.join(client.file());
-        edit(*client, &path, args).with_context(|| format!("{} was left as it is", path.display()))?;
+        edit(*client, &path, args).with_context(|| format!("{} was not changed", path.display()))?;
     }
     if clients.contains(&Client::Docker) && !args.edit.undo {
         for registry in args.registry.iter().filter(|registry| *registry != DOCKER_HUB) {
             let (at, in_path) = (&args.at, in_path(registry));
             eprintln!(
-                "Docker asks mirrors for Docker Hub only; name images of {registry} as {at}/{in_path}/IMAGE"
+                "Docker uses mirrors only for Docker Hub; pull images of {registry} as {at}/{in_path}/IMAGE"
             );
         }
     }
     if args.edit.write && TcpStream::connect(&args.at).is_err() {
         let at = &args.at;
         eprintln!(
-            "nobody listens at {at} yet: set `mirror.listen: {at}` in /etc/d7y/peer.yaml and restart d7y-peer"
+            "nothing listens at {at} yet; set `mirror.listen: {at}` in /etc/d7y/peer.yaml and restart d7y-peer"
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -110,7 +110,7 @@ fn edit(client: Client, path: &Path, args: &ConfigArgs) -> Result<()> {
         eprintln!("# {shown}; --write installs it");
         print!("{new}");
     } else if new == text {
-        println!("{shown} is as it should be");
+        println!("{shown} needs no change");
     } else if args.edit.dry_run {
         println!("{shown} would change:");
         for (sign, these, others) in [('-', text, &*new), ('+', &*new, text)] {
@@ -135,7 +135,7 @@ fn host(text: &str) -> Result<String, &'static str> {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-:[]".contains(c));
     match is_plain && url::Url::parse(&url(text)).is_ok() {
         true => Ok(text.to_owned()),
-        false => Err("write a host, or host:port, without scheme and path"),
+        false => Err("expected a host or host:port, without scheme and path"),
     }
 }
 
@@ -146,8 +146,8 @@ fn warn_of_containerd(etc: &Path) {
     let directory = etc.join("containerd/certs.d");
     if !Registries::of(&effective).directories.contains(&&*directory) {
         eprintln!(
-            "Kubernetes does not pull through it yet: set `config_path = \"{}\"` in the registry table of containerd's CRI plugin in \
-             {}, and restart containerd",
+            "Kubernetes does not use the mirror yet; set `config_path = \"{}\"` in the registry table of \
+             containerd's CRI plugin in {}, and restart containerd",
             directory.display(),
             config.display()
         );
@@ -157,7 +157,7 @@ fn warn_of_containerd(etc: &Path) {
 /// An empty file goes. `old` is kept beside it.
 fn change(path: &Path, old: Option<&str>, new: &str) -> Result<()> {
     if let Some(old) = old {
-        println!("the old file is {}", back_up(path, old)?.display());
+        println!("the old file was saved as {}", back_up(path, old)?.display());
     }
     match new.is_empty() {
         true => std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display())),
@@ -186,16 +186,16 @@ impl Client {
     fn then(self, edit: &Edit) -> &'static str {
         match self {
             Self::Containerd => {
-                "containerd reads it with the next pull, where its config_path is /etc/containerd/certs.d; registries that have a \
-                 directory of their own there are not concerned"
+                "containerd applies it at the next pull if its config_path is /etc/containerd/certs.d; \
+                 registries with their own directory there are not affected"
             }
             // A reload takes no notice of a key that has gone.
             Self::Docker if edit.undo => {
-                "Docker asks the peer first until its next start: systemctl restart docker, which ends containers unless it has live-restore"
+                "Docker keeps using the peer until you run systemctl restart docker, which stops containers unless live-restore is on"
             }
-            Self::Docker => "Docker reads it when it is told to: systemctl reload docker",
-            Self::Podman => "it is read with the next pull",
-            Self::Crio => "CRI-O reads it when it is told to: systemctl reload crio",
+            Self::Docker => "to apply it, run: systemctl reload docker",
+            Self::Podman => "it applies from the next pull",
+            Self::Crio => "to apply it, run: systemctl reload crio",
         }
     }
 
@@ -212,7 +212,7 @@ impl Client {
                 let (before, after) = text.split_at(at);
                 let gap = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
                 let new = format!("{before}{gap}{ours}{after}");
-                new.parse::<DocumentMut>().context("it is no TOML")?;
+                new.parse::<DocumentMut>().context("it is not valid TOML")?;
                 Ok(new)
             }
             Self::Docker => docker(text, &args.at, Some(url(&args.at).into())),
@@ -226,7 +226,7 @@ impl Client {
                         args.at
                     )
                 };
-                ensure!(!args.registry.is_empty(), "--registry says for which registries");
+                ensure!(!args.registry.is_empty(), "name at least one registry with --registry");
                 Ok(HEADING.to_owned() + &args.registry.iter().map(of).collect::<String>())
             }
         }
@@ -257,7 +257,7 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
     let json = text.trim_start_matches('\u{feff}');
     let json = if json.trim().is_empty() { "{}" } else { json };
     let mut settings: Map<String, Value> =
-        serde_json::from_str(json).context("it is no JSON object (Docker allows no comments)")?;
+        serde_json::from_str(json).context("it is not a JSON object (Docker allows no comments)")?;
     let key = settings
         .keys()
         .find(|key| key.eq_ignore_ascii_case(MIRRORS))
@@ -266,7 +266,7 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
     let before = match settings.remove(MIRRORS).or_else(|| settings.remove(&key)) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Array(mirrors)) => mirrors,
-        Some(_) => bail!("its {MIRRORS} is no list"),
+        Some(_) => bail!("its {MIRRORS} is not a list"),
     };
     let is_other =
         |mirror: &&Value| mirror.as_str().is_none_or(|mirror| mirror.trim_end_matches('/') != url(at));
@@ -283,19 +283,20 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
 /// Of two entries for one registry only the later counts (containers-registries.conf.d(5)): ours would lift the owner's `blocked`,
 /// `insecure` and mirrors, or be ignored.
 fn ensure_unclaimed(ours: &Path, registries: &[String]) -> Result<()> {
-    let directory = ours.parent().context("it has no directory")?;
+    let directory = ours.parent().context("the path has no parent directory")?;
     let beside = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let beside = beside.filter(|path| path != ours && path.extension().is_some_and(|end| end == "conf"));
     for path in beside.chain([directory.with_extension("")]) {
         let shown = path.display();
         let text = read(&path).with_context(|| shown.to_string())?.unwrap_or_default();
-        let file: DocumentMut = text.parse().with_context(|| format!("{shown} is no TOML"))?;
+        let file: DocumentMut = text.parse().with_context(|| format!("{shown} is not valid TOML"))?;
         let covers =
             |name: &str, ours: &str| name.strip_prefix('*').map_or(name == ours, |end| ours.ends_with(end));
         if let Some(registry) = registries.iter().find(|ours| claimed(&file).any(|name| covers(name, ours))) {
             bail!(
-                "{shown} has an entry for {registry}, and only one counts; add the peer there, as the first [[registry.mirror]] \
-                 with location = \"PEER:PORT/{}\" and insecure = true",
+                "{shown} already has an entry for {registry}, and only one entry applies; add the peer \
+                 there, as the first [[registry.mirror]] with location = \"PEER:PORT/{}\" and insecure = \
+                 true",
                 in_path(registry)
             );
         }

@@ -22,7 +22,7 @@ const MAX_LINK_CHANGES: usize = 20;
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct NodePeer {
-    /// The peer's configuration file, which says where its socket is
+    /// The peer's configuration file, from which its socket path is read
     #[arg(long, global = true, value_name = "PATH", default_value = USUAL)]
     peer: PathBuf,
     /// In place of the one that the file names.
@@ -121,8 +121,8 @@ pub async fn unless_forwarded<T>(
         for _ in 0..MAX_LINK_CHANGES {
             link.changed().await.map_err(|_| ClientError::Stopped)?;
         }
-        let message = "the connection to the peer ends again and again; through a forwarded socket only `d7y get --transfer-from-peer` and \
-                       `d7y task export` move files";
+        let message = "the connection to the peer keeps closing; through a forwarded socket, only `d7y get \
+         --transfer-from-peer` and `d7y task export` can transfer files";
         Err(ClientError::Refused { reason: Reason::Unavailable, message: message.into() })
     };
     tokio::select! {

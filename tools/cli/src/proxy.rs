@@ -28,14 +28,14 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Print the variables that lead a shell's programs through the peer: eval "$(d7y proxy env)"
+    /// Print the environment variables that make programs use the peer as a proxy: eval "$(d7y proxy env)"
     Env,
-    /// Print the certificate that clients have to trust for the hosts under proxy.decrypt
+    /// Print the CA certificate that clients must trust for the hosts in proxy.decrypt
     Ca {
-        /// Add it to the authorities of this host
+        /// Add the certificate to this host's trust store
         #[arg(long)]
         install: bool,
-        /// Take it out of them again
+        /// Remove the certificate from this host's trust store
         #[arg(long, conflicts_with = "install")]
         undo: bool,
     },
@@ -110,7 +110,7 @@ fn certificate(config: &Config) -> Result<String> {
     let path = config.proxy_ca_file();
     let missing = || {
         format!(
-            "cannot read {}, which the peer makes when it starts with proxy.listen and proxy.decrypt",
+            "cannot read {}; the peer creates it when it starts with proxy.listen and proxy.decrypt set",
             path.display()
         )
     };
@@ -149,5 +149,5 @@ fn forget_on_debian() {
 
 fn system() -> Result<[&'static str; 3]> {
     let found = SYSTEMS.into_iter().find(|[directory, ..]| Path::new(directory).is_dir());
-    found.context("this host keeps its authorities in no known place; add what `d7y proxy ca` prints by hand")
+    found.context("cannot find this host's trust store; add the output of `d7y proxy ca` to it manually")
 }

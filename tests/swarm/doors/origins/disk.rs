@@ -33,7 +33,7 @@ async fn a_mounted_directory_is_read_once_and_nothing_beside_it() {
     assert_shared(&site, &peers, &url(&site, "www/m")).await;
     let script = "mkdir www/odd www2; echo hush > www2/secret; cd www/odd; mkfifo fifo
         ln -s ../m/.hidden inside; ln -s ../../www2/secret up; ln -s ../../www2 above; ln -s $PWD/../../www2/secret absolute
-        ln -s circle circle; cd ../..; d7y get --peer one.yaml file://$PWD/www/odd/ 2> said; ls odd; grep -c 'is left out' said";
+        ln -s circle circle; cd ../..; d7y get --peer one.yaml file://$PWD/www/odd/ 2> said; ls odd; grep -c 'd7y: skipping' said";
     assert_eq!(site.sh(None, script).await, "inside\n5");
     for (path, words) in [
         ("www2/secret", "origin.fileRoots"),

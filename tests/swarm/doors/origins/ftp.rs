@@ -157,7 +157,7 @@ async fn neither_a_server_nor_a_name_leads_astray() {
     assert_eq!(commands(&site, "DELE"), [""; 0]);
     site.sh(None, "ln -s . www/m/circle").await;
     let _node = site.peer("one", &[], |_| {}).await;
-    assert!(refusal(&site, &format!("ftp://{host}/m/")).await.contains("circle"));
+    assert!(refusal(&site, &format!("ftp://{host}/m/")).await.contains("loop of symbolic links"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -49,7 +49,7 @@ async fn a_server_is_read_by_the_callers_ssh_and_by_nobody_who_has_no_key() {
         ("key changed", format!("{url}/large"), "Host key verification failed"),
         ("key known", format!("{url}/none"), "check the path"),
         ("key known", format!("{url}/sub"), "-r gets"),
-        ("key known", format!("sftp://me:s3cret@{host}/m/large"), "takes no password"),
+        ("key known", format!("sftp://me:s3cret@{host}/m/large"), "does not support passwords"),
         ("key known", format!("sftp://%24(id)@{host}/m/large"), "only letters"),
     ] {
         let script = format!(

@@ -23,7 +23,7 @@ async fn a_bucket_that_is_named_in_the_host_is_read_once() {
         diff -r obs www/m; diff -r cos www/m; grep -rl s3cret seed one two || true";
     assert_eq!(site.sh(None, script).await, "");
     let said = refusal(&site, &format!("{flags} wrong cos://www/m/large")).await;
-    assert!(said.contains("does not give the object") && said.contains("COS_SECRET_ID"), "{said}");
+    assert!(said.contains("denied access to the object") && said.contains("COS_SECRET_ID"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,8 +59,8 @@ async fn each_store_is_asked_at_its_own_host_with_its_own_keys() {
             format!("cos://b/k {key} --storage-region eu-frankfurt"),
             "CONNECT b.cos.eu-frankfurt.myqcloud.com:443",
         ),
-        (format!("oss://b/k {at} store.invalid --storage-access-key-secret x"), "all by flags"),
-        (format!("oss://b/k {at} store.invalid --storage-session-token t"), "all by flags"),
+        (format!("oss://b/k {at} store.invalid --storage-access-key-secret x"), "all as flags"),
+        (format!("oss://b/k {at} store.invalid --storage-session-token t"), "all as flags"),
         ("oss://b/k".to_owned(), "OSS_ENDPOINT"),
         (format!("oss://b/k {at} http://10.0.0.1:9000"), "s3://"),
         (format!("oss://evil.invalid?/k {at} store.invalid"), "hyphens"),

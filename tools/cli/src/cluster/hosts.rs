@@ -22,26 +22,26 @@ const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 #[derive(clap::Args, Debug)]
 pub struct Manager {
-    /// The manager's gRPC
+    /// The manager's gRPC address
     #[arg(long, value_name = "HOST[:PORT]", default_value = "127.0.0.1")]
     manager: String,
-    /// The cluster's secret
+    /// File with the cluster secret
     #[arg(long, value_name = "PATH", default_value_os_t = ClusterConfig::default().secret_file)]
     file: PathBuf,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct TokenArgs {
-    /// What its hosts may be; may be given many times
+    /// Role that joining hosts may have. Can be repeated
     #[arg(long, value_parser = ["node", "seed", "scheduler"], default_value = "node")]
     role: Vec<String>,
-    /// How long it can be used; its hosts stay after that
+    /// Lifetime of the token. Hosts that have joined stay after it expires
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     ttl: Duration,
-    /// How many hosts may join with it
+    /// Number of hosts that may join with the token
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     uses: u32,
-    /// The name that its one host gets; a host that has it now is revoked when the token is used
+    /// Name to assign to the single host that uses the token. An existing host with that name is then revoked
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -50,10 +50,10 @@ pub struct TokenArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct RevokeArgs {
-    /// The host's name
+    /// Name of the host to revoke
     #[arg(required_unless_present = "token")]
     host: Option<String>,
-    /// A token's id instead; the hosts that have joined with it stay
+    /// Revoke the join token with this id instead. Hosts that have joined with it are not affected
     #[arg(long, value_name = "ID", conflicts_with = "host")]
     token: Option<i64>,
     #[command(flatten)]
@@ -67,7 +67,7 @@ pub fn make_token(args: &TokenArgs) -> Result<ExitCode> {
     let made = args.at.ask(async |client| client.make_token(request).await)?;
     let (id, uses, until) = (made.id, made.uses_left, time(made.expires_ms));
     eprintln!(
-        "Token {id} is good for {uses} host(s) until {until}, and is shown this once. On each of them:"
+        "Token {id} is valid for {uses} host(s) until {until}, and is shown only once. On each host, run:"
     );
     eprintln!("  d7y setup {} --manager THIS-HOST --token TOKEN", made.roles.join(" "));
     println!("{}", made.token);
@@ -83,18 +83,18 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode> {
     let what = args.host.clone().map(What::Host).or(args.token.map(What::Token));
     args.at.ask(async |client| client.revoke(RevokeRequest { what }).await)?;
     let Some(name) = &args.host else {
-        eprintln!("The token is taken back.");
+        eprintln!("The token is revoked.");
         return Ok(ExitCode::SUCCESS);
     };
     eprintln!(
-        "{name} is revoked. Each daemon cuts it off when it next asks the manager (discovery.refresh)."
+        "{name} is revoked. Each daemon disconnects it after its next request to the manager (discovery.refresh)."
     );
     let HostList { hosts, tokens, .. } = args.at.ask(async |client| client.list(ListRequest {}).await)?;
     for token in
         tokens.iter().filter(|token| hosts.iter().any(|host| host.name == *name && host.token_id == token.id))
     {
         eprintln!(
-            "The token that it has joined with still lets it in again: d7y cluster revoke --token {}",
+            "The host can join again with the same token. To prevent that, run: d7y cluster revoke --token {}",
             token.id
         );
     }
@@ -109,7 +109,7 @@ impl Manager {
         let has_secret = read(&self.file)?.is_some_and(|file| !file.secrets.is_empty());
         ensure!(
             has_secret,
-            "{} has not the cluster's secret: run this on the manager's host",
+            "{} does not contain the cluster secret; run this on the manager's host",
             self.file.display()
         );
         let config = ClusterConfig { secret_file: self.file.clone(), ..ClusterConfig::default() };
@@ -118,12 +118,12 @@ impl Manager {
         let asking = async {
             let channel = d7y_manager_client::connect(&manager, &me)
                 .await
-                .map_err(|why| anyhow!("{manager} (--manager names another): {why}"))?;
+                .map_err(|why| anyhow!("{manager} (use --manager for another address): {why}"))?;
             let answer =
                 call(&mut HostsClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)).await;
             answer.map(Response::into_inner).map_err(|status| match status.code() {
                 tonic::Code::Unimplemented => {
-                    anyhow!("the manager at {manager} knows no tokens yet: upgrade it")
+                    anyhow!("the manager at {manager} does not support join tokens; upgrade it")
                 }
                 _ => anyhow!("{}", status.message()),
             })

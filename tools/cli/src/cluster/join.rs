@@ -13,19 +13,19 @@ use super::{MANAGER_PORT, address, read};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The manager's gRPC
+    /// The manager's gRPC address
     #[arg(value_name = "HOST[:PORT]")]
     manager: String,
-    /// What `d7y cluster join-token` has printed on the manager's host
+    /// A token from `d7y cluster join-token` on the manager's host
     #[arg(env = "D7Y_JOIN_TOKEN", hide_env_values = true)]
     token: String,
     /// This host's name in the cluster, which becomes its peerId [default: its host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where the daemons look for it (configuration key cluster.secretFile)
+    /// File to write this host's key to (configuration key cluster.secretFile)
     #[arg(long, value_name = "PATH", default_value_os_t = ClusterConfig::default().secret_file)]
     file: PathBuf,
-    /// Replace the secret or key that is there. Not on the manager's host, which needs the secret
+    /// Replace an existing secret or key. Not allowed on the manager's host, which needs the secret
     #[arg(long)]
     replace: bool,
 }
@@ -38,14 +38,14 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     };
     ensure!(
         args.replace || !is_member()?,
-        "{} makes this host one of a cluster already; --replace joins all the same",
+        "this host already belongs to a cluster, according to {}; use --replace to join anyway",
         args.file.display()
     );
     let has_secret = read(&args.file).is_ok_and(|file| file.is_some_and(|file| !file.secrets.is_empty()));
     let manager = args.file.with_file_name("manager.yaml");
     ensure!(
         !has_secret || !manager.exists(),
-        "this host has {}, and a manager needs the secret: it stays",
+        "cannot replace the cluster secret: this host has {}, and a manager needs the secret",
         manager.display()
     );
     join(&args.manager, &args.token, args.name.as_deref(), &args.file)?;
@@ -82,10 +82,10 @@ fn explained(error: JoinError, manager: &str) -> anyhow::Error {
     let JoinError::Unreachable(_, cause) = &error else { return error.into() };
     match cause.kind() {
         ErrorKind::PermissionDenied => anyhow!(
-            "what answers at {manager} is not the manager that has made this token: check both, and this host's clock"
+            "the server at {manager} is not the manager that created this token; check the address, the token and this host's clock"
         ),
         _ => anyhow::Error::new(error)
-            .context(format!("hosts join at the manager's gRPC, usually port {MANAGER_PORT}")),
+            .context(format!("hosts join through the manager's gRPC port, usually {MANAGER_PORT}")),
     }
 }
 
@@ -95,7 +95,7 @@ fn pending_key(path: &Path) -> Result<HostKey> {
     {
         return Ok(key);
     }
-    fs::create_dir_all(path.parent().context("it has no directory")?)?;
+    fs::create_dir_all(path.parent().context("the path has no parent directory")?)?;
     let key = HostKey::generate();
     durable::replace(path, key.expose().as_bytes(), Readers::None)?;
     Ok(key)

@@ -25,23 +25,23 @@ pub struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Make the cluster's secret and its seeds' key, on its first host; what is there stays
+    /// Create the cluster secret and the seeds' signing key on the first host; existing files are kept
     Init {
-        /// Where the daemons look for the secret (configuration key cluster.secretFile); the key lies beside it, in index.key
+        /// File for the secret (configuration key cluster.secretFile). The signing key is written to index.key in the same directory
         #[arg(long, value_name = "PATH", default_value_os_t = ClusterConfig::default().secret_file)]
         file: PathBuf,
     },
-    /// Print a token with which other hosts join; on the manager's host
+    /// Create a token for other hosts to join with; run this on the manager's host
     JoinToken(hosts::TokenArgs),
-    /// Give this host a key and a certificate of its own, for a token
+    /// Join a cluster with a token, and get a key and a certificate for this host
     Join(join::Args),
-    /// List the hosts that have joined, and the tokens that can still be used; on the manager's host
+    /// List the hosts that have joined and the usable join tokens; run this on the manager's host
     Hosts(hosts::Manager),
-    /// Shut a host out, or take a token back; on the manager's host
+    /// Revoke a host or a join token; run this on the manager's host
     Revoke(hosts::RevokeArgs),
-    /// Print the certificate by which programs without the secret know the cluster's manager (D7Y_MANAGER_CA, curl --cacert)
+    /// Print the cluster's CA certificate, with which clients verify the manager (D7Y_MANAGER_CA, curl --cacert)
     Authority {
-        /// The cluster's secret
+        /// File with the cluster secret
         #[arg(long, value_name = "PATH", default_value_os_t = ClusterConfig::default().secret_file)]
         file: PathBuf,
     },
@@ -58,7 +58,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             let secrets = read(file)?.map(|found| found.secrets).unwrap_or_default();
             ensure!(
                 !secrets.is_empty(),
-                "{} has not the cluster's secret: run this on the manager's host",
+                "{} does not contain the cluster secret; run this on the manager's host",
                 file.display()
             );
             secrets.iter().for_each(|secret| print!("{}", secret.authority_pem()));
@@ -73,7 +73,7 @@ pub fn address(given: &str, port: u16) -> Result<String> {
     match (is_address(given), is_address(&with_port)) {
         (true, _) => Ok(given.to_owned()),
         (false, true) => Ok(with_port),
-        (false, false) => bail!("{given:?} is no host, and no host:port"),
+        (false, false) => bail!("{given:?} is not a valid host or host:port"),
     }
 }
 
@@ -91,20 +91,22 @@ fn make(file: &Path) -> Result<ExitCode> {
         mark_secured(file)?;
     }
     match made {
-        Made::Nothing => eprintln!("{secret} is there already, and stays."),
-        Made::Key => eprintln!("{secret} is there already, and names the seeds' key now: copy it again."),
-        Made::Secret => eprintln!("{secret} is made."),
+        Made::Nothing => eprintln!("{secret} already exists and was not changed."),
+        Made::Key => eprintln!(
+            "{secret} already existed and now includes the seeds' public key. Copy it to the other hosts again."
+        ),
+        Made::Secret => eprintln!("Created {secret}."),
     }
     eprintln!(
-        "With a manager on this host, others join with a token of `d7y cluster join-token`, and the secret stays here."
+        "If this host runs the manager, keep the secret here. Other hosts join with a token from `d7y cluster join-token`."
     );
-    eprintln!("Without one, copy it to each other host of the cluster, readable for root only:");
+    eprintln!("Without a manager, copy the secret to every other host, readable only by root:");
     println!("scp -p {secret} HOST:{secret}");
     if key.exists() {
         eprintln!(
-            "Seeds sign with {index} what all hosts mount. Copy it to each seed and to nobody else, and delete it here unless"
+            "{index} is the key with which seeds sign layer indexes. Back it up, and copy it only to the seeds."
         );
-        eprintln!("this is one, once a safe place has it:");
+        eprintln!("If this host is not a seed, delete it here afterwards. To copy it:");
         println!("scp -p {index} SEED:{index}");
         if key != d7y_peer::Config::default().index_trust.signing_key_file {
             eprintln!("In a seed's peer.yaml: indexTrust: {{signingKeyFile: {index}}}");
@@ -115,7 +117,7 @@ fn make(file: &Path) -> Result<ExitCode> {
 
 /// Keeps the daemons from falling back to plaintext if the secret in `file` is lost.
 fn mark_secured(file: &Path) -> Result<()> {
-    let directory = file.parent().context("the secret's path has no directory")?;
+    let directory = file.parent().context("the secret's path has no parent directory")?;
     d7y_identity::mark_secured(directory).with_context(|| format!("cannot write in {}", directory.display()))
 }
 
@@ -134,7 +136,11 @@ fn init(file: &Path, key: &Path) -> Result<Made> {
         None => (ClusterSecret::generate().expose(), Made::Secret),
     };
     let ClusterFile { secrets, host, index_keys } = ClusterFile::parse(&text).with_context(cannot_read)?;
-    ensure!(host.is_none(), "this host has joined a cluster; remove {} to make another", file.display());
+    ensure!(
+        host.is_none(),
+        "this host has already joined a cluster; remove {} to create a new cluster",
+        file.display()
+    );
     let made = if secrets.is_empty() { Made::Secret } else { made };
     if secrets.is_empty() {
         text = format!("{}\n{}", text.trim_end(), ClusterSecret::generate().expose());

@@ -73,7 +73,7 @@ impl Installation {
             let effective = check(program, &path, &document.to_string())?;
             ensure!(
                 !stanza::snapshotters(&effective).iter().any(|name| name == NAME),
-                "a file that it imports sets the snapshotter to {NAME:?}; take it out there"
+                "an imported file sets the snapshotter to {NAME:?}; remove the setting from that file"
             );
         }
         Ok(Prepared { path, old, document, image_fs: None, root: self.stanza.root().to_owned() })
@@ -113,7 +113,7 @@ impl Prepared {
     pub fn write(self) -> Result<Outcome> {
         if let Some(directory) = &self.image_fs {
             make_image_fs(directory, &self.root)
-                .with_context(|| format!("cannot make {}", directory.display()))?;
+                .with_context(|| format!("cannot create {}", directory.display()))?;
         }
         let changes = self.document.changes().to_vec();
         if changes.is_empty() {
@@ -139,7 +139,7 @@ pub fn make_image_fs(directory: &Path, root: &Path) -> io::Result<()> {
 pub fn read(path: &Path) -> Result<Option<String>> {
     match fs::metadata(path) {
         Ok(meta) if meta.len() > MAX_FILE_BYTES => {
-            bail!("it is larger than {MAX_FILE_BYTES} bytes and cannot be a configuration")
+            bail!("it is larger than {MAX_FILE_BYTES} bytes, the limit for a configuration file")
         }
         Ok(_) => Ok(Some(fs::read_to_string(path).context("cannot read it")?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -154,9 +154,9 @@ fn check(program: &Path, path: &Path, text: &str) -> Result<Document> {
     let directory = directory.map_or_else(std::env::temp_dir, Path::to_owned);
     let mut builder = tempfile::Builder::new();
     let file = builder.prefix(".d7y-").suffix(".new").tempfile_in(directory);
-    let mut file = file.context("cannot make a temporary file")?;
+    let mut file = file.context("cannot create a temporary file")?;
     file.write_all(text.as_bytes()).context("cannot write a temporary file")?;
-    dump(program, file.path()).context("containerd refuses the file with the changes")
+    dump(program, file.path()).context("containerd rejects the changed file")
 }
 
 /// What the containerd `program` makes of a configuration file, its defaults and imports.
@@ -180,7 +180,9 @@ pub fn dump(program: &Path, config: &Path) -> Result<Document> {
 fn in_effect(effective: &Document) -> Result<()> {
     let name = stanza::snapshotters(effective);
     match name.iter().find(|name| *name != NAME) {
-        Some(other) => bail!("a file that it imports sets the snapshotter to {other:?}; change it there"),
+        Some(other) => {
+            bail!("an imported file sets the snapshotter to {other:?}; change the setting in that file")
+        }
         None => Ok(()),
     }
 }
@@ -191,14 +193,14 @@ pub fn back_up(path: &Path, text: &str) -> Result<PathBuf> {
     for candidate in backups(path) {
         let mut file = match File::create_new(&candidate) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-            made => made.with_context(|| format!("cannot make {}", candidate.display()))?,
+            made => made.with_context(|| format!("cannot create {}", candidate.display()))?,
         };
         file.set_permissions(Permissions::from_mode(mode & 0o7777))
             .context("cannot set the backup's mode")?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).context("cannot write the backup")?;
         return Ok(candidate);
     }
-    bail!("no name is left for a backup")
+    bail!("all backup file names are in use; delete old backups")
 }
 
 /// The names of a file's backups, in the order in which they are taken.
@@ -225,7 +227,7 @@ fn last_without_stanza(path: &Path) -> Document {
 
 /// In one step: a reader sees the old file or the new one.
 pub fn replace(path: &Path, text: &str) -> Result<()> {
-    let directory = path.parent().context("it has no directory")?;
+    let directory = path.parent().context("the path has no parent directory")?;
     fs::create_dir_all(directory)?;
     let mode = fs::metadata(path).map_or(NEW_FILE_MODE, |meta| meta.mode());
     let mut file = tempfile::NamedTempFile::new_in(directory)?;

@@ -42,7 +42,7 @@ pub struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Print the configuration that containerd needs, install it, or take it out
+    /// Print, install or remove the containerd configuration that d7y needs
     Config(ConfigArgs),
     /// Make Kubernetes' images usable after a change of snapshotter; running pods are not affected
     ///
@@ -56,7 +56,7 @@ struct RepairArgs {
     /// containerd's configuration file [default: that of this host's distribution]
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
-    /// The containerd that reads the file [default: that of this host's distribution]
+    /// Path of the containerd program [default: that of this host's distribution]
     #[arg(long, value_name = "PROGRAM")]
     containerd: Option<PathBuf>,
     /// containerd's socket [default: that of this host's distribution]
@@ -74,10 +74,10 @@ struct ConfigArgs {
     /// containerd's configuration file
     #[arg(long, value_name = "PATH", default_value = DEFAULT_CONFIG)]
     config: PathBuf,
-    /// The containerd that reads the file
+    /// Path of the containerd program
     #[arg(long, value_name = "PROGRAM", default_value = DEFAULT_PROGRAM)]
     containerd: PathBuf,
-    /// For this version, such as 1.7 or 2.2, instead of the one that the program says; the file is then not tried
+    /// Write the configuration for this version, such as 1.7 or 2.2, instead of the installed one. containerd then does not validate the file
     #[arg(long, value_name = "VERSION")]
     containerd_version: Option<Version>,
     /// d7y-snapshotter's socket
@@ -89,7 +89,7 @@ struct ConfigArgs {
     /// Whether containers with user namespaces get lazy layers (containerd 2.x), or copies of whole images
     #[arg(long, value_enum, default_value_t = UserNamespacesArg::Auto)]
     user_namespaces: UserNamespacesArg,
-    /// d7y-snapshotter's configuration file, whose driver has a say in that
+    /// d7y-snapshotter's configuration file, whose `driver` affects --user-namespaces auto
     #[arg(long, value_name = "PATH", default_value = doctor::DEFAULT_SNAPSHOTTER)]
     snapshotter: PathBuf,
 }
@@ -97,13 +97,13 @@ struct ConfigArgs {
 /// The flags of all commands that change another program's configuration.
 #[derive(clap::Args, Debug)]
 pub struct Edit {
-    /// Install it: other settings and comments stay, the old file is kept beside the new one
+    /// Install the configuration. Other settings and comments are kept, and the old file is backed up in the same directory
     #[arg(long)]
     pub write: bool,
-    /// Take it out again
+    /// Remove d7y's settings
     #[arg(long, conflicts_with = "write")]
     pub undo: bool,
-    /// Say what --write or --undo would change, and change nothing
+    /// Print what --write or --undo would change, and change nothing
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -116,7 +116,7 @@ impl Edit {
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 enum UserNamespacesArg {
-    /// What this machine can, by trying; nothing changes where it cannot be tried
+    /// Test what this machine supports; keep the current setting if the test cannot run
     Auto,
     Lazy,
     Copied,
@@ -183,7 +183,7 @@ fn configure(args: ConfigArgs) -> Result<ExitCode> {
         if args.edit.undo { installation.prepare_undo(args.keep_plugin) } else { installation.prepare() };
     let outcome = prepared
         .and_then(|prepared| if args.edit.dry_run { Ok(prepared.pretend()) } else { prepared.write() })
-        .with_context(|| format!("{} was left as it is", args.config.display()))?;
+        .with_context(|| format!("{} was not changed", args.config.display()))?;
     if args.edit.undo && !args.edit.dry_run {
         Record::forget(Path::new("/"), &args.config)?;
     }
@@ -195,8 +195,8 @@ fn report(outcome: &Outcome, path: &Path, edit: &Edit, keep_plugin: bool) {
     let path = path.display();
     match outcome {
         Outcome::AlreadyThere if keep_plugin => println!("{path} does not select d7y"),
-        Outcome::AlreadyThere if edit.undo => println!("{path} has nothing of d7y"),
-        Outcome::AlreadyThere => println!("{path}, with what it imports, already has all that d7y needs"),
+        Outcome::AlreadyThere if edit.undo => println!("{path} has no d7y settings"),
+        Outcome::AlreadyThere => println!("{path} and its imports already have the settings that d7y needs"),
         Outcome::Would(changes) => {
             println!("{path} would change:");
             changes.iter().for_each(|change| println!("  {change}"));
@@ -205,14 +205,14 @@ fn report(outcome: &Outcome, path: &Path, edit: &Edit, keep_plugin: bool) {
             println!("{path} has changed:");
             changes.iter().for_each(|change| println!("  {change}"));
             if let Some(backup) = backup {
-                println!("the old file is {}", backup.display());
+                println!("the old file was saved as {}", backup.display());
             }
             if edit.undo && !keep_plugin {
                 println!(
-                    "remove d7y's containers and images first: without it containerd can neither start nor delete them"
+                    "remove d7y's containers and images first: without the plugin, containerd can neither start nor delete them"
                 );
             }
-            println!("containerd reads it at its next start: systemctl restart containerd");
+            println!("restart containerd to apply the change: systemctl restart containerd");
             println!("on a Kubernetes node, then run: d7y containerd repair");
         }
     }

@@ -214,13 +214,13 @@ impl Stanza {
         match document.get(&["version"]).map(Item::as_integer) {
             Some(Some(2..=4)) => return Ok(()),
             Some(Some(1)) | None => {}
-            _ => bail!("its version is not one of containerd's configuration that d7y knows (1 to 4)"),
+            _ => bail!("its configuration version is not supported; d7y knows versions 1 to 4"),
         }
         let plugins = document.get(&["plugins"]).and_then(Item::as_table_like);
         ensure!(
             plugins.is_none_or(|plugins| plugins.is_empty()),
-            "it is written for version 1 of containerd's configuration, which is no longer supported; \
-             `containerd config migrate` of containerd 2.x, or a new file from `containerd config default`, makes it a newer one"
+            "it uses version 1 of containerd's configuration, which is no longer supported; convert it \
+             with `containerd config migrate` of containerd 2.x, or start from `containerd config default`"
         );
         for key in ["disabled_plugins", "required_plugins"] {
             full_names(document, key)?;
@@ -295,7 +295,7 @@ fn full_names(document: &mut Document, key: &str) -> Result<()> {
             "cri" => changed.push(CRI_1),
             whole if whole.starts_with("io.containerd.") => changed.push(whole),
             other => bail!(
-                "{key} names {other:?} in the way of version 1; write its whole name (containerd: ctr plugins ls)"
+                "{key} lists {other:?} by its short name from version 1; use the plugin's full name (see `ctr plugins ls`)"
             ),
         }
     }
@@ -319,6 +319,6 @@ pub fn architecture() -> Result<&'static str> {
         "arm" => "arm/v7",
         same @ ("riscv64" | "s390x") => same,
         "powerpc64" => "ppc64le",
-        other => bail!("d7y does not know what images call the architecture {other}"),
+        other => bail!("d7y does not know the OCI name of the architecture {other}"),
     })
 }

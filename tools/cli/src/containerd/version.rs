@@ -17,10 +17,10 @@ impl Version {
     pub fn of(program: &Path) -> Result<Self> {
         let shown = program.display();
         let output = Command::new(program).arg("--version").output().with_context(|| {
-            format!("cannot run {shown} to learn its version; install containerd, or name it with --containerd, or its version with --containerd-version")
+            format!("cannot run {shown} to get its version; install containerd, or pass --containerd or --containerd-version")
         })?;
         let text = String::from_utf8_lossy(&output.stdout);
-        Self::in_banner(&text).with_context(|| format!("{shown} --version does not say a version: {text:?}"))
+        Self::in_banner(&text).with_context(|| format!("{shown} --version printed no version: {text:?}"))
     }
 
     /// `containerd github.com/containerd/containerd/v2 v2.2.0 1c4457e...`

@@ -16,7 +16,9 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
     let config = &settings.peer;
     let shown = config.cluster.secret_file.display();
     if is_forbidden(&config.cluster.secret_file) {
-        let detail = format!("not checked, nor are manager, scheduler and seeds: only root can read {shown}");
+        let detail = format!(
+            "skipped this check and those of the manager, scheduler and seeds: only root can read {shown}"
+        );
         return (Identity::unencrypted(&config.peer_id), Check::warning(NAME, detail, Mend::sudo()));
     }
     let identity = match config.identity(&config.name().unwrap_or_default()) {
@@ -28,7 +30,7 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
                     "scp -p FIRST-HOST:{shown} {shown}  # or d7y cluster join, if this host had joined with a token"
                 )),
                 _ => Mend::run(format!(
-                    "d7y cluster init --file {shown}  # on the first host; the others join, or get a copy"
+                    "d7y cluster init --file {shown}  # on the first host; the other hosts join with a token or get a copy"
                 )),
             };
             return (Identity::unencrypted(&config.peer_id), Check::failed(NAME, error.to_string(), mend));
@@ -47,7 +49,9 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
                 "cluster.plaintext is true, so any host that reaches this peer's port can read its cache";
             Check::warning(NAME, detail, settings.set_peer("cluster.plaintext: false"))
         }
-        _ if identity.is_open() => Check::ok(NAME, "none, and the peer is reached from this host only"),
+        _ if identity.is_open() => {
+            Check::ok(NAME, "no cluster secret is needed, because the peer is reachable only from this host")
+        }
         Some(own) => joined(settings, &identity, &own, now).await,
         None => Check::ok(NAME, format!("{shown} exists")),
     };
@@ -73,7 +77,7 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
         Ok(Err(JoinError::Unreachable(_, error))) if error.kind() == std::io::ErrorKind::PermissionDenied => {
             Check::warning(
                 NAME,
-                format!("the certificate of {name} {left}; of the manager: {error}"),
+                format!("the certificate of {name} {left}; the request to the manager failed: {error}"),
                 join_again(settings),
             )
         }
@@ -89,6 +93,6 @@ async fn joined(settings: &Settings, identity: &Identity, own: &Membership, now:
 pub fn join_again(settings: &Settings) -> Mend {
     let manager = &settings.peer.manager.address;
     Mend::run(format!(
-        "d7y cluster join --replace {manager} TOKEN  # of `d7y cluster join-token` on the manager's host"
+        "d7y cluster join --replace {manager} TOKEN  # get TOKEN from `d7y cluster join-token` on the manager's host"
     ))
 }

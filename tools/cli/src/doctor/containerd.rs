@@ -119,7 +119,10 @@ fn registries(args: &Args, settings: &Settings, effective: &Document) -> Option<
     if found.directories.iter().any(|directory| !ours.iter().any(|ours| ours == directory)) {
         let theirs = std::env::join_paths(&found.directories).unwrap_or_default();
         let theirs = Path::new(&theirs).display();
-        let detail = format!("containerd finds registries in {theirs}, d7y-peer in {}", own.display());
+        let detail = format!(
+            "containerd reads registry settings from {theirs}, but d7y-peer reads them from {}",
+            own.display()
+        );
         let mend = settings.set_peer(format!("origin.certsDirectory: {theirs}"));
         return Some(Check::warning(REGISTRIES, detail, mend));
     }
@@ -127,7 +130,7 @@ fn registries(args: &Args, settings: &Settings, effective: &Document) -> Option<
         let path = args.containerd_config.display();
         let detail = format!("d7y-peer does not read registry.mirrors and registry.configs of {path}");
         let line = format!(
-            "config_path = \"{}\" in place of them, and each registry's hosts.toml there",
+            "config_path = \"{}\" instead, with a hosts.toml for each registry in that directory",
             ours.first().unwrap_or(own).display()
         );
         Check::warning(
@@ -145,7 +148,7 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
     if let [first, rest @ ..] = effective.changes() {
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         let new = first.new.as_deref().unwrap_or_default();
-        let detail = format!("{path} should say {} = {new}{more}", first.key);
+        let detail = format!("{path} should set {} = {new}{more}", first.key);
         return Ok(Check::failed(CONFIG, detail, install(args, settings)));
     }
     let names = stanza.without_cri(&effective);

@@ -19,7 +19,8 @@ pub async fn check(settings: &Settings) -> Vec<Check> {
         checks.push(socket("snapshotter.socket", "d7y-snapshotter", &snapshotter.socket).await);
         if snapshotter.peer.socket != peer.local.socket {
             let (looks, is) = (snapshotter.peer.socket.display(), peer.local.socket.display());
-            let detail = format!("the snapshotter looks for the peer at {looks}, the peer listens at {is}");
+            let detail =
+                format!("the snapshotter connects to the peer at {looks}, but the peer listens at {is}");
             let mend = settings.set_snapshotter(format!("peer.socket: {is}"));
             checks.push(Check::failed("peer.socket", detail, mend));
         }

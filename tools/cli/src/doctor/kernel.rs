@@ -73,7 +73,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         for mount in mounts::mount_points_below(self.0.path()).into_iter().flatten() {
             if let Err(error) = mounts::unmount_lazy(&mount.path) {
-                eprintln!("d7y: a probe is left behind: {error}");
+                eprintln!("d7y: failed to clean up after a mount test: {error}");
             }
         }
     }
@@ -93,7 +93,7 @@ fn erofs(settings: &Settings, found: io::Result<FileBackedErofs>) -> Check {
     match settings.snapshotter.driver {
         DriverChoice::Erofs => Check::failed(NAME, format!("{problem}, and driver is erofs"), mend),
         DriverChoice::Auto => {
-            Check::warning(NAME, format!("{problem}: files are served through FUSE, slower"), mend)
+            Check::warning(NAME, format!("{problem}: files are served through FUSE, which is slower"), mend)
         }
         DriverChoice::Fuse => Check::ok(NAME, format!("{problem}; driver is fuse")),
     }

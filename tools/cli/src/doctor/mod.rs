@@ -43,10 +43,10 @@ pub const DEFAULT_SNAPSHOTTER: &str = "/etc/d7y/snapshotter.yaml";
 const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
 const DEFAULT_KUBELET: &str = "/var/lib/kubelet/config.yaml";
 
-/// Exit codes: 0 when nothing has failed (warnings may have been given), 1 otherwise.
+/// Exit codes: 0 if no check failed (there may be warnings), 1 otherwise.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// Text for people, or JSON
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
     /// The peer's configuration file
@@ -58,13 +58,13 @@ pub struct Args {
     /// containerd's configuration file
     #[arg(long, value_name = "PATH", default_value = crate::containerd::DEFAULT_CONFIG)]
     containerd_config: PathBuf,
-    /// The containerd that reads it
+    /// Path of the containerd program
     #[arg(long, value_name = "PROGRAM", default_value = crate::containerd::DEFAULT_PROGRAM)]
     containerd: PathBuf,
-    /// The kubelet's configuration file, where there is one
+    /// The kubelet's configuration file, if this host has a kubelet
     #[arg(long, value_name = "PATH", default_value = DEFAULT_KUBELET)]
     kubelet_config: PathBuf,
-    /// A registry to ask, besides those in the peer's configuration; may be given many times
+    /// Registry to check in addition to those in the peer's configuration. Can be repeated
     #[arg(long, value_name = "HOST")]
     registry: Vec<String>,
     /// Do not start a trial pod sandbox
@@ -189,7 +189,7 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     }
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);
     if let Err(error) = note::leave(&d7y_peer::doctor_file(&settings.peer), &checks, machine.now()) {
-        eprintln!("d7y: the console will not show these lines: {error}");
+        eprintln!("d7y: failed to save the results for the console: {error}");
     }
     checks
 }

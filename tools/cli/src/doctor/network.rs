@@ -28,7 +28,7 @@ pub async fn check(settings: &Settings, identity: &Identity) -> Vec<Check> {
     let configured = Some(&config.scheduler.address).filter(|address| !address.is_empty());
     let schedulers = configured.map_or(schedulers, |scheduler| vec![scheduler.clone()]);
     if config.standalone {
-        checks.push(Check::ok("scheduler", "none: the peer is standalone"));
+        checks.push(Check::ok("scheduler", "no scheduler is needed: the peer is standalone"));
     } else if schedulers.is_empty() {
         checks.push(no_scheduler(settings, running.as_ref()));
     }
@@ -46,8 +46,12 @@ pub async fn check(settings: &Settings, identity: &Identity) -> Vec<Check> {
 fn no_scheduler(settings: &Settings, running: Option<&StatusView>) -> Check {
     const NAME: &str = "scheduler";
     match running {
-        Some(peer) if peer.scheduler_connected => Check::ok(NAME, "the running peer is connected to one"),
-        Some(peer) if peer.standalone => Check::ok(NAME, "none: the running peer is standalone"),
+        Some(peer) if peer.scheduler_connected => {
+            Check::ok(NAME, "the running peer is connected to a scheduler")
+        }
+        Some(peer) if peer.standalone => {
+            Check::ok(NAME, "no scheduler is needed: the running peer is standalone")
+        }
         _ => Check::warning(
             NAME,
             "no scheduler found yet, so downloads use the seeds or the registry",

@@ -122,9 +122,11 @@ fn registry(settings: &Settings, asked: Asked) -> Check {
     let look = Mend::run(format!("curl -v {url}"));
     match answer {
         Some(Ok(pong)) if pong.is_registry() => Check::ok(NAME, format!("{name} answers ({url}; {way})")),
-        Some(Ok(Pong { status, .. })) => {
-            Check::warning(NAME, format!("{name}: answers {status} and not as a registry does ({way})"), look)
-        }
+        Some(Ok(Pong { status, .. })) => Check::warning(
+            NAME,
+            format!("{name}: returned {status}, which is not a registry's response ({way})"),
+            look,
+        ),
         Some(Err(error @ OriginError::Tls { .. })) => {
             let line = format!("origin.registries: [{{host: \"{name}\", caFile: PEM OF ITS AUTHORITY}}]");
             Check::warning(NAME, format!("{name}: {error}"), settings.set_peer(line))

@@ -41,7 +41,7 @@ pub fn parse(text: &str) -> Result<Value> {
     let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
     let value: Value =
         serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!("{error}"))?;
-    ensure!(value.is_object(), "a configuration consists of keys and values");
+    ensure!(value.is_object(), "the configuration must be a YAML mapping");
     Ok(value)
 }
 

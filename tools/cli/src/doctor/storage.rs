@@ -110,7 +110,8 @@ fn unknown(name: &'static str, existing: &Path, error: &io::Error) -> Check {
 fn limit(settings: &Settings, space: Space) -> Check {
     const NAME: &str = "store.limit";
     let limit = ByteSize::bytes(settings.peer.store.limit_on(space.size_bytes));
-    let detail = format!("store.limit is {limit}, the file system holds {}", rounded(space.size_bytes));
+    let detail =
+        format!("store.limit is {limit}, and the file system's size is {}", rounded(space.size_bytes));
     match limit.as_u64() > space.size_bytes {
         true => Check::warning(NAME, detail, lower_limit(settings, space)),
         false => Check::ok(NAME, detail),

@@ -29,17 +29,17 @@ pub fn check(settings: &Settings, identity: &Identity, running: Option<&StatusVi
         Some(check) => Some(check),
         None if alone => None,
         None if known.is_empty() && !has_key && !config.cluster.authority.as_os_str().is_empty() => {
-            let detail = "no key is trusted: every index of another peer is refused and built here again (each seed logs its key at its start: \
-                          journalctl -u d7y-peer | grep public_key)";
+            let detail = "no signing key is trusted, so this node rejects other peers' indexes and indexes each layer \
+             itself (each seed logs its key at startup: journalctl -u d7y-peer | grep public_key)";
             let mend = settings.set_peer("indexTrust.publicKeys: [KEY OF EACH SEED]");
             Some(Check::warning(NAME, detail, mend))
         }
         None if known.is_empty() && !has_key => {
             let secret = config.cluster.secret_file.display();
             let mend = format!(
-                "d7y cluster init --file {secret}  # on the first host; copy what it names to the others"
+                "d7y cluster init --file {secret}  # on the first host; then copy the files that it lists to the other hosts"
             );
-            let detail = "no key is trusted: every index of another peer is refused and built here again";
+            let detail = "no signing key is trusted, so this node rejects other peers' indexes and indexes each layer itself";
             Some(Check::warning(NAME, detail, Mend::run(mend)))
         }
         None => Some(Check::ok(NAME, "the keys that sign layer indexes are known")),

@@ -15,45 +15,46 @@ use crate::source::args::Choice;
 #[derive(clap::Args, Debug, Clone)]
 #[command(version, args_override_self = true)]
 pub struct Args {
-    /// http(s)://HOST/PATH, hf:// or ms:// with ORG/NAME[@REVISION][/PATH], oci://REFERENCE, s3://, gs://, abs://, oss://, obs://, cos:// with
-    /// BUCKET/KEY, hdfs://, ftp://, ftps://, ftpes:// or sftp:// with HOST/PATH, or file:///PATH. A user and a password in it are sent to that host only
+    /// http(s)://HOST/PATH, hf:// or ms:// with ORG/NAME[@REVISION][/PATH], oci://REFERENCE, s3://, gs://, abs://, oss://,
+    /// obs://, cos:// with BUCKET/KEY, hdfs://, ftp://, ftps://, ftpes:// or sftp:// with HOST/PATH, or file:///PATH. A user
+    /// and password in the URL are sent only to that host
     #[arg(value_name = "URL", required_unless_present = "input_file")]
     url: Option<String>,
-    /// Get all that this file lists, `-` for standard input; a line is URL [PATH] [sha256:DIGEST] [# COMMENT]
+    /// Download every URL in this file, or `-` for standard input. Each line is URL [PATH] [sha256:DIGEST] [# COMMENT]
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["url", "recursive"])]
     pub input_file: Option<PathBuf>,
-    /// Where to put the file, `-` for standard output; without it, under its own name, here. What is there is replaced once
-    /// all has come
+    /// Output path, or `-` for standard output. Default: the file's name in the current directory. An existing file is replaced
+    /// when the download is complete
     #[arg(short, long, visible_short_alias = 'O', value_name = "FILE")]
     pub output: Option<PathBuf>,
-    /// Files that come side by side, 32 at most
+    /// Number of files to download in parallel, at most 32
     #[arg(short, long, visible_alias = "max-concurrent-requests", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     pub jobs: u16,
-    /// Get nothing of a directory that has more files than this
+    /// Fail without downloading if the directory has more files than this
     #[arg(long, value_name = "COUNT")]
     pub max_files: Option<usize>,
-    /// Most bytes per second of each file that this node receives, such as 20MiB
+    /// Download limit for each file on this node in bytes per second, such as 20MiB
     #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
     pub rate: ByteSize,
-    /// Behind what of this node's work the file stands
+    /// Download priority, relative to this node's other downloads
     #[arg(short, long, value_name = "PRIORITY", default_value = "normal")]
     pub priority: Priority,
-    /// Read the origin anew, whatever copies there are
+    /// Download from the origin again, even if the file is cached
     #[arg(long)]
     pub no_cache: bool,
-    /// Fail when the peer cannot help, rather than read the origin from here
+    /// Fail if the peer cannot provide the file, instead of downloading directly from the origin
     #[arg(long)]
     pub disable_back_to_source: bool,
-    /// Give up after this long, with exit code 3; what has come stays with the peer
+    /// Time limit; the exit code is 3 if it is exceeded. The peer keeps what it has downloaded
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
-    /// Have the bytes sent over the peer's socket: for one that is forwarded from another machine or into a sandbox
+    /// Receive the data over the peer's socket. Use this if the socket is forwarded from another machine or into a sandbox
     #[arg(long, visible_alias = "transfer-from-dfdaemon")]
     pub transfer_from_peer: bool,
-    /// The sum of one file, checked before it takes its place: sha512:<128 hex digits> or crc32:<decimal>
+    /// Checksum of a single file, verified before the output is replaced: sha512:<128 hex digits> or crc32:<decimal>
     #[arg(long, value_name = "SUM")]
     pub checksum: Option<Checksum>,
-    /// Show no bars
+    /// Hide the progress bars
     #[arg(long)]
     pub no_progress: bool,
     #[command(flatten)]
@@ -64,13 +65,13 @@ pub struct Args {
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 pub enum Priority {
-    /// Beside what containers will read soon
+    /// The same priority as prefetching for containers
     #[value(aliases = ["6"])]
     High,
-    /// Behind what containers read, beside preheats
+    /// The same priority as preheats, below container reads
     #[value(aliases = ["0", "4", "5"])]
     Normal,
-    /// Behind all that somebody waits for
+    /// Below all downloads that a client is waiting for
     #[value(aliases = ["1", "2", "3"])]
     Low,
 }

@@ -30,7 +30,7 @@ impl FromStr for Checksum {
             Some(("crc32", digits)) => digits.parse().ok().map(Self::Crc32),
             _ => None,
         };
-        parsed.ok_or("a checksum is sha512: and 128 hex digits, or crc32: and a decimal number")
+        parsed.ok_or("a checksum must be sha512: and 128 hex digits, or crc32: and a decimal number")
     }
 }
 
@@ -42,13 +42,13 @@ impl Checksum {
                 let mut hash = Sha512::new();
                 let bytes = read(file, |part| hash.update(part)).await?;
                 let found = hex(&hash.finalize());
-                ensure!(found == *wanted, "the file has sha512:{found}, not what was asked for");
+                ensure!(found == *wanted, "checksum mismatch: the file has sha512:{found}");
                 Ok(bytes)
             }
             Self::Crc32(wanted) => {
                 let mut crc = flate2::Crc::new();
                 let bytes = read(file, |part| crc.update(part)).await?;
-                ensure!(crc.sum() == *wanted, "the file has crc32:{}, not what was asked for", crc.sum());
+                ensure!(crc.sum() == *wanted, "checksum mismatch: the file has crc32:{}", crc.sum());
                 Ok(bytes)
             }
         }

@@ -8,10 +8,10 @@ const DFDAEMON_SOCKET: &str = "dfdaemon.sock";
 // Flags that are taken so that scripts run as they are.
 #[derive(clap::Args, Debug, Clone)]
 pub struct DfgetFlags {
-    /// The peer's socket, in place of the one that its configuration names
+    /// The peer's socket. Default: the one in the peer's configuration
     #[arg(short = 'e', long = "endpoint", value_name = "SOCKET")]
     socket: Option<PathBuf>,
-    /// Always done.
+    /// Has no effect: existing files are always replaced.
     #[arg(long = "overwrite", hide = true)]
     _overwrite: bool,
     #[arg(long, hide = true)]
@@ -32,25 +32,29 @@ impl DfgetFlags {
     }
 
     pub fn say_what_is_ignored(&self) {
-        let no_log = "this command has no log; the peer's has what becomes of a file";
+        let no_log = "this command writes no log; see the peer's log";
         let flags = [
             (
                 self.force_hard_link,
                 "--force-hard-link",
-                "a file is a copy, or shares its blocks where the file system can",
+                "the file is copied, or cloned if the file system supports that",
             ),
             (
                 self.content_for_calculating_task_id.is_some(),
                 "--content-for-calculating-task-id",
-                "URLs share one copy by --digest or --filter-query",
+                "use --digest or --filter-query to share one copy between URLs",
             ),
-            (self.piece_length.is_some(), "--piece-length", "a file's length says how long its pieces are"),
+            (
+                self.piece_length.is_some(),
+                "--piece-length",
+                "the piece length is derived from the file's size",
+            ),
             (self.log_level.is_some(), "--log-level", no_log),
             (self.console, "--console", no_log),
             (
                 self.socket.is_some() && self.socket().is_none(),
                 "--endpoint",
-                "that is the socket of Dragonfly's daemon, and the peer is asked at its own",
+                "it names the socket of Dragonfly's daemon; d7y uses the peer's socket",
             ),
         ];
         for (_, flag, why) in flags.into_iter().filter(|(is_given, ..)| *is_given) {

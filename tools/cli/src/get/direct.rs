@@ -73,7 +73,7 @@ async fn write(
     let found = Sha256Digest(hash.finalize().into());
     located.check_length(length)?;
     if located.download().digest.is_some_and(|wanted| wanted != found) {
-        bail!("the file has the digest {found}, not the one that was asked for");
+        bail!("digest mismatch: the file has the digest {found}");
     }
     bar.finish_and_clear();
     target.finish(draft).await

@@ -45,7 +45,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
 const UNSTABLE: &str =
-    "a file is downloaded without sharing: its version differs from one response to the next";
+    "downloading a file without sharing it, because its version differs from one response to the next";
 /// Files side by side, whatever `--jobs` says.
 const MAX_JOBS: u16 = 32;
 const USAGE: u8 = 2;
@@ -127,8 +127,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             ended = tokio::time::timeout(limit, getting) => match ended {
                 Ok(done) => done.map(|()| ExitCode::SUCCESS),
                 Err(_) => {
-                    let kept = if getter.origin.initialized() { "" } else { "; what has come is kept: try again" };
-                    eprintln!("d7y: {} is not here after {limit:?}{kept}", public(args.url()));
+                    let kept = if getter.origin.initialized() { "" } else { "; the peer keeps the downloaded part, so try again to resume" };
+                    eprintln!("d7y: the download of {} timed out after {limit:?}{kept}", public(args.url()));
                     Ok(ExitCode::from(OVERDUE))
                 }
             },
@@ -194,7 +194,10 @@ impl<'a> Getter<'a> {
     /// One that fails keeps no other.
     async fn get_all(&self) -> Result<()> {
         let directory = directory(self.args, &self.source)?;
-        ensure!(self.args.checksum.is_none(), "--checksum is of one file; for many there is --checksums");
+        ensure!(
+            self.args.checksum.is_none(),
+            "--checksum applies to a single file; use --checksums for several"
+        );
         let files = self.source.choose(&self.args.choice, &self.config).await?;
         if let Some(checksums) = &self.checksums {
             checksums.require_all(&files, &self.args.choice)?;
@@ -207,11 +210,11 @@ impl<'a> Getter<'a> {
             let got = async {
                 let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(&directory);
                 std::fs::create_dir_all(parent)
-                    .with_context(|| format!("cannot make {}", parent.display()))?;
+                    .with_context(|| format!("cannot create {}", parent.display()))?;
                 if file.is_archive {
                     return self.get_archive(file, &directory).await;
                 }
-                ensure!(!path.is_dir(), "a directory has this name");
+                ensure!(!path.is_dir(), "a directory with this name already exists");
                 self.get(file, &Target::new(Some(&path), "")?).await?;
                 if file.is_executable {
                     output::make_executable(&path)?;
@@ -225,7 +228,7 @@ impl<'a> Getter<'a> {
         let getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
         match getting.filter(|got| std::future::ready(got.is_err())).count().await {
             0 => Ok(()),
-            failed => bail!("{failed} of {} files are not here", files.len()),
+            failed => bail!("failed to download {failed} of {} files", files.len()),
         }
     }
 
@@ -286,7 +289,7 @@ impl<'a> Getter<'a> {
         };
         ensure!(!self.args.disable_back_to_source, failed);
         let say_and_make = async || {
-            self.bars.suspend(|| eprintln!("d7y: {failed}; reading the origin from here"));
+            self.bars.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
             source::origin(&self.config)
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
@@ -328,12 +331,14 @@ impl Brought {
 /// The place for many files: as the user names it, or under the name of what is asked for.
 fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
     match &args.output {
-        Some(named) if named == Path::new("-") => bail!("a directory needs a place; name it with -o"),
+        Some(named) if named == Path::new("-") => {
+            bail!("a directory cannot be written to standard output; give an output directory with -o")
+        }
         Some(named) => Ok(named.clone()),
         None if args.input_file.is_some() => Ok(".".into()),
         None => {
             let name = source.directory_name(args.url());
-            Ok(name.context("the URL names no directory; say where to put it with -o")?.into())
+            Ok(name.context("the URL has no directory name; give an output directory with -o")?.into())
         }
     }
 }
@@ -446,14 +451,14 @@ fn wanted(args: &Args, file: GetFile) -> GetFile {
 
 fn say(target: &Target, progress: &FileProgress, took: Duration) {
     if progress.stale {
-        eprintln!("d7y: the origin cannot be reached; this is the version that it had last");
+        eprintln!("d7y: the origin cannot be reached; using the last known version");
     }
     let Some(name) = target.name() else { return };
     let of =
         [(progress.origin_bytes, "origin"), (progress.seed_bytes, "seeds"), (progress.node_bytes, "nodes")];
     let given = of.into_iter().filter(|(bytes, _)| *bytes > 0);
     let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", HumanBytes(bytes))).collect();
-    let given = if given.is_empty() { "all was here".to_owned() } else { given.join(", ") };
+    let given = if given.is_empty() { "already cached".to_owned() } else { given.join(", ") };
     let (bytes, digest) = (HumanBytes(progress.bytes_total), hex(&progress.digest));
     // Standard error has no buffer: each part of a format would be a write.
     let line = format!("{name}: {bytes} in {}, {given}, sha256:{digest}\n", HumanDuration(took));

@@ -61,10 +61,10 @@ impl Target {
         if fs::metadata(&path).is_ok_and(|there| !there.is_file()) {
             return Ok(Self::Stream(path));
         }
-        let name = path.file_name().context("the output has no name")?.to_owned();
+        let name = path.file_name().context("the output path has no file name")?.to_owned();
         let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         if !directory.is_dir() {
-            bail!("{} is no directory; make it first", directory.display());
+            bail!("{} is not a directory; create it first", directory.display());
         }
         Ok(Self::File { directory: directory.to_owned(), shown: name.display().to_string(), name })
     }
@@ -93,7 +93,7 @@ impl Target {
     /// A file beside the place that it is for, or one without a name for what is passed on: it may be private.
     pub fn begin(&self) -> Result<Draft> {
         let Self::File { directory, name, .. } = self else {
-            let file = tempfile::tempfile().context("cannot make a temporary file")?;
+            let file = tempfile::tempfile().context("cannot create a temporary file")?;
             return Ok(Draft { file, path: None });
         };
         let mut builder = tempfile::Builder::new();

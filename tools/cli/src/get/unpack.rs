@@ -22,7 +22,7 @@ pub fn unpack(archive: &Path, into: &Path) -> Result<()> {
     let allowed = std::cell::Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Rationed(decoded(archive)?, &allowed));
     for entry in archive.entries()? {
-        let mut entry = entry.context("the layer is no sound tar")?;
+        let mut entry = entry.context("the layer is not a valid tar archive")?;
         allowed.set(entry.size().saturating_add(MAX_HEADER_BYTES));
         let name = entry.path()?.into_owned();
         match entry.header().entry_type() {
@@ -38,7 +38,7 @@ pub fn unpack(archive: &Path, into: &Path) -> Result<()> {
                     .with_context(|| format!("cannot create the link {name:?}"))?;
             }
             other => bail!(
-                "{name:?} is of the kind {other:?}; only files, directories and symbolic links are unpacked"
+                "{name:?} has the unsupported type {other:?}; only files, directories and symbolic links are unpacked"
             ),
         }
     }
@@ -53,7 +53,7 @@ fn enter(top: &Path, path: &Path) -> Result<OwnedFd> {
         let _ = mkdirat(&parent, name, Mode::from_raw_mode(0o777));
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         openat(&parent, name, flags, Mode::empty())
-            .with_context(|| format!("{name:?} is no directory, and cannot be made one"))
+            .with_context(|| format!("{name:?} is not a directory, and cannot be created as one"))
     })
 }
 
@@ -67,21 +67,21 @@ fn decoded(archive: &Path) -> Result<Box<dyn Read>> {
 }
 
 fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Result<()> {
-    let held = enter(top, path.parent().context("a file has a directory")?)?;
+    let held = enter(top, path.parent().context("the file's path has no parent directory")?)?;
     let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
-    let path = directory.join(path.file_name().context("a file has a name")?);
+    let path = directory.join(path.file_name().context("the file's path has no name")?);
     let mode = Permissions::from_mode(entry.header().mode()? & 0o777);
     let mut draft = tempfile::Builder::new().prefix(".d7y-get-").permissions(mode).tempfile_in(directory)?;
-    ensure!(io::copy(entry, &mut draft)? == entry.size(), "the layer ends within it");
+    ensure!(io::copy(entry, &mut draft)? == entry.size(), "the layer ends in the middle of this file");
     // ninja and Python take a file with another time for changed.
     let modified = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
-    draft.as_file().set_modified(modified.context("its time is none")?)?;
+    draft.as_file().set_modified(modified.context("the file's modification time is out of range")?)?;
     Ok(draft.persist(path).map(drop)?)
 }
 
 /// `..` may only lead the target. After a name, which may be another link, it could leave `top`.
 fn link(target: &Path, top: &Path, path: &Path) -> Result<()> {
-    let parent = path.parent().context("a link has a directory")?;
+    let parent = path.parent().context("the link's path has no parent directory")?;
     let parts: Vec<_> = target.components().filter(|part| *part != Component::CurDir).collect();
     let up = parts.iter().take_while(|part| **part == Component::ParentDir).count();
     ensure!(
@@ -93,7 +93,9 @@ fn link(target: &Path, top: &Path, path: &Path) -> Result<()> {
     let draft = tempfile::Builder::new()
         .prefix(".d7y-get-")
         .make_in(&directory, |draft| std::os::unix::fs::symlink(target, draft))?;
-    Ok(draft.into_temp_path().persist(directory.join(path.file_name().context("a link has a name")?))?)
+    Ok(draft
+        .into_temp_path()
+        .persist(directory.join(path.file_name().context("the link's path has no name")?))?)
 }
 
 /// Gives only so many bytes.
@@ -123,7 +125,7 @@ mod tests {
             (&[("l", "../w")], Some("outside")),
             (&[("l", "/w")], Some("outside")),
             (&[("a/up", ".."), ("l", "a/up/..")], Some("outside")),
-            (&[("a/up", ".."), ("a/up/l", "../w")], Some("is no directory")),
+            (&[("a/up", ".."), ("a/up/l", "../w")], Some("is not a directory")),
             (&[("a/l", "w"), ("a", ".")], Some("cannot create the link")),
         ];
         for (links, expected) in cases {
@@ -152,7 +154,7 @@ mod tests {
             ("../b", EntryType::Regular, 3, Some("below the output directory")),
             ("/b", EntryType::Directory, 0, Some("below the output directory")),
             ("b", EntryType::Fifo, 0, Some("only files")),
-            ("b", EntryType::Regular, 3 << 20, Some("ends within")),
+            ("b", EntryType::Regular, 3 << 20, Some("ends in the middle")),
             ("b", EntryType::GNULongName, 1 << 40, Some("more than 1 MiB")),
         ] {
             let (top, mut header) = (tempfile::tempdir().unwrap(), tar::Header::new_gnu());

@@ -22,9 +22,9 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub enum TargetFormat {
     /// Native EROFS layers, for containerd 2.3 and later
     Erofs,
-    /// Tars in gzip that every runtime unpacks, and that d7y and stargz-snapshotter read on demand
+    /// Gzip-compressed tar layers that every runtime can unpack, and that d7y and stargz-snapshotter read on demand
     Estargz,
-    /// RAFS version 6, which d7y and nydusd read on demand, and nothing else
+    /// RAFS version 6, which only d7y and nydusd can read; both read it on demand
     Nydus,
 }
 
@@ -44,11 +44,11 @@ pub fn convert(
     );
     ensure!(
         image.layers.iter().all(|layer| layer.format.unpacks() || layer.format == Format::Erofs),
-        "{source} has layers that are neither tar nor EROFS; convert the image that it was made of"
+        "{source} has layers that are neither tar nor EROFS; convert the original image instead"
     );
     ensure!(
         image.other_blobs == 0,
-        "{source} lists blobs that are no layers, and the new image would lack them; convert one without"
+        "{source} lists blobs that are not layers, which the conversion would lose; convert an image without such blobs"
     );
     let mut config: Value = serde_json::from_slice(&runtime.block_on(origin.config_of(source, image))?)?;
     let (mut converter, mut new) = (
@@ -64,7 +64,8 @@ pub fn convert(
         new.add("bootstrap", |blob| Ok(Some(NewLayer::nydus_bootstrap(rafs.finish(blob)?))))?;
         tell_history_anew(&mut config, new.diff_ids.len());
     }
-    *config.pointer_mut("/rootfs/diff_ids").context("its config names no layers")? = json!(new.diff_ids);
+    *config.pointer_mut("/rootfs/diff_ids").context("the image's config lists no layers")? =
+        json!(new.diff_ids);
     runtime
         .block_on(origin.push_image(target, config.to_string().into(), new.descriptors))
         .with_context(|| not_pushed(target))
@@ -187,7 +188,7 @@ fn tell_history_anew(config: &mut Value, layers: usize) {
 }
 
 fn scratch() -> Result<File> {
-    tempfile::tempfile().context("cannot make a file in $TMPDIR")
+    tempfile::tempfile().context("cannot create a file in $TMPDIR")
 }
 
 fn not_pushed(target: &ImageName) -> String {

@@ -14,15 +14,15 @@ use crate::status::table::amount;
 
 #[derive(clap::Args, Debug)]
 pub struct FetchArgs {
-    /// As `ctr images ls` or `nerdctl images` shows it
+    /// Image name, as `ctr images ls` or `nerdctl images` shows it
     image: String,
-    /// containerd's; that of Kubernetes is k8s.io
+    /// containerd namespace. Kubernetes uses k8s.io
     #[arg(short, long, default_value = "default")]
     namespace: String,
-    /// The peer's configuration file, which says where its socket is
+    /// The peer's configuration file, from which its socket path is read
     #[arg(long, value_name = "PATH", default_value = node_peer::USUAL)]
     peer: PathBuf,
-    /// The snapshotter's configuration file, which says where containerd is
+    /// The snapshotter's configuration file, from which containerd's socket path is read
     #[arg(long, value_name = "PATH", default_value = DEFAULT_SNAPSHOTTER)]
     snapshotter: PathBuf,
 }
@@ -30,8 +30,9 @@ pub struct FetchArgs {
 pub fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs) -> Result<ExitCode> {
     let settings = Settings::sound(peer, snapshotter)?;
     let containerd = settings.snapshotter.containerd.socket.as_ref();
-    let containerd =
-        containerd.context("the snapshotter is not told where containerd is: set containerd.socket")?;
+    let containerd = containerd.context(
+        "containerd's socket is unknown; set containerd.socket in the snapshotter's configuration",
+    )?;
     let mut names = vec![image.clone()];
     names.extend(image.parse::<ImageName>().map(|whole| whole.to_string()));
     let layers = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -40,7 +41,7 @@ pub fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs) -> R
         anyhow::Ok(Blobs::new(containerd, peer).fetch(namespace, &names).await?)
     })?;
     match layers.len() {
-        0 => println!("containerd lacks no layer of what it has unpacked of {image}"),
+        0 => println!("containerd already has all unpacked layers of {image}"),
         count => {
             let bytes = amount(layers.iter().map(|layer| layer.size).sum());
             println!("containerd has the layers of {image}: {count} fetched, {bytes}");

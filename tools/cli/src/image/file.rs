@@ -22,7 +22,7 @@ impl LayerFile {
         let file = regular(path)?;
         let describe = |blob: &File| describe_layer(BufReader::new(blob), &BuildOptions::default());
         if let Some(wrapped) = wrap_bootstrap(&file)? {
-            let mut blob = tempfile::tempfile().context("cannot make a file in $TMPDIR")?;
+            let mut blob = tempfile::tempfile().context("cannot create a file in $TMPDIR")?;
             blob.write_all(&wrapped)?;
             let layer = LayerRef { format: Format::NydusBootstrap, ..describe(&blob)? };
             return Ok((Self { blob, path: path.into() }, layer));
@@ -31,7 +31,7 @@ impl LayerFile {
         let named = path.file_name().and_then(|name| format!("sha256:{}", name.display()).parse().ok());
         ensure!(
             named.is_none_or(|named: Sha256Digest| named == layer.digest),
-            "{} has the digest {}, not that of its name; fetch it again",
+            "{} has the digest {}, which does not match its name; download it again",
             path.display(),
             layer.digest
         );
@@ -43,13 +43,13 @@ impl LayerFile {
 fn regular(path: &Path) -> io::Result<File> {
     let open = || match path.metadata()?.is_file() {
         true => File::open(path),
-        false => Err(io::Error::other("it is no regular file")),
+        false => Err(io::Error::other("it is not a regular file")),
     };
     open().map_err(|error| io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display())))
 }
 
 impl Source for LayerFile {
-    const READ_WHOLE: &str = "it can be read; no manifest has a digest to compare it with";
+    const READ_WHOLE: &str = "readable; the digest was not verified, because there is no manifest";
 
     fn range(&self, layer: &LayerRef, blob: Sha256Digest, range: ByteRange) -> io::Result<Vec<u8>> {
         let beside = self.path.with_file_name(blob.to_string().trim_start_matches("sha256:"));

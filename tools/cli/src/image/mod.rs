@@ -39,12 +39,11 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// Show how much of each layer of an image is on this node, and who gave it
+    /// Show how much of each layer of an image is on this node, and where it came from
     Status(status::ImageArgs),
-    /// Give containerd the layers of a lazy image on this node, from peers or its registry, so that it can be exported, converted, pushed or
-    /// built on
+    /// Download a lazy image's layers into containerd, so that it can be exported, converted, pushed or used in a build
     Fetch(fetch::FetchArgs),
-    /// Push an image with the same files in layers of another format; unpacks into $TMPDIR
+    /// Convert an image's layers to another format and push the result; unpacks into $TMPDIR
     Convert {
         #[command(flatten)]
         image: Named,
@@ -53,27 +52,27 @@ enum Command {
         #[arg(long, value_enum)]
         format: TargetFormat,
     },
-    /// Show the format of each layer of an image in its registry, or of a file, and how d7y reads it; downloads metadata only
+    /// Show each layer's format and how d7y reads it, for an image in a registry or a local file; downloads only metadata
     Inspect {
         #[command(flatten)]
         image: Viewed,
-        /// Text for people, or JSON
+        /// Output format
         #[arg(short, long, value_enum, default_value_t = Output::Text)]
         output: Output,
     },
     /// List the files of each layer as d7y mounts them; downloads the layers that have no metadata of their own
     Tree(Viewed),
-    /// Download all of an image, check every digest, and that a table of contents says what its tar says; unpacks into $TMPDIR
+    /// Download a whole image, verify every digest, and compare each table of contents with its tar; unpacks into $TMPDIR
     Check(Viewed),
-    /// Push an index and a pack beside each layer of an image, so that its first start ever downloads only what it touches; the image stays
-    /// as it is, and takes about twice the room in its registry
+    /// Push an index and a pack for each layer of an image, so that even its first start downloads only the data that it reads.
+    /// The image is unchanged, but needs about twice the space in its registry
     Index {
         #[command(flatten)]
         image: Named,
-        /// The key to sign with, 64 hex digits: the cluster's, or any whose public key the seeds have under indexTrust.publicKeys
+        /// File with the signing key (64 hex digits): the cluster's key, or one whose public key is in the seeds' indexTrust.publicKeys
         #[arg(long, value_name = "PATH", default_value = "/etc/d7y/index.key")]
         key: PathBuf,
-        /// Replace indexes that are there
+        /// Replace existing indexes
         #[arg(long)]
         force: bool,
     },
@@ -81,9 +80,9 @@ enum Command {
 
 #[derive(clap::Args, Debug)]
 struct Named {
-    /// REGISTRY/REPOSITORY:TAG, or with @DIGEST
+    /// REGISTRY/REPOSITORY:TAG or REGISTRY/REPOSITORY@DIGEST
     image: ImageName,
-    /// Of an image for several
+    /// Platform to select from a multi-platform image
     #[arg(long, default_value_t = Platform::own())]
     platform: Platform,
     #[command(flatten)]
@@ -133,7 +132,7 @@ fn convert(named: &Named, target: &ImageName, format: TargetFormat) -> Result<Ex
 fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
     let no_key = || {
         format!(
-            "no key to sign with in {}; name one with --key (`openssl rand -hex 32` makes one)",
+            "cannot read a signing key from {}; pass one with --key (generate it with `openssl rand -hex 32`)",
             key.display()
         )
     };
@@ -143,7 +142,9 @@ fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
     let code = each_layer(&image.layers, |layer| publish::publish(&registry, layer, &signer, existing));
     if code == ExitCode::SUCCESS {
         let public_key = publish::public_key(&signer);
-        eprintln!("Seeds use it with this in peer.yaml (the cluster's own key need not be listed):");
+        eprintln!(
+            "To use the index, add this to the seeds' peer.yaml (the cluster's own key need not be listed):"
+        );
         eprintln!(
             "  indexTrust: {{publishedAt: [{:?}], publicKeys: [{public_key:?}]}}",
             named.image.registry

@@ -37,13 +37,13 @@ pub fn publish(
         let own = registry
             .metadata(layer)?
             .map_err(|why| anyhow!("{why}; index the image that it was converted from"));
-        return own.map(|_| "has metadata of its own".into());
+        return own.map(|_| "needs no index: it has its own metadata".into());
     }
     let Registry { origin, runtime } = registry;
     if let Some((index, key)) = registry.published(layer).filter(|_| existing == Existing::Keep) {
         ensure!(
             key == public_key(signer),
-            "the key {key} has signed its index; --force replaces that, also for clusters that know only that key"
+            "its index is signed by the key {key}; --force replaces it, which also affects clusters that trust only that key"
         );
         if index
             .spans
@@ -51,7 +51,7 @@ pub fn publish(
             .iter()
             .all(|blob| runtime.block_on(origin.probe(&LayerRef { digest: *blob, ..layer.clone() })).is_ok())
         {
-            return Ok("has its index already".into());
+            return Ok("is already indexed".into());
         }
     }
     let mut pack = Pack { registry, layer, part: Vec::new(), pushed: Vec::new(), places: Vec::new() };

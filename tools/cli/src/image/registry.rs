@@ -18,7 +18,8 @@ pub struct Registry {
 
 impl Registry {
     pub fn new(config: OriginConfig) -> Result<Self> {
-        let origin = Origin::new(config).context("the peer's configuration is faulty under `origin`")?;
+        let origin =
+            Origin::new(config).context("the `origin` section of the peer's configuration is invalid")?;
         Ok(Self { origin, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()? })
     }
 
@@ -28,7 +29,7 @@ impl Registry {
 }
 
 impl Source for Registry {
-    const READ_WHOLE: &str = "digest and diff id are right";
+    const READ_WHOLE: &str = "digest and diff id are correct";
 
     fn range(&self, layer: &LayerRef, blob: Sha256Digest, range: ByteRange) -> io::Result<Vec<u8>> {
         let blob = LayerRef { digest: blob, ..layer.clone() };

@@ -26,7 +26,7 @@ pub trait Source {
 
     /// The layer's table in a SOCI index, or the reason why there is none.
     fn ztoc(&self, _: &LayerRef, _index: Sha256Digest) -> Result<Result<Vec<u8>, &'static str>> {
-        Ok(Err("only registries have SOCI's indexes"))
+        Ok(Err("SOCI indexes can be read only from a registry"))
     }
 
     /// The index that `d7y image index` has pushed, and the public key that has signed it.
@@ -37,7 +37,7 @@ pub trait Source {
     /// The index from the layer's own metadata, or the reason why the layer is read whole.
     fn metadata(&self, layer: &LayerRef) -> Result<Result<LayerIndex, String>> {
         if !layer.format.is_seekable() {
-            return Ok(Err("its parts have no digests".into()));
+            return Ok(Err("its format has no chunk digests".into()));
         }
         let options = BuildOptions::default();
         let index = match layer.format {
@@ -90,7 +90,10 @@ pub trait Source {
                     .frame(*number, range.offset, &bytes)
                     .and_then(|frame| d7y_store::decode_chunk(chunk, &frame).ok());
                 let data = data.with_context(|| {
-                    format!("the chunk at byte {} of blob {blob} fails its digest", span.range.offset)
+                    format!(
+                        "the chunk at byte {} of blob {blob} does not match its digest",
+                        span.range.offset
+                    )
                 })?;
                 Device(device).chunk(*number, chunk, &[], &data)?;
             }

@@ -20,10 +20,10 @@ use crate::status::table::{Table, amount, short};
 
 #[derive(clap::Args, Debug)]
 pub struct Viewed {
-    /// REGISTRY/REPOSITORY:TAG, or with @DIGEST; or a layer or Nydus bootstrap as ./FILE or /FILE
+    /// REGISTRY/REPOSITORY:TAG, REGISTRY/REPOSITORY@DIGEST, or a layer or Nydus bootstrap as ./FILE or /FILE
     #[arg(value_name = "IMAGE|FILE", value_parser = subject)]
     subject: Subject,
-    /// Of an image for several
+    /// Platform to select from a multi-platform image
     #[arg(long, default_value_t = Platform::own())]
     platform: Platform,
     #[command(flatten)]
@@ -69,7 +69,8 @@ impl Viewed {
             return view.of(&file, &Shown { name: text.clone(), manifest: None, layers: vec![layer] });
         };
         let (registry, shown) = self.in_registry(name).map_err(|error| match Path::new(text).is_file() {
-            true => error.context(format!("it was taken for an image; the file is ./{text}")),
+            true => error
+                .context(format!("the argument was treated as an image name; for the file, write ./{text}")),
             false => error,
         })?;
         view.of(&registry, &shown)
@@ -101,7 +102,7 @@ fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCo
             Ok(index) => (Some(index), "on demand".to_owned()),
             Err(why) => match source.published(layer) {
                 Some((index, key)) => (Some(index), format!("on demand, published by {}", short(&key))),
-                None => (None, format!("whole, once per cluster: {why}")),
+                None => (None, format!("downloaded in full, once per cluster: {why}")),
             },
         };
         let stored =
@@ -168,17 +169,17 @@ fn check_layer(source: &impl Source, layer: &LayerRef) -> Result<String> {
         Ok(index) => index,
         Err(why) => return check_whole(source, layer, &why),
     };
-    let chunks = format!("{} chunks have their digests", index.chunks.len());
+    let chunks = format!("{} chunks match their digests", index.chunks.len());
     if !layer.format.has_toc() {
         return source.read_spans(layer, &index, None).map(|()| chunks);
     }
     let compare = |by_toc: &Listing, by_tar: &Listing| match by_toc.first_difference(by_tar) {
         Some(path) => bail!(
-            "its table of contents and its tar differ in {path}: a scanner sees other files than a container"
+            "its table of contents and its tar differ in {path}, so a scanner and a container would see different files"
         ),
         None => Ok(()),
     };
-    let device = tempfile::tempfile().context("cannot make a file in $TMPDIR")?;
+    let device = tempfile::tempfile().context("cannot create a file in $TMPDIR")?;
     let of_tar = source.read_whole(layer, Some(&device))?;
     // Sizes first: a table may claim terabytes of zeros.
     compare(&Listing::of(&index, None)?, &Listing::of(&of_tar, None)?)?;
@@ -195,8 +196,11 @@ fn check_whole<S: Source>(source: &S, layer: &LayerRef, why: &str) -> Result<Str
     if layer.format.has_toc() {
         // Another runtime may believe a table that d7y passes over. SOCI leaves layers out.
         let has_none = why == TOC_ELSEWHERE || matches!(layer.format, Format::Soci { .. });
-        ensure!(has_none, "d7y runs it as a tar, and cannot compare that with its table: {why}");
-        return Ok(format!("{verdict}; no table was compared with the tar: {why}"));
+        ensure!(
+            has_none,
+            "d7y reads this layer as a plain tar, and cannot compare it with its table of contents: {why}"
+        );
+        return Ok(format!("{verdict}; no table of contents was compared with the tar: {why}"));
     }
     let Some((index, _)) = source.published(layer) else { return Ok(verdict.into()) };
     let content =
@@ -204,10 +208,10 @@ fn check_whole<S: Source>(source: &S, layer: &LayerRef, why: &str) -> Result<Str
     let is_same = content(&index) == content(&read) && layer_tree(&index)? == layer_tree(&read)?;
     ensure!(
         is_same,
-        "its published index has other files than the layer; `d7y image index --force` replaces it"
+        "its published index lists different files than the layer; `d7y image index --force` replaces it"
     );
     source
         .read_spans(layer, &index, None)
-        .context("its published pack is faulty, and `d7y image index --force` pushes it again")?;
+        .context("its published pack is corrupt; `d7y image index --force` pushes it again")?;
     Ok(format!("{verdict}, and so are its published index and pack"))
 }

@@ -116,7 +116,7 @@ enum Got {
 struct Mute;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster has not read so far yet")]
+#[error("the cluster has not downloaded this part yet")]
 struct NotYet;
 
 impl Admitted {
@@ -194,7 +194,9 @@ impl Files {
             match self.fetch(number, range).await {
                 Ok(Got::Bytes(bytes)) if bytes.len() as u64 == range.length => reply.data(&bytes),
                 // The kernel would take a short answer for the end of the file.
-                Ok(Got::Bytes(_)) => return Err((reply, anyhow!("its origin has sent too little"))),
+                Ok(Got::Bytes(_)) => {
+                    return Err((reply, anyhow!("its origin sent fewer bytes than requested")));
+                }
                 Ok(Got::In(file)) => {
                     match tokio::task::spawn_blocking(move || reply.file(&file, range)).await {
                         // A peer that goes on with a file cuts its last piece off.

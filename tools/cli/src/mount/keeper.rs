@@ -88,7 +88,7 @@ impl Mount {
             mounts::unmount_lazy(directory)?;
         }
         [directory, &run].into_iter().try_for_each(|path| {
-            fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))
+            fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))
         })?;
         let directory = directory.canonicalize()?;
         ensure!(directory.to_str().is_some(), "the directory's path is not UTF-8");
@@ -160,12 +160,15 @@ impl Mount {
             }
             let _ = writeln!(
                 std::io::stderr(),
-                "d7y: the server of {} has ended with {status}; starting another",
+                "d7y: the FUSE server of {} exited with {status}; restarting it",
                 self.place.directory.display()
             );
             (start, deaths) = (Start::Attached, if began.elapsed() < LIVED { deaths + 1 } else { 0 });
         }
-        Err(anyhow!("no server of {} stays; it is unmounted", self.place.directory.display()))
+        Err(anyhow!(
+            "the FUSE server of {} keeps exiting; the directory was unmounted",
+            self.place.directory.display()
+        ))
     }
 
     fn command(&self, role: Role) -> Result<Command> {

@@ -33,18 +33,18 @@ const MIN_THREADS: NonZeroUsize = NonZeroUsize::new(4).expect("not zero");
 pub struct Args {
     /// As for `d7y get`: hf://ORG/NAME, ms://ORG/NAME, oci://REFERENCE, s3://BUCKET/PREFIX/, http(s)://HOST/DIRECTORY/, or one file
     url: String,
-    /// Is made if it is not there; `umount` ends the mount
+    /// Mount point; created if it is missing. Unmount it with `umount`
     directory: PathBuf,
-    /// Fetch all files at once, in the order of their names; without this each is fetched from its first read on
+    /// Start downloading all files now, in name order. By default, a file is downloaded from its first read
     #[arg(long)]
     prefetch: bool,
-    /// Give no byte of a file with a known sha256 before all of it is here and has that digest
+    /// If a file's sha256 is known, block its reads until it is completely downloaded and verified
     #[arg(long)]
     verify_first: bool,
-    /// Only this user and root may read the files; without this all may who reach the directory
+    /// Allow only this user and root to read the files. By default, every user who can access the directory may read them
     #[arg(long, value_name = "UID")]
     owner: Option<u32>,
-    /// Stay, and unmount on SIGTERM or SIGINT; without this problems are written to mount.log beside the peer's socket
+    /// Run in the foreground, and unmount on SIGTERM or SIGINT. Otherwise, problems are logged to mount.log next to the peer's socket
     #[arg(short, long)]
     foreground: bool,
     #[command(flatten)]
@@ -74,10 +74,10 @@ async fn mount(args: &Args) -> Result<()> {
     let said = Tree::new(&plan.files)?;
     ensure!(
         !args.prefetch || said.bytes() <= config.store.limit_bytes(),
-        "{said}: the last would push the first out; raise store.limit, or leave out --prefetch"
+        "cannot prefetch {said}: the files do not fit in the store; raise store.limit, or leave out --prefetch"
     );
     if let Err(problem) = crate::node_peer::connect(&config.local.socket).await {
-        eprintln!("d7y: {problem}; until one does, the origin is read from here");
+        eprintln!("d7y: {problem}; reading directly from the origin until the peer is available");
     }
     let mount = Mount::new(&args.directory, &config.local.socket, plan)?;
     eprintln!("{}: {said}", args.directory.display());
@@ -135,7 +135,7 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
         _ = async { tokio::join!(forget, prefetch) } => unreachable!("the first never ends"),
     };
     match end {
-        SessionEnd::Failed(errno) => bail!("the kernel gives no requests any more: {errno:?}"),
+        SessionEnd::Failed(errno) => bail!("failed to read FUSE requests from the kernel: {errno:?}"),
         _ => Ok(()),
     }
 }

@@ -32,7 +32,7 @@ impl Plan {
     pub async fn new(url: &str, choice: &Choice, config: &Config) -> Result<Self> {
         ensure!(
             TreeProtocol::of(url).is_none_or(TreeProtocol::gives_parts_of_one_version),
-            "FTP and SFTP show only at the end of a file that it was written meanwhile, so two versions could mix; use `d7y get`"
+            "FTP and SFTP cannot be mounted, because a change to a file is detected only at its end, so two versions could mix; use `d7y get`"
         );
         let (headers, text) = (headers(&choice.header)?, choice.peer.text()?);
         let source = Source::new(url, choice, headers.clone(), config)?;

@@ -63,7 +63,7 @@ impl Tree {
                 |name: &OsStr| name.len() <= MAX_NAME_BYTES && !name.as_encoded_bytes().contains(&0);
             ensure!(
                 path.iter().all(is_name) && version.bytes < Some(1 << 44),
-                "no file has the name or the length of {path:?}; --exclude it"
+                "{path:?} has an invalid name or is too large to mount; --exclude it"
             );
             let mut parent = NodeId::ROOT;
             for name in path.parent().into_iter().flatten() {

@@ -40,19 +40,19 @@ pub async fn of(url: &str, choice: &Choice) -> Result<(Vec<File>, Rc<Origin>)> {
     for (found, download) in listed.iter().zip(pinned::admit_all(&source, &origin, &listed).await?) {
         let has_step = download.version.as_ref().is_some_and(|version| version.step.is_some());
         let why = if !download.headers.is_empty() {
-            "it is read with your credentials, which stay here"
+            "it needs your credentials, which are not sent to other hosts"
         } else if has_step && download.digest.is_none() {
             "its origin forbids sharing it, by Cache-Control or Vary"
         } else {
-            let file = source.wanted(found, &download, choice).file.context("it is no file")?;
+            let file = source.wanted(found, &download, choice).file.context("it is not a file")?;
             files.push(File {
                 reference: file_from_wire(file)?,
                 located: Located::new(&source, found, download),
             });
             continue;
         };
-        eprintln!("d7y: {:?} is left out: {why}", found.path);
+        eprintln!("d7y: skipping {:?}: {why}", found.path);
     }
-    ensure!(!files.is_empty(), "no file is left; name a signed URL");
+    ensure!(!files.is_empty(), "none of the files can be preheated; for a private file, use a signed URL");
     Ok((files, Rc::new(origin)))
 }

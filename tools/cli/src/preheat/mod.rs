@@ -100,7 +100,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     runtime.block_on(async {
         match (args.images.as_slice(), args.cancel, &args.schedule) {
             ([verb, names @ ..], ..) if verb == "stat" => {
-                ensure!(names.len() <= 1, "stat takes one image, or none for all");
+                ensure!(names.len() <= 1, "stat takes at most one image");
                 stat::run(&api, &names.first().map(|name| shown(name)).unwrap_or_default(), args.output)
                     .await?;
             }
@@ -113,7 +113,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitCode> {
-    let number = |made: &Value| made["id"].as_i64().context("the manager's answer has no job number");
+    let number = |made: &Value| made["id"].as_i64().context("the manager's response has no job id");
     let mut jobs = Vec::new();
     if let Some(failed) = args.retry {
         let login = json!({ "username": args.username, "password": password });
@@ -157,7 +157,7 @@ async fn cancel(api: &Api, id: i64, form: Form) -> Result<()> {
 async fn schedule(api: &Api, args: &Args, cron: &str) -> Result<()> {
     ensure!(
         !args.images.iter().any(|name| files::are_meant(name)),
-        "only images have schedules: files are listed and signed here, so run `d7y preheat` from a timer"
+        "only images can be scheduled, because files are listed and signed by this command; run `d7y preheat` from a timer instead"
     );
     let (mut all, mut lines) = (Vec::new(), Vec::new());
     for image in &args.images {

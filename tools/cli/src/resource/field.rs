@@ -31,7 +31,7 @@ impl Field {
     pub fn of_parameter(parameter: &'static Value) -> Option<Self> {
         let (name, schema) = (parameter["name"].as_str()?, &parameter["schema"]);
         let (part, help) = match parameter["in"].as_str()? {
-            "path" if name == "id" => (Part::Path, "Its number, or its name where it has one"),
+            "path" if name == "id" => (Part::Path, "Id, or name if the resource has one"),
             "path" => (Part::Path, ""),
             "query" => (Part::Query, parameter["description"].as_str().unwrap_or_default()),
             _ => return None,
@@ -52,11 +52,15 @@ impl Field {
     pub fn arg(&self) -> Arg {
         let (flag, help) = (self.name.replace('_', "-"), self.help.replace('\n', " "));
         let (flag, value, help) = match kind(self.schema) {
-            "secret" => {
-                (format!("{flag}-file"), "PATH", format!("A file with it; - for standard input. {help}"))
+            "secret" => (
+                format!("{flag}-file"),
+                "PATH",
+                format!("Read from this file, or - for standard input. {help}"),
+            ),
+            "object" => {
+                (flag, "KEY=VALUE", format!("{help} Can be repeated, or given once as {{key: value}}."))
             }
-            "object" => (flag, "KEY=VALUE", format!("{help} Many times, or all at once as {{key: value}}.")),
-            "array" => (flag, "VALUE", format!("{help} Many times, or all at once as [a, b].")),
+            "array" => (flag, "VALUE", format!("{help} Can be repeated, or given once as [a, b].")),
             "boolean" => (flag, "true|false", help),
             "integer" => (flag, "NUMBER", help),
             _ => (flag, "TEXT", help),
@@ -97,7 +101,7 @@ fn kind(schema: &Value) -> &str {
 
 /// A value after one more argument for it.
 fn with(mut so_far: Value, text: &str, schema: &Value) -> Result<Value> {
-    let yaml = || serde_saphyr::from_str(text).with_context(|| format!("{text:?} is no YAML"));
+    let yaml = || serde_saphyr::from_str(text).with_context(|| format!("{text:?} is not valid YAML"));
     match kind(schema) {
         "string" => Ok(text.into()),
         "secret" => Ok(read(Path::new(text))?.trim_end_matches(['\r', '\n']).into()),
@@ -131,6 +135,6 @@ pub fn read(path: &Path) -> Result<String> {
         }
     };
     let bytes = read.with_context(|| format!("cannot read {}", path.display()))?;
-    anyhow::ensure!(bytes as u64 <= MAX_FILE_BYTES, "{} has more than 1 MiB", path.display());
+    anyhow::ensure!(bytes as u64 <= MAX_FILE_BYTES, "{} is larger than 1 MiB", path.display());
     Ok(text)
 }

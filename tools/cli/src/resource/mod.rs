@@ -189,7 +189,7 @@ impl Call {
             Some([]) => {
                 Err(Refused { status: 404, message: format!("there is no {} {given:?}", self.noun) }.into())
             }
-            _ => bail!("several have the {column} {given:?}; `d7y {} ls` shows their ids", self.noun),
+            _ => bail!("several entries have the {column} {given:?}; `d7y {} ls` shows their ids", self.noun),
         }
     }
 }

@@ -46,7 +46,8 @@ fn set_up(args: &Args, report: &mut Report) -> Result<()> {
     let program = std::env::current_exe().context("cannot find the path of d7y")?;
     let _lock = (!args.dry_run).then(state::lock).transpose()?;
     let request = Request::new(args, root)?;
-    let plan = Plan::new(&request, root, program.parent().context("d7y is in no directory")?)?;
+    let plan =
+        Plan::new(&request, root, program.parent().context("the path of d7y has no parent directory")?)?;
     if let Some(switch) = &plan.switch {
         report.distribution.clone_from(&switch.layout.distribution);
     }

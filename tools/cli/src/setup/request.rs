@@ -41,10 +41,10 @@ pub struct Args {
     /// A seed's host, in a cluster without a manager; may be repeated
     #[arg(long, value_name = "HOST[:PORT]", conflicts_with = "manager", requires = "scheduler")]
     seed: Vec<String>,
-    /// YAML settings for the peer; they replace all that peer.yaml has beyond the generated ones
+    /// YAML settings for the peer; they replace all settings in peer.yaml that setup did not generate
     #[arg(long, value_name = "FILE")]
     pub(super) peer_config: Option<PathBuf>,
-    /// YAML settings for the snapshotter; they replace all that snapshotter.yaml has beyond the generated ones
+    /// YAML settings for the snapshotter; they replace all settings in snapshotter.yaml that setup did not generate
     #[arg(long, value_name = "FILE")]
     pub(super) snapshotter_config: Option<PathBuf>,
     /// Do not configure or restart containerd and the kubelet

@@ -178,10 +178,10 @@ fn bad_input_is_refused_before_any_change() {
     host.write("list", "- 1\n");
     for (line, part) in [
         ("node --manager m --peer-config ROOT/extra", "limits"),
-        ("node --manager m --snapshotter-config ROOT/list", "keys and values"),
+        ("node --manager m --snapshotter-config ROOT/list", "must be a YAML mapping"),
         ("node --manager m --peer-config ROOT/none", "does not exist"),
         ("seed node --manager m", "cannot be both"),
-        ("node --manager http://m", "is no host"),
+        ("node --manager http://m", "is not a valid host"),
         ("node", "--manager"),
         ("--manager m", "ROLE"),
     ] {

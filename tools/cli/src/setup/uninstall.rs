@@ -251,7 +251,7 @@ impl Host {
         for directory in [&peer.store.directory, &snapshotter.root_directory] {
             if directory.exists() && !DIRECTORIES.iter().any(|own| directory.starts_with(own)) {
                 report.warn(format_args!(
-                    "{} was chosen by you and is kept; delete it by hand",
+                    "{} is a custom path and was kept; delete it manually",
                     directory.display()
                 ));
             }

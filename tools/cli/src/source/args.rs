@@ -16,43 +16,42 @@ use crate::node_peer::NodePeer;
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct Choice {
-    /// What the file must hash to: sha256:<64 hex digits>. Whoever asks for the same digest shares one copy, whatever the URL
+    /// Expected digest of the file: sha256:<64 hex digits>. Downloads with the same digest share one copy, even from different URLs
     #[arg(long, value_name = "DIGEST", value_parser = digest)]
     pub digest: Option<Sha256Digest>,
-    /// The same for each file, as sha256sum writes it; a file that has no line there is refused
+    /// File with the expected digest of each file, in sha256sum's format. A file that is not listed there is refused
     #[arg(long, value_name = "FILE", conflicts_with = "digest")]
     pub checksums: Option<PathBuf>,
-    /// Sent to the file's own host with each request, such as 'Accept: text/plain'. Whoever lists processes sees it: put a secret
-    /// into a file, a header in each line, and give @FILE, or @- for standard input
+    /// Header to send to the file's own host, such as 'Accept: text/plain'. Other users can see it in the process list, so put
+    /// secret headers in a file, one per line, and pass @FILE, or @- for standard input
     #[arg(short = 'H', long, value_name = "NAME: VALUE")]
     pub header: Vec<String>,
-    /// Query parameters that say nothing of the content, such as signatures: URLs that differ in them share one copy
+    /// Query parameters that do not affect the content, such as signatures. URLs that differ only in them share one copy
     #[arg(long, visible_alias = "filtered-query-param", value_name = "NAME", value_delimiter = ',')]
     pub filter_query: Vec<String>,
-    /// Keeps copies apart that would otherwise be shared
+    /// Cache tag. Downloads with different tags do not share a copy
     #[arg(long, default_value = "", hide_default_value = true)]
     pub tag: String,
-    /// The same, for who sorts by application
+    /// Application name, for priorities, quotas and rate limits. Like --tag, it keeps copies separate
     #[arg(long, default_value = "", hide_default_value = true)]
     pub application: String,
-    /// The URL is a directory: all files below it that the origin lists, as nginx and Apache do. A
-    /// repository or a prefix that ends with / is one without this
+    /// Treat the URL as a directory, and use all files in its nginx or Apache listing. Not needed for a repository or a prefix that ends with /
     #[arg(short, long, conflicts_with = "digest")]
     pub recursive: bool,
-    /// Of many files only these, such as '*.safetensors' or a directory; * also stands for slashes
+    /// Use only files that match this pattern, such as '*.safetensors' or a directory; * also matches slashes
     #[arg(short = 'I', long, visible_alias = "include-files", value_name = "GLOB", value_parser = glob)]
     pub include: Vec<Glob>,
-    /// And none of these
+    /// Skip files that match this pattern
     #[arg(long, value_name = "GLOB", value_parser = glob)]
     pub exclude: Vec<Glob>,
     #[command(flatten)]
     pub peer: NodePeer,
     #[command(flatten)]
     pub hubs: HubFlags,
-    /// For hf://; without it the one that `hf auth login` has kept
+    /// Token for hf://. Default: the one that `hf auth login` saved
     #[arg(long, env = "HF_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub hf_token: Option<String>,
-    /// For hf:// without @REVISION: a branch, a tag or a commit
+    /// Branch, tag or commit for an hf:// URL without @REVISION
     #[arg(long, default_value = "main", value_name = "REVISION")]
     pub hf_revision: String,
     #[command(flatten)]
@@ -63,10 +62,10 @@ pub struct Choice {
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct Hdfs {
-    /// For hdfs:// without Kerberos: the user as whom the file is read
+    /// User name for hdfs:// without Kerberos
     #[arg(long, env = "HADOOP_USER_NAME", value_name = "NAME")]
     pub hdfs_user: Option<String>,
-    /// For hdfs:// with Kerberos: the urlString that GETDELEGATIONTOKEN answers. It goes to this node's peer and to no other
+    /// Delegation token for hdfs:// with Kerberos: the urlString that GETDELEGATIONTOKEN returns. No peer other than this node's receives it
     #[arg(long, env = "HDFS_DELEGATION_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub hdfs_delegation_token: Option<String>,
 }
@@ -74,28 +73,28 @@ pub struct Hdfs {
 // Before what the environment says.
 #[derive(clap::Args, Debug, Clone)]
 #[command(
-    next_help_heading = "Object stores (AWS_*, GOOGLE_* and AZURE_* in the environment keep secrets out of the list of processes)"
+    next_help_heading = "Object stores (set AWS_*, GOOGLE_* or AZURE_* in the environment to keep secrets out of the process list)"
 )]
 pub struct Storage {
-    /// Of a store other than the cloud's own, such as http://minio.example:9000
+    /// Endpoint of the store, if it is not the cloud's default, such as http://minio.example:9000
     #[arg(long = "storage-endpoint", value_name = "URL")]
     pub endpoint: Option<String>,
-    /// Of S3, OSS, OBS and COS
+    /// Region, for S3, OSS, OBS and COS
     #[arg(long = "storage-region")]
     pub region: Option<String>,
-    /// Of Azure the account's name
+    /// Access key id; for Azure, the account name
     #[arg(long = "storage-access-key-id", value_name = "ID")]
     pub access_key_id: Option<String>,
-    /// Of Azure the account's key
+    /// Secret access key; for Azure, the account key
     #[arg(long = "storage-access-key-secret", value_name = "SECRET")]
     pub access_key_secret: Option<String>,
-    /// Of S3, OSS, OBS and COS
+    /// Session token, for S3, OSS, OBS and COS
     #[arg(long = "storage-session-token", visible_alias = "storage-security-token", value_name = "TOKEN")]
     pub session_token: Option<String>,
     /// The key file of a Google service account
     #[arg(long = "storage-credential-path", value_name = "FILE")]
     pub credential_path: Option<String>,
-    /// A flag of dfget that says nothing about reading.
+    /// Ignored; accepted for compatibility with dfget.
     #[arg(long = "storage-predefined-acl", hide = true)]
     _acl: Option<String>,
 }
@@ -107,7 +106,7 @@ impl Choice {
 }
 
 pub fn digest(text: &str) -> Result<Sha256Digest, &'static str> {
-    text.to_ascii_lowercase().parse().map_err(|_| "a digest is sha256: and 64 hex digits")
+    text.to_ascii_lowercase().parse().map_err(|_| "a digest must be sha256: and 64 hex digits")
 }
 
 fn glob(text: &str) -> Result<Glob, globset::Error> {
@@ -141,7 +140,7 @@ fn header(text: &str) -> Result<Option<Header>> {
     let (name, value) = parts
         .map(|(name, value)| (name.trim(), value.trim()))
         .filter(|(name, value)| name.parse::<HeaderName>().is_ok() && HeaderValue::from_str(value).is_ok())
-        .context("a header is a name, a colon and a value")?;
+        .context("a header must have the form NAME: VALUE")?;
     if value.is_empty() && text.ends_with(':') {
         return Ok(None);
     }

@@ -17,7 +17,7 @@ pub async fn list(name: &ImageName, origin: &Origin) -> Result<Vec<Found>> {
     let named: Vec<_> = layers.iter().filter_map(|layer| Some((layer, layer.path()?))).collect();
     ensure!(
         !named.is_empty() || layers.is_empty(),
-        "no layer of {name} has a file name; an image is run, or mounted as an image volume"
+        "no layer of {name} has a file name; if it is a container image, run it or mount it as an image volume"
     );
     if named.len() < layers.len() {
         eprintln!(

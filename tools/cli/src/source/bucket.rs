@@ -72,13 +72,14 @@ impl Bucket {
                     "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
                     "secret_access_key" => access_key_secret, "session_token" => session_token))
 .map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new(), transport }),
-                "S3 is opened by AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or by the machine's or pod's role, and found by AWS_REGION \
-                 and AWS_ENDPOINT_URL; `aws configure export-credentials --format env` gives those of a profile",
+                "S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or from the \
+                 machine's or pod's role, and the endpoint from AWS_REGION and AWS_ENDPOINT_URL; `aws \
+                 configure export-credentials --format env` prints a profile's credentials",
             ),
             "gs" | "gcs" => (
                 configure!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket), "service_account" => credential_path)
 .build().map(|store| Store::Other(Box::new(store))),
-                "Cloud Storage is opened by GOOGLE_APPLICATION_CREDENTIALS, or by a service account of the machine that may sign blobs",
+                "Cloud Storage credentials come from GOOGLE_APPLICATION_CREDENTIALS, or from a service account of the machine that may sign blobs",
             ),
             "oss" | "obs" | "cos" => {
                 let vendor = Vendor::of(scheme);
@@ -89,7 +90,7 @@ impl Bucket {
                 configure!(MicrosoftAzureBuilder::from_env().with_container_name(bucket),
                     "endpoint" => endpoint, "account_name" => access_key_id, "account_key" => access_key_secret)
 .build().map(|store| Store::Other(Box::new(store))),
-                "Blob Storage is opened by AZURE_STORAGE_ACCOUNT_NAME with AZURE_STORAGE_ACCOUNT_KEY or the machine's or pod's identity",
+                "Blob Storage needs AZURE_STORAGE_ACCOUNT_NAME, and either AZURE_STORAGE_ACCOUNT_KEY or the machine's or pod's identity",
             ),
         };
         Ok(Self {
@@ -109,7 +110,7 @@ impl Bucket {
     pub fn last_name(&self) -> Result<&str> {
         let name = self.key.rsplit('/').find(|name| !name.is_empty());
         name.filter(|name| !matches!(*name, "." | ".."))
-            .context("the key names no file; say where to put it with -o")
+            .context("the key has no file name; give an output path with -o")
     }
 
     pub async fn list(&self) -> Result<Vec<Found>> {
@@ -124,7 +125,7 @@ impl Bucket {
             entries += page.len().max(1);
             ensure!(
                 entries <= MOST_ENTRIES,
-                "there are more than {MOST_ENTRIES} objects; get their prefixes one by one"
+                "there are more than {MOST_ENTRIES} objects; download one prefix at a time"
             );
             for object in page {
                 let path = object
@@ -166,7 +167,7 @@ impl Bucket {
         let is_azures = url.query_pairs().any(|(name, _)| name == "sig");
         ensure!(
             !(is_azures && url.path().contains('%')),
-            "a blob with a space, #, % or a letter beyond ASCII in its name cannot be signed for here; get it by a SAS URL"
+            "cannot sign a URL for a blob whose name has a space, #, % or a non-ASCII character; download it by a SAS URL"
         );
         Ok(Download::new(url.into(), Vec::new()))
     }

@@ -28,7 +28,7 @@ impl ListingSize {
         (self.entries, self.bytes) = (self.entries + 1, self.bytes + url.len());
         ensure!(
             self.entries <= MOST_ENTRIES && self.bytes <= MOST_URL_BYTES,
-            "there are more than {MOST_ENTRIES} files, or their URLs have more than {MOST_URL_BYTES} bytes; get their directories one by one"
+            "there are more than {MOST_ENTRIES} files, or their URLs have more than {MOST_URL_BYTES} bytes; download one directory at a time"
         );
         Ok(())
     }
@@ -77,9 +77,9 @@ pub fn name_of(url: &str) -> Result<String> {
     let name =
         path.split_once("://").and_then(|(_, rest)| rest.split('/').skip(1).last()).unwrap_or_default();
     match name {
-        _ if !path.contains("://") => bail!("{path:?} is no URL: it begins with http:// or https://"),
+        _ if !path.contains("://") => bail!("{path:?} is not a URL; it must begin with http:// or https://"),
         "" | "." | ".." => {
-            bail!("the URL names no file; -r fetches all that is listed there, and -o says where to put it")
+            bail!("the URL has no file name; use -r to download a directory, or -o to give an output path")
         }
         name => Ok(name.to_owned()),
     }
@@ -107,7 +107,7 @@ pub fn agreed(said: [Option<Sha256Digest>; 2]) -> Result<Option<Sha256Digest>> {
     let mut said = said.into_iter().flatten();
     let Some(first) = said.next() else { return Ok(None) };
     match said.find(|other| *other != first) {
-        Some(other) => bail!("the file is listed with the digest {other}, and {first} was asked for"),
+        Some(other) => bail!("the file is listed with the digest {other}, but {first} was requested"),
         None => Ok(Some(first)),
     }
 }
@@ -117,7 +117,7 @@ pub fn below(path: impl AsRef<Path>) -> Result<PathBuf> {
     let path = path.as_ref();
     let parts: Vec<_> = path.components().filter(|part| *part != Component::CurDir).collect();
     let is_below = !parts.is_empty() && parts.iter().all(|part| matches!(part, Component::Normal(_)));
-    ensure!(is_below, "{path:?} is no name of a file below the output directory");
+    ensure!(is_below, "{path:?} is not a valid path below the output directory");
     Ok(parts.into_iter().collect())
 }
 
@@ -132,7 +132,9 @@ pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Resu
     files.iter().filter(|file| !file.is_archive).try_for_each(|file| below(&file.path).map(drop))?;
     let mut paths = BTreeSet::new();
     match files.iter().find(|file| !paths.insert(&file.path)) {
-        Some(twice) => bail!("two files would be {}; give each a path of its own", twice.path.display()),
+        Some(twice) => {
+            bail!("two files would be written to {}; give each its own path", twice.path.display())
+        }
         None => Ok(files),
     }
 }

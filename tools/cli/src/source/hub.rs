@@ -30,25 +30,25 @@ const INFO_TIMEOUT: Duration = Duration::from_secs(120);
 // In place of what the peer's configuration and the environment say.
 #[derive(clap::Args, Debug, Clone)]
 pub struct HubFlags {
-    /// For hf://, in place of hub.endpoint
+    /// Hub URL for hf://. Default: the peer's hub.endpoint
     #[arg(long, value_name = "URL")]
     pub hf_base_url: Option<String>,
-    /// For ms://, in place of hub.modelscopeEndpoint
+    /// Hub URL for ms://. Default: the peer's hub.modelscopeEndpoint
     #[arg(long, value_name = "URL")]
     pub ms_base_url: Option<String>,
-    /// For ms://; without it MODELSCOPE_API_TOKEN
+    /// Token for ms://. Default: MODELSCOPE_API_TOKEN
     #[arg(long, value_name = "TOKEN")]
     pub ms_token: Option<String>,
-    /// For ms:// without @REVISION
+    /// Revision for an ms:// URL without @REVISION
     #[arg(long, default_value = "master", value_name = "REVISION")]
     pub ms_revision: String,
-    /// For opencsg://: where that hub has the API of Hugging Face's
+    /// URL of the Hugging Face-compatible API for opencsg://
     #[arg(long, default_value = "https://hub.opencsg.com/csg/", value_name = "URL")]
     pub csg_base_url: String,
-    /// For opencsg://
+    /// Token for opencsg://
     #[arg(long, value_name = "TOKEN")]
     pub csg_token: Option<String>,
-    /// For opencsg:// without @REVISION
+    /// Revision for an opencsg:// URL without @REVISION
     #[arg(long, default_value = "main", value_name = "REVISION")]
     pub csg_revision: String,
 }
@@ -252,7 +252,7 @@ pub async fn document<T: DeserializeOwned>(
     let text = text
         .context("the hub's list of files does not end")?
         .map_err(|error| anyhow!("the hub's list of files: {error}"))?;
-    serde_json::from_slice(&text.to_bytes()).context("the endpoint does not answer as a hub does")
+    serde_json::from_slice(&text.to_bytes()).context("the endpoint's response is not that of a model hub")
 }
 
 /// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.

@@ -146,7 +146,7 @@ impl Site<'_> {
     async fn page(&self, url: &Url) -> Result<Page> {
         let too_long = || {
             format!(
-                "{} is no listing of a directory: it has more than {MOST_PAGE_BYTES} bytes",
+                "{} is too large for a directory listing: it has more than {MOST_PAGE_BYTES} bytes",
                 without_query(url)
             )
         };

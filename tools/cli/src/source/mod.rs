@@ -86,8 +86,9 @@ impl Source {
                 Self::Bucket(Box::new(Bucket::new(scheme, name, &args.storage, forwarder()?)?))
             }
             _ => bail!(
-                "that is no URL: it begins with http://, https://, hf://, ms://, oci://, s3://, gs://, abs://, oss://, obs://, cos://, \
-                 hdfs://, webhdfs://, swebhdfs://, ftp://, ftps://, ftpes://, sftp:// or file://"
+                "not a supported URL; it must begin with http://, https://, hf://, ms://, oci://, s3://, \
+                 gs://, abs://, oss://, obs://, cos://, hdfs://, webhdfs://, swebhdfs://, ftp://, ftps://, \
+                 ftpes://, sftp:// or file://"
             ),
         })
     }
@@ -126,7 +127,7 @@ impl Source {
     pub async fn find(&self, name: String, url: &str, choice: &Choice) -> Result<Found> {
         ensure!(
             choice.include.is_empty() && choice.exclude.is_empty(),
-            "--include and --exclude choose among many files; add -r"
+            "--include and --exclude apply only to directories; add -r"
         );
         let found = match self {
             Self::ModelScope(model) => model.find().await?,
@@ -137,7 +138,7 @@ impl Source {
 
     /// Those of all files that the flags leave.
     pub async fn choose(&self, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
-        ensure!(choice.digest.is_none(), "--digest is of one file; for many there is --checksums");
+        ensure!(choice.digest.is_none(), "--digest applies to a single file; use --checksums for several");
         let files = self.list(config, &GlobSet::new(&choice.exclude)?).await?;
         found::choose(files, &choice.include, &choice.exclude)
     }
@@ -208,7 +209,7 @@ impl Source {
     pub fn denied(&self, problem: String) -> anyhow::Error {
         match self {
             Self::Bucket(bucket) => anyhow::anyhow!(
-                "the store does not give the object to these credentials\n{}",
+                "the store denied access to the object with these credentials\n{}",
                 bucket.advice()
             ),
             _ => anyhow::anyhow!(problem),
@@ -217,5 +218,5 @@ impl Source {
 }
 
 pub fn origin(config: &Config) -> Result<Origin> {
-    Origin::new(config.origins()).context("the peer's configuration is faulty under `origin`")
+    Origin::new(config.origins()).context("the `origin` section of the peer's configuration is invalid")
 }

@@ -57,7 +57,7 @@ impl Model {
         let token = flags.ms_token.clone().or_else(|| variable("MODELSCOPE_API_TOKEN"));
         let name = Name::parse(name, &flags.ms_revision)
             .filter(|name| name.kind == "models")
-            .context("write ms://ORG/NAME[@REVISION][/PATH], of a model")?;
+            .context("expected a model as ms://ORG/NAME[@REVISION][/PATH]")?;
         Ok(Self {
             hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?.retrying(report_wait),
             forwarder,

@@ -64,7 +64,10 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
         entity_tag: entity_tag_of(of).trim_matches('"').into(),
         ..of.clone()
     };
-    ensure!(bare(&identity.version).may_be(&bare(&found.version)), "it is not what was listed");
+    ensure!(
+        bare(&identity.version).may_be(&bare(&found.version)),
+        "the file has changed since it was listed"
+    );
     // The URL of a hub's file names a commit.
     ensure!(
         identity.version.is_named() || download.digest.is_some() || matches!(source, Source::Hub(_)),
@@ -117,7 +120,7 @@ async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
     }
     if file.version.bytes.is_none() {
         let first = origin.open_url(&url, &access)?.next().await.transpose()?;
-        ensure!(first.is_none(), "its origin does not say its length; use `d7y get`");
+        ensure!(first.is_none(), "its origin does not report its length; use `d7y get`");
         file.version.bytes = Some(0);
         return Ok(());
     }

@@ -58,17 +58,14 @@ pub fn end_ssh() {
 
 /// The arguments of `ssh` that say whom it reaches as whom.
 fn destination(url: &Url) -> Result<Vec<String>> {
-    ensure!(
-        url.password().is_none(),
-        "sftp:// takes no password; give your key to the server, or to ssh-agent"
-    );
+    ensure!(url.password().is_none(), "sftp:// does not support passwords; use an SSH key or ssh-agent");
     let user = percent_decode_str(url.username()).decode_utf8_lossy();
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     // A ProxyCommand hands both to a shell.
     let is_plain = user.chars().chain(host.chars()).all(|c| c.is_ascii_alphanumeric() || "._-:@".contains(c));
     ensure!(
         is_plain,
-        "user and host of sftp:// have only letters, digits and ._-:@; give others in ~/.ssh/config"
+        "the user and host of an sftp:// URL may contain only letters, digits and ._-:@; put other names in ~/.ssh/config"
     );
     let user = (!user.is_empty()).then(|| format!("-l{user}"));
     let port = url.port().map(|port| format!("-p{port}"));
@@ -79,8 +76,8 @@ fn destination(url: &Url) -> Result<Vec<String>> {
 fn account(destination: &[String]) -> Result<String> {
     let said =
         Command::new("ssh").args(OPTIONS).arg("-G").args(destination).stderr(Stdio::inherit()).output();
-    let said = said.context("sftp:// is read through ssh, which does not start; install OpenSSH's client")?;
-    ensure!(said.status.success(), "ssh does not take its configuration, or this host");
+    let said = said.context("cannot run ssh, which sftp:// needs; install the OpenSSH client")?;
+    ensure!(said.status.success(), "`ssh -G` failed; check the host name and your SSH configuration");
     let settings = String::from_utf8_lossy(&said.stdout);
     let is_of_account = |line: &&str| matches!(line.split(' ').next(), Some("hostname" | "port" | "user"));
     let digest = Sha256Digest::of_fields(settings.lines().filter(is_of_account).map(str::to_owned));
@@ -97,7 +94,7 @@ fn serve(listener: &UnixListener, owner: u32, destination: &[String]) {
         if other.is_ok_and(|other| [0, owner].contains(&other.uid.as_raw())) {
             match start(stream, destination) {
                 Ok(ssh) => running.push(ssh),
-                Err(error) => eprintln!("d7y: ssh does not start: {error}"),
+                Err(error) => eprintln!("d7y: cannot run ssh: {error}"),
             }
         }
     }

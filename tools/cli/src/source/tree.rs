@@ -51,7 +51,7 @@ pub async fn files_below(top: &Download, origin: &Origin, exclude: &GlobSet) -> 
     while let Some((directory, below)) = directories.pop() {
         ensure!(
             below.iter().count() <= MOST_DEPTH,
-            "directories lie more than {MOST_DEPTH} deep; is there a circle of links?"
+            "directories are nested more than {MOST_DEPTH} deep; check for a loop of symbolic links"
         );
         let entries = match origin.list_directory(&directory, &access).await {
             Err(error) if below.iter().next().is_some() => {
@@ -70,7 +70,7 @@ pub async fn files_below(top: &Download, origin: &Origin, exclude: &GlobSet) -> 
                     Ok(_) => files.push(Found::new(url, path)),
                     Err(OriginError::Tree { fault: TreeFault::Absent | TreeFault::Denied, .. }) => {
                         eprintln!(
-                            "d7y: {path:?} is left out: it is no file, and no link to one that may be read"
+                            "d7y: skipping {path:?}: it is neither a file nor a link to a file that may be read"
                         );
                     }
                     Err(error) => return Err(error.into()),

@@ -27,7 +27,7 @@ const OSS: Vendor = Vendor {
     endpoint: "OSS_ENDPOINT",
     region: "OSS_REGION",
     host: ["oss-", ".aliyuncs.com"],
-    advice: "OSS is opened by OSS_ACCESS_KEY_ID and OSS_ACCESS_KEY_SECRET, and found by OSS_ENDPOINT or OSS_REGION",
+    advice: "OSS credentials come from OSS_ACCESS_KEY_ID and OSS_ACCESS_KEY_SECRET, and the endpoint from OSS_ENDPOINT or OSS_REGION",
 };
 
 const OBS: Vendor = Vendor {
@@ -38,7 +38,7 @@ const OBS: Vendor = Vendor {
     endpoint: "OBS_ENDPOINT",
     region: "OBS_REGION",
     host: ["obs.", ".myhuaweicloud.com"],
-    advice: "OBS is opened by OBS_ACCESS_KEY_ID and OBS_SECRET_ACCESS_KEY, and found by OBS_ENDPOINT or OBS_REGION",
+    advice: "OBS credentials come from OBS_ACCESS_KEY_ID and OBS_SECRET_ACCESS_KEY, and the endpoint from OBS_ENDPOINT or OBS_REGION",
 };
 
 const COS: Vendor = Vendor {
@@ -49,7 +49,7 @@ const COS: Vendor = Vendor {
     endpoint: "COS_ENDPOINT",
     region: "COS_REGION",
     host: ["cos.", ".myqcloud.com"],
-    advice: "COS is opened by COS_SECRET_ID and COS_SECRET_KEY, and found by COS_ENDPOINT or COS_REGION; a bucket is NAME-APPID",
+    advice: "COS credentials come from COS_SECRET_ID and COS_SECRET_KEY, and the endpoint from COS_ENDPOINT or COS_REGION; a bucket is named NAME-APPID",
 };
 
 impl Vendor {
@@ -75,7 +75,7 @@ impl Vendor {
         let Some([Some(id), Some(secret), token]) = places.find(|place| place.iter().any(Option::is_some))
         else {
             bail!(
-                "a key's id and secret, and its token if it has one, are given all by flags or all by variables\n{}",
+                "give the access key's id, secret and optional token either all as flags or all as environment variables\n{}",
                 self.advice
             );
         };
@@ -103,7 +103,7 @@ impl Vendor {
         region: Option<String>,
     ) -> Result<(String, String)> {
         let is_label = bucket.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"-.".contains(&letter));
-        ensure!(is_label, "the name of a bucket has letters, digits, dots and hyphens");
+        ensure!(is_label, "a bucket name may contain only letters, digits, dots and hyphens");
         let [before, after] = self.host;
         let endpoint = endpoint.or_else(|| Some(format!("{before}{}{after}", region.as_ref()?)));
         let endpoint = endpoint.with_context(|| format!("--storage-endpoint is missing\n{}", self.advice))?;
@@ -112,7 +112,7 @@ impl Vendor {
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.path() == "/");
         let Some((url, host)) = url.as_ref().and_then(|url| Some((url, url.domain()?))) else {
             bail!(
-                "the endpoint is a name such as {before}REGION{after}; for a store at an address write s3://"
+                "the endpoint must be a host name such as {before}REGION{after}; for a store at an IP address, use s3://"
             );
         };
         let named =

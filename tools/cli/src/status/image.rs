@@ -152,9 +152,10 @@ impl Status {
             some => some.join(", "),
         };
         format!(
-            "{}\n{}\n{} of its data is here; containers: {containers}\n{}\n{}\nREAD counts what the kernel asked for since \
-             the snapshotter started: not what the page cache or a direct mount answered.\nFROM counts transferred bytes \
-             since the peer started; REUSED those that other layers of this node had.\n",
+            "{}\n{}\n{} of its data is here; containers: {containers}\n{}\n{}\nREAD counts the bytes that \
+             the kernel requested since the snapshotter started, without page cache hits and direct \
+             mounts.\nFROM counts the bytes transferred since the peer started. REUSED counts the bytes \
+             taken from other layers on this node.\n",
             self.name(),
             self.manifest,
             percent(self.present),

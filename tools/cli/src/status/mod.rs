@@ -53,7 +53,7 @@ struct CommonArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
-    /// The peer's configuration file, which says where it serves its metrics
+    /// The peer's configuration file, from which its metrics address is read
     #[arg(long, value_name = "PATH", default_value = "/etc/d7y/peer.yaml")]
     peer: PathBuf,
     /// The snapshotter's configuration file
@@ -211,6 +211,7 @@ async fn ask<T: DeserializeOwned>(daemon: &str, address: SocketAddr, path: &str)
         format!("{daemon} does not answer at http://{address}: systemctl status {daemon}")
     })?;
     ensure!(answer.status == 200, "{daemon} at http://{address}{path} answers {}", answer.status);
-    serde_json::from_str(&answer.body)
-        .with_context(|| format!("{daemon}'s answer is not understood; is it of the same version as d7y?"))
+    serde_json::from_str(&answer.body).with_context(|| {
+        format!("cannot parse the response of {daemon}; check that it has the same version as d7y")
+    })
 }

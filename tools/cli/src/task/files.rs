@@ -28,22 +28,23 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
 pub struct ImportArgs {
-    /// It is copied into the peer's store, and pinned there
+    /// File to copy into the peer's store and pin there
     file: PathBuf,
-    /// The sha256 that it must have
+    /// Expected sha256 of the file
     #[arg(long, value_name = "DIGEST", value_parser = digest)]
     digest: Option<Sha256Digest>,
-    /// Seeds that take a copy, so that it outlives this node; they are waited for, and fewer are a failure. Without it one, if there is one
+    /// Number of seeds that must store a copy, so that the file outlives this node. The command waits for them, and fails if
+    /// fewer do. Default: one, if there is a seed
     #[arg(long, value_name = "COUNT")]
     replicas: Option<u32>,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct ExportArgs {
-    /// The sha256 that `import` printed; of a file on this node also its name, or the first digits of its id or sha256
+    /// The sha256 that `import` printed. For a file on this node, its name or a prefix of its id or sha256 also works
     #[arg(value_name = "TASK")]
     task: String,
-    /// Where to put it, `-` for standard output. Nothing is written before all of it has its sha256
+    /// Output path, or `-` for standard output. Nothing is written until the whole file is verified
     #[arg(short, long, visible_short_alias = 'O', value_name = "FILE")]
     output: PathBuf,
 }
@@ -53,7 +54,7 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode>
         hashed(&args.file).with_context(|| format!("cannot import {}", args.file.display()))?;
     ensure!(
         args.digest.is_none_or(|wanted| wanted == digest),
-        "the file has the digest {digest}, not the one that was given"
+        "digest mismatch: the file has the digest {digest}"
     );
     let title = args.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let import = ImportFile {
@@ -79,14 +80,14 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode>
             eprintln!("{title}: {}, pinned on this node; copies at {}", amount(bytes), seeds.join(", "))
         }
         Err(problem) => eprintln!(
-            "{title}: {}, pinned on this node; others find it only through a scheduler, and {problem}",
+            "{title}: {}, pinned on this node; other nodes need a scheduler to find it, but {problem}",
             amount(bytes)
         ),
     }
     let replicas = args.replicas.unwrap_or_default();
     ensure!(
         copies >= replicas as usize,
-        "{copies} of the {replicas} copies that --replicas asks for are at seeds"
+        "seeds stored only {copies} of the {replicas} copies that --replicas requires"
     );
     Ok(ExitCode::SUCCESS)
 }
@@ -95,7 +96,7 @@ fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
     // Before it is opened: that waits for the writer of a pipe.
     ensure!(
         path.metadata()?.is_file(),
-        "it is no plain file; pack a directory with tar, or use `d7y cache push`"
+        "it is not a regular file; pack a directory with tar, or use `d7y cache push`"
     );
     let (mut file, mut hash, mut buffer, mut bytes) =
         (File::open(path)?, Sha256::new(), vec![0; HASHED_BYTES], 0);
@@ -138,7 +139,7 @@ pub async fn export(client: &LocalClient, args: &ExportArgs, all: &[Task]) -> Re
     let mut here: Vec<_> = all.iter().filter(|task| means(&args.task, task) && is_asked(task)).collect();
     ensure!(
         here.iter().all(|task| task.digest == here[0].digest),
-        "this name means several files; give the id or the sha256 of one, as `d7y task stat` shows them"
+        "this name matches several files; give the id or the sha256 of one, as `d7y task stat` shows them"
     );
     let named = here.first().map_or(&args.task, |task| &task.digest);
     let digest = whole_digest(named).with_context(|| lacks(&args.task))?;

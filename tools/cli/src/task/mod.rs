@@ -28,7 +28,7 @@ pub struct Args {
     command: Command,
     #[command(flatten)]
     peer: NodePeer,
-    /// The peer's socket, in place of the one that its configuration names
+    /// The peer's socket. Default: the one in the peer's configuration
     #[arg(short, long, global = true, value_name = "SOCKET")]
     endpoint: Option<PathBuf>,
 }
@@ -43,9 +43,9 @@ impl Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// List them, the one that was used last first
+    /// List the cached layers and files, the most recently used first
     Ls(Shown),
-    /// Show who has one, how much of it is here, until when, and where it came from
+    /// Show a task's holders, progress on this node, retention and sources
     #[command(visible_alias = "why")]
     Stat {
         #[command(flatten)]
@@ -53,19 +53,19 @@ enum Command {
         #[command(flatten)]
         shown: Shown,
     },
-    /// Make a file of this machine one that all nodes can export, and print its sha256
+    /// Import a local file so that every node can export it, and print its sha256
     Import(files::ImportArgs),
-    /// Write a file that this node holds, or one that was imported anywhere in the cluster
+    /// Export a file that this node has cached, or that was imported anywhere in the cluster
     Export(files::ExportArgs),
-    /// Remove files from this node; other nodes keep theirs
+    /// Remove files from this node; other nodes keep their copies
     Rm(Named),
-    /// Keep files on this node however full its store is
+    /// Protect files on this node from eviction
     Pin(Named),
-    /// Let pinned files make room again
+    /// Allow pinned files to be evicted again
     Unpin(Named),
-    /// Put a directory, such as one of compiled kernels, into a registry; only what has changed is sent
+    /// Push a directory, such as a cache of compiled kernels, to a registry; only changes are uploaded
     Push(cache::Args),
-    /// Add the files of such a directory to one here, through the swarm
+    /// Download a pushed directory through the cluster, and add its files to a local directory
     Pull(cache::Args),
 }
 
@@ -77,7 +77,7 @@ struct Shown {
 
 #[derive(clap::Args, Debug)]
 struct Named {
-    /// The first six digits or more of an id or of the content's sha256, or a name as `ls` shows it; one that ends with / means all below
+    /// At least six leading digits of a task id or sha256, or a name as `ls` shows it. A name that ends with / selects everything below it
     #[arg(required = true, value_name = "TASK")]
     tasks: Vec<String>,
 }
@@ -137,7 +137,7 @@ impl Named {
 /// The sentence for a name that means nothing here.
 fn lacks(name: &str) -> String {
     format!(
-        "this node has no task {}; `d7y task ls` lists them, and a name that ends with / means all below it",
+        "this node has no task {}; `d7y task ls` lists the tasks, and a name that ends with / selects everything below it",
         name.split('?').next().unwrap_or_default()
     )
 }

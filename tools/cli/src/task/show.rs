@@ -73,7 +73,7 @@ async fn elsewhere(client: &LocalClient, name: &str) -> Result<Whereabouts> {
             Err(problem) => bail!("this node has no such task, and its holders are not known: {problem}"),
         }
     }
-    bail!("this node has no such task, and the scheduler knows of no peer that has")
+    bail!("this node has no such task, and the scheduler knows of no peer that has it")
 }
 
 impl Stat<'_> {
@@ -115,7 +115,7 @@ fn holders(found: &Whereabouts) -> String {
     let name = |holder: &TaskHolder| {
         let more = match (holder.is_seed, holder.is_whole) {
             (true, true) => " (seed)",
-            (true, false) => " (seed, part)",
+            (true, false) => " (seed, partial)",
             (false, true) => "",
             (false, false) => " (part)",
         };
@@ -128,7 +128,7 @@ fn holders(found: &Whereabouts) -> String {
     if (names.len() as u64) < u64::from(found.whole) + u64::from(found.partial) {
         names.push("...".into());
     }
-    format!("{} whole, {} in part: {}", found.whole, found.partial, names.join(", "))
+    format!("{} complete, {} partial: {}", found.whole, found.partial, names.join(", "))
 }
 
 fn details(task: &Task) -> [(&'static str, String); 8] {
@@ -136,8 +136,8 @@ fn details(task: &Task) -> [(&'static str, String); 8] {
         [task.bytes, task.kept_bytes, task.origin_bytes, task.seed_bytes, task.node_bytes].map(amount);
     let until = match (task.pinned, task.is_layer) {
         (true, _) => "it is unpinned or removed",
-        (false, true) => "its images are removed, or room is needed while it is not mounted",
-        (false, false) => "room is needed",
+        (false, true) => "its images are removed, or space is needed while it is not mounted",
+        (false, false) => "space is needed",
     };
     let idle =
         |seconds| format!("; not used for {}", humantime::format_duration(Duration::from_secs(seconds)));

@@ -9,16 +9,16 @@ use crate::kubernetes::marks::remove_marks;
 
 #[derive(clap::Args, Debug)]
 pub struct Marks {
-    /// Afterwards remove the taints with this key from this Node
+    /// After the warm-up, remove the taints with this key from this Node
     #[arg(long, value_name = "KEY")]
     untaint: Vec<String>,
-    /// Afterwards remove this label from this Node
+    /// After the warm-up, remove this label from this Node
     #[arg(long, value_name = "KEY")]
     unlabel: Vec<String>,
     /// The Node's name
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node: Option<String>,
-    /// Directory with `token` and `ca.crt`; KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT say where the API is
+    /// Directory with `token` and `ca.crt` for the API server at KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT
     #[arg(long, value_name = "PATH", default_value = SERVICE_ACCOUNT)]
     service_account: PathBuf,
 }
@@ -39,7 +39,7 @@ impl Marks {
         let name = self
             .node
             .as_deref()
-            .context("give the Node's name by --node, or by NODE_NAME from spec.nodeName")?;
+            .context("pass the Node's name with --node, or set NODE_NAME from spec.nodeName")?;
         ensure!(is_node_name(name), "{name:?} is not the name of a Node");
         let client = Client::from_environment(&self.service_account)?.retrying();
         Ok(Some(MarkedNode { marks: self, name, client }))
@@ -51,7 +51,8 @@ impl MarkedNode<'_> {
     pub async fn release(&self) -> Result<()> {
         let Marks { untaint, unlabel, .. } = self.marks;
         let removed = remove_marks(&self.client, self.name, untaint, unlabel).await;
-        removed.with_context(|| format!("the Node {} keeps its taints and labels", self.name))?;
+        removed
+            .with_context(|| format!("failed to remove the taints and labels of the Node {}", self.name))?;
         eprintln!("d7y: the Node {} is released", self.name);
         Ok(())
     }

@@ -26,10 +26,10 @@ const OVERDUE: u8 = 3;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Wait no longer than this
+    /// Time limit for the warm-up
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// What becomes of the node when an image fails or the time is over
+    /// What to do if an image fails or the time limit is exceeded
     #[arg(long, value_enum, default_value_t = OnFailure::Release)]
     on_failure: OnFailure,
     #[command(flatten)]
@@ -40,9 +40,9 @@ pub struct Args {
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 enum OnFailure {
-    /// Remove taints and labels all the same, and exit with 0
+    /// Remove the taints and labels anyway, and exit with 0
     Release,
-    /// Leave them, and exit with 1, or with 3 when only time was missing
+    /// Keep the taints and labels, and exit with 1, or with 3 after a timeout
     Hold,
 }
 
@@ -54,12 +54,13 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         let failure = match tokio::time::timeout(args.timeout, warm_up(&args.peer)).await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some((ExitCode::FAILURE, format!("{error:#}"))),
-            Err(_) => {
-                Some((OVERDUE.into(), format!("not done in {}", humantime::format_duration(args.timeout))))
-            }
+            Err(_) => Some((
+                OVERDUE.into(),
+                format!("timed out after {}", humantime::format_duration(args.timeout)),
+            )),
         };
         if let Some((code, why)) = failure {
-            eprintln!("d7y: this node is not warm: {why}");
+            eprintln!("d7y: the warm-up of this node is incomplete: {why}");
             if args.on_failure == OnFailure::Hold {
                 return Ok(code);
             }
@@ -112,7 +113,9 @@ impl Attempt {
                 Err(status) => match status.code() {
                     Code::Unimplemented => return Ok(Err(anyhow!("the manager is too old; upgrade it"))),
                     Code::PermissionDenied | Code::InvalidArgument => {
-                        return Ok(Err(anyhow!("{}", status.message())).context("the manager refuses"));
+                        return Ok(
+                            Err(anyhow!("{}", status.message())).context("the manager refused the request")
+                        );
                     }
                     _ => bail!("{}", status.message()),
                 },

@@ -42,7 +42,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
     assert!(!mistyped.stderr.contains(&token[..60]));
     assert_fails(
         &join(&manager, &[&of_another_cluster(&token)]),
-        "is not the manager that has made this token",
+        "is not the manager that created this token",
     );
     assert_fails(&join("127.0.0.1:1", &[]), "cannot ask the manager");
     let pending = std::fs::read_to_string(at("node/cluster.joining")).unwrap();
@@ -62,7 +62,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
         &d7y(["cluster", "join", &manager, &token, "--replace", "--file", &secret]),
         "a manager needs the secret",
     );
-    assert_fails(&d7y(["cluster", "init", "--file", &own]), "has joined");
+    assert_fails(&d7y(["cluster", "init", "--file", &own]), "has already joined");
 
     let text = format!(
         "manager: {{address: \"{manager}\"}}\ncluster: {{secretFile: {own}}}\nstore: {{directory: {}}}\n",
@@ -74,7 +74,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
     assert!(listed().contains("node-1 node valid") && listed().contains("1 node any 2"), "{}", listed());
     let revoked = with(&secret, &["revoke", "node-1"]);
     assert!(revoked.code == Some(0) && revoked.stderr.contains("revoke --token 1"), "{revoked:?}");
-    assert_fails(&with(&secret, &["revoke", "node-1"]), "revoked already");
+    assert_fails(&with(&secret, &["revoke", "node-1"]), "already revoked");
     assert!(doctor().starts_with("warning") && doctor().contains("has been revoked"), "{}", doctor());
     assert_eq!(join(&manager, &["--replace"]).code, Some(0));
     assert_eq!(with(&secret, &["revoke", "--token", "1"]).code, Some(0));

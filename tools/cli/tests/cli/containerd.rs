@@ -115,7 +115,7 @@ fn a_second_time_changes_nothing() {
         node.d7y("--write");
         let once = node.text();
         let again = node.d7y("--write");
-        assert!(again.stdout.contains("already has all"), "{again:?}");
+        assert!(again.stdout.contains("already have the settings"), "{again:?}");
         assert_eq!(node.text(), once);
         assert_eq!(node.backups().len(), 1);
     }
@@ -143,7 +143,7 @@ fn undo_brings_back_what_was_replaced_and_keeps_what_was_added_since() {
         for word in ["d7y\"", ".d7y", "d7y =", "annotations", "unpack_config", "overlayfs"] {
             assert_eq!(after.contains(word), text.contains(word), "{version}, {word}:\n{after}");
         }
-        assert!(node.d7y("--undo").stdout.contains("nothing of d7y"));
+        assert!(node.d7y("--undo").stdout.contains("has no d7y settings"));
         assert_eq!((node.text(), node.backups().len()), (after, 2));
     }
 }
@@ -176,12 +176,13 @@ fn what_is_imported_is_not_written_again() {
     let run = |flags: &[&str]| d7y([&["containerd", "config"][..], flags, &options].concat());
     let stanza = run(&[]).stdout.replace("version = 3\n", "");
     let before = node.text();
-    for (imported, expected) in [("", "+ proxy_plugins.d7y.address"), (&stanza, "already has all")] {
+    for (imported, expected) in [("", "+ proxy_plugins.d7y.address"), (&stanza, "already have the settings")]
+    {
         fs::write(format!("{place}/imported"), imported).unwrap();
         let ended = run(&["--dry-run"]);
         assert!(ended.stdout.contains(expected), "{expected:?} is not in {ended:?}");
     }
-    assert!(run(&["--write"]).stdout.contains("already has all"));
+    assert!(run(&["--write"]).stdout.contains("already have the settings"));
     assert_eq!(node.text(), before);
 }
 

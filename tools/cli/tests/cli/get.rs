@@ -145,7 +145,7 @@ fn who_is_ended_leaves_nothing_behind_and_tells_no_secret() {
     let ended = get().args(["--timeout", "1s"]).output().unwrap();
     let said = String::from_utf8(ended.stderr).unwrap();
     assert_eq!(ended.status.code(), Some(3), "{said}");
-    assert!(said.contains("is not here after 1s") && !said.contains("is kept"), "{said}");
+    assert!(said.contains("timed out after 1s") && !said.contains("keeps the downloaded part"), "{said}");
     assert!(!said.contains("s3cret") && !said.contains("signature"), "{said}");
     assert_eq!(place.outputs(), [""; 0]);
     let wrong = place.get(&file, &["-H", "Bearer s3cret"]);
@@ -221,7 +221,7 @@ fn a_directory_comes_with_all_that_the_origin_lists_below_it() {
         let directory = place.path(out);
         let ended = d7y(["get", "-r", &url, "--peer", &peer, "-o", &directory.display().to_string()]);
         assert_eq!(ended.code, Some(1));
-        assert!(ended.stderr.contains("1 of 3 files are not here"), "{}", ended.stderr);
+        assert!(ended.stderr.contains("failed to download 1 of 3 files"), "{}", ended.stderr);
         assert_eq!(
             ended.stderr.matches("no peer answers").count(),
             usize::from(!is_there),

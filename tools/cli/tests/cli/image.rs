@@ -45,14 +45,14 @@ fn the_blobs_of_a_bootstrap_lie_beside_it() {
     };
     is_refused_for(beside.to_str().unwrap());
     assert!(Command::new("mkfifo").arg(&beside).status().unwrap().success());
-    is_refused_for("no regular file");
+    is_refused_for("not a regular file");
     fs::remove_file(&beside).unwrap();
     fs::write(&beside, &blob).unwrap();
     let ended = image("check", &bootstrap);
-    assert!(ended.code == Some(0) && ended.stdout.contains("chunks have their digests"), "{ended:?}");
+    assert!(ended.code == Some(0) && ended.stdout.contains("chunks match their digests"), "{ended:?}");
     blob[20] ^= 1;
     fs::write(&beside, &blob).unwrap();
-    is_refused_for("fails its digest");
+    is_refused_for("does not match its digest");
 }
 
 #[test]
@@ -67,10 +67,10 @@ fn what_is_no_layer_is_refused_with_a_sentence() {
     }
     tar.finish().unwrap();
     for (file, why) in [
-        (misnamed, "not that of its name"),
+        (misnamed, "does not match its name"),
         (deep, "too many to list"),
         (kept("none"), "No such file"),
-        (kept(""), "no regular file"),
+        (kept(""), "not a regular file"),
         (kept("README.md"), "it is no tar and no EROFS"),
         (kept("encrypted.boot"), "encrypted"),
     ] {

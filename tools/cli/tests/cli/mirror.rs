@@ -77,7 +77,7 @@ fn files_that_are_not_what_they_should_be_stay() {
     let directory = tempfile::tempdir().unwrap();
     let etc = directory.path();
     let nobody = config(etc, &["--write"]);
-    assert!(nobody.code == Some(1) && nobody.stderr.contains("name the one"), "{nobody:?}");
+    assert!(nobody.code == Some(1) && nobody.stderr.contains("name the program"), "{nobody:?}");
     for (client, file, text) in [
         ("docker", "docker/daemon.json", "[1]"),
         ("docker", "docker/daemon.json", "{\"registry-mirrors\": 1}"),
@@ -86,7 +86,7 @@ fn files_that_are_not_what_they_should_be_stay() {
         fs::create_dir_all(etc.join(file).parent().unwrap()).unwrap();
         fs::write(etc.join(file), text).unwrap();
         let refused = config(etc, &["--write", client]);
-        assert!(refused.code == Some(1) && refused.stderr.contains("was left as it is"), "{refused:?}");
+        assert!(refused.code == Some(1) && refused.stderr.contains("was not changed"), "{refused:?}");
         assert_eq!(fs::read_to_string(etc.join(file)).unwrap(), text);
     }
 }
@@ -104,10 +104,10 @@ fn each_client_has_its_command_with_a_dry_run_and_a_backup() {
         before.inspect(|text| fs::write(&path, text).unwrap());
         // The flags, a part of what is said, and whether the file names the peer then.
         for (flags, said, is_installed) in [
-            ("--undo", "as it should be", false),
+            ("--undo", "needs no change", false),
             ("--dry-run", "127.0.0.1:4001", false),
             ("--write", then, true),
-            ("--write", "as it should be", true),
+            ("--write", "needs no change", true),
             ("--undo --dry-run", "would change:\n  - ", true),
             ("--undo", "has changed", false),
         ] {
@@ -182,6 +182,6 @@ fn what_is_no_host_is_written_nowhere() {
 fn dockers_user_is_told_how_other_registries_come_through_the_peer() {
     let etc = tempfile::tempdir().unwrap();
     let told = config(etc.path(), &["docker", "--registry", "docker.io", "--registry", "r.example:5000"]);
-    assert_eq!(told.stderr.matches("Docker Hub only").count(), 1, "{told:?}");
+    assert_eq!(told.stderr.matches("only for Docker Hub").count(), 1, "{told:?}");
     assert!(told.stderr.contains("127.0.0.1:4001/r.example.port5000/IMAGE"), "{told:?}");
 }

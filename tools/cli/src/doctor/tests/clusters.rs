@@ -78,7 +78,7 @@ pub const ROWS: &[Row] = &[
         bad: &[(
             "cluster.secret",
             Failed,
-            "d7y cluster init --file DIR/cluster.secret  # on the first host; the others join, or get a copy",
+            "d7y cluster init --file DIR/cluster.secret  # on the first host; the other hosts join with a token or get a copy",
         )],
     },
     Row {
@@ -127,7 +127,7 @@ pub const ROWS: &[Row] = &[
         bad: &[(
             "index.trust",
             Warning,
-            "d7y cluster init --file DIR/cluster.secret  # on the first host; copy what it names to the others",
+            "d7y cluster init --file DIR/cluster.secret  # on the first host; then copy the files that it lists to the other hosts",
         )],
     },
     Row {

@@ -36,7 +36,7 @@ pub const ROWS: &[Row] = &[
         bad: &[(
             "containerd.registries",
             Warning,
-            "set `config_path = \"/etc/containerd/certs.d\" in place of them, and each registry's hosts.toml there` in \
+            "set `config_path = \"/etc/containerd/certs.d\" instead, with a hosts.toml for each registry in that directory` in \
              DIR/config.toml; systemctl restart containerd",
         )],
     },

@@ -60,7 +60,7 @@ impl Files {
         let mut brought = Box::pin(self.bring(number)).await;
         let is_of_store = brought.is_ok();
         if let Err(error) = &brought {
-            self.say(file, &file.said[0], &format!("is not kept on this node: {error:#}"));
+            self.say(file, &file.said[0], &format!("is not cached on this node: {error:#}"));
             if file.is_small()
                 && let Some(own) = Box::pin(self.own_copy(file)).await
             {
@@ -116,7 +116,7 @@ impl Files {
                 Ok((progress, Some(whole))) if Some(progress.bytes_total) == file.found.version.bytes => {
                     return Ok(whole);
                 }
-                Ok(_) => bail!("it has another length than its origin says"),
+                Ok(_) => bail!("its length differs from the one that its origin reported"),
                 Err(error) => {
                     if download.digest.is_some()
                         && matches!(
@@ -144,7 +144,10 @@ impl Files {
         );
         let bytes = timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()?.ok()?;
         let keep = move || {
-            ensure!(Sha256::digest(&bytes)[..] == digest.0, "its origin gives bytes with another digest");
+            ensure!(
+                Sha256::digest(&bytes)[..] == digest.0,
+                "the data from its origin does not match its digest"
+            );
             let mut copy = tempfile::tempfile()?;
             copy.write_all(&bytes)?;
             Ok(copy)

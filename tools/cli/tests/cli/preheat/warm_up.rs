@@ -132,8 +132,8 @@ async fn a_node_takes_its_clusters_images_and_is_released_unless_it_is_to_be_hel
     set(1).await;
     check("node-", &["--timeout", "2m"], 0, "has the 1 image(s) of cluster default", RELEASED).await;
     assert_eq!([site.has("", &layer), site.has("other", &layer)], [true, false]);
-    check("stranger", &["--timeout", "1s"], 0, "not done in 1s", RELEASED).await;
-    check("stranger", &["--timeout", "1s", "--on-failure", "hold"], 3, "not done in 1s", HELD).await;
+    check("stranger", &["--timeout", "1s"], 0, "timed out after 1s", RELEASED).await;
+    check("stranger", &["--timeout", "1s", "--on-failure", "hold"], 3, "timed out after 1s", HELD).await;
     set(2).await;
     check("node-other", &["--timeout", "2m", "--on-failure", "hold"], 1, "has no image 2 in app", HELD).await;
 }
