@@ -9,6 +9,7 @@ use d7y_store::{RESERVE_BYTES, StoreError};
 use super::check::{Check, Mend};
 use super::machine::{Machine, Space};
 use super::settings::Settings;
+use crate::status::table::amount;
 
 /// Below this a node soon fetches without keeping.
 const LITTLE_BYTES: u64 = 4 * RESERVE_BYTES;
@@ -85,7 +86,7 @@ fn writable(settings: &Settings) -> Check {
 
 fn room(name: &'static str, existing: &Path, space: Space, more: impl Fn() -> Mend) -> Check {
     let shown = existing.display();
-    let detail = format!("{} free at {shown}", rounded(space.free_bytes));
+    let detail = format!("{} free at {shown}", amount(space.free_bytes));
     if space.free_bytes < RESERVE_BYTES {
         return Check::failed(name, format!("{detail}: reads continue, but nothing is cached"), more());
     }
@@ -109,10 +110,13 @@ fn unknown(name: &'static str, existing: &Path, error: &io::Error) -> Check {
 /// A limit that the disk cannot hold is never reached: then the full disk evicts, and hits its neighbours too.
 fn limit(settings: &Settings, space: Space) -> Check {
     const NAME: &str = "store.limit";
-    let limit = ByteSize::bytes(settings.peer.store.limit_on(space.size_bytes));
-    let detail =
-        format!("store.limit is {limit}, and the file system's size is {}", rounded(space.size_bytes));
-    match limit.as_u64() > space.size_bytes {
+    let limit_bytes = settings.peer.store.limit_on(space.size_bytes);
+    let detail = format!(
+        "store.limit is {}, and the file system's size is {}",
+        amount(limit_bytes),
+        amount(space.size_bytes)
+    );
+    match limit_bytes > space.size_bytes {
         true => Check::warning(NAME, detail, lower_limit(settings, space)),
         false => Check::ok(NAME, detail),
     }
@@ -126,9 +130,4 @@ fn lower_limit(settings: &Settings, space: Space) -> Mend {
         gib => ByteSize::gib(gib),
     };
     Mend::set(format!("store.limit: {half}"), &settings.peer_file, "systemctl reload d7y-peer")
-}
-
-fn rounded(bytes: u64) -> String {
-    let gib = bytes as f64 / f64::from(1 << 30);
-    if gib >= 1.0 { format!("{gib:.1} GiB") } else { format!("{} MiB", bytes >> 20) }
 }

@@ -26,7 +26,7 @@ use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
 use d7y_types::Mentions;
 use futures_util::{StreamExt, stream};
-use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
 
 use self::ahead::{Ahead, Pace};
@@ -36,6 +36,7 @@ use self::output::{Draft, Target};
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
 use crate::source::{self, Download, Located, Source};
+use crate::status::table::amount;
 use crate::{node_peer, signals};
 
 /// How often the peer says how far it is.
@@ -457,9 +458,9 @@ fn say(target: &Target, progress: &FileProgress, took: Duration) {
     let of =
         [(progress.origin_bytes, "origin"), (progress.seed_bytes, "seeds"), (progress.node_bytes, "nodes")];
     let given = of.into_iter().filter(|(bytes, _)| *bytes > 0);
-    let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", HumanBytes(bytes))).collect();
+    let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", amount(bytes))).collect();
     let given = if given.is_empty() { "already cached".to_owned() } else { given.join(", ") };
-    let (bytes, digest) = (HumanBytes(progress.bytes_total), hex(&progress.digest));
+    let (bytes, digest) = (amount(progress.bytes_total), hex(&progress.digest));
     // Standard error has no buffer: each part of a format would be a write.
     let line = format!("{name}: {bytes} in {}, {given}, sha256:{digest}\n", HumanDuration(took));
     eprint!("{line}");
@@ -472,7 +473,7 @@ fn public(url: &str) -> String {
 }
 
 fn bar(target: &Target) -> ProgressBar {
-    let style = "{prefix} [{bar:24}] {bytes}/{total_bytes} {bytes_per_sec} {eta}";
+    let style = "{prefix} [{bar:24}] {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec} {eta}";
     let bar = ProgressBar::new(0).with_prefix(target.name().unwrap_or_default().to_owned());
     // The template is a constant; a bar without it is still a bar.
     let style = ProgressStyle::with_template(style).context("a template");
