@@ -44,7 +44,26 @@ pub const ROWS: &[Row] = &[
         bad: &[("config.secrets", Warning, "chmod 600 DIR/peer.yaml")],
     },
     Row { what: "only root can read a signing key", broken: |node, _| with_key(node, 0o600), bad: &[] },
+    Row {
+        what: "every user can read a secret that is given by fromFile",
+        broken: |node, _| with_key_from_file(node, 0o644),
+        bad: &[("config.secrets", Warning, "chmod 600 DIR/signing.secret")],
+    },
+    Row {
+        what: "only root can read a secret that is given by fromFile",
+        broken: |node, _| with_key_from_file(node, 0o600),
+        bad: &[],
+    },
 ];
+
+/// The configuration file is readable by all, which is harmless because it holds only the path.
+fn with_key_from_file(node: &mut Node, mode: u32) {
+    with_key(node, 0o644);
+    let file = node.at("signing.secret");
+    fs::write(&file, "5f".repeat(32)).unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
+    node.peer["indexTrust"]["signingKey"] = json!({"fromFile": file});
+}
 
 fn with_key(node: &mut Node, mode: u32) {
     node.peer["indexTrust"]["signingKey"] = json!("5f".repeat(32));
