@@ -32,4 +32,4 @@ groups:
       - alert: D7yCorruptData
         expr: increase(d7y_peer_damaged_chunks_total[1h]) > 0 or increase(d7y_scheduler_quarantines_total[1h]) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has found corrupt data. Check the disk and memory of the peer in its log."}
+        annotations: {summary: "{{ $labels.instance }} has found corrupt data. Its log names the affected peer; check that peer's disk and memory."}
