@@ -121,7 +121,7 @@ export function SignIn() {
         </Form>
       </Section>
       <Note>
-        {t("The first user is root. For a new password, on the manager's host:")}
+        {t("The first user is root. To reset its password, run this on the manager's host:")}
         <br />
         <Code>d7y-manager --config /etc/d7y/manager.yaml --reset-root-password</Code>
       </Note>

@@ -182,7 +182,7 @@ async function retryAndSchedule() {
 
 async function configure() {
   await follow("Overview");
-  await see(/^[\d.]+ MB to nodes for [\d.]+ MB/, role("group", "Registry traffic saved"));
+  await see(/^[\d.]+ MB delivered to nodes, [\d.]+ MB read from origins/, role("group", "Registry traffic saved"));
   await see(/^2 in total; median [≤>] \d/, role("region", "Cold starts"));
   await visit("overview");
   await follow("The slowest nodes");

@@ -127,7 +127,7 @@ export function PeerPage() {
             )}
             {peer.parents.length > 0 && (
               <Group gap="xs" fz="sm">
-                <Note>{t("Fetches from")}</Note>
+                <Note>{t("Downloads from")}</Note>
                 {peer.parents.map((name) => (
                   <ToPeer key={name} cluster={peer.cluster_id} name={name} />
                 ))}

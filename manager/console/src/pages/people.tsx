@@ -50,7 +50,7 @@ export function UsersPage() {
         ? set(user, t("Disable"), { state: "disable" }, t("A disabled user is signed out, and their tokens are refused."))
         : set(user, t("Enable"), { state: "enable" })}
       <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", `users/${user.id}`)}>
-        <Text>{t("{0} is deleted with all tokens and sessions.", user.name)}</Text>
+        <Text>{t("This deletes {0} and all their tokens and sessions.", user.name)}</Text>
         {user.provider && <Note>{t("They can sign in at the provider again; disable them to keep them out.")}</Note>}
       </Ask>
     </Group>
@@ -91,7 +91,7 @@ export function TokensPage() {
   return (
     <Page
       title={t("Tokens")}
-      about={t("For pipelines, Harbor and the CLI. A token may do no more than its user.")}
+      about={t("For pipelines, Harbor and the CLI. A token never has more permissions than its user.")}
       actions={<NewToken />}
     >
       <Section>
@@ -215,7 +215,7 @@ function Sessions({ path, mayEnd }: { path: string; mayEnd: boolean }) {
                     ? t("Current session")
                     : mayEnd && (
                         <Ask verb={t("Revoke")} look={IN_ROW} danger submit={() => change("DELETE", `sessions/${row.id}`)}>
-                          <Text>{t("The browser at {0} is signed out.", row.address)}</Text>
+                          <Text>{t("The browser at {0} will be signed out.", row.address)}</Text>
                         </Ask>
                       ),
               ],

@@ -237,7 +237,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
       verb={t("Retry the failed ones")}
       submit={async () => navigate(`/preheats/${(await change<Job>("POST", `${path}/retry`, {})).id}`)}
     >
-      <Text>{t("A new preheat of the same layers, for the peers that failed or did not finish.")}</Text>
+      <Text>{t("Preheats the same layers again on the peers that failed or did not finish.")}</Text>
     </Ask>
   );
   const action =
@@ -259,7 +259,7 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
           }
         >
           <Text>
-            {t("A new preheat of the same name and scope, with the login under Registries. Peers fetch only what they lack.")}
+            {t("Preheats the same name and scope again, with the stored registry login. Peers download only missing data.")}
           </Text>
         </Ask>
       )

@@ -31,7 +31,7 @@ export function ProvidersPage() {
   return (
     <Page
       title={t("Providers")}
-      about={t("People sign in by OpenID Connect; their groups give them a role.")}
+      about={t("Users sign in with OpenID Connect. Their groups determine their role.")}
       actions={mayWrite && add}
     >
       <Loaded of={providers}>
@@ -62,7 +62,7 @@ function OneProvider({ provider }: { provider: Provider }) {
         <ClientFields given={provider} />
       </Ask>
       <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", path)}>
-        <Text>{t("The users of {0} are deleted with it, and their tokens.", provider.name)}</Text>
+        <Text>{t("This also deletes the users of {0} and their tokens.", provider.name)}</Text>
       </Ask>
     </Group>
   );

@@ -25,7 +25,7 @@ function Actions({ id, paused, image }: Schedule) {
         <Text>{t("Runs that fall within the pause are skipped.")}</Text>
       </Ask>
       <Ask verb={t("Delete")} look={IN_ROW} danger submit={() => change("DELETE", path)}>
-        <Text className="wrap">{t("{0} is no longer preheated at these times.", image)}</Text>
+        <Text className="wrap">{t("{0} will no longer be preheated on this schedule.", image)}</Text>
       </Ask>
     </Group>
   );
@@ -45,7 +45,7 @@ export function Schedules({ scopeOf }: { scopeOf: (of: Pick<Job, "args">) => str
               [t("Image"), (row) => <div className="wrap">{row.image}</div>],
               [t("Times (UTC)"), (row) => <code>{row.cron}</code>],
               [t("Where"), scopeOf],
-              [t("Next time"), (row) => (row.next_at ? date(row.next_at) : t("Paused"))],
+              [t("Next run"), (row) => (row.next_at ? date(row.next_at) : t("Paused"))],
               [
                 t("Last preheat"),
                 ({ last_job_id: job, note }) => (

@@ -19,7 +19,7 @@ export function OfflinePeers({ search, cluster }: { search: string; cluster: str
   const [{ data: peers = [], total = 0 }, mayForget] = [useOffline({ search, cluster_id: cluster }), useMay("write hosts")];
   const forget = ({ name }: OfflinePeer) => (
     <Ask verb={t("Forget")} look={IN_ROW} submit={() => change("DELETE", `peers/offline/${encodeURIComponent(name)}`)}>
-      <Text>{t("{0} is no longer reported or counted by preheats, until it connects again.", name)}</Text>
+      <Text>{t("{0} will not be reported, or counted by preheats, until it connects again.", name)}</Text>
     </Ask>
   );
   return (

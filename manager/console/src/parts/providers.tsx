@@ -22,7 +22,7 @@ async function comeBack(provider: string, answer: URLSearchParams) {
   if (!begun || begun.state !== answer.get("state"))
     throw new Error(t("This sign-in was not started in this browser. Sign in again."));
   const code = answer.get("code");
-  if (!code) throw new Error(t("The provider has refused: {0}", answer.get("error_description") ?? answer.get("error") ?? ""));
+  if (!code) throw new Error(t("The provider refused: {0}", answer.get("error_description") ?? answer.get("error") ?? ""));
   setSession((await request<typeof session>("POST", "sign-in/finish", { provider, code, state: begun.state })).data);
 }
 

@@ -78,7 +78,7 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
           [
             t("Registry traffic saved"),
             percent(Math.max(0, delivered - fromOrigins), delivered),
-            t("{0} to nodes for {1} from origins", bytes(delivered), bytes(fromOrigins)),
+            t("{0} delivered to nodes, {1} read from origins", bytes(delivered), bytes(fromOrigins)),
           ],
           [t("Cache"), bytes(sum(all, (peers) => peers.store_bytes)), t("on all disks")],
         ]}
