@@ -216,7 +216,7 @@ impl<'a> Getter<'a> {
                     return self.get_archive(file, &directory).await;
                 }
                 ensure!(!path.is_dir(), "a directory with this name already exists");
-                self.get(file, &Target::new(Some(&path), "")?).await?;
+                self.get(file, &Target::new(Some(&path), "")?.shown_as(&file.path)).await?;
                 if file.is_executable {
                     output::make_executable(&path)?;
                 }

@@ -69,6 +69,14 @@ impl Target {
         Ok(Self::File { directory: directory.to_owned(), shown: name.display().to_string(), name })
     }
 
+    /// Names the file by this path in messages, because files in different directories may have the same name.
+    pub fn shown_as(mut self, path: &Path) -> Self {
+        if let Self::File { shown, .. } = &mut self {
+            *shown = path.display().to_string();
+        }
+        self
+    }
+
     /// Nothing for standard output, beside which nothing is to be said.
     pub fn name(&self) -> Option<&str> {
         match self {

@@ -230,5 +230,8 @@ fn a_directory_comes_with_all_that_the_origin_lists_below_it() {
         );
         let read = |path: &str| std::fs::read_to_string(directory.join(path)).unwrap();
         assert_eq!((read("a b"), read("sub/c")), ("first".into(), "second".into()));
+        if is_there {
+            assert!(ended.stderr.contains("sub/c: 6 B in "), "{}", ended.stderr);
+        }
     }
 }
