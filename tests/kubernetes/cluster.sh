@@ -27,6 +27,8 @@ TARGET=${D7Y_TARGET_DIR:-$HERE/../../target}
 BIN=$(realpath -m "${BIN:-$TARGET/debug}")
 KUBERNETES_TOOLS=$(realpath -m "${KUBERNETES_TOOLS:-$TARGET/kubernetes}")
 export BIN KUBERNETES_TOOLS KUBERNETES=${KUBERNETES:-yes}
+# The lab has another HOME, and package.sh runs cargo there.
+export CARGO_HOME=${CARGO_HOME:-~/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-~/.rustup}
 # .1 is the control plane, the registry and the nodes' DNS. .2 is the cluster's DNS. .1N is node nN, whose pods are in 10.244.N.0/24.
 NET=192.0.2
 

@@ -9,7 +9,8 @@ NERDCTL=$BIN/../tools/nerdctl
 host() { cluster on n1 "$@"; }
 
 step "Install the package"
-"${XTASK:-$BIN/xtask}" dist --programs "$BIN" --only deb --quick --output packages >/dev/null
+# The SBOM comes from `cargo tree`.
+PATH=$PATH:$CARGO_HOME/bin CARGO_NET_OFFLINE=true "${XTASK:-$BIN/xtask}" dist --programs "$BIN" --only deb --quick --output packages >/dev/null
 mv packages/*.deb share/d7y.deb
 cp "$NERDCTL" share/nerdctl
 # The host's /usr is this machine's, so this machine's list of packages describes it.
