@@ -7,13 +7,15 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::files;
+use super::{files, programs};
 use crate::{packages, run, setup};
 
 const PROFILE: &str = "shipped";
 const GCC: &str = "14.3.0";
 /// The glibc that programs are linked with. It is the newest one of conda-forge that Ubuntu 20.04 can run.
 const SYSROOT: &str = "2.28";
+/// gcc's own specs. conda-forge's default ones add the toolchain's directory to the library search path of every program.
+const PLAIN_SPECS: &str = "builtin.specs";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Architecture {
@@ -111,8 +113,31 @@ impl Architecture {
             .args(selection);
         cargo.env(format!("CC_{suffix}"), tool("gcc")).env(format!("AR_{suffix}"), tool("ar"));
         cargo.env(format!("CARGO_TARGET_{}_LINKER", suffix.to_uppercase()), tool("gcc"));
+        if let Some(flag) = self.link_flag(&tool("gcc"))? {
+            // With `--target`, these flags do not apply to build scripts.
+            let given = std::env::var("RUSTFLAGS").unwrap_or_default();
+            cargo.env("RUSTFLAGS", format!("{given} -Clink-arg={flag}").trim());
+        }
         run::to_end(&mut cargo)?;
         Ok(run::target_dir().join(target).join(PROFILE))
+    }
+
+    /// The flag, if any, with which `gcc` adds no library search path. A trial link finds a fault before the long build does.
+    fn link_flag(self, gcc: &Path) -> Result<Option<String>> {
+        // gcc prints the bare name if it has no such file.
+        let specs = files::output(Command::new(gcc).arg(format!("-print-file-name={PLAIN_SPECS}")))?;
+        let flag = Path::new(specs.trim()).is_absolute().then(|| format!("-specs={PLAIN_SPECS}"));
+        let work = tempfile::tempdir()?;
+        let (source, program) = (work.path().join("trial.c"), work.path().join("trial"));
+        std::fs::write(&source, "int main(void) { return 0; }\n")?;
+        let mut link = Command::new(gcc);
+        link.args(&flag).arg(&source).arg("-lgcc_s").arg("-o").arg(&program);
+        files::output(&mut link).context("failed to link a trial program")?;
+        let mut readelf = self.binutil("readelf")?;
+        let text = files::output(readelf.args(["--wide", "--dynamic"]).arg(&program).env("LC_ALL", "C"))?;
+        programs::check_search_path(&text)
+            .with_context(|| format!("cannot ship programs that {} links", gcc.display()))?;
+        Ok(flag)
     }
 
     fn rust_target(self) -> String {

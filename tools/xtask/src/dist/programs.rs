@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::architecture::Architecture;
 use super::files;
@@ -96,6 +96,7 @@ impl Programs {
         let text = files::output(
             readelf.args(["--wide", "--dynamic", "--version-info"]).arg(to).env("LC_ALL", "C"),
         )?;
+        check_search_path(&text).with_context(|| format!("cannot ship {}", from.display()))?;
         let glibc =
             newest_glibc(&text).with_context(|| format!("{} is not linked with glibc", from.display()))?;
         self.glibc = self.glibc.max(glibc);
@@ -103,6 +104,14 @@ impl Programs {
             text.lines().filter_map(|line| line.split_once("Shared library: [")?.1.strip_suffix(']'));
         self.libraries.extend(needed.map(str::to_owned));
         Ok(())
+    }
+}
+
+/// Fails if readelf shows a library search path. The daemons run as root, and must not load libraries from the builder's directories.
+pub fn check_search_path(readelf: &str) -> Result<()> {
+    match readelf.lines().find_map(|line| line.split_once("(RPATH)").or(line.split_once("(RUNPATH)"))) {
+        Some((_, path)) => bail!("the linker has added a library search path ({})", path.trim()),
+        None => Ok(()),
     }
 }
 
@@ -125,5 +134,18 @@ mod tests {
             "Name: GCC_4.2.0 Flags\nName: GLIBC_2.9 Flags\nName: GLIBC_2.28 Flags\nName: GLIBC_2.3.4 Flags";
         assert_eq!(newest_glibc(text), Some((2, 28)));
         assert_eq!(newest_glibc("There is no dynamic section in this file."), None);
+    }
+
+    #[test]
+    fn library_search_paths_are_rejected() {
+        let needed = " 0x01 (NEEDED)   Shared library: [libc.so.6]\n";
+        assert!(check_search_path(needed).is_ok());
+        for line in [
+            " 0x0f (RPATH)   Library rpath: [/home/a/lib]",
+            " 0x1d (RUNPATH)   Library runpath: [/home/a/lib]",
+        ] {
+            let error = check_search_path(&format!("{needed}{line}\n")).unwrap_err();
+            assert!(error.to_string().contains("/home/a/lib"), "{error}");
+        }
     }
 }
