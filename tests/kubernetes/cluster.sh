@@ -26,6 +26,7 @@ HERE=$(dirname "$SELF")
 TARGET=${D7Y_TARGET_DIR:-$HERE/../../target}
 BIN=$(realpath -m "${BIN:-$TARGET/debug}")
 KUBERNETES_TOOLS=$(realpath -m "${KUBERNETES_TOOLS:-$TARGET/kubernetes}")
+[ -z "${CONTAINERD:-}" ] || CONTAINERD=$(realpath -m "$CONTAINERD")
 export BIN KUBERNETES_TOOLS KUBERNETES=${KUBERNETES:-yes}
 # The lab has another HOME, and package.sh runs cargo there.
 export CARGO_HOME=${CARGO_HOME:-~/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-~/.rustup}
