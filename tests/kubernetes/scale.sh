@@ -4,7 +4,7 @@
 #
 #   BIN=target/release XTASK=$PWD/target/debug/xtask bash tests/kubernetes/scale.sh oci:/ABSOLUTE/LAYOUT:TAG COMMAND...
 #
-# The image needs a `sleep` program. RATE is the node's download link (500mbit), and ROUNDS the number of starts on each side (3).
+# The image needs `sleep` and `grep`. RATE is the node's download link (500mbit), and ROUNDS the number of starts on each side (3).
 [ $# -ge 2 ] || { sed -n '2,7s/^# \?//p' "$0" >&2 && exit 2; }
 export NODES="n1 n2" DISK=${DISK:-30G}
 # shellcheck source=steps.sh
@@ -57,6 +57,11 @@ remove_image() {
 
 store_is_back() { is "$(store_bytes)" -le "$(($1 + (1 << 20)))"; }
 
+# has_whole_layers NODE: the node's peer has finished its background downloads.
+has_whole_layers() {
+    cluster on "$1" d7y task ls -o json | jq -e 'map(select(.kind == "layer")) | length > 0 and all(.piecesPresent == .pieces)'
+}
+
 # measure NAME: writes one line of milliseconds per round to the file NAME.
 measure() {
     local round began before stored=
@@ -99,7 +104,12 @@ kubectl delete deployment idle >/dev/null
 kubectl uncordon n2 >/dev/null
 deploy idle-lazy busybox
 start_first
+# A lazy pod is Ready before its node has the whole image.
+await has_whole_layers n1
 measure d7y
 
 awk -v plain="$(median overlayfs)" -v lazy="$(median d7y)" -v rate="$RATE" \
-    'BEGIN { printf "kubectl scale until Ready at %s, medians: overlayfs %.2f s, d7y %.2f s, ratio %.2f\n", rate, plain / 1000, lazy / 1000, lazy / plain }'
+    'BEGIN {
+        printf "kubectl scale until Ready at %s, medians: overlayfs %.2f s, d7y %.2f s, ratio %.2f\n", rate, plain / 1000, lazy / 1000, lazy / plain
+        printf "The target, a ratio of at most 0.3, is %s.\n", (lazy / plain <= 0.3 ? "met" : "MISSED")
+    }'
