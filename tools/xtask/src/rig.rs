@@ -45,7 +45,13 @@ pub fn kubernetes_demo(args: &[String]) -> Result<ExitCode> {
     packages::ensure(&[packages::BUILD, packages::RIG, packages::KUBERNETES].concat())?;
     let tools = setup::kubernetes()?;
     // Programs that are already built can be named as for the scenario itself.
-    let programs = std::env::var_os("BIN").map_or_else(build_for_demo, |built| Ok(built.into()))?;
+    let programs = match std::env::var_os("BIN") {
+        Some(built) => PathBuf::from(built),
+        None => {
+            build_console();
+            build_for_demo()?
+        }
+    };
     let scripts = run::workspace().join("tests/kubernetes");
     let mut cluster = Command::new(scripts.join("cluster.sh"));
     cluster.args(["run", "bash"]).arg(scripts.join("scenario.sh"));
@@ -62,10 +68,7 @@ fn bench(programs: &Path) -> Command {
 
 fn prepare_and_build(command: &str, args: &[String], build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
     packages::ensure(&[packages::BUILD, packages::RIG].concat())?;
-    // The manager embeds the console when it is compiled.
-    if let Err(error) = run::step("build the console", console::build) {
-        eprintln!("The manager will have no console: {error:#}");
-    }
+    build_console();
     std::thread::scope(|scope| {
         let installing = scope.spawn(|| setup::for_rig(command, args));
         let built = build().and_then(|programs| {
@@ -77,6 +80,13 @@ fn prepare_and_build(command: &str, args: &[String], build: fn() -> Result<PathB
         });
         installing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(built)
     })
+}
+
+/// The manager embeds the console when it is compiled.
+fn build_console() {
+    if let Err(error) = run::step("build the console", console::build) {
+        eprintln!("The manager will have no console: {error:#}");
+    }
 }
 
 fn build_release() -> Result<PathBuf> {
