@@ -25,6 +25,18 @@ const KUBELET_CONFIGS: [&str; 4] = [
     "etc/kubernetes/kubelet/kubelet-config.json",
     "home/kubernetes/kubelet-config.yaml",
 ];
+/// Where else an administrator may have configured a kubelet that is not running. A directory stands for its files.
+const KUBELET_SETTINGS: [&str; 9] = [
+    "etc/default/kubelet",
+    "etc/sysconfig/kubelet",
+    "etc/systemd/system/kubelet.service",
+    "etc/systemd/system/kubelet.service.d",
+    "var/lib/kubelet/kubeadm-flags.env",
+    "var/lib/k0s/kubelet-config.yaml",
+    "run/k0s/kubelet/config.yaml",
+    "etc/rancher/k3s/config.yaml",
+    "etc/rancher/rke2/config.yaml",
+];
 const MARKERS: [(&str, &str); 4] =
     [("etc/eks", "eks"), ("home/kubernetes", "gke"), ("opt/azure", "aks"), ("kind", "kind")];
 const USE_MIRROR: &str = "use d7y as a registry mirror here";
@@ -81,6 +93,29 @@ impl Layout {
             (None, None) => host.plain(),
         }
     }
+}
+
+/// The flag or file, if any, that tells the kubelet to use this socket.
+pub fn kubelet_reference(root: &Path, socket: &Path) -> Option<String> {
+    let (host, socket) = (Host(root), socket.to_string_lossy());
+    let names_socket = |line: &str| !line.trim_start().starts_with('#') && line.contains(&*socket);
+    let places: Vec<PathBuf> = match host.process("kubelet") {
+        Some(words) => {
+            if let Some(endpoint) = flag(&words, kubelet::FLAG) {
+                return names_socket(endpoint).then(|| format!("its flag {}", kubelet::FLAG));
+            }
+            let given = [flag(&words, "--config"), flag(&words, "--config-dir")];
+            given.into_iter().flatten().map(|path| host.at(path)).collect()
+        }
+        None => KUBELET_CONFIGS.into_iter().chain(KUBELET_SETTINGS).map(|path| host.at(path)).collect(),
+    };
+    let mut files = places.clone();
+    for directory in places.iter().filter_map(|place| fs::read_dir(place).ok()) {
+        let entries = directory.flatten().map(|entry| entry.path());
+        files.extend(entries.filter(|path| path.extension().is_some_and(|extension| extension == "conf")));
+    }
+    files.retain(|file| fs::read_to_string(file).is_ok_and(|text| text.lines().any(names_socket)));
+    files.first().map(|file| file.display().to_string())
 }
 
 struct Host<'a>(&'a Path);

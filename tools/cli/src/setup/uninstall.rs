@@ -15,7 +15,7 @@ use super::request::{LOCALHOST, host};
 use super::state;
 use super::switch::Switch;
 use super::systemd::{self, UNINSTALL_UNIT, systemctl};
-use crate::containerd::{Layout, Record, Stage};
+use crate::containerd::{Layout, Record, Stage, kubelet_reference};
 use crate::doctor::settings::Settings;
 use crate::output::Output;
 
@@ -64,18 +64,29 @@ fn begin(args: &Args, report: &mut Report) -> Result<()> {
         }
     }
     let count = host.containers_in_use()?;
+    // A dry run has not removed the setting that d7y manages.
+    let obstacle = host.kubelet_obstacle().filter(|_| !(args.dry_run && host.manages_kubelet()));
+    obstacle.iter().for_each(|obstacle| report.warn(obstacle));
+    let is_unused = count == 0 && obstacle.is_none();
     if args.dry_run {
-        report.outcome = if count == 0 { Outcome::Removed } else { Outcome::Draining };
+        report.outcome = if is_unused { Outcome::Removed } else { Outcome::Draining };
         host.files().iter().for_each(|edit| report.change(edit));
         directories().for_each(|directory| report.change(format_args!("remove {directory}")));
         report.message = format!("Nothing was changed (--dry-run). Containers that use d7y: {count}.");
         return Ok(());
     }
-    if count == 0 {
+    if is_unused {
         return host.remove(report);
     }
     host.schedule(report)?;
     report.outcome = Outcome::Draining;
+    if obstacle.is_some() {
+        report.message = format!(
+            "d7y stays installed, because the kubelet still uses its image service. Containers that use d7y: {count}. \
+             {UNINSTALL_UNIT} removes d7y when neither the kubelet nor a container needs it."
+        );
+        return Ok(());
+    }
     report.message = format!(
         "New pods no longer use d7y. Containers that still use it: {count}. {UNINSTALL_UNIT} removes d7y when they are gone."
     );
@@ -99,7 +110,7 @@ fn drain(switch: &Switch, edits: &[Edit], report: &mut Report) -> Result<()> {
 
 /// systemd runs this again after a failure.
 fn finish(report: &mut Report) -> Result<()> {
-    let mut last_count = 0;
+    let (mut last_count, mut last_obstacle) = (0, None);
     loop {
         let lock = state::lock()?;
         let is_selected = Record::load(Path::new("/"))?.is_some_and(|record| record.stage == Stage::Selected);
@@ -108,10 +119,14 @@ fn finish(report: &mut Report) -> Result<()> {
             return Ok(());
         }
         let host = Host::find()?;
-        let count = host.containers_in_use()?;
-        if count == 0 {
+        let (count, obstacle) = (host.containers_in_use()?, host.kubelet_obstacle());
+        if count == 0 && obstacle.is_none() {
             return host.remove(report);
         }
+        if obstacle != last_obstacle {
+            obstacle.iter().for_each(progress);
+        }
+        last_obstacle = obstacle;
         if count != last_count {
             progress(format_args!("Containers that still use d7y: {count}"));
         }
@@ -152,6 +167,22 @@ impl Host {
         Path::new("/etc/d7y/manager.yaml").exists() && host(&self.settings.peer.manager.address) != LOCALHOST
     }
 
+    fn manages_kubelet(&self) -> bool {
+        let kubelet = self.switch.as_ref().and_then(|switch| switch.layout.kubelet.as_ref());
+        kubelet.is_some_and(|kubelet| kubelet.file().is_ok())
+    }
+
+    /// A kubelet whose image service is gone starts no pod, so d7y must stay while a setting made by hand names it.
+    fn kubelet_obstacle(&self) -> Option<String> {
+        let socket = self.settings.snapshotter.image_service();
+        let place = kubelet_reference(Path::new("/"), &socket)?;
+        Some(format!(
+            "the kubelet could start no pod without {}, which is set in {place}; \
+             remove that setting (on k0s, from the worker profile) and restart the kubelet",
+            socket.display()
+        ))
+    }
+
     /// Counts mounts too, for clients that d7y's setup did not configure.
     fn containers_in_use(&self) -> Result<usize> {
         let root = &self.settings.snapshotter.root_directory;
@@ -168,8 +199,9 @@ impl Host {
 
     fn schedule(&self, report: &mut Report) -> Result<()> {
         let after = self.switch.as_ref().map_or("containerd", |switch| &switch.layout.unit);
+        let kubelet = self.switch.as_ref().map_or("kubelet", |switch| &switch.layout.kubelet_unit);
         let text = format!(
-            "[Unit]\nDescription=Removes d7y when its last container is gone\nAfter={after}.service\nStartLimitIntervalSec=0\n\n\
+            "[Unit]\nDescription=Removes d7y when its last container is gone\nAfter={after}.service {kubelet}.service\nStartLimitIntervalSec=0\n\n\
              [Service]\nExecStart={}/d7y uninstall --finish\nRestart=on-failure\nRestartSec=10\n\n\
              [Install]\nWantedBy=multi-user.target\n",
             self.programs.display()

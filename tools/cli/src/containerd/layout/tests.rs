@@ -11,14 +11,19 @@ const SERVICES: Files = &[
 ];
 const IMPORTS: &str = "version = 3\nimports = [\"/x/config-v3.toml.d/*.toml\"]\n";
 
-/// The layout in one line, or the reason why there is none.
-fn detect(files: &[Files]) -> String {
+fn tree(files: &[Files]) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for (path, text) in files.concat() {
         let path = root.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
+    root
+}
+
+/// The layout in one line, or the reason why there is none.
+fn detect(files: &[Files]) -> String {
+    let root = tree(files);
     let line = match Layout::detect(root.path()) {
         Ok(Layout { distribution, config, drop_in, socket, unit, kubelet, .. }) => {
             format!(
@@ -130,5 +135,30 @@ fn unknown_hosts_get_a_reason() {
     ];
     for (files, reason) in table {
         assert!(detect(files).contains(reason), "{}", detect(files));
+    }
+}
+
+#[test]
+fn kubelet_references_to_the_image_service_are_found() {
+    const SET: &str = "imageServiceEndpoint: unix:///run/d7y/images.sock\n";
+    const COMM: (&str, &str) = ("proc/7/comm", "kubelet\n");
+    const RUNNING: (&str, &str) = ("proc/7/cmdline", "kubelet\0--config=/k.yaml\0--config-dir\0/k.d\0");
+    let table: [(Files, Option<&str>); 7] = [
+        (&[], None),
+        (
+            &[COMM, ("proc/7/cmdline", "kubelet\0--image-service-endpoint=unix:///run/d7y/images.sock\0")],
+            Some("its flag --image-service-endpoint"),
+        ),
+        (&[COMM, RUNNING, ("k.yaml", SET)], Some("/k.yaml")),
+        (&[COMM, RUNNING, ("k.d/9.conf", SET)], Some("/k.d/9.conf")),
+        (&[COMM, RUNNING, ("k.yaml", "# imageServiceEndpoint: unix:///run/d7y/images.sock\n")], None),
+        (&[COMM, RUNNING, ("var/lib/kubelet/config.yaml", SET)], None),
+        (&[("var/lib/k0s/kubelet-config.yaml", SET)], Some("/var/lib/k0s/kubelet-config.yaml")),
+    ];
+    for (files, expected) in table {
+        let root = tree(&[files]);
+        let found = kubelet_reference(root.path(), Path::new("/run/d7y/images.sock"));
+        let found = found.map(|found| found.replace(root.path().to_str().unwrap(), ""));
+        assert_eq!(found.as_deref(), expected, "{files:?}");
     }
 }
