@@ -46,7 +46,12 @@ pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>
                      import it again or remove it"
                 )));
             }
-            Err(_) => changes.push(remove(api, image).await?),
+            Err(error) => {
+                return Err(error.context(format!(
+                    "cannot copy {name}, which this node may be unable to pull again, from {source} to {target}; \
+                     try again, or remove the image if it can be pulled"
+                )));
+            }
         }
     }
     if api.is_kubernetes() {
