@@ -46,6 +46,10 @@ fn set_up(args: &Args, report: &mut Report) -> Result<()> {
     let program = std::env::current_exe().context("cannot find the path of d7y")?;
     let _lock = (!args.dry_run).then(state::lock).transpose()?;
     let request = Request::new(args, root)?;
+    if request.has(Role::Manager) || request.has(Role::Scheduler) {
+        // A host without systemd is refused below, except in a dry run.
+        systemd::require_credentials(&systemd::run("systemctl", &["--version"]).unwrap_or_default())?;
+    }
     let plan =
         Plan::new(&request, root, program.parent().context("the path of d7y has no parent directory")?)?;
     if let Some(switch) = &plan.switch {

@@ -16,6 +16,8 @@ const COMMAND_DEADLINE: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// systemd counts the kubelet as started at once. With a bad configuration it exits within this time.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The first systemd with `LoadCredential`.
+const CREDENTIALS_VERSION: u32 = 247;
 
 pub fn is_running() -> bool {
     Path::new("/run/systemd/system").exists()
@@ -23,6 +25,17 @@ pub fn is_running() -> bool {
 
 pub fn require() -> Result<(), Unsupported> {
     is_running().then_some(()).ok_or_else(|| Unsupported("this host does not run systemd".into()))
+}
+
+/// The units of the manager and the scheduler get the cluster's secret as a credential. `version` is the output of `systemctl --version`.
+pub fn require_credentials(version: &str) -> Result<(), Unsupported> {
+    match version.split_whitespace().nth(1).and_then(|number| number.parse::<u32>().ok()) {
+        Some(found) if found < CREDENTIALS_VERSION => Err(Unsupported(format!(
+            "the manager and the scheduler need systemd {CREDENTIALS_VERSION} or newer to read the cluster's secret, and this host has {found}; \
+             run them on another host, and set this one up as a node or a seed"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 pub fn systemctl(words: &[&str]) -> Result<()> {

@@ -194,6 +194,15 @@ fn bad_input_is_refused_before_any_change() {
 }
 
 #[test]
+fn the_control_plane_needs_a_systemd_with_credentials() {
+    let refused = super::systemd::require_credentials("systemd 245 (245.4-4ubuntu3)\n+PAM").unwrap_err();
+    assert!(refused.to_string().contains("this host has 245"), "{refused}");
+    assert!(super::systemd::require_credentials("systemd 247 (247.3-7)\n+PAM").is_ok());
+    // This specifier needs systemd 251.
+    assert!(super::plan::UNITS.iter().all(|(_, _, text)| !text.contains("%d")));
+}
+
+#[test]
 fn daemons_are_told_of_each_other() {
     let (host, journal) = (Host::new(), &mut Journal::default());
     host.set_up("manager scheduler seed --manager m.example", journal);
