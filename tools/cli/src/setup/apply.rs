@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::files::{Content, Edit, Journal, remove_tree, unmount_below};
+use super::markers::Markers;
 use super::paths::UNIT_DIRECTORY;
 use super::plan::Plan;
 use super::report::{Report, progress};
@@ -110,6 +111,7 @@ struct Before {
     /// Directories and links that the daemons will create.
     new_paths: Vec<PathBuf>,
     had_plugin: bool,
+    markers: Markers,
 }
 
 impl Before {
@@ -121,7 +123,7 @@ impl Before {
         new_paths.extend(plan.switch.as_ref().map(Switch::image_fs_link).transpose()?.flatten());
         new_paths.retain(|path| !path.exists());
         let had_plugin = plan.switch.as_ref().map(Switch::has_plugin).transpose()?.unwrap_or_default();
-        Ok(Self { new_units, new_paths, had_plugin })
+        Ok(Self { new_units, new_paths, had_plugin, markers: Markers::read(plan) })
     }
 
     fn restore(&self, plan: &Plan, journal: &mut Journal, restarted: &[String]) -> Result<()> {
@@ -131,9 +133,15 @@ impl Before {
         {
             leave(switch)?;
         }
-        systemd::shut_down(&self.new_units)?;
+        let kept = self.markers.keep_raised(plan, journal);
+        let mut to_stop = self.new_units.clone();
+        if kept.contains(&"d7y-snapshotter") && !to_stop.contains(&"d7y-snapshotter") {
+            to_stop.retain(|unit| *unit != SOCKET_UNIT);
+        }
+        systemd::shut_down(&to_stop)?;
         let mut outcome = journal.roll_back().and(systemctl(&["daemon-reload"]));
-        for service in restarted.iter().filter(|service| !self.new_units.contains(&service.as_str())) {
+        let is_restored = |service: &str| !self.new_units.contains(&service) && !kept.contains(&service);
+        for service in restarted.iter().filter(|service| is_restored(service.as_str())) {
             outcome = outcome.and(systemd::restart(service));
         }
         if self.new_units.contains(&"d7y-peer") {
@@ -141,7 +149,13 @@ impl Before {
                 outcome = outcome.and(unmount_below(path).and_then(|()| remove_tree(path)));
             }
         }
-        outcome.and(switched.map_or(Ok(()), Switch::repair))
+        outcome.and(switched.map_or(Ok(()), Switch::repair))?;
+        ensure!(
+            kept.is_empty(),
+            "the new version of {} stays, because the earlier one cannot open the upgraded data; fix the cause and run d7y setup again",
+            kept.join(" and ")
+        );
+        Ok(())
     }
 }
 

@@ -114,6 +114,11 @@ impl Journal {
         }
     }
 
+    /// Excludes a file from the rollback.
+    pub fn keep(&mut self, path: &Path) {
+        self.files.retain(|(changed, _)| changed != path);
+    }
+
     /// Restores as much as it can, and returns the first error.
     pub fn roll_back(&mut self) -> Result<()> {
         let mut outcome = Ok(());

@@ -6,6 +6,7 @@
 
 mod apply;
 mod files;
+mod markers;
 mod paths;
 mod plan;
 mod report;

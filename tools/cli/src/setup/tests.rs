@@ -148,6 +148,29 @@ fn a_rollback_restores_every_file_and_mode() {
 }
 
 #[test]
+fn a_rollback_keeps_a_daemon_that_has_raised_its_format_marker() {
+    for (marker, peer) in [("1\n", "older"), ("2\n", "d7y-peer")] {
+        let (host, mut journal) = (Host::new(), Journal::default());
+        for name in ["peer", "snapshotter"] {
+            host.write(&format!("usr/local/bin/d7y-{name}"), "older");
+            host.write(&format!("{name}/format"), "1\n");
+        }
+        let mut plan = host.plan_from(NODE, "staging").unwrap();
+        plan.peer.store.directory = host.at("peer");
+        plan.snapshotter.root_directory = host.at("snapshotter");
+        let markers = super::markers::Markers::read(&plan);
+        apply(plan.edits.iter().chain(&plan.runtime_edits), &mut journal);
+        host.write("peer/format", marker);
+        let kept = markers.keep_raised(&plan, &mut journal);
+        journal.roll_back().unwrap();
+        assert_eq!(host.read("usr/local/bin/d7y-peer"), peer);
+        assert_eq!(host.at("etc/d7y/peer.yaml").exists(), kept == ["d7y-peer"]);
+        assert_eq!(host.read("usr/local/bin/d7y-snapshotter"), "older");
+        assert_eq!(host.read(CONFIG), CONTAINERD);
+    }
+}
+
+#[test]
 fn extra_settings_replace_earlier_ones_and_edits_by_hand_stay_without_them() {
     let (host, journal) = (Host::new(), &mut Journal::default());
     let with_extra = format!("{NODE} --peer-config ROOT/extra");
