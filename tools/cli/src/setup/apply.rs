@@ -1,10 +1,10 @@
 //! Carries out a [`Plan`], and restores the previous state when a step fails.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
-use super::files::{Content, Edit, Journal, remove_tree, unmount_below};
+use super::files::{Content, Edit, Journal, count_overlays, remove_tree, unmount_below};
 use super::markers::Markers;
 use super::paths::UNIT_DIRECTORY;
 use super::plan::Plan;
@@ -128,10 +128,12 @@ impl Before {
 
     fn restore(&self, plan: &Plan, journal: &mut Journal, restarted: &[String]) -> Result<()> {
         let switched = plan.switch.as_ref().filter(|switch| restarted.contains(&switch.layout.unit));
-        if let Some(switch) =
-            switched.filter(|switch| !self.had_plugin && systemd::is_active(&switch.layout.unit))
+        let root = &plan.snapshotter.root_directory;
+        // Containers keep running while containerd is down.
+        if let Some(switch) = switched.filter(|_| !self.had_plugin)
+            && (systemd::is_active(&switch.layout.unit) || count_overlays(root)? > 0)
         {
-            leave(switch)?;
+            leave(switch, root)?;
         }
         let kept = self.markers.keep_raised(plan, journal);
         let mut to_stop = self.new_units.clone();
@@ -160,7 +162,7 @@ impl Before {
 }
 
 /// The kubelet may have started pods on d7y since containerd's restart. Their daemons must not be removed.
-fn leave(switch: &Switch) -> Result<()> {
+fn leave(switch: &Switch, root: &Path) -> Result<()> {
     let draining = switch.edits(Stage::Draining, &mut Vec::new()).and_then(|edits| {
         switch.take(Stage::Draining, &edits, &mut Journal::default(), &mut Report::new(false))
     });
@@ -168,7 +170,7 @@ fn leave(switch: &Switch) -> Result<()> {
     if let Err(error) = draining {
         progress(format_args!("warning: {error:#}"));
     }
-    let count = switch.containers_in_use().unwrap_or_default();
+    let count = switch.containers_in_use().or_else(|_| count_overlays(root))?;
     ensure!(
         count == 0,
         "{count} containers started on d7y meanwhile; new pods do not use it; run d7y uninstall"

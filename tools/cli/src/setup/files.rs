@@ -185,6 +185,13 @@ pub fn unmount_below(directory: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Counts the overlay mounts that use a directory below `root`. Each running container has one.
+pub fn count_overlays(root: &Path) -> Result<usize> {
+    let mut overlays = mounts::mount_points_below(Path::new("/"))?;
+    overlays.retain(|mount| mount.stacked.iter().any(|directory| directory.starts_with(root)));
+    Ok(overlays.len())
+}
+
 fn mode(path: &Path) -> Option<u32> {
     fs::metadata(path).ok().map(|meta| meta.mode() & 0o7777)
 }

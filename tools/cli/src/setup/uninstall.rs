@@ -5,9 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_fuse::mounts;
 
-use super::files::{Content, Edit, Journal, remove_tree, unmount_below};
+use super::files::{Content, Edit, Journal, count_overlays, remove_tree, unmount_below};
 use super::paths::{PACKAGED_PROGRAMS, PROGRAM_DIRECTORIES, TMPFILES_PATHS, UNIT_DIRECTORY};
 use super::plan::{self, UNITS};
 use super::report::{Outcome, Report, progress};
@@ -185,11 +184,9 @@ impl Host {
 
     /// Counts mounts too, for clients that d7y's setup did not configure.
     fn containers_in_use(&self) -> Result<usize> {
-        let root = &self.settings.snapshotter.root_directory;
-        let mut overlays = mounts::mount_points_below(Path::new("/"))?;
-        overlays.retain(|mount| mount.stacked.iter().any(|directory| directory.starts_with(root)));
+        let overlays = count_overlays(&self.settings.snapshotter.root_directory)?;
         let containers = self.switch.as_ref().map(Switch::containers_in_use).transpose()?;
-        Ok(containers.filter(|count| *count > 0).unwrap_or(overlays.len()))
+        Ok(containers.filter(|count| *count > 0).unwrap_or(overlays))
     }
 
     /// The installed `d7y` may be too old to finish the uninstall.
