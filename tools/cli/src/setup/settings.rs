@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use d7y_chassis::config::{self, DaemonArgs};
+use d7y_chassis::config::{self, ConfigError, DaemonArgs};
 use d7y_chassis::{DaemonConfig, DaemonName};
 use serde_json::{Value, json};
 
@@ -12,6 +12,7 @@ use super::files::{Content, Edit};
 use super::request::{PEER_PORT, Request, Role, SCHEDULER_PORT};
 use crate::containerd::read;
 use crate::doctor::secrets::{holds_secret, parse};
+use crate::output::Output;
 
 /// One daemon's file as it should be.
 pub struct File {
@@ -19,6 +20,8 @@ pub struct File {
     old: Option<String>,
     /// Whether the old file's own settings are dropped on request.
     is_replaced: bool,
+    /// The node agent publishes the JSON report in a Node condition, so its errors must quote no value.
+    hides_values: bool,
     text: String,
 }
 
@@ -61,7 +64,8 @@ impl File {
             Some((text, value)) if *value == wanted => text.clone(),
             _ => render(&wanted),
         };
-        Ok(Self { daemon, old: old.map(|(text, _)| text), is_replaced: extra.is_some(), text })
+        let hides_values = request.args.output == Output::Json;
+        Ok(Self { daemon, old: old.map(|(text, _)| text), is_replaced: extra.is_some(), hides_values, text })
     }
 
     /// Validates the file as the daemon would. Also tells whether it holds a secret.
@@ -70,9 +74,8 @@ impl File {
         file.write_all(self.text.as_bytes())?;
         let args = DaemonArgs { config: Some(file.path().to_owned()), ..DaemonArgs::default() };
         let loaded = config::load::<C>(name, &args).map_err(|error| {
-            let error = error
-                .to_string()
-                .replace(&*file.path().to_string_lossy(), &format!("/{}", path(self.daemon)));
+            let error = if self.hides_values { without_values(&error) } else { error.to_string() };
+            let error = error.replace(&*file.path().to_string_lossy(), &format!("/{}", path(self.daemon)));
             anyhow!("the settings of {} are not valid: {error}", self.daemon)
         })?;
         let has_secret = holds_secret(&self.text, &serde_json::to_value(&loaded.config)?);
@@ -92,6 +95,18 @@ impl File {
 /// Relative to the root directory.
 pub fn path(daemon: &str) -> String {
     format!("etc/d7y/{}.yaml", daemon.trim_start_matches("d7y-"))
+}
+
+/// Names only the faulty keys. The description of a fault may quote a secret.
+fn without_values(error: &ConfigError) -> String {
+    let places = match error {
+        ConfigError::Faults(faults) => {
+            faults.iter().map(|fault| fault.place.as_str()).collect::<Vec<_>>().join("; ")
+        }
+        ConfigError::Syntax { path, .. } => path.display().to_string(),
+        _ => return error.to_string(),
+    };
+    format!("check {places} (the reasons may quote secrets; d7y setup prints them without -o json)")
 }
 
 /// Sets where the daemon finds the others. Keys that follow from it are set only when it changes, so that the user can edit them.

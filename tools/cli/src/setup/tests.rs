@@ -217,6 +217,15 @@ fn bad_input_is_refused_before_any_change() {
 }
 
 #[test]
+fn json_reports_name_faulty_keys_but_no_values() {
+    let (host, line) = (Host::new(), format!("{NODE} --peer-config ROOT/extra"));
+    host.write("extra", "s3: {keys: [\"ID:s3cret\"]}\n");
+    assert!(host.error(&line).contains("invalid type"), "{}", host.error(&line));
+    let error = host.error(&format!("{line} -o json"));
+    assert!(error.contains("s3.keys") && !error.contains("s3cret"), "{error}");
+}
+
+#[test]
 fn the_control_plane_needs_a_systemd_with_credentials() {
     let refused = super::systemd::require_credentials("systemd 245 (245.4-4ubuntu3)\n+PAM").unwrap_err();
     assert!(refused.to_string().contains("this host has 245"), "{refused}");
