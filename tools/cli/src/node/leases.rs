@@ -37,7 +37,12 @@ impl<'a> Leases<'a> {
 
     pub async fn try_take(&self, slots: usize) -> Result<Turn> {
         let (client, collection) = (self.release.client(), self.release.leases());
-        let all = client.list(&collection, SELECTOR).await?;
+        let mut all = client.list(&collection, SELECTOR).await?;
+        // Any other node may delete such a Lease, so it cannot serve as this node's turn.
+        let is_own_and_stale = |lease: &Value| self.is_own(lease) && is_stale(lease, self.revision);
+        if let Some(index) = all.iter().position(is_own_and_stale) {
+            client.delete(&collection, &all.remove(index)).await?;
+        }
         // A node whose agent was restarted continues, or tries again after its failure.
         if all.iter().any(|lease| self.is_own(lease)) {
             return Ok(Turn::Taken);
@@ -108,4 +113,22 @@ fn holder(lease: &Value) -> &str {
 
 fn failure(lease: &Value) -> Option<&str> {
     lease["metadata"]["annotations"][FAILED].as_str()
+}
+
+/// Whether the Lease records the failure of another revision.
+fn is_stale(lease: &Value, revision: &str) -> bool {
+    failure(lease).is_some_and(|failed| failed != revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failure_of_another_revision_is_stale() {
+        let failed = json!({ "metadata": { "annotations": { FAILED: "a" } } });
+        assert!(is_stale(&failed, "b"));
+        assert!(!is_stale(&failed, "a"));
+        assert!(!is_stale(&json!({ "metadata": {} }), "b"));
+    }
 }
