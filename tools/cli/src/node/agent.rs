@@ -4,7 +4,7 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use d7y_chassis::Backoff;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
@@ -20,6 +20,7 @@ use crate::kubernetes::release::Release;
 const UNINSTALL: &str = "uninstall";
 /// The first and the longest pause before a step is tried again. A thousand waiting nodes send about 150 requests a second.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(20));
+const REMOVED_MEANWHILE: &str = "an earlier uninstall has just removed d7y from this host; starting again";
 
 #[derive(clap::Args, Debug)]
 pub struct Options {
@@ -140,14 +141,19 @@ impl<'a> Agent<'a> {
             return Ok(Report::unsupported(message));
         }
         let (node, manager) = (self.status.node().await?, self.release.manager().await?);
+        // `d7y-uninstall.service` of an earlier release may delete the key and the staged files until `d7y setup` cancels it.
+        let is_key_gone = || key.is_some() && !host::key_file().exists();
         let (staging, [peer, snapshotter]) = match self.stage().await {
             Ok(staged) => staged,
+            Err(_) if is_key_gone() => bail!("{REMOVED_MEANWHILE}"),
             Err(error) => return Ok(Report::failed(&error)),
         };
         let name = node["metadata"]["name"].as_str().unwrap_or_default();
         let configs = ["--peer-config", &peer, "--snapshotter-config", &snapshotter];
         let setup = [&["setup", "node", "--manager", &manager, "--name", name][..], &configs].concat();
         let plan = staging.run(&[&setup[..], &["--dry-run"]].concat()).await;
+        let is_removed = || is_key_gone() || !staging.exists();
+        ensure!(!is_removed(), "{REMOVED_MEANWHILE}");
         if plan.has_failed() || plan.is_unsupported() {
             return Ok(plan);
         }
@@ -166,9 +172,17 @@ impl<'a> Agent<'a> {
         if is_changing {
             self.status.report(State::Installing, "Installing d7y on this node.").await;
         }
-        let report = match new_key.as_deref().map_or(Ok(()), host::write_key) {
-            Ok(()) => staging.run(&setup).await,
-            Err(error) => Report::failed(&error),
+        let report = match is_removed() {
+            true => None,
+            false => Some(match new_key.as_deref().map_or(Ok(()), host::write_key) {
+                Ok(()) => staging.run(&setup).await,
+                Err(error) => Report::failed(&error),
+            }),
+        };
+        // The uninstall may also have finished while `d7y setup` waited for its lock.
+        let Some(report) = report.filter(|report| !(report.has_failed() && is_removed())) else {
+            self.persist(|| leases.release()).await;
+            bail!("{REMOVED_MEANWHILE}");
         };
         // Without a change, only the host's checks can have failed, as they may while it boots.
         ensure!(is_changing || !report.has_failed(), "{}", report.message());

@@ -97,6 +97,11 @@ impl Staging {
         Ok(staging)
     }
 
+    /// Returns false if the end of an earlier uninstall has deleted the copy.
+    pub fn exists(&self) -> bool {
+        PROGRAMS.iter().all(|name| on_host(STAGING).join(name).exists())
+    }
+
     /// Writes a daemon's configuration, and returns its path on the host.
     pub fn write(&self, name: &str, config: &Value) -> Result<String> {
         let path = format!("{STAGING}/{name}");
