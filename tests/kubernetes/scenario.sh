@@ -5,14 +5,18 @@ source "$(dirname "$0")/steps.sh"
 
 step "Push d7y's image, and start a Deployment without d7y"
 publish
-for image in old first app; do make_image $image; done
+for image in old system first app; do make_image $image; done
+await kubectl -n kube-system run system --image registry.test/system:1 --overrides '{"spec": {"nodeName": "n1"}}' --command -- sleep inf
 deploy old old
+kubectl -n kube-system wait --for condition=Ready pod/system --timeout "${TIMEOUT}s" >/dev/null
 old=$(containers old)
 
 step "helm install d7y CHART -n d7y --create-namespace"
 release install
 rolled_out
 for node in n1 n2; do is "$(condition $node status)" = True; done
+# The switch copies the images of kube-system, and does not remove them.
+has registry.test/system:1 cluster on n1 ctr -n k8s.io images ls -q
 await_swarm n1 n2
 has '^n1 +node +valid' in_manager d7y cluster hosts
 

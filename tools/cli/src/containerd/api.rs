@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use containerd_client::Client;
 use containerd_client::services::v1::snapshots::StatSnapshotRequest;
 use containerd_client::services::v1::{
-    CreateRequest, DeleteRequest, Info, ListContentRequest, ListNamespacesRequest, ReadContentRequest,
-    UpdateRequest,
+    Container, CreateRequest, DeleteRequest, Info, ListContainersRequest, ListContentRequest,
+    ListNamespacesRequest, ReadContentRequest, UpdateRequest,
 };
 use prost_types::FieldMask;
 use tonic::transport::Channel;
@@ -24,6 +24,8 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// containerd's own limit of a manifest or an image configuration.
 const MAX_DOCUMENT_BYTES: usize = 4 << 20;
+/// A container record holds its whole OCI specification, and a node may have a thousand.
+const MAX_LIST_BYTES: usize = 256 << 20;
 /// containerd ends a lease after this time if the command was killed.
 const LEASE_LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -97,6 +99,12 @@ impl Api {
         let delete = DeleteRequest { id: self.lease.take().unwrap_or_default(), sync: true };
         self.client().leases().delete(self.request(delete)).await.context("cannot delete a lease")?;
         Ok(())
+    }
+
+    pub async fn containers(&self) -> Result<Vec<Container>> {
+        let mut client = self.client().containers().max_decoding_message_size(MAX_LIST_BYTES);
+        let listed = client.list(self.request(ListContainersRequest::default())).await;
+        Ok(listed.context("cannot list containerd's containers")?.into_inner().containers)
     }
 
     /// The labels of every blob in the content store, by digest.

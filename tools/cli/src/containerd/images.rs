@@ -4,7 +4,7 @@
 //! snapshotter, to lazy images and with `discard_unpacked_layers`. The kubelet sees such an image as present and never pulls it again.
 //! An image is *forgotten* if containerd has it but the CRI plugin does not list it, because the snapshotter was down when it started.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -22,6 +22,8 @@ pub const SNAPSHOT_LABEL: &str = "containerd.io/gc.ref.snapshot.";
 /// On a manifest that came from a registry.
 const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
 const PINNED_LABEL: &str = "io.cri-containerd.pinned";
+/// On a container of a pod.
+const NAMESPACE_LABEL: &str = "io.kubernetes.pod.namespace";
 /// Indexes within indexes.
 const MAX_INDEX_DEPTH: usize = 4;
 /// The CRI plugin hears of a new image by an event, a moment after containerd lists it.
@@ -103,6 +105,14 @@ pub async fn forgotten<'a>(api: &Api, images: &'a [Image]) -> Result<Vec<&'a Ima
     Ok(found)
 }
 
+/// The names of the images that containers in `kube-system` use. Init containers count, because they run again after a reboot.
+pub async fn of_system_pods(api: &Api) -> Result<HashSet<String>> {
+    let mut containers = api.containers().await?;
+    containers
+        .retain(|container| container.labels.get(NAMESPACE_LABEL).is_some_and(|name| name == "kube-system"));
+    Ok(containers.into_iter().map(|container| container.image).collect())
+}
+
 impl Image {
     /// A tag if it has one.
     pub fn name(&self) -> &str {
@@ -114,9 +124,11 @@ impl Image {
     }
 
     /// Whether the image may not be pullable. containerd pulls the pause image without the kubelet's credentials.
-    pub fn must_stay(&self, settings: &CriSettings) -> bool {
+    /// A pull may need the node's network, which the `system` images ([`of_system_pods`]) provide.
+    pub fn must_stay(&self, settings: &CriSettings, system: &HashSet<String>) -> bool {
+        let is_system = self.names().any(|name| system.contains(name));
         let is_pinned = self.records.iter().any(|record| record.labels.contains_key(PINNED_LABEL));
-        self.is_only_here() || is_pinned || self.is_sandbox(settings)
+        self.is_only_here() || is_pinned || is_system || self.is_sandbox(settings)
     }
 
     pub fn is_only_here(&self) -> bool {

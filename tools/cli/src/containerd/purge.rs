@@ -7,9 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use containerd_client::services::v1::snapshots::{Info, ListSnapshotsRequest, RemoveSnapshotRequest};
-use containerd_client::services::v1::{
-    Container, ListContainersRequest, ListTasksRequest, UpdateContainerRequest,
-};
+use containerd_client::services::v1::{Container, ListTasksRequest, UpdateContainerRequest};
 use containerd_client::types::v1::Status;
 use prost_types::FieldMask;
 
@@ -20,8 +18,6 @@ use super::stanza::{CriSettings, NAME};
 
 /// A Kubernetes container without a task that is younger than this may be about to start.
 const START_WINDOW: Duration = Duration::from_secs(30);
-/// A container record holds its whole OCI specification, and a node may have a thousand.
-const MAX_LIST_BYTES: usize = 256 << 20;
 
 /// Kubernetes never restarts a container that has exited. Other clients do, so their stopped containers count.
 pub async fn containers_in_use(api: &Api) -> Result<usize> {
@@ -86,9 +82,7 @@ async fn list(api: &Api) -> Result<Vec<Info>> {
 }
 
 async fn containers(api: &Api) -> Result<Vec<Container>> {
-    let mut client = api.client().containers().max_decoding_message_size(MAX_LIST_BYTES);
-    let listed = client.list(api.request(ListContainersRequest::default())).await;
-    let mut containers = listed.context("cannot list containerd's containers")?.into_inner().containers;
+    let mut containers = api.containers().await?;
     containers.retain(|container| container.snapshotter == NAME && !container.snapshot_key.is_empty());
     Ok(containers)
 }

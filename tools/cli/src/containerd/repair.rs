@@ -33,10 +33,10 @@ pub async fn all(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
 /// Copies the stranded images that must stay, and reloads the forgotten ones. After this a pod sandbox can start.
 pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
     let (images, mut changes) = (affected(api).await?, Vec::new());
-    let target = &settings.snapshotter;
+    let (target, system) = (&settings.snapshotter, images::of_system_pods(api).await?);
     for image in images::stranded(api, &images, settings).await? {
         let source = image.snapshotters.iter().find(|name| *name != target);
-        let Some(source) = source.filter(|_| image.must_stay(settings)) else { continue };
+        let Some(source) = source.filter(|_| image.must_stay(settings, &system)) else { continue };
         let name = image.name();
         match copy(api, image, source, target).await {
             Ok(()) => changes.push(format!("copy the image {name} from {source} to {target}")),
