@@ -147,9 +147,13 @@ served_once() {
     is "$served" -ge "$layer" -a "$served" -lt "$((layer * 11 / 10))"
 }
 
+# is_clean NODE: the node answers, and has nothing of d7y outside an installed package.
 is_clean() {
     # shellcheck disable=SC2016 # The node's shell expands the patterns.
-    is -z "$(cluster on "$1" bash -c 'ls -d /{etc,run,var/lib}/d7y /usr/local/bin/d7y* /etc/systemd/system/d7y*
+    is "$(cluster on "$1" bash -c 'ls -d /{etc,run,var/lib}/d7y /usr/local/bin/d7y* /etc/systemd/system/{d7y*,*.service.d/d7y.conf} \
+            /etc/tmpfiles.d/d7y.conf /var/lib/containerd/io.containerd.snapshotter.v1.d7y
+        [ -e /usr/bin/d7y ] || ls /usr/lib/tmpfiles.d/d7y.conf
         grep -l d7y /etc/containerd/config.toml /var/lib/kubelet/config.yaml
-        grep -E "/(run|var/lib)/d7y[/ ]" /proc/mounts' 2>/dev/null)"
+        grep -E "/(run|var/lib)/d7y[/ ]" /proc/mounts
+        echo checked' 2>/dev/null)" = checked
 }
