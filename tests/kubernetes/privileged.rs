@@ -3,6 +3,10 @@
 use std::process::{Command, Stdio};
 
 fn run(script: &str, settings: &[(&str, &str)]) {
+    if !std::path::Path::new("/sys/fs/cgroup/memory").is_dir() {
+        d7y_skip::test("cgroup v1");
+        return;
+    }
     if crate::tool("kubelet").is_none() {
         return;
     }

@@ -42,6 +42,10 @@ pub fn run(command: &str, args: &[String]) -> Result<ExitCode> {
 pub fn kubernetes_demo(args: &[String]) -> Result<ExitCode> {
     ensure!(args.len() == 1, "cargo xtask demo --kubernetes takes no other option");
     ensure!(run::is_root(), "cargo xtask demo creates network namespaces and mounts: run it as root");
+    ensure!(
+        Path::new("/sys/fs/cgroup/memory").is_dir(),
+        "the demo's Kubernetes cluster needs cgroup v1, and this machine has only v2; run cargo xtask demo without --kubernetes"
+    );
     packages::ensure(&[packages::BUILD, packages::RIG, packages::KUBERNETES].concat())?;
     let tools = setup::kubernetes()?;
     // Programs that are already built can be named as for the scenario itself.
