@@ -244,7 +244,8 @@ impl BackToSource {
     pub fn refusal(&self, task: TaskId, now: Moment) -> Option<OpenFailure> {
         let case = self.cases.get(&task)?;
         let did_not_help = case.delay > self.policy.first_pause_after_a_read() && now < case.not_before;
-        let unknown = || OpenFailure::new(FailureCode::Unavailable, "the origin did not help a moment ago");
+        let unknown =
+            || OpenFailure::new(FailureCode::Unavailable, "a recent attempt to read the origin again failed");
         let failure = || case.failure.as_ref().map_or_else(unknown, |(failure, _)| failure.clone());
         (case.has_changed(now) || did_not_help).then(failure)
     }

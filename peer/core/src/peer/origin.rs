@@ -115,16 +115,16 @@ impl Core {
         }
         let Some(len) = self.tasks.get(&id).map(|task| task.len).filter(|_| !stock.is_whole) else {
             // It has the data, of which nobody can be sent anything.
-            return refuse("this node lacks frames of it, too");
+            return refuse("this node does not have the compressed chunks either");
         };
         if let Some(failure) = self.cases.refusal(id, self.now) {
             return Err(failure);
         }
         if let Some(Run { stage: Stage::Reading { has_resigned: true, .. }, .. }) = self.runs.get(&id) {
-            return refuse("this peer has no room for it");
+            return refuse("this peer's store has no free space for the content");
         }
         if self.role == Role::Node && self.directory.is_held_by_somebody(id) {
-            return refuse("this node does not have all of it either");
+            return refuse("this node does not have all of the content either");
         }
         if self.cases.is_waiting(id, self.now) {
             // Both want it: one of the two goes.
