@@ -66,10 +66,10 @@ impl Engine {
         // The token that it was lent for the layer's metadata may have ended since.
         let grant = if layer.has_spans() { self.grant_for(peer, content).await } else { None };
         let Err(error) = self.upstream.ask_to_read(address, content, first, grant).await else {
-            tracing::debug!(layer = %task, peer = address, "another peer sees to what no peer holds");
+            tracing::debug!(layer = %task, peer = address, "another peer will download the missing pieces");
             return Consent::SeesToIt;
         };
-        tracing::debug!(layer = %task, peer = address, error = chain(&error), "it does not read the origin again");
+        tracing::debug!(layer = %task, peer = address, error = chain(&error), "a peer did not agree to read the origin again");
         match error {
             NoConsent::Refused(_) => Consent::Refuses,
             NoConsent::Unanswered(_) => Consent::Silent,
@@ -102,7 +102,7 @@ impl Engine {
     /// Under each of the task's names, until one helps.
     async fn read_again(&self, layer: &Arc<Layer>, pieces: Range<u32>) -> Result<(), OpenFailure> {
         let (_under_way, task) = (self.under_way(), layer.digest());
-        tracing::warn!(layer = %task, "no peer holds what is waited for; reading the origin again");
+        tracing::warn!(layer = %task, "no peer has the requested pieces; reading the origin again");
         let mut refused = None;
         for name in self.names.of(layer.reference()) {
             let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
@@ -114,7 +114,7 @@ impl Engine {
             }
         }
         let Some(failure) = refused else { return Ok(()) };
-        tracing::warn!(layer = %task, error = failure.message, "the origin did not help");
+        tracing::warn!(layer = %task, error = failure.message, "failed to download the missing pieces from the origin");
         Err(failure)
     }
 
@@ -126,7 +126,7 @@ impl Engine {
         if let Ok(Ok(false)) = tokio::task::spawn_blocking(files).await
             && let Err(error) = self.replace_index(layer).await
         {
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "a damaged index is not replaced");
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to replace a damaged index");
         }
         let (store, checked) = (self.store.clone(), layer.clone());
         let check = move || {
@@ -139,7 +139,7 @@ impl Engine {
         match tokio::task::spawn_blocking(check).await {
             Ok(Ok(lost)) => drop(self.refetch(layer, lost).await),
             Ok(Err(error)) => {
-                tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer cannot be checked");
+                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a layer");
             }
             Err(_) => {}
         }

@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use regex::RegexSet;
 use url::{Position, Url};
 
-pub const BLOCKED: &str = "this URL is listed under proxy.block";
+pub const BLOCKED: &str = "this URL is blocked by proxy.block";
 
 #[derive(Default)]
 pub struct Blocklist(RwLock<RegexSet>);

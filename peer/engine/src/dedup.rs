@@ -53,7 +53,7 @@ impl Dedup {
         });
         let found = found.await.unwrap_or(0);
         let us = began.elapsed().as_micros() as u64;
-        tracing::debug!(layer = %layer.digest(), found, us, "looked for its chunks in other layers");
+        tracing::debug!(layer = %layer.digest(), found, us, "searched other layers for this layer's chunks");
         if found > 0 && self.background {
             self.take_soon(layer);
         }

@@ -166,7 +166,9 @@ impl Download {
             let event = match self.delivery.awaits(clock::now()) {
                 Await::Done => return Ok(None),
                 Await::Failed => {
-                    return Err(io::Error::other("neither the swarm nor the origin gives the file"));
+                    return Err(io::Error::other(
+                        "failed to download the file from both the swarm and the origin",
+                    ));
                 }
                 Await::Swarm(patience) => {
                     self.origin = None;
@@ -222,7 +224,7 @@ impl Download {
                 tracing::warn!(
                     url,
                     error,
-                    "the swarm does not give a file; its origin is asked for the rest"
+                    "failed to download a file from the swarm; requesting the rest from the origin"
                 );
                 self.swarm = stream::pending().boxed();
                 self.delivery.swarm_failed();
@@ -241,7 +243,7 @@ impl Download {
                     tracing::warn!(
                         url,
                         ?stall,
-                        "the swarm brings nothing of a file; its origin is asked as well"
+                        "the download of a file from the swarm has stalled; requesting it from the origin too"
                     );
                 }
                 if !self.has_begun && stall == Stall::Silent {
@@ -257,7 +259,11 @@ impl Download {
                 return Some(bytes.slice(self.delivery.origin_brought(at, bytes.len())));
             }
             Stir::Origin(Some(Err(error))) => {
-                tracing::warn!(url, error = chain(&error), "the origin does not give the rest of a file");
+                tracing::warn!(
+                    url,
+                    error = chain(&error),
+                    "failed to download the rest of a file from the origin"
+                );
                 self.origin = None;
                 self.delivery.origin_failed(clock::now());
             }
@@ -303,13 +309,16 @@ impl Download {
         }
         tracing::error!(
             url = self.file.without_query(),
-            "a file has another digest than its origin says; it is cut off"
+            "a file does not match the digest that its origin reported; aborting the response"
         );
         self.all.spoiled.lock().put(self.task, ());
         let store = self.all.engine.store.clone();
         if let Some(bad) = store.layer(self.task).filter(|_| self.origin_bytes == 0) {
             let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&bad)).await;
         }
-        Err(io::Error::new(io::ErrorKind::InvalidData, "the file has another digest than its origin says"))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file does not match the digest that its origin reported",
+        ))
     }
 }

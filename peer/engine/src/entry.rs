@@ -221,7 +221,7 @@ impl Engine {
         }
         if let Some(known) = self.known(task).await {
             if !is_as_named(&known, content) {
-                let problem = "the image's config gives this layer another diff id than its bytes have";
+                let problem = "the layer's content does not match the diff id in the image's config";
                 return Err(OpenFailure::new(FailureCode::Misnamed, problem));
             }
             self.rechecker.start(&known);
@@ -277,10 +277,10 @@ impl Engine {
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
             () = reporter.given_up() => {
-                Err(OpenFailure::new(FailureCode::Unavailable, "nobody gave it in time, and it is pulled in another way"))
+                Err(OpenFailure::new(FailureCode::Unavailable, "no source supplied the layer in time, so it is pulled another way"))
             }
             () = reporter.deserted() => {
-                Err(OpenFailure::new(FailureCode::Unavailable, "nobody waits for it any more"))
+                Err(OpenFailure::new(FailureCode::Unavailable, "the download was cancelled because no client waits for it"))
             }
         };
         let outcome = match obtained {
@@ -296,7 +296,7 @@ impl Engine {
                 Outcome::Ready(ready)
             }
             Err(failure) => {
-                tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "layer cannot be opened");
+                tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to open a layer");
                 // What is wrong with the layer itself another reader finds, too: the lease stays, and who asks is told. A node that
                 // is logged in comes back at once and brings a token.
                 let waits_for_token = self.config.seed && failure.code == FailureCode::Unauthorized;
@@ -324,7 +324,7 @@ impl Engine {
         {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "no file of an application can be evicted"
+                "failed to evict files to meet an application's quota"
             );
         }
     }
@@ -340,7 +340,9 @@ impl Engine {
             let (this, content, stopping) = (self.clone(), content.clone(), self.tasks.shutdown().stopping());
             self.tasks.spawn("have a layer shown", OnEnd::Expected, async move {
                 let looking = this.look_at_registry(&content, asker, &reporter);
-                let ended = || OpenFailure::new(FailureCode::Unavailable, "the registry is not looked at");
+                let ended = || {
+                    OpenFailure::new(FailureCode::Unavailable, "the check at the registry was interrupted")
+                };
                 let looked = tokio::select! {
                     looked = stopping.run_until_cancelled(looking) => looked.unwrap_or_else(|| Err(ended())),
                     () = reporter.deserted() => Err(ended()),
@@ -363,7 +365,7 @@ impl Engine {
             reporter.follow(progress).await;
         }
         let gone = || {
-            let problem = "it could not be read under its other name; ask again";
+            let problem = "failed to download the layer under another name; try again";
             OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) }
         };
         let known =
@@ -375,10 +377,10 @@ impl Engine {
             if self.config.seed {
                 let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&known)).await;
             }
-            let problem = "its index is from before 2026-12-19 and has nothing by which a registry could show it; ask again";
+            let problem = "the layer's index was built before 2026-12-19 and cannot be checked against a registry; try again";
             return Err(OpenFailure::new(FailureCode::Unavailable, problem));
         }
-        tracing::info!(layer = %task, registry = content.host(), "another registry has shown that it has the layer");
+        tracing::info!(layer = %task, registry = content.host(), "verified that another registry has the layer");
         Ok(known)
     }
 

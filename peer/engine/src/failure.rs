@@ -55,7 +55,7 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
 
 /// The failure of an imported file that cannot be had.
 pub fn not_held() -> OpenFailure {
-    let problem = "no peer in reach has an imported file with this digest; import it again where the file is";
+    let problem = "no reachable peer has an imported file with this digest; import it again on a host that has the file";
     OpenFailure::new(FailureCode::NotFound, problem)
 }
 

@@ -127,7 +127,7 @@ impl Upstream {
         let id = stream.peer_id().clone();
         self.seeds.heard(&parent.address, &id);
         if id == *self.identity.name() {
-            return Err(gives_up("it is this very peer under another address").into());
+            return Err(gives_up("the parent is this peer itself under another address").into());
         }
         reporter.follows([id.to_string()]);
         let mut staged = match begun {
@@ -214,7 +214,7 @@ impl Upstream {
             stream.limit_silence(if is_at_work { SILENT_READER } else { IDLE_TIMEOUT });
             match said {
                 Opened::Staged { .. } if relay.is_none() => {
-                    return Err(gives_up("it sends pieces that another peer was to send").into());
+                    return Err(gives_up("the parent sent pieces that another peer should have sent").into());
                 }
                 Opened::Staged { number, record, frame } => {
                     let wire_bytes = stream.frame_wire_bytes();
@@ -233,14 +233,17 @@ impl Upstream {
                     reporter.parent_supplied();
                 }
                 Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
-                    return Err(gives_up("too many peers wait for each other one behind the other").into());
+                    return Err(gives_up("the chain of peers that wait for each other is too long").into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
                 Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal),
                 Opened::Index(sealed) => return Ok(sealed),
                 // Another peer's pieces begin with the first.
                 Opened::PiecesAt(_) if !staged.staging.is_empty() => {
-                    return Err(gives_up("it names another peer for pieces of which it has sent some").into());
+                    return Err(gives_up(
+                        "the parent redirected to another peer after it had sent some pieces",
+                    )
+                    .into());
                 }
                 Opened::PiecesAt(address) => {
                     // Whoever takes them has ended when it does not listen any more.
@@ -419,7 +422,7 @@ impl Upstream {
             _ => {
                 return Err(OpenFailure::new(
                     FailureCode::Unavailable,
-                    "it is only opening the content itself",
+                    "the parent does not have the content yet",
                 ));
             }
         };
@@ -455,8 +458,7 @@ impl Upstream {
             let is_file = content.is_verbatim();
             if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
             {
-                let problem =
-                    "the index that a parent sent is of other content, or the image's config is wrong";
+                let problem = "a parent sent the index of different content, or the image's config is wrong";
                 return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
             }
             let committed = this.store.commit(&staging, &index, &sealed);

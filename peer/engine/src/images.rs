@@ -110,13 +110,15 @@ impl Images {
             let bytes = layer.kept_bytes();
             match self.store.drop_damaged(&layer) {
                 Ok(true) => {
-                    tracing::info!(layer = %digest, bytes, "no image has the layer any more; it is dropped");
+                    tracing::info!(layer = %digest, bytes, "removed a layer that no image uses any more");
                     ever.remove(digest);
                     dropped.push(Arc::downgrade(&layer));
                 }
-                Ok(false) => tracing::debug!(layer = %digest, "no image has the layer, and it is mounted"),
+                Ok(false) => {
+                    tracing::debug!(layer = %digest, "keeping a layer that no image uses because it is mounted")
+                }
                 Err(error) => {
-                    tracing::warn!(layer = %digest, error = chain(&error), "a layer of no image cannot be dropped");
+                    tracing::warn!(layer = %digest, error = chain(&error), "failed to remove a layer that no image uses");
                 }
             }
         }
@@ -130,7 +132,7 @@ impl Images {
     fn remember(&self, layers: &BTreeSet<Sha256Digest>) {
         let text: String = layers.iter().map(|layer| format!("{layer}\n")).collect();
         if let Err(error) = durable::replace(&self.file, text.as_bytes(), Readers::None) {
-            tracing::debug!(%error, "it is not on disk which layers images have");
+            tracing::debug!(%error, "failed to save the list of layers that images use");
         }
     }
 }

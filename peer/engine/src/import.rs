@@ -36,7 +36,7 @@ impl Engine {
             let kept = tokio::task::spawn_blocking(move || engine.keep_import(&file, &from, &reports)).await;
             let kept = kept.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)));
             if let Ok(ready) = &kept {
-                tracing::info!(%task, bytes = ready.content_bytes(), "a file is imported");
+                tracing::info!(%task, bytes = ready.content_bytes(), "imported a file");
                 this.cluster.announce(task, inventory_state(ready));
                 this.haves.announce_all(ready);
             }
@@ -104,7 +104,7 @@ impl Engine {
                     // A mark that is lost costs one more check.
                     return store.mark_proven(&task, VERIFIED).ok();
                 }
-                tracing::warn!(task = %task.digest(), "the copy of an imported file has another digest, and is dropped");
+                tracing::warn!(task = %task.digest(), "removing a copy of an imported file that does not match its digest");
                 store.drop_damaged(&task).ok().map(drop)
             };
             let _ = tokio::task::spawn_blocking(check).await;

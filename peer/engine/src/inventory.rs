@@ -25,7 +25,7 @@ impl Engine {
             // A task that is being opened is announced before the store has it.
             let is_here = |task| self.openings.running(task).is_some() || self.store.layer(task).is_some();
             for task in gone.into_iter().filter(|task| !is_here(*task)) {
-                tracing::debug!(layer = %task, "the layer has gone from the store");
+                tracing::debug!(layer = %task, "the layer is no longer in the store");
                 self.cluster.announce(task, State::None);
             }
         }

@@ -103,7 +103,10 @@ impl Logins {
         let too_many = known.len().saturating_sub(MAX_LOGINS);
         known.drain(..too_many);
         if let Err(error) = durable::replace(&self.file, &seal(&self.key, &known), Readers::None) {
-            tracing::warn!(error = chain(&error), "logins of pulls are not kept over a restart");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to save the registry credentials of image pulls; a restart will lose them"
+            );
         }
         true
     }

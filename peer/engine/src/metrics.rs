@@ -129,46 +129,47 @@ impl Metrics {
         let m = &metrics;
         registry.register_family(
             "received_bytes",
-            "Bytes as transferred, by where they came from",
+            "Bytes received, as transferred, by source",
             &m.received_bytes,
         );
         registry.register_family(
             "received_chunks",
-            "Verified chunks, by where they came from",
+            "Verified chunks received, by source",
             &m.received_chunks,
         );
-        registry.register("uploaded_bytes", "Bytes of frames sent to other peers", m.uploaded_bytes.clone());
+        registry.register("uploaded_bytes", "Chunk bytes sent to other peers", m.uploaded_bytes.clone());
         registry.register(
             "refused_tickets",
-            "Requests of other peers for a private layer that were refused: an Open with a wrong ticket, or any for pieces without a right one",
+            "Requests from other peers for a private layer that were refused because the ticket was wrong or missing",
             m.refused_tickets.clone(),
         );
-        registry.register_family("rejected_chunks", "Chunks that failed their digest", &m.rejected_chunks);
+        registry.register_family("rejected_chunks", "Chunks that failed verification", &m.rejected_chunks);
         registry.register(
             "hedged_chunks",
-            "Chunks that a read waited for and that were asked of a second parent, because the first one stalled",
+            "Chunks that a waiting read requested from a second parent because the first parent stalled",
             m.hedged_chunks.clone(),
         );
         m.register_disk(registry);
         registry.register_family(
             "layers_opened",
-            "Layers whose index became known, by how; of the ingested ones, published had an index in the registry, and without_toc a table of contents of no use",
+            "Layers opened, by outcome. Among the ingested layers, published counts those with an index \
+             in the registry, and without_toc those with an unusable table of contents",
             &m.layers_opened,
         );
         registry.register(
             "store_full",
-            "Chunks served without being kept: the disk is full",
+            "Chunks served without being cached because the store is full",
             m.store_full.clone(),
         );
         m.register_origins(registry);
         registry.register(
             "waiting_reads",
-            "Reads that wait for chunks now: the queue's depth",
+            "Reads that are currently waiting for chunks",
             m.waiting_reads.clone(),
         );
         registry.register(
             "store_limit_bytes",
-            "What the store may take (store.limit)",
+            "Size limit of the store in bytes (store.limit)",
             m.store_limit_bytes.clone(),
         );
         registry.register(
@@ -178,68 +179,68 @@ impl Metrics {
         );
         registry.register(
             "scheduler_connected",
-            "1 while the scheduler session is up",
+            "1 while the peer is connected to a scheduler",
             m.scheduler_connected.clone(),
         );
         registry.register(
             "parked_descriptors",
-            "FUSE descriptors kept for snapshotters that may die",
+            "FUSE descriptors held for the snapshotter, so that mounts survive its restart",
             m.parked_descriptors.clone(),
         );
-        registry.register("store_bytes", "Bytes that the store takes on disk", m.store_bytes.clone());
-        registry.register("demand_wait_seconds", "How long reads of missing data waited", demand_wait);
+        registry.register("store_bytes", "Bytes that the store uses on disk", m.store_bytes.clone());
+        registry.register("demand_wait_seconds", "Time that reads waited for missing data", demand_wait);
         metrics
     }
 
     fn register_origins(&self, registry: &mut Registry) {
         registry.register_family(
             "proxied_requests",
-            "Requests to the proxy and the hub's endpoint, by what became of them",
+            "Requests to the proxy and the hub endpoint, by outcome",
             &self.proxied_requests,
         );
         registry.register(
             "offline_answers",
-            "Requests for manifests and blobs that the mirror answered by what it had kept, because their registry was away",
+            "Manifest and blob requests that the mirror answered from its cache because the registry was unreachable",
             self.offline_answers.clone(),
         );
         registry.register(
             "hedged_downloads",
-            "Times that the origin was asked for the rest of a proxied file, because the swarm stalled, failed or was far behind",
+            "Proxied downloads that requested the rest of the file from the origin because the swarm stalled, failed or was too slow",
             self.hedged_downloads.clone(),
         );
         registry.register(
             "origin_budget_wait_seconds",
-            "Time that requests to origins have waited for the scheduler's originBudgets, added up",
+            "Total time that origin requests waited for the scheduler's originBudgets",
             self.origin_budget_wait.clone(),
         );
         registry.register(
             "shed_priorities",
-            "Priorities of which no new file is begun, for shedding.delay: 0, 1 for low, 2 for normal too",
+            "Priorities for which new file downloads are paused (shedding.delay): 0 for none, 1 for low, 2 for low and normal",
             self.shed_priorities.clone(),
         );
         registry.register(
             "origin_refills",
-            "Layers read again from the origin for want of parents",
+            "Layers read again from the origin because no parent had the data",
             self.origin_refills.clone(),
         );
         registry.register(
             "bad_replies",
-            "Replies of origins that were too long, cut, or of another digest than the layer's; it is read again",
+            "Origin responses that were too long, truncated or did not match the digest, and caused a retry",
             self.bad_replies.clone(),
         );
         registry.register(
             "lease_handovers",
-            "Reads of origins that this peer has left to another one, because nothing came, too little, a bad reply, or it had no room",
+            "Origin downloads that this peer handed to another peer because of a stalled, slow or bad response, or a full store",
             self.lease_handovers.clone(),
         );
         registry.register_family(
             "origin_requests",
-            "Requests sent to registries, those for tokens included",
+            "Requests sent to registries, including token requests",
             &self.origin_requests,
         );
         registry.register_family(
             "origin_bytes",
-            "Bytes received from registries, whatever became of them",
+            "Bytes received from registries, including discarded bytes",
             &self.origin_bytes,
         );
     }
@@ -247,27 +248,27 @@ impl Metrics {
     fn register_disk(&self, registry: &mut Registry) {
         registry.register(
             "evicted_layers",
-            "Layers removed from the store to make room for others",
+            "Layers evicted from the store to free space",
             self.evicted_layers.clone(),
         );
         registry.register(
             "reused_bytes",
-            "Bytes of frames that were not fetched: another layer of this node has the same chunks",
+            "Bytes that were not downloaded because another layer on this node has the same chunks",
             self.reused_bytes.clone(),
         );
         registry.register(
             "damaged_chunks",
-            "Chunks, frames and files of layers on this node's disk that were found damaged; mended or not served",
+            "Corrupt chunks, frames and layer files found on this node's disk. They are repaired or not served",
             self.damaged_chunks.clone(),
         );
         registry.register(
             "scrubbed_bytes",
-            "Bytes that were read from this node's disk again to find damage",
+            "Bytes that the scrub read from disk to check for corruption",
             self.scrubbed_bytes.clone(),
         );
         registry.register(
             "scrub_finished_timestamp_seconds",
-            "When all layers on this node's disk had been read again last, as Unix time; 0 before the first time",
+            "Unix time at which the last scrub of the store finished, or 0 before the first",
             self.scrub_finished.clone(),
         );
     }

@@ -138,7 +138,7 @@ impl Engine {
         match &received {
             Ok(_) => self.metrics.opened(opened::RECEIVED),
             Err(refusal) => {
-                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "it does not give the layer");
+                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "failed to get the layer from a parent");
             }
         }
         received
@@ -164,7 +164,7 @@ impl Engine {
                     self.access.note_ticket_wanted(content);
                     let Some(kind) = untried.next() else {
                         self.access.forget_key(content);
-                        let problem = "the parent has other content than this peer's origin";
+                        let problem = "the parent's content differs from the content at this peer's origin";
                         return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
                     };
                     let key = reporter.while_working(self.access.key_by(content, *kind)).await;
@@ -292,7 +292,7 @@ impl Engine {
 
     async fn hand_over(&self, content: &Content, reporter: &Reporter) {
         let (task, origin) = (content.task(), content.host());
-        tracing::warn!(layer = %task, origin, "too little of use comes from the origin; another peer reads it instead");
+        tracing::warn!(layer = %task, origin, "the download from the origin makes too little progress; handing it to another peer");
         self.metrics.lease_handovers.inc();
         self.cluster.announce(task, State::None);
         reporter.meter.settle().await;

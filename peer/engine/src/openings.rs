@@ -156,7 +156,7 @@ impl Openings {
                     passing: true,
                     ..OpenFailure::new(
                         FailureCode::Unavailable,
-                        "it is being read under another name; ask again",
+                        "the content is being downloaded under another name; try again",
                     )
                 });
             }
@@ -164,7 +164,7 @@ impl Openings {
             return Ok(Join::Follow(opening.progress.clone()));
         }
         if openings.running() >= MAX_OPENINGS {
-            let problem = "this peer has too many downloads under way; try again";
+            let problem = "this peer has too many downloads in progress; try again";
             return Err(OpenFailure::new(FailureCode::Unavailable, problem));
         }
         let (progress, reporter) = Reporter::new(asker == Asker::Local);
@@ -241,7 +241,7 @@ impl Openings {
             opening.given_up.cancel();
         }
         Supply::NotShown(match refused.is_empty() {
-            true => "neither the origin nor a peer has sent anything".into(),
+            true => "neither the origin nor a peer has sent any data".into(),
             false => refused,
         })
     }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 /// Of a name that a client has chosen.
 const MAX_SHOWN_CHARS: usize = 64;
 pub const SHED: &str =
-    "this node is short of processor, and begins no file of this priority (shedding.delay)";
+    "this node's CPU is overloaded, so new downloads of this priority are paused (shedding.delay)";
 
 #[derive(Debug)]
 pub struct Priorities {
@@ -43,7 +43,7 @@ impl Priorities {
             names.sort_unstable();
             let application: String = application.chars().take(MAX_SHOWN_CHARS).collect();
             format!(
-                "the application {application:?} has no limits: this peer knows only {}",
+                "no limits apply to the application {application:?}: this peer knows only {}",
                 names.join(", ")
             )
         })

@@ -220,7 +220,10 @@ impl Engine {
         failures.sort();
         failures.dedup();
         for error in failures {
-            tracing::warn!(error, "a proof of access is not renewed; without it no new container starts");
+            tracing::warn!(
+                error,
+                "failed to renew a proof of access; new containers of the image cannot start without it"
+            );
         }
     }
 
@@ -265,7 +268,9 @@ impl Engine {
         let id = if is_renewal { blake3::hash(place(name).as_bytes()) } else { id_of(name) };
         let ask = async || match self.origin_reads.origin.gives_first_byte(&blob).await {
             Ok(true) => Ok(()),
-            Ok(false) => Err(OpenFailure::new(FailureCode::BadReply, "it answers with something else")),
+            Ok(false) => {
+                Err(OpenFailure::new(FailureCode::BadReply, "the registry sent an unexpected response"))
+            }
             Err(error) => Err(failure::of_origin(&error)),
         };
         match self.access.probing.once_for_all(id, ask).await {
@@ -277,7 +282,7 @@ impl Engine {
     async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
         let (store, layer, place) = (self.store.clone(), layer.clone(), place(name));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_proven(&layer, &place)).await {
-            tracing::debug!(error = chain(&error), "a proof of access is not kept");
+            tracing::debug!(error = chain(&error), "failed to save a proof of access");
         }
     }
 
@@ -285,11 +290,12 @@ impl Engine {
         let (place, lifetime) = (place(name), HumanDuration::from(self.config.proof_lifetime));
         let message = match standing {
             Standing::Unproven => format!(
-                "a private layer is on this node, but {place} has not shown that it has it and lets this node read it: {}",
+                "a private layer is cached on this node, but {place} has not confirmed that it has the \
+                 layer and that this node may read it: {}",
                 failure.message
             ),
             _ => format!(
-                "{place} has to let this node in every {lifetime}; log in there, or raise access.proofLifetime: {}",
+                "{place} must confirm this node's access every {lifetime}; log in there, or raise access.proofLifetime: {}",
                 failure.message
             ),
         };

@@ -217,7 +217,7 @@ impl Reader {
         if self.file.bytes() != Some(task.content_bytes()) {
             return Err(OpenFailure::new(
                 FailureCode::Changed,
-                "the file has another length than its origin says",
+                "the file's length differs from the length that its origin reported",
             ));
         }
         let table = self.engine.wake(&task).await.map_err(unavailable)?;
@@ -368,7 +368,7 @@ fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]
             }
             None if layer.readable().get(number) => layer.read_device(into, start)?,
             // Evicted and opened again while this read waited: a hole, not data.
-            None => return Err(io::Error::other("a chunk went while the read waited; read again")),
+            None => return Err(io::Error::other("a chunk was evicted while the read waited; try again")),
         }
     }
     Ok(())

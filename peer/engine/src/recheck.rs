@@ -61,7 +61,7 @@ impl Rechecker {
                 Ok(Ok(shareable)) => shareable,
                 Ok(Err(error)) => {
                     // What is left is hashed when a reader wants it, and at the next start.
-                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer cannot be confirmed");
+                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a layer after a reboot");
                     return;
                 }
                 Err(_) => return,
@@ -69,9 +69,9 @@ impl Rechecker {
             shareable.into_iter().for_each(|number| self.haves.announce(layer.pack(), number));
         }
         if let Err(error) = layer.end_recheck() {
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer will be confirmed once more");
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to record that a layer is verified; it will be verified again");
         }
-        tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "what was on disk before the boot is confirmed");
+        tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the chunks that were written before the reboot");
         self.cluster.announce(layer.digest(), inventory_state(&layer));
         self.fetcher.recount(layer.clone(), self.background && !layer.readable().is_full()).await;
     }

@@ -56,7 +56,7 @@ impl Shown {
         }
         let (progress, reporter) = Reporter::new(false);
         if looking.len() >= MAX_LOOKS {
-            let busy = "too many registries are to show that they have a layer; try again";
+            let busy = "too many layer checks at registries are in progress; try again";
             reporter.end(Outcome::Failed(OpenFailure::new(FailureCode::Unavailable, busy)));
             return (progress, None);
         }

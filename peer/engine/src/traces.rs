@@ -109,7 +109,10 @@ impl Shelf {
         }
         let others = self.free(&mut kept, bytes)?;
         if let Err(full) = self.store.count_beside(others + bytes) {
-            tracing::debug!(error = crate::failure::chain(&full), "no room for an access trace");
+            tracing::debug!(
+                error = crate::failure::chain(&full),
+                "the store has no free space for an access trace"
+            );
             return Ok(());
         }
         durable::replace(&self.path(&name), body, Readers::All)?;

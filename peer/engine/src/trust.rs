@@ -58,7 +58,7 @@ struct Doubted {
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustSetupError {
-    #[error("cannot read or keep the signing key in {0}")]
+    #[error("cannot read or write the signing key in {0}")]
     File(String, #[source] io::Error),
     #[error("the signing key or a public key under indexTrust is malformed")]
     Key(#[from] TrustError),
@@ -186,9 +186,10 @@ impl Trust {
             tracing::warn!(
                 seed,
                 public_key,
-                "a seed gives indexes signed with a key that this node does not know, so it takes each layer's blob apart itself: give the seed \
-                 the cluster's index.key, which `d7y cluster init` made; or list the key under indexTrust.publicKeys, if it is one that a seed \
-                 logs at its start as its own"
+                "a seed signs indexes with a key that this node does not trust, so the node builds each \
+                 index from the layer's blob itself; give the seed the cluster's index.key, which `d7y \
+                 cluster init` created, or add the key to indexTrust.publicKeys if it matches the key \
+                 that the seed logs at startup"
             );
         }
     }
@@ -252,8 +253,8 @@ fn kept_key(path: &Path) -> Result<String, TrustSetupError> {
         tracing::warn!(
             path = %path.display(),
             public_key,
-            "the signing key was lost and is made anew; where peers have this one's public key in indexTrust.publicKeys, \
-             put the new one there: until then they do not take the indexes that it makes from now on"
+            "the signing key was lost and a new one was generated; replace the old public key in \
+             indexTrust.publicKeys on other peers, or they will reject this peer's new indexes"
         );
     }
     Ok(key)

@@ -149,7 +149,7 @@ impl Read for Body {
                 return Ok(0);
             }
             match self.receive() {
-                None => return Err(io::Error::other("nobody reads the origin any more")),
+                None => return Err(io::Error::other("the download from the origin was cancelled")),
                 Some(None) => self.has_ended = true,
                 Some(Some(Ok(part))) => self.rest = part,
                 Some(Some(Err(error))) => {

@@ -57,7 +57,8 @@ impl OriginReads {
         if !is_guarded(&content) {
             return self.resume_file(file, access, reporter, replies).await;
         }
-        let mut refusal = OpenFailure::new(FailureCode::Unauthorized, "the origin refuses the file's URL");
+        let mut refusal =
+            OpenFailure::new(FailureCode::Unauthorized, "the origin denied access to the file's URL");
         for _ in 0..MAX_RENEWALS {
             let mut known = names.of(&content);
             known.retain(|name| content.is_at_same_place(&name.content));
@@ -105,7 +106,11 @@ impl OriginReads {
             let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
             reporter.staging(&staging);
             if pieces.bytes > 0 {
-                tracing::info!(url = file.without_query(), from = pieces.bytes, "a file is gone on with");
+                tracing::info!(
+                    url = file.without_query(),
+                    from = pieces.bytes,
+                    "resuming the download of a file"
+                );
             }
             reporter.meter.received(pieces.bytes);
             let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes)).await?;
@@ -117,8 +122,10 @@ impl OriginReads {
             let failure = match read.await {
                 Ok(Some(ready)) => return Ok(ready),
                 Err(failure) => return Err(failure),
-                Ok(None) if file.digest.is_none() => "its origin has other bytes than were received before",
-                Ok(None) => "its bytes have another digest than was asked for",
+                Ok(None) if file.digest.is_none() => {
+                    "the origin sent data that differs from the data received earlier"
+                }
+                Ok(None) => "the downloaded file does not match the requested digest",
             };
             // Pieces of an earlier read may be what is wrong.
             staging.truncate(0).map_err(|error| OpenFailure::internal(&error))?;
@@ -159,7 +166,8 @@ impl OriginReads {
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let changed = || {
-            let problem = "the file has changed while it was read; import it when nobody writes to it";
+            let problem =
+                "the file has changed during the import; import it again when no process is writing to it";
             OpenFailure::new(FailureCode::Misnamed, problem)
         };
         let bytes = file.version.bytes.unwrap_or_default();
@@ -169,7 +177,7 @@ impl OriginReads {
             while pieces.bytes < bytes {
                 let mut buffer = Buffer::new(piece_bytes(&file.version) as usize);
                 if reporter.given_up.is_cancelled() {
-                    return Err(OpenFailure::new(FailureCode::Unavailable, "the import was broken off"));
+                    return Err(OpenFailure::new(FailureCode::Unavailable, "the import was cancelled"));
                 }
                 let length = (bytes - pieces.bytes).min(buffer.len() as u64) as usize;
                 from.read_exact_at(&mut buffer[..length], pieces.bytes).map_err(|error| {
@@ -324,7 +332,7 @@ impl OriginReads {
                 None => OpenFailure::internal(&error),
             })?;
             if blake3::hash(&data).as_bytes() != &chunk.hash.0 {
-                let problem = "the file's origin has other bytes than the ones that are known";
+                let problem = "the origin sent data that does not match the file's index";
                 return Err(OpenFailure::new(FailureCode::Changed, problem));
             }
             let uncached = keep_verified(&self.store, task, number, Some(&data), &data);
@@ -412,7 +420,7 @@ fn kept_not(error: StoreError) -> OpenFailure {
     match error {
         StoreError::Full(Shortage::Floor) => OpenFailure::new(FailureCode::Unavailable, error.to_string()),
         StoreError::Full(_) => {
-            let problem = "this peer's store has no room for the file; raise store.limit";
+            let problem = "this peer's store has no free space for the file; raise store.limit";
             OpenFailure::new(FailureCode::Unavailable, problem)
         }
         other => OpenFailure::internal(&other),

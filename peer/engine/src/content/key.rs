@@ -51,7 +51,8 @@ pub async fn at_registry(
     kind: KeyKind,
     end: Option<ChunkHash>,
 ) -> Result<Vec<ChunkHash>, OpenFailure> {
-    let blob = blob_of(name).filter(|blob| blob.size > 0).ok_or_else(|| denied("none is named"))?;
+    let blob =
+        blob_of(name).filter(|blob| blob.size > 0).ok_or_else(|| denied("the request names no blob"))?;
     let mut parts = match name {
         Content::Layer(_) => Samples::key_parts(blob.size),
         Content::File(file) => key_pieces(file),
@@ -75,14 +76,14 @@ pub async fn at_registry(
 
 /// The key of the parts that a registry has sent.
 pub fn of_parts(parts: &[ChunkHash]) -> Result<AccessKey, OpenFailure> {
-    key_from(parts).ok_or_else(|| denied("the parts that would prove it are zeros"))
+    key_from(parts).ok_or_else(|| denied("the byte ranges used to prove access contain only zeros"))
 }
 
 /// Whatever else is wrong at the registry, this peer finds out when it reads the origin itself.
 fn denied(why: &str) -> OpenFailure {
     OpenFailure::new(
         FailureCode::Unauthorized,
-        format!("peers give it only to who can read it at its registry: {why}"),
+        format!("peers share this blob only with peers that can read it at its registry: {why}"),
     )
 }
 
@@ -120,8 +121,9 @@ pub async fn at_origin(
         let read = Box::pin(origin.read_file_range(file, access, piece)).await;
         hashes.push(key_piece_hash(read.map_err(|error| denied(&error.to_string()))?));
     }
-    key_from(&hashes)
-        .ok_or_else(|| denied("its length is unknown, or the parts that would prove it are zeros"))
+    key_from(&hashes).ok_or_else(|| {
+        denied("its length is unknown, or the byte ranges used to prove access contain only zeros")
+    })
 }
 
 /// Nothing of a seekable layer, and of an index from before 2026-12-19.

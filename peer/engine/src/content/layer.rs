@@ -58,7 +58,7 @@ impl OriginReads {
                 return Err(OpenFailure { code, ..failure });
             }
             let error = failure.message;
-            tracing::warn!(layer = %layer.digest, error, reply, "a bad reply; reading the layer again");
+            tracing::warn!(layer = %layer.digest, error, reply, "the registry sent a bad response; downloading the layer again");
             reporter.meter.bad_reply();
             reply += 1;
         }
@@ -119,7 +119,7 @@ impl OriginReads {
                 Ok(()) => end = chunk,
                 Err(failure) => {
                     let error = failure.message;
-                    tracing::warn!(layer = %layer.digest(), from, error, "a part of a layer does not come alone; reading it whole");
+                    tracing::warn!(layer = %layer.digest(), from, error, "failed to download a range of a layer; downloading the whole layer");
                 }
             }
         }
@@ -142,7 +142,7 @@ impl OriginReads {
             }
             self.metrics.bad_replies.inc();
             let error = failure.message;
-            tracing::warn!(layer = %layer.digest(), error, reply, "a bad reply; reading the layer again");
+            tracing::warn!(layer = %layer.digest(), error, reply, "the registry sent a bad response; downloading the layer again");
         }
         Ok(())
     }
@@ -288,7 +288,7 @@ struct ReadAgain {
 }
 
 fn changed() -> OpenFailure {
-    let problem = "the layer no longer yields the chunks in its index: the registry has changed it, or the index was built by \
-                   another version; push the image anew, or, once the registry has the right one, restart this peer";
+    let problem = "the layer no longer matches its index: the registry has changed it, or the index was built by \
+     another version; push the image again, or restart this peer once the registry has the correct layer";
     OpenFailure::new(FailureCode::Changed, problem)
 }

@@ -89,7 +89,7 @@ impl UncachedRead {
             && let Some((hash, expected)) = self.check.take()
             && Sha256Digest(hash.finalize().into()) != expected
         {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the blob has the wrong digest"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the blob does not match its digest"));
         }
         Ok(Some((part, self)))
     }

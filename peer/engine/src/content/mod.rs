@@ -97,7 +97,7 @@ impl OriginReads {
     async fn shows(&self, there: &LayerRef, parts: &[(ByteRange, ChunkHash)]) -> Result<(), OpenFailure> {
         // The asker's own credentials may open it, or it finds out the same.
         let denied = |why: String| {
-            let problem = format!("{} has not shown that it has the blob: {why}", there.registry);
+            let problem = format!("failed to verify that {} has the blob: {why}", there.registry);
             OpenFailure::new(FailureCode::Unauthorized, problem)
         };
         for (range, hash) in parts {
@@ -121,7 +121,7 @@ impl OriginReads {
             let is_whole = blake3::hash(&part).as_bytes() == &hash.0;
             part.resize(padded, 0);
             if !is_whole && blake3::hash(&part).as_bytes() != &hash.0 {
-                return Err(denied("it sent something else".to_owned()));
+                return Err(denied("the registry sent different data".to_owned()));
             }
         }
         Ok(())

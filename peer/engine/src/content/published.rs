@@ -17,7 +17,7 @@ impl OriginReads {
             return None;
         }
         self.take_published(layer).await.unwrap_or_else(|failure| {
-            tracing::warn!(layer = %layer.digest, error = failure.message, "a layer is read whole, without a published index");
+            tracing::warn!(layer = %layer.digest, error = failure.message, "cannot use a published index; downloading the whole layer");
             None
         })
     }
@@ -31,7 +31,10 @@ impl OriginReads {
         if (index.layer, index.diff_id) != (layer.task(), layer.content_digest())
             || !LayerIndex::has_spans(&sealed)
         {
-            return Err(OpenFailure::new(FailureCode::Misnamed, "the index is that of another layer"));
+            return Err(OpenFailure::new(
+                FailureCode::Misnamed,
+                "the published index belongs to another layer",
+            ));
         }
         // Whoever has come by the index of a private layer has not got the layer by that.
         self.shows(layer, &index.samples.choose(rand::random())).await?;

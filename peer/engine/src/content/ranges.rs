@@ -68,7 +68,8 @@ impl Ranges {
                 Err(failure) => refused = refused.or(Some(failure)),
             }
         }
-        Err(refused.unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "the layer has no name")))
+        Err(refused
+            .unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "no registry is known for the layer")))
     }
 
     /// Ok when the layer's metadata is where a login has opened its data. Anybody can name any repository, and can write metadata whose spans
@@ -108,7 +109,7 @@ impl Ranges {
             match self.read(layer, blob, range).await {
                 Ok(bytes) => drop(reply.send(bytes)),
                 Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
-                    return Ok(Err(BuildError::Metadata("its registry does not give ranges of blobs")));
+                    return Ok(Err(BuildError::Metadata("its registry does not support Range requests")));
                 }
                 Err(error) => return Err(failure::of_origin(&error)),
             }

@@ -26,7 +26,7 @@ impl OriginReads {
                 Ok(index) => break index,
                 Err(error) if layer.format.has_toc() => {
                     let (format, why) = (layer.format, error.clause());
-                    tracing::warn!(layer = %layer.digest, %format, why, "a layer is read whole, without its table of contents");
+                    tracing::warn!(layer = %layer.digest, %format, why, "cannot use the layer's table of contents; downloading the whole layer");
                     self.metrics.opened(opened::WITHOUT_TOC);
                     return self.read_layer(layer, reporter, replies).await;
                 }

@@ -66,7 +66,7 @@ impl Engine {
                 Err(failure) => failure,
             };
             let error = failure.message;
-            tracing::warn!(layer = %layer.digest, error, "what peers pass on of a layer is of no use; reading its registry");
+            tracing::warn!(layer = %layer.digest, error, "cannot use the layer's blob from peers; downloading it from the registry");
             if failure.code == FailureCode::BadReply {
                 self.drop_blob(blob.task()).await;
             }
@@ -127,7 +127,7 @@ impl Engine {
             hash = tokio::task::spawn_blocking(move || hash.chain_update(part)).await.ok()?;
         }
         if Sha256Digest(hash.finalize().into()) != layer.digest {
-            tracing::warn!(layer = %layer.digest, "what peers pass on of a blob has another digest; reading its registry");
+            tracing::warn!(layer = %layer.digest, "the blob from peers does not match its digest; downloading it from the registry");
             self.drop_blob(FileRef::of_blob(layer).task()).await;
             return None;
         }

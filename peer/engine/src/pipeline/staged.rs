@@ -133,23 +133,23 @@ impl Staged {
             // Its disk has lost one, or another peer left it in the middle of the file.
             return Err(Refusal::Broken(OpenFailure::new(
                 FailureCode::Unavailable,
-                "a parent lacks a chunk",
+                "a parent is missing a chunk",
             )));
         }
         if number < self.next {
-            return Err(lie("a parent sent chunks out of their order"));
+            return Err(lie("a parent sent chunks out of order"));
         }
         if number >= Limits::default().chunks {
-            return Err(lie("a parent sent more chunks of a layer than any layer has"));
+            return Err(lie("a parent sent more chunks than a layer may have"));
         }
         let chunk = Chunk::decode(record, self.previous.as_ref())
             .ok_or_else(|| lie("a parent sent a malformed chunk record"))?;
         // Of a layer one of zeros may be as long as its device; a file's are read into memory.
         if self.staging.reference().is_verbatim() && chunk.bytes() > MAX_CHUNK_BYTES {
-            return Err(lie("a parent sent a piece of a file that is longer than any"));
+            return Err(lie("a parent sent a piece that exceeds the maximum size"));
         }
         if !may_be_staged(self.staging.reference(), &chunk) {
-            let problem = "a parent sent more of a task than its size allows for";
+            let problem = "a parent sent more data than the task's size allows";
             return Err(Refusal::Unfit(OpenFailure::new(FailureCode::Internal, problem)));
         }
         (self.next, self.previous) = (number + 1, Some(chunk));
