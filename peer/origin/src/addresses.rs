@@ -48,7 +48,7 @@ pub(crate) enum Reach {
 
 /// A host that may not be reached.
 #[derive(Debug, thiserror::Error)]
-#[error("{address} is an address of this machine, of this link, or of a cloud's metadata")]
+#[error("{address} is an address of this machine, a link-local address or a cloud's metadata address")]
 pub(crate) struct Refused {
     pub address: IpAddr,
 }

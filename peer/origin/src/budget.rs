@@ -165,7 +165,7 @@ impl BudgetTurns {
             tracing::info!(
                 host,
                 budgets,
-                "this host is asked without a budget; originBudgets has to spell it so to limit it"
+                "no budget applies to this host; to limit it, list it in originBudgets with exactly this spelling"
             );
         }
     }

@@ -129,14 +129,14 @@ impl Hosts {
     /// The error says where the text is no TOML, and quotes none of it.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, String> {
         let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
-            format!("no TOML ({})", error.message().lines().next().unwrap_or_default())
+            format!("invalid TOML ({})", error.message().lines().next().unwrap_or_default())
         })?;
         let mut faults = Vec::new();
         let mut server = Host::parse(document.as_table(), directory, &mut faults);
         if let Some(text) = document.get("server").and_then(Item::as_str) {
             server.url = url_of(text);
             if server.url.is_none() {
-                faults.push("server is no http or https URL".to_owned());
+                faults.push("server is not an http or https URL".to_owned());
             }
         }
         let mut hosts = Vec::new();
@@ -148,12 +148,12 @@ impl Hosts {
             host.url = url_of(name);
             if host.is_ambiguous() {
                 faults.push(format!(
-                    "host {name:?} has settings for TLS, with which containerd tries https and d7y does not: write https:// or remove them"
+                    "host {name:?} has TLS settings, with which containerd tries https and d7y does not; write https:// or remove the settings"
                 ));
             }
             match host.url {
                 Some(_) => hosts.push(host),
-                None => faults.push(format!("host {name:?} is no http or https URL")),
+                None => faults.push(format!("host {name:?} is not an http or https URL")),
             }
         }
         hosts.retain(|host| host.capabilities.pull || host.capabilities.resolve);
@@ -175,7 +175,9 @@ impl Host {
                 "client" => {
                     host.client = pairs(item, directory);
                     if host.client.len() > 1 {
-                        faults.push("of several client certificates the first one is used alone".to_owned());
+                        faults.push(
+                            "several client certificates are listed; only the first is used".to_owned(),
+                        );
                     }
                 }
                 "skip_verify" => host.skip_verify = item.as_bool().unwrap_or_default(),
@@ -184,7 +186,7 @@ impl Host {
                 "dial_timeout" => {
                     host.dial_timeout = item.as_str().and_then(|text| humantime::parse_duration(text).ok());
                 }
-                other => faults.push(format!("{other} is not known")),
+                other => faults.push(format!("{other} is not a known key")),
             }
         }
         host

@@ -83,7 +83,7 @@ impl<C> CertsDirectory<C> {
     pub fn look(&self) {
         let before = self.now();
         if state(&self.path, &before.files) != before.state {
-            tracing::info!(directory = %self.path.display(), "it has changed and is read again");
+            tracing::info!(directory = %self.path.display(), "the certificate directory has changed; reloading it");
             let listing = Arc::new(Listing::read(&self.path, &self.client));
             self.known.lock().listing = listing;
         }

@@ -17,29 +17,29 @@ use crate::tls::CaFileError;
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct OriginConfig {
-    /// Registries that need more than the defaults. Others are reached over HTTPS, loopback ones over HTTP. List those
-    /// whose names have a port other than 5000, on nodes and on seeds: containerd keeps names without their ports.
+    /// Settings for individual registries. Unlisted registries use HTTPS, or HTTP on loopback. List each registry with a port
+    /// other than 5000 on nodes and seeds, because containerd records registry names without their ports.
     pub registries: Vec<RegistryConfig>,
     /// File with registry credentials in the format of `docker login`. Default: `$DOCKER_CONFIG/config.json`, else
     /// `~/.docker/config.json`. Read again each time that credentials are needed; a missing file means none.
     pub docker_config: Option<PathBuf>,
-    /// containerd's directory of `hosts.toml` files, with mirrors, authorities, client certificates and headers, or several
-    /// with colons between them, of which the first holds that knows a registry; read as containerd reads them, and again
-    /// when they have changed. A registry under `registries` is reached as it says there instead.
+    /// containerd's directory of `hosts.toml` files, which configure mirrors, CAs, client certificates and headers. Separate
+    /// several directories with colons; the first that has the registry applies. Changed files are reloaded. An entry in
+    /// `registries` takes precedence.
     pub certs_directory: PathBuf,
-    /// HTTP proxy for all registries, token services and storages, as `http://host:port`. Default: `HTTPS_PROXY` and
-    /// `HTTP_PROXY`, in upper or lower case, where a user and a password belong too. What `NO_PROXY` names, and this
-    /// machine, is reached without.
+    /// HTTP proxy for all registries, token services and blob storage, as `http://host:port`. Default: `HTTPS_PROXY` and
+    /// `HTTP_PROXY`, in upper or lower case; use those if the proxy needs a password. Hosts in `NO_PROXY` and this machine are
+    /// reached directly.
     pub proxy: Option<String>,
     /// Environment variables that credential helpers may see besides `PATH`, `HOME` and `DOCKER_CONFIG`.
     pub credential_helper_env: Vec<String>,
-    /// Directories below which `file://` URLs are read, such as mounts of NFS. Every member of the cluster can have all below them
-    /// that this peer can read. Default: none.
+    /// Directories under which `file://` URLs may be read, such as NFS mounts. Every member of the cluster can download any file
+    /// under them that this peer can read. Default: none.
     pub file_roots: Vec<PathBuf>,
     pub timeouts: Timeouts,
     pub retry: RetryConfig,
-    /// Blobs read from one host at a time, each over a connection of its own; further ones wait for `timeouts.queue`.
-    /// Short requests have 4 connections more. Default: 16.
+    /// Maximum number of concurrent blob downloads from one host, each on its own connection. Further downloads wait for up to
+    /// `timeouts.queue`. Short requests have 4 additional connections. Default: 16.
     pub max_connections_per_host: NonZeroU32,
     /// The address of this process's own mirror, if it has one: never asked, whatever `certs_directory` says.
     #[serde(skip)]
@@ -73,13 +73,13 @@ impl Default for OriginConfig {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RegistryConfig {
-    /// The host as image names have it, with the port where one is given: `registry.example:5000`.
+    /// The registry's host as it appears in image names, including any port: `registry.example:5000`.
     pub host: String,
-    /// Default: `http` for loopback hosts, `https` for all others.
+    /// URL scheme of the registry. Default: `http` for loopback hosts, `https` for all others.
     #[serde(default)]
     pub scheme: Option<Scheme>,
-    /// PEM file of certificate authorities, or of the registry's own certificate, trusted besides the system's, for the registry, for its token service and
-    /// for the storage that it redirects to.
+    /// PEM file with CA certificates, or the registry's own certificate, to trust in addition to the system's CAs. It applies to
+    /// the registry, its token service and the storage that it redirects to.
     #[serde(default)]
     pub ca_file: Option<PathBuf>,
     /// Hosts to ask first, in this order. Each may have an entry of its own in `registries`, and uses its own
@@ -115,27 +115,27 @@ impl Scheme {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Timeouts {
-    /// A TCP connection. Default: 10s.
+    /// Timeout for opening a TCP connection. Default: 10s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub connect: Duration,
-    /// The head of a response, with connecting and TLS. Default: 30s.
+    /// Timeout for receiving the response headers, including connection setup and TLS. Default: 30s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub response: Duration,
-    /// The next bytes of a body. Default: 30s.
+    /// Timeout for receiving the next bytes of a response body. Default: 30s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub idle: Duration,
-    /// All the waiting for the network, retries included, until a read has advanced. Default: 2m.
+    /// Maximum total time that a read waits for the network without progress, including retries. Default: 2m.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub no_progress: Duration,
-    /// One of the `maxConnectionsPerHost` to become free. Default: 10m.
+    /// Maximum time to wait for one of the `maxConnectionsPerHost` connections to become free. Default: 10m.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub queue: Duration,
-    /// A credential helper. Default: 15s.
+    /// Timeout for running a credential helper. Default: 15s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub credential_helper: Duration,
@@ -158,17 +158,17 @@ impl Default for Timeouts {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RetryConfig {
-    /// Failed attempts in a row, without progress, after which a read fails. Default: 6.
+    /// Number of consecutive failed attempts without progress after which a read fails. Default: 6.
     pub attempts: NonZeroU32,
-    /// Default: 200ms.
+    /// Delay before the first retry. It doubles with each retry, with jitter. Default: 200ms.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub initial_delay: Duration,
-    /// Default: 10s.
+    /// Maximum delay between retries. Default: 10s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub max_delay: Duration,
-    /// The longest `Retry-After` that is waited for in full; a longer one is cut to this. Default: 30s.
+    /// Maximum time to wait for a `Retry-After` header. Longer values are reduced to this. Default: 30s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub max_retry_after: Duration,
@@ -199,11 +199,11 @@ pub enum ConfigFault {
     CaFile { host: String, source: CaFileError },
     #[error("is not of the form http://host:port; a user and a password belong in HTTPS_PROXY")]
     Proxy,
-    #[error("{0:?} is no absolute path of a directory below /, without `..`")]
+    #[error("{0:?} must be an absolute path of a directory other than /, without `..`")]
     FileRoot(PathBuf),
-    #[error("is zero; leave it out for the default")]
+    #[error("must not be zero; omit it to use the default")]
     ZeroTimeout(&'static str),
-    #[error("the TLS library cannot be set up")]
+    #[error("failed to initialise the TLS library")]
     Tls(#[source] rustls::Error),
 }
 

@@ -95,12 +95,14 @@ pub enum CredentialError {
     #[error("{0} is larger than 1 MiB; it is not a docker configuration")]
     TooLarge(PathBuf),
     #[error(
-        "{path} is not a docker configuration (line {line}, column {column}); mend it or run `docker login`"
+        "{path} is not a docker configuration (line {line}, column {column}); fix it or run `docker login`"
     )]
     Syntax { path: PathBuf, line: usize, column: usize },
-    #[error("{path} has a broken entry for {host}; run `docker login {host}`")]
+    #[error("{path} has an invalid entry for {host}; run `docker login {host}`")]
     Entry { path: PathBuf, host: String },
-    #[error("{path} names a credential helper for {host} by more than letters, digits, '-', '_' and '.'")]
+    #[error(
+        "{path} names an invalid credential helper for {host}; use only letters, digits, '-', '_' and '.'"
+    )]
     HelperName { path: PathBuf, host: String },
     #[error(transparent)]
     Helper(#[from] HelperError),

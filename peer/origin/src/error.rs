@@ -41,7 +41,7 @@ pub enum OriginError {
     )]
     Unauthorized { registry: String, repository: String, status: StatusCode, detail: Detail, answer: Answer },
     #[error(
-        "the credentials for {registry} cannot be had; mend the file at origin.dockerConfig or its credential helper"
+        "failed to get the credentials for {registry}; fix the file at origin.dockerConfig or its credential helper"
     )]
     Credentials { registry: String, source: CredentialError },
     #[error(
@@ -50,9 +50,9 @@ pub enum OriginError {
     NotFound { registry: String, repository: String, detail: Detail },
     #[error("{registry} has no image {name} in {repository}{detail}; check the image's name and tag")]
     NoImage { registry: String, repository: String, name: String, detail: Detail },
-    #[error("{host} limits our requests{detail}; log in for a higher limit, add a mirror, or wait{}", after(.retry_after))]
+    #[error("{host} is rate limiting requests{detail}; log in for a higher limit, add a mirror, or wait{}", after(.retry_after))]
     RateLimited { host: String, retry_after: Option<Duration>, detail: Detail },
-    #[error("{host} answered {status}{detail}; see what its operator says about it")]
+    #[error("{host} answered {status}{detail}; check the server's status or ask its operator")]
     Refused {
         host: String,
         speaker: Speaker,
@@ -70,9 +70,9 @@ pub enum OriginError {
         #[source]
         source: Option<Cause>,
     },
-    #[error("{host} sends more than the expected {expected} bytes; publish the content again")]
+    #[error("{host} sent more than the expected {expected} bytes; publish the content again")]
     TooLong { host: String, expected: u64 },
-    #[error("{host} kept us waiting too long for {wait}; check its load and the network, or {}", .wait.remedy())]
+    #[error("{host} timed out while d7y waited for {wait}; check its load and the network, or {}", .wait.remedy())]
     Timeout { host: String, wait: Wait },
     #[error("{host} cannot be reached; {}", connect_remedy(.source))]
     Connect {
@@ -87,8 +87,8 @@ pub enum OriginError {
         source: Cause,
     },
     #[error(
-        "{host} leads to {address}, an address of this machine, of its link or of a cloud's metadata, which nobody may have \
-         read for them; to allow it, name {host} under origin.registries"
+        "{host} resolves to {address}, which is blocked because it is an address of this machine, a \
+         link-local address or a cloud's metadata address; to allow it, add {host} to origin.registries"
     )]
     Address { host: String, address: IpAddr },
     #[error("{host} redirects {fault}; check its storage and proxy settings")]
@@ -100,11 +100,11 @@ pub enum OriginError {
     #[error("{host} has no such file ({status}); check the URL")]
     NoFile { host: String, status: StatusCode },
     #[error(
-        "{host} does not give the file to everybody ({status}); pass on what it asks for, such as `--header 'Authorization: Bearer ...'`, \
-         or renew the URL if it is signed"
+        "{host} denied access to the file ({status}); pass credentials, such as `--header 'Authorization: \
+         Bearer ...'`, or renew the URL if it is signed"
     )]
     NoAccess { host: String, status: StatusCode },
-    #[error("the file on {host} is another one by now; ask for it again")]
+    #[error("the file on {host} has changed; request it again")]
     Changed { host: String },
     #[error(
         "the download from {host} broke off after {received} bytes, and cannot be resumed without a strong ETag or a digest; try again"
@@ -112,11 +112,11 @@ pub enum OriginError {
     NotResumable { host: String, received: u64 },
     #[error("{place}: {problem}")]
     Tree { place: String, fault: TreeFault, problem: String },
-    #[error("{0:?} is no URL of a file; write http://host/path or https://host/path")]
+    #[error("{0:?} is not a valid file URL; write http://host/path or https://host/path")]
     Url(String),
     #[error("{0:?} is not the name of a registry and a repository; check the image reference")]
     Name(String),
-    #[error("byte {offset} was asked for of a blob of {size} bytes")]
+    #[error("byte {offset} is beyond the end of a blob of {size} bytes")]
     BeyondEnd { offset: u64, size: u64 },
 }
 
@@ -129,15 +129,15 @@ fn connect_remedy(source: &Cause) -> &'static str {
     if source.is::<FileCause>() {
         return "check the URL and the network";
     }
-    "check the name, the network and the registry's port (a port other than the scheme's \
-     or 5000 has to be told to nodes and seeds: `host: name:port` under origin.registries)"
+    "check the name, the network and the registry's port (a port other than the scheme's or 5000 must be \
+     configured on nodes and seeds: `host: name:port` under origin.registries)"
 }
 
 fn tls_remedy(source: &Cause) -> &'static str {
     if source.is::<FileCause>() {
-        return "check the URL, or set origin.registries[].caFile for a private authority";
+        return "check the URL, or set origin.registries[].caFile for a private CA";
     }
-    "set origin.registries[].caFile for a private authority, or origin.registries[].scheme to http for a plain registry"
+    "set origin.registries[].caFile for a private CA, or origin.registries[].scheme to http for a registry without TLS"
 }
 
 impl OriginError {
@@ -292,7 +292,7 @@ impl fmt::Display for Wait {
             Self::Response | Self::Head => "a response",
             Self::Body => "the next bytes",
             Self::Token => "a token",
-            Self::Pace => "more than a drip of bytes",
+            Self::Pace => "data at a usable rate",
             Self::Progress => "any progress",
             Self::SlowFile => "the file",
         })
@@ -311,9 +311,9 @@ pub enum RedirectFault {
 impl fmt::Display for RedirectFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TooMany => "in a circle or too often",
+            Self::TooMany => "in a loop or too many times",
             Self::Downgrade => "from https to http",
-            Self::Location => "to nowhere usable",
+            Self::Location => "to a missing or invalid URL",
         })
     }
 }
@@ -340,13 +340,15 @@ impl fmt::Display for ProtocolFault {
             Self::Realm => "its token service is not a safe URL; it must be https for an https registry",
             Self::Token => "its token service answered without a usable token",
             Self::ContentRange => {
-                "it sent another range than was asked for; check proxies and caches before it"
+                "it sent a different range than requested; check the proxies and caches in front of it"
             }
             Self::ContentEncoding => {
-                "it compresses content in transit although that was not accepted; switch this off"
+                "it uses a Content-Encoding that was not requested; disable compression on the server"
             }
-            Self::IgnoresRange => "it ignores ranges, and connections break before the download is complete",
-            Self::Status(status) => return write!(f, "{status} is no answer to the request"),
+            Self::IgnoresRange => {
+                "it ignores Range requests, and connections break before the download is complete"
+            }
+            Self::Status(status) => return write!(f, "{status} is not a valid status for this request"),
         })
     }
 }

@@ -49,8 +49,8 @@ impl fmt::Display for Way {
             None => f.write_str("no proxy, ")?,
         }
         match &self.ca_file {
-            Some(file) => write!(f, "authorities of the system and of {}, ", file.display())?,
-            None => f.write_str("authorities of the system, ")?,
+            Some(file) => write!(f, "CAs of the system and of {}, ", file.display())?,
+            None => f.write_str("CAs of the system, ")?,
         }
         write!(f, "credentials: {}", self.credentials)
     }

@@ -70,10 +70,7 @@ impl Proxies {
             let text = configured.map(str::to_owned).or_else(|| either(upper, lower))?;
             let proxy = Proxy::parse(&text);
             if proxy.is_none() {
-                tracing::warn!(
-                    variable = upper,
-                    "names no http proxy that is understood here; it is not used"
-                );
+                tracing::warn!(variable = upper, "the variable is not a valid http proxy URL; ignoring it");
             }
             proxy
         };
@@ -271,7 +268,7 @@ impl Service<Uri> for ProxyConnector {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the proxy {proxy} does not let us through; check HTTPS_PROXY, NO_PROXY and origin.proxy")]
+#[error("failed to connect through the proxy {proxy}; check HTTPS_PROXY, NO_PROXY and origin.proxy")]
 struct ProxyError {
     proxy: String,
     source: io::Error,
@@ -283,13 +280,13 @@ async fn open_tunnel(tcp: &mut TcpStream, request: &[u8]) -> io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() >= MAX_HEAD_BYTES || tcp.read_buf(&mut head).await? == 0 {
-            return Err(io::Error::other("it gave no complete answer to CONNECT"));
+            return Err(io::Error::other("its response to CONNECT is incomplete"));
         }
     }
     let status = head.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
     match status {
         [b'2', _, _] => Ok(()),
-        b"407" => Err(io::Error::other("it asks for another user and password (407)")),
+        b"407" => Err(io::Error::other("it requires a valid user and password (407)")),
         other => {
             let status: String =
                 String::from_utf8_lossy(other).chars().filter(char::is_ascii_digit).take(3).collect();

@@ -99,10 +99,10 @@ impl Route {
             let is_passing = error.is_transient();
             // Nobody else gives anything.
             if is_passing && was_worthwhile && self.unreached > 0 {
-                tracing::debug!(endpoint, %error, "a mirror has stumbled, and is asked for the rest");
+                tracing::debug!(endpoint, %error, "a download from a mirror was interrupted; requesting the rest from the same mirror");
                 return Ok(());
             }
-            tracing::warn!(endpoint, %error, "mirror failed, asking the next endpoint");
+            tracing::warn!(endpoint, %error, "a mirror failed; trying the next endpoint");
             self.again.extend(is_passing.then_some(self.at));
             self.at = self.round.pop_front().unwrap_or(self.registry());
             return Ok(());
@@ -115,7 +115,7 @@ impl Route {
             }
         }
         let Some(delay) = self.patience.next_delay(&error, rand::random()) else { return Err(error) };
-        tracing::debug!(endpoint, %error, ?delay, "origin failed, asking again");
+        tracing::debug!(endpoint, %error, ?delay, "an origin request failed; retrying");
         self.pause = Some(Instant::now() + delay);
         self.unreached = if is_unreached { self.unreached + 1 } else { 0 };
         if self.unreached >= self.least_unreached {

@@ -197,7 +197,7 @@ impl Tokens {
             tracing::warn!(
                 registry,
                 repository,
-                "the login of a pull was refused; using this node's own credentials"
+                "the image pull's credentials were refused; using this node's own credentials"
             );
             logins.pop(&Key::of(target));
         }

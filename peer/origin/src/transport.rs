@@ -171,7 +171,11 @@ impl Transport {
             Ok(Ok(_)) => heads.record(began.elapsed()),
             Err(OriginError::Timeout { wait: Wait::Head, .. }) => {
                 patience.drips();
-                tracing::warn!(host = name, ?limit, "it answers faster as a rule; trying another connection");
+                tracing::warn!(
+                    host = name,
+                    ?limit,
+                    "the host is responding more slowly than usual; trying another connection"
+                );
             }
             _ => {}
         }
@@ -304,7 +308,12 @@ impl Body {
         }
         patience.drips();
         let host = self.host.name.clone();
-        tracing::warn!(host, rate, floor, "a connection gives too few bytes per second; trying another one");
+        tracing::warn!(
+            host,
+            rate,
+            floor,
+            "a connection delivers too few bytes per second; trying another one"
+        );
         Err(BodyFault::Stalled(OriginError::Timeout { host, wait: Wait::Pace }))
     }
 

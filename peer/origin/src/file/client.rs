@@ -301,7 +301,7 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
 /// Waits for the next attempt, if there is to be one.
 pub(super) async fn rest(patience: &mut Patience, error: OriginError) -> Result<(), OriginError> {
     let Some(delay) = patience.next_delay(&error, rand::random()) else { return Err(error.for_file()) };
-    tracing::debug!(%error, ?delay, "the origin of a file failed, asking again");
+    tracing::debug!(%error, ?delay, "a request to a file's origin failed; retrying");
     patience.rest_until(Instant::now() + delay).await;
     Ok(())
 }

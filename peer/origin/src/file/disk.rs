@@ -61,7 +61,7 @@ impl FileRoots {
         let inside = self.0.iter().filter_map(|root| Some((root, path.strip_prefix(&root.path).ok()?)));
         let Some((root, below)) = inside.min_by_key(|(_, below)| below.as_os_str().len()) else {
             return Err(TreeFault::Denied
-                .at(url, "it lies below none of origin.fileRoots in the peer's configuration"));
+                .at(url, "the path is not under any of origin.fileRoots in the peer's configuration"));
         };
         Ok(DiskPath { root: root.clone(), below: below.to_owned(), url: url.clone(), timeout })
     }
@@ -127,7 +127,7 @@ impl DiskPath {
     ) -> Result<T, OriginError> {
         let answer = |path: &Self, to: &ToReader<T>| work(path).map(|done| drop(to.blocking_send(Ok(done))));
         let answer = self.start(patience, answer).await?.receive(patience).await?;
-        answer.ok_or_else(|| TreeFault::Unusable.at(&self.url, "the thread that read it has ended"))
+        answer.ok_or_else(|| TreeFault::Unusable.at(&self.url, "the thread that read the file has ended"))
     }
 
     async fn start<T: Send + 'static>(
@@ -191,11 +191,12 @@ impl DiskPath {
     fn open(&self) -> Result<File, OriginError> {
         let found = self.walk()?;
         if !found.metadata().map_err(|error| self.failed(&error))?.is_file() {
-            return Err(TreeFault::Absent.at(&self.url, "it is no regular file; -r gets a directory"));
+            return Err(TreeFault::Absent.at(&self.url, "not a regular file; use -r to download a directory"));
         }
         let system = rustix::fs::fstatfs(&found).map_err(|error| self.failed(&error.into()))?;
         if IMAGES.contains(&(system.f_type as u32)) {
-            let problem = "it lies in a mounted image, whose times tell no versions apart; get the image's own file, or copy this one out";
+            let problem = "the file is in a mounted image, where modification times do not identify versions; download \
+             the image file itself, or copy this file out";
             return Err(TreeFault::Denied.at(&self.url, problem));
         }
         File::open(by_descriptor(&found)).map_err(|error| self.failed(&error))
@@ -205,14 +206,16 @@ impl DiskPath {
         let root = without_links(&self.root.path).map_err(|error| match error {
             Errno::NOTDIR => TreeFault::Denied.at(
                 &self.url,
-                "its root is no directory, or is reached by a link; write it in origin.fileRoots as `realpath` prints it",
+                "its root is not a directory, or is reached through a symbolic link; write it in origin.fileRoots as `realpath` prints it",
             ),
             other => self.failed(&other.into()),
         })?;
         let found = beneath(root, &self.below).map_err(|error| self.failed(&error))?;
         found.ok_or_else(|| {
-            TreeFault::Denied
-                .at(&self.url, "a link on its way is absolute, or leads out of its root or in a circle")
+            TreeFault::Denied.at(
+                &self.url,
+                "a symbolic link in the path is absolute, leads out of its root, or forms a loop",
+            )
         })
     }
 

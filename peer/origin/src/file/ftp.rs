@@ -37,7 +37,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Lower ones are those of other services (RFC 2577, section 3).
 const LEAST_DATA_PORT: u16 = 1024;
 const ANONYMOUS: &str = "anonymous:d7y@";
-const TLS_ADVICE: &str = "an authority of your own is a caFile under origin.registries, ftps:// begins with TLS, and ftpes:// asks for it";
+const TLS_ADVICE: &str = "set caFile under origin.registries for a private CA; use ftps:// for implicit TLS and ftpes:// for explicit TLS";
 
 type Transfer = TransferStream<AsyncRustlsStream>;
 
@@ -90,17 +90,17 @@ impl FtpPath {
     async fn connect(&self, unclear: TreeFault) -> Result<FtpControl, OriginError> {
         let failed = |of: &str, error: FtpError| match error {
             FtpError::SecureError(problem) => {
-                unclear.at(&self.url, format!("TLS fails: {problem}; {TLS_ADVICE}"))
+                unclear.at(&self.url, format!("TLS failed: {problem}; {TLS_ADVICE}"))
             }
             error => failure(&self.url, of, error),
         };
         let server = format!("ftp://{}", self.url.server).parse();
-        let server = server.map_err(|_| TreeFault::Absent.at(&self.url, "it names no host"))?;
+        let server = server.map_err(|_| TreeFault::Absent.at(&self.url, "the URL has no host"))?;
         let connecting = self.connector.clone().call(server);
         let stream = connecting.await.map_err(|error| match addresses::refused(&*error) {
             Some(address) => OriginError::Address { host: self.url.server.clone(), address },
             None => {
-                TreeFault::Passing.at(&self.url, format!("its server cannot be reached: {}", chain(&*error)))
+                TreeFault::Passing.at(&self.url, format!("the server cannot be reached: {}", chain(&*error)))
             }
         })?;
         let stream = stream.into_inner();
@@ -161,7 +161,9 @@ impl FtpPath {
         let is_time = (1..=MAX_TIME_CHARS).contains(&time.len())
             && time.bytes().all(|letter| letter.is_ascii_digit() || letter == b'.');
         let (Ok(bytes), true) = (size.parse(), is_time) else {
-            return Err(TreeFault::Unusable.at(&self.url, "SIZE or MDTM is answered with no number"));
+            return Err(
+                TreeFault::Unusable.at(&self.url, "the server's reply to SIZE or MDTM is not a number")
+            );
         };
         // Paths begin in the home of each user.
         let home = Sha256Digest::of_fields([self.user_and_password().0.to_owned()]).to_hex();
@@ -221,12 +223,14 @@ impl Dialogue for FtpPath {
         let (mut data, mut text) = (data.map_err(failed)?.take(MAX_LISTING_BYTES as u64), Vec::new());
         if data.read_to_end(&mut text).await.map_err(|error| broken(&self.url, &error))? == MAX_LISTING_BYTES
         {
-            return Err(TreeFault::Unusable.at(&self.url, "its listing has no end"));
+            return Err(TreeFault::Unusable.at(&self.url, "the directory listing is too large"));
         }
         data.into_inner().finish().await.map_err(failed)?;
         entries(&text, entry).ok_or_else(|| {
-            TreeFault::Unusable
-                .at(&self.url, "it is listed neither by MLSD nor as by `ls -l`; name its files with -i")
+            TreeFault::Unusable.at(
+                &self.url,
+                "the directory listing is in neither MLSD nor `ls -l` format; list the files with -i",
+            )
         })
     }
 }
@@ -285,7 +289,7 @@ impl Encoding for Octets {
 fn text(url: &TreeUrl, argument: &[u8]) -> Result<String, OriginError> {
     // The end of a line would begin another command, and 255 one of Telnet.
     if argument.iter().any(|byte| byte.is_ascii_control() || *byte == u8::MAX) {
-        return Err(TreeFault::Absent.at(url, "FTP takes no control character in a name or a login"));
+        return Err(TreeFault::Absent.at(url, "FTP allows no control character in a name or a login"));
     }
     Ok(Octets.decode(argument))
 }
@@ -305,39 +309,43 @@ fn failure(url: &TreeUrl, of: &str, error: FtpError) -> OriginError {
     let problem = match error {
         FtpError::UnexpectedResponse(reply) => return refusal(url, of, last_line(&reply).0),
         FtpError::ConnectionError(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            "its server names a port for data that is forbidden here, or that of a service".to_owned()
+            "the server named a data port that is blocked here or is below 1024".to_owned()
         }
         FtpError::ConnectionError(error) if error.kind() != io::ErrorKind::InvalidData => {
             return broken(url, &error);
         }
         // Of a connection for data: the control connection's handshake has worked.
         FtpError::SecureError(problem) => return broken(url, &io::Error::other(problem)),
-        _ => "its server does not answer as by FTP".to_owned(),
+        _ => "the server's reply is not valid FTP".to_owned(),
     };
     TreeFault::Unusable.at(url, problem)
 }
 
 fn refusal(url: &TreeUrl, of: &str, code: u16) -> OriginError {
     let (fault, advice) = match (of, code) {
-        (_, 400..500) => (TreeFault::Passing, "it may be busy"),
-        ("AUTH TLS", _) => (TreeFault::Unusable, "it has no TLS, and ftp:// would send the login in clear"),
+        (_, 400..500) => (TreeFault::Passing, "the server may be busy"),
+        ("AUTH TLS", _) => (
+            TreeFault::Unusable,
+            "the server does not support TLS, and ftp:// would send the login unencrypted",
+        ),
         (_, 332 | 530 | 532) | ("RETR" | "the login", 550) => (
             TreeFault::Denied,
-            "write a login that may read it as ftp://USER:PASSWORD@HOST/PATH, and ftpes:// where it wants TLS",
+            "give a login with read access as ftp://USER:PASSWORD@HOST/PATH, and use ftpes:// if the server requires TLS",
         ),
-        (_, 550) => {
-            (TreeFault::Absent, "check the path, which begins in the login's home; -r gets a directory")
-        }
+        (_, 550) => (
+            TreeFault::Absent,
+            "check the path, which is relative to the user's home directory; use -r to download a directory",
+        ),
         _ => (
             TreeFault::Unusable,
-            "it has to know SIZE, MDTM and passive mode; write ftpes:// where it wants TLS",
+            "the server must support SIZE, MDTM and passive mode; use ftpes:// if it requires TLS",
         ),
     };
-    fault.at(url, format!("its server answers {of} with {code}; {advice}"))
+    fault.at(url, format!("the server answered {of} with {code}; {advice}"))
 }
 
 fn broken(url: &TreeUrl, error: &io::Error) -> OriginError {
-    TreeFault::Passing.at(url, format!("a connection to its server failed: {error}"))
+    TreeFault::Passing.at(url, format!("a connection to the server failed: {error}"))
 }
 
 struct FtpRead {

@@ -84,7 +84,7 @@ pub struct FileAccess {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no header that can be sent; write it as `Name: value`")]
+#[error("{0:?} is not a valid header; write it as `Name: value`")]
 pub struct HeaderError(String);
 
 impl FileAccess {

@@ -73,11 +73,13 @@ pub(super) struct SftpPath {
 
 impl SftpPath {
     pub fn new(url: TreeUrl, headers: &HeaderMap, idle: Duration) -> Result<Self, OriginError> {
-        let no_ssh =
-            || TreeFault::Denied.at(&url, "it is read by its caller's ssh only; get it by `d7y get URL`");
+        let no_ssh = || {
+            TreeFault::Denied
+                .at(&url, "SFTP needs the caller's own ssh; download the file with `d7y get URL`")
+        };
         let socket = SshSocket::of(headers).ok_or_else(no_ssh)?;
         let path = String::from_utf8([b"/", &url.names.join(&b'/')[..]].concat());
-        let path = path.map_err(|_| TreeFault::Absent.at(&url, "names have to be UTF-8"))?;
+        let path = path.map_err(|_| TreeFault::Absent.at(&url, "names must be UTF-8"))?;
         Ok(Self { url, path, socket, idle })
     }
 
@@ -85,13 +87,12 @@ impl SftpPath {
     async fn session(&self, unclear: TreeFault) -> Result<RawSftpSession, OriginError> {
         let gone = || {
             TreeFault::Unusable
-                .at(&self.url, "the command whose ssh reads it has ended, or has another network namespace")
+                .at(&self.url, "the command that runs ssh has ended, or is in another network namespace")
         };
         let session = RawSftpSession::new(self.socket.connect().await.ok_or_else(gone)?);
         // The waits are those of `Patience`.
         session.set_timeout(u32::MAX.into());
-        let refused =
-            "ssh gives no session of SFTP, and has said why; `sftp` has to get there without a question";
+        let refused = "ssh failed to open an SFTP session (see its output); check that `sftp` can connect without a prompt";
         session.init().await.map_err(|_| unclear.at(&self.url, refused))?;
         Ok(session)
     }
@@ -103,10 +104,12 @@ impl SftpPath {
         let handle = opened.map_err(refused)?.handle;
         let attributes = session.fstat(&handle).await.map_err(refused)?.attrs;
         if attributes.file_type() != FileType::File {
-            return Err(TreeFault::Absent.at(&self.url, "it is no file; -r gets a directory"));
+            return Err(TreeFault::Absent.at(&self.url, "not a regular file; use -r to download a directory"));
         }
         let (bytes @ Some(_), Some(time)) = (attributes.size, attributes.mtime) else {
-            return Err(TreeFault::Unusable.at(&self.url, "its server tells no length or no time"));
+            return Err(
+                TreeFault::Unusable.at(&self.url, "the server reports no length or no modification time")
+            );
         };
         let entity_tag = format!("{time}-{}", self.socket.account);
         Ok((handle, FileVersion { entity_tag, bytes, ..FileVersion::default() }))
@@ -158,7 +161,7 @@ impl Dialogue for SftpPath {
                 entries.push((file.filename.into_bytes(), kind));
             }
         }
-        Err(TreeFault::Unusable.at(&self.url, format!("it has more than {MAX_ENTRIES} entries")))
+        Err(TreeFault::Unusable.at(&self.url, format!("the directory has more than {MAX_ENTRIES} entries")))
     }
 }
 
@@ -176,7 +179,7 @@ impl TreeRead for SftpRead {
         match part.transpose().map_err(|error| refusal(&self.url, &error))? {
             // The parts behind it have been asked for by their own offsets.
             Some((data, length)) if data.len() as u64 != length => {
-                Err(TreeFault::Passing.at(&self.url, "another range comes than was asked for"))
+                Err(TreeFault::Passing.at(&self.url, "the server sent a different range than requested"))
             }
             part => Ok(part.map(|(data, _)| data.into())),
         }
@@ -186,15 +189,17 @@ impl TreeRead for SftpRead {
 /// Of the server's words only the code is shown.
 fn refusal(url: &TreeUrl, error: &Error) -> OriginError {
     let Error::Status(status) = error else {
-        return TreeFault::Passing.at(url, "the session with its server broke");
+        return TreeFault::Passing.at(url, "the SFTP session was interrupted");
     };
     let (fault, advice) = match status.status_code {
-        StatusCode::NoSuchFile => (TreeFault::Absent, "check the path, which begins at the server's root"),
-        StatusCode::PermissionDenied => {
-            (TreeFault::Denied, "name a user who may read it: sftp://USER@HOST/PATH")
+        StatusCode::NoSuchFile => {
+            (TreeFault::Absent, "check the path, which is relative to the server's root")
         }
-        StatusCode::Eof => (TreeFault::Passing, "it has become shorter"),
-        _ => (TreeFault::Absent, "it may be a directory, which -r gets"),
+        StatusCode::PermissionDenied => {
+            (TreeFault::Denied, "specify a user with read access: sftp://USER@HOST/PATH")
+        }
+        StatusCode::Eof => (TreeFault::Passing, "the file has become shorter"),
+        _ => (TreeFault::Absent, "if it is a directory, use -r"),
     };
-    fault.at(url, format!("its server says \"{}\"; {advice}", status.status_code))
+    fault.at(url, format!("the server returned \"{}\"; {advice}", status.status_code))
 }

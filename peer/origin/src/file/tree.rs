@@ -101,10 +101,13 @@ impl TreeClient {
             }
         };
         if entries.len() > MAX_ENTRIES {
-            return Err(TreeFault::Unusable.at(&self.url, format!("it has more than {MAX_ENTRIES} entries")));
+            return Err(TreeFault::Unusable
+                .at(&self.url, format!("the directory has more than {MAX_ENTRIES} entries")));
         }
-        let astray =
-            || TreeFault::Unusable.at(&self.url, "it lists a name that leads out of it, or is too long");
+        let astray = || {
+            TreeFault::Unusable
+                .at(&self.url, "the directory lists a name that leads outside it or is too long")
+        };
         let mut bytes = 0;
         let listed = entries.into_iter().map(|(name, kind)| {
             let url = self.url.child(&name).ok_or_else(astray)?.with_query();
@@ -187,13 +190,13 @@ impl TreeStream {
             }
         };
         let Some(bytes) = reading.next(patience).await? else {
-            let problem = format!("it ends at byte {} of {}", missing.start, missing.end);
+            let problem = format!("the file ends at byte {} of {}", missing.start, missing.end);
             return Err(TreeFault::Passing.at(url, problem));
         };
         let (count, left) = (bytes.len() as u64, missing.end - missing.start);
         if count >= left {
             if count > left || reading.next(patience).await?.is_some() {
-                return Err(TreeFault::Unusable.at(url, "more bytes come than were asked for"));
+                return Err(TreeFault::Unusable.at(url, "the server sent more bytes than requested"));
             }
             *read = None;
             expect_version(url, &path.version(patience).await?, version)?;

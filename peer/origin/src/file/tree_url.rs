@@ -80,17 +80,17 @@ impl TreeUrl {
     pub fn parse(protocol: TreeProtocol, url: &Url) -> Result<Self, &'static str> {
         let host = url.host_str().unwrap_or_default().to_ascii_lowercase();
         match (protocol, host.is_empty()) {
-            (TreeProtocol::Disk, false) => return Err("a path has no host; write file:///PATH"),
+            (TreeProtocol::Disk, false) => return Err("a file URL must not have a host; write file:///PATH"),
             (TreeProtocol::Ftp(_) | TreeProtocol::Sftp | TreeProtocol::WebHdfs(_), true) => {
-                return Err("it names no host");
+                return Err("the URL has no host");
             }
-            _ if url.as_str().len() > MAX_URL_BYTES => return Err("it is too long"),
+            _ if url.as_str().len() > MAX_URL_BYTES => return Err("the URL is too long"),
             _ => {}
         }
         let has_user = matches!(protocol, TreeProtocol::WebHdfs(_));
         if url.fragment().is_some() || url.query_pairs().any(|(key, _)| !has_user || key != HDFS_USER) {
             return Err(
-                "write ? and # in a name as %3F and %23, and give a token by --hdfs-delegation-token",
+                "write ? and # in a name as %3F and %23, and pass a token with --hdfs-delegation-token",
             );
         }
         let parts = url.path().split('/').filter(|part| !part.is_empty());

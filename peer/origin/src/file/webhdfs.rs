@@ -94,12 +94,12 @@ impl HdfsPath {
         let text =
             match self.ask(&[("op", operation)], patience).await?.body.read_document(limit, patience).await {
                 Err(OriginError::TooLong { .. }) => {
-                    Err(unusable(format!("its status has more than {limit} bytes")))
+                    Err(unusable(format!("the status response is larger than {limit} bytes")))
                 }
                 other => other,
             };
         serde_json::from_slice(&text?)
-            .map_err(|_| unusable(format!("{operation} is not answered as by WebHDFS")))
+            .map_err(|_| unusable(format!("the response to {operation} is not valid WebHDFS")))
     }
 }
 
@@ -109,7 +109,7 @@ impl TreePath for HdfsPath {
         let one: OfOne<HdfsStatus> = self.document("GETFILESTATUS", MAX_STATUS_BYTES, patience).await?;
         let HdfsStatus { kind, length, modification_time, file_id, .. } = one.file_status;
         if kind != "FILE" {
-            return Err(TreeFault::Absent.at(&self.url, "it is no file; -r gets a directory"));
+            return Err(TreeFault::Absent.at(&self.url, "not a regular file; use -r to download a directory"));
         }
         let entity_tag = format!("{file_id}-{modification_time}");
         Ok(FileVersion { entity_tag, bytes: Some(length), ..FileVersion::default() })
@@ -136,7 +136,7 @@ impl TreePath for HdfsPath {
         expect_version(&self.url, &self.version(patience).await?, version)?;
         // Nothing else in the answer says which bytes these are.
         if reply.head.version().bytes.is_some_and(|bytes| bytes != length) {
-            return Err(TreeFault::Passing.at(&self.url, "another range comes than was asked for"));
+            return Err(TreeFault::Passing.at(&self.url, "the server sent a different range than requested"));
         }
         Ok(Box::new(reply.body))
     }
@@ -147,7 +147,7 @@ impl TreePath for HdfsPath {
             all.file_statuses.file_status.into_iter().map(|HdfsStatus { path_suffix, kind, .. }| {
                 let kind = match kind.as_str() {
                     _ if path_suffix.is_empty() => {
-                        return Err(TreeFault::Absent.at(&self.url, "it is no directory"));
+                        return Err(TreeFault::Absent.at(&self.url, "not a directory"));
                     }
                     "FILE" => ListedKind::File,
                     "DIRECTORY" => ListedKind::Directory,
@@ -164,7 +164,9 @@ impl TreeRead for Body {
     async fn next(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
         self.chunk(patience).await.map_err(|fault| match fault {
             BodyFault::Stalled(error) => error,
-            BodyFault::Lost(_) => TreeFault::Passing.at(&self.host.name, "the connection broke in a file"),
+            BodyFault::Lost(_) => {
+                TreeFault::Passing.at(&self.host.name, "the connection broke during the download")
+            }
         })
     }
 }
@@ -182,13 +184,20 @@ pub(super) fn refusal(status: StatusCode, said: &[u8]) -> (TreeFault, String) {
             _,
         )
         | (_, 401)
-        | (None, 403) => (TreeFault::Denied, "name a user by --hdfs-user, or give --hdfs-delegation-token"),
-        (Some("StandbyException"), _) => (TreeFault::Unusable, "name the active NameNode, or HttpFS"),
-        (_, 403 | 408 | 429 | 500..) => (TreeFault::Passing, "see what its operator says about it"),
-        _ => (TreeFault::Unusable, "the port has to be that of WebHDFS, as a rule 9870, and not 8020"),
+        | (None, 403) => {
+            (TreeFault::Denied, "specify a user with --hdfs-user, or pass --hdfs-delegation-token")
+        }
+        (Some("StandbyException"), _) => {
+            (TreeFault::Unusable, "use the address of the active NameNode or of HttpFS")
+        }
+        (_, 403 | 408 | 429 | 500..) => (TreeFault::Passing, "check the server's status or ask its operator"),
+        _ => (TreeFault::Unusable, "use the WebHDFS port, usually 9870, and not 8020"),
     };
     (
         fault,
-        format!("the answer is {}; {advice}", exception.map_or_else(|| status.to_string(), str::to_owned)),
+        format!(
+            "the server returned {}; {advice}",
+            exception.map_or_else(|| status.to_string(), str::to_owned)
+        ),
     )
 }

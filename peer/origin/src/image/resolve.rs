@@ -46,7 +46,7 @@ pub enum ImageError {
     Platform { image: String, platform: Platform, known: String },
     #[error("the {document} of {image} is malformed; push the image again")]
     Malformed { image: String, document: &'static str },
-    #[error("the {document} of {image} is larger than 4 MiB; no registry should have taken it")]
+    #[error("the {document} of {image} is larger than 4 MiB, which is the limit")]
     TooLarge { image: String, document: &'static str },
     #[error("the {document} of {image} does not match its digest; the registry's storage is damaged")]
     Digest { image: String, document: &'static str },

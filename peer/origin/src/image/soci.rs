@@ -38,12 +38,14 @@ impl Origin {
     ) -> Result<Result<Vec<u8>, &'static str>, OriginError> {
         match self.find_ztoc(layer, index).await {
             Err(ImageError::Origin(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. })) => {
-                Ok(Err("its registry does not give ranges of blobs"))
+                Ok(Err("its registry does not support Range requests"))
             }
-            Ok(ztoc) => Ok(ztoc.ok_or("its SOCI index has no table of 128 MiB at most for it")),
-            Err(ImageError::Origin(OriginError::NotFound { .. } | OriginError::NoImage { .. })) => Ok(Err(
-                "its repository does not give it with its SOCI index; copy the image with all its manifests",
-            )),
+            Ok(ztoc) => {
+                Ok(ztoc.ok_or("its SOCI index has no table for it, or the table is larger than 128 MiB"))
+            }
+            Err(ImageError::Origin(OriginError::NotFound { .. } | OriginError::NoImage { .. })) => {
+                Ok(Err("its repository does not have its SOCI index; copy the image with all its manifests"))
+            }
             Err(ImageError::Origin(error)) if !matches!(error, OriginError::TooLong { .. }) => Err(error),
             Err(_) => Ok(Err("its SOCI index is malformed or does not match its digest")),
         }

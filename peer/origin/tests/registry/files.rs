@@ -378,10 +378,10 @@ async fn retry_after_of_a_files_origin_is_obeyed() {
 async fn errors_about_files_name_the_cause_and_no_registry() {
     let table: [(Script, &str); 5] = [
         (|_| Reply::status(301).with("x-amz-bucket-region", "eu-west-1"), "in the region eu-west-1"),
-        (|_| Reply::status(302), "nowhere usable"),
+        (|_| Reply::status(302), "missing or invalid URL"),
         (|it| file(it).chunked().cut(0), "at byte 0 of 100002"),
         (|_| Reply::whole(&FILE).chunked(), "more than the expected"),
-        (|it| file(it).with_status(206), "another range"),
+        (|it| file(it).with_status(206), "a different range"),
     ];
     let failure = async |url: String| {
         let wanted = FileRef::new(url, version(Some(BYTES - 1)));

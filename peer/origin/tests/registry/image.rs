@@ -128,7 +128,7 @@ async fn a_manifest_that_comes_damaged_is_asked_for_again() {
     for (turn, expected) in [
         (cut, "ended the response at byte 20"),
         (damaged, "the manifest of"),
-        (Turn::RedirectToSelf, "redirects in a circle"),
+        (Turn::RedirectToSelf, "redirects in a loop"),
         (Turn::Length(5 << 20), "larger than 4 MiB"),
     ] {
         let registry = FakeRegistry::start().await;

@@ -83,7 +83,7 @@ async fn https_through_a_tunnel_and_http_in_absolute_form() {
         let places = through(&address, entry).places(NAME).await.unwrap();
         let file = dir.path().join("cert.pem");
         let way = format!(
-            "proxy {address}, authorities of the system and of {}, credentials: none (/nonexistent/config.json is not there)",
+            "proxy {address}, CAs of the system and of {}, credentials: none (/nonexistent/config.json is not there)",
             file.display()
         );
         assert_eq!(places[0].way.to_string(), way);
