@@ -51,7 +51,10 @@ impl Layer {
 
     pub(crate) fn chunk(&self, number: u32) -> Result<Chunk, StoreError> {
         let chunk = self.chunks()?.get(number as usize).copied();
-        chunk.ok_or(StoreError::Damaged { path: self.file("index"), problem: "it has fewer chunks" })
+        chunk.ok_or(StoreError::Damaged {
+            path: self.file("index"),
+            problem: "it has fewer chunks than expected",
+        })
     }
 
     /// Chunk numbers that overlap a range of the device.

@@ -12,7 +12,7 @@ use crate::error::StoreError;
 /// Remains of it go at the next start.
 pub(crate) fn delete(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path) {
-        tracing::warn!(path = %path.display(), %error, "cannot delete what the store has dropped");
+        tracing::warn!(path = %path.display(), %error, "failed to delete data that was removed from the store");
     }
 }
 

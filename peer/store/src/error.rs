@@ -10,8 +10,8 @@ use crate::room::Shortage;
 pub enum StoreError {
     #[error("the store is full: nothing can be evicted; {}", match .0 {
         Shortage::Limit => "raise store.limit",
-        Shortage::Disk => "its disk is short of space: 256 MiB must stay free; free some",
-        Shortage::Floor => "its disk is short of space; free some, or lower store.keepFreePercent",
+        Shortage::Disk => "its disk is short of space (256 MiB must stay free); free some space",
+        Shortage::Floor => "its disk is short of space; free some space, or lower store.keepFreePercent",
     })]
     Full(Shortage),
     #[error("cannot use {path}")]
@@ -22,7 +22,7 @@ pub enum StoreError {
     },
     #[error("{path} holds a store of version {found:?}, this d7y writes version {expected}; move it away")]
     Version { path: PathBuf, found: String, expected: u32 },
-    #[error("another process uses the store {0}; two peers need two directories")]
+    #[error("another process uses the store {0}; give each peer its own store.directory")]
     Locked(PathBuf),
     #[error("the index on disk is damaged")]
     Index(#[from] TrustError),

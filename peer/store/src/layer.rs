@@ -80,8 +80,10 @@ impl Layer {
         let sealed = fs::read(at("index")).map_err(StoreError::io(at("index")))?;
         let index = open_unchanged(&sealed)?;
         let reference = fs::read(at("reference.json")).map_err(StoreError::io(at("reference.json")))?;
-        let reference = KeptReference::read(&reference)
-            .ok_or(StoreError::Damaged { path: at("reference.json"), problem: "not as it was written" })?;
+        let reference = KeptReference::read(&reference).ok_or(StoreError::Damaged {
+            path: at("reference.json"),
+            problem: "its content has changed since it was written",
+        })?;
         let has_pack = !index.is_file()
             && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &sealed));
         let forms: &[&str] = if has_pack { &[DEVICE, PACK] } else { &[DEVICE] };
@@ -262,7 +264,7 @@ impl Layer {
             || (self.has_spans && !LayerIndex::has_spans(sealed))
         {
             let path = self.directory.join("index");
-            return Err(StoreError::Damaged { path, problem: "it is of other chunks" });
+            return Err(StoreError::Damaged { path, problem: "it describes different chunks" });
         }
         Ok(())
     }
@@ -419,7 +421,7 @@ impl Layer {
         for (form, least) in std::iter::once((&self.device, self.device_bytes)).chain(pack) {
             let path = form.path(&self.directory);
             if form.file.metadata().map_err(StoreError::io(&path))?.len() < least {
-                return Err(StoreError::Damaged { path, problem: "shorter than what it is said to hold" });
+                return Err(StoreError::Damaged { path, problem: "it is shorter than expected" });
             }
         }
         Ok(())

@@ -243,7 +243,7 @@ impl Store {
 
     pub(crate) fn found_damaged_file(&self, layer: &Layer, name: &str) {
         self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(layer = %layer.digest(), name, "a file of a layer on disk is not what it was");
+        tracing::warn!(layer = %layer.digest(), name, "a layer's file on disk is corrupt");
     }
 }
 

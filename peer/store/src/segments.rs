@@ -69,7 +69,7 @@ impl Segments {
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::error!(error, "a segment cannot be opened; it stays on disk unused");
+                    tracing::error!(error, "failed to open a segment; it stays on disk unused");
                 }
             }
         }
@@ -338,7 +338,7 @@ impl Segments {
 
     fn found_damage(&self, path: &Path) {
         self.damaged.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(path = %path.display(), "a small file on disk is not what it was; it will be refetched");
+        tracing::warn!(path = %path.display(), "a small file on disk is corrupt; it will be downloaded again");
     }
 
     fn place(&self, task: TaskId) -> Option<(Entry, PathBuf)> {

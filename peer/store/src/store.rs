@@ -193,7 +193,7 @@ impl Store {
         if whole || self.pinned.lock().contains(&layer.digest()) || !self.holds(layer) {
             return false;
         }
-        tracing::warn!(layer = %layer.digest(), "somebody has deleted a layer from the store; it is fetched again");
+        tracing::warn!(layer = %layer.digest(), "a layer was deleted from the store by another process; it will be downloaded again");
         self.layers.lock().remove(&layer.digest());
         layer.kept.leave();
         true
@@ -264,7 +264,7 @@ impl Store {
 
     pub(crate) fn found_damage(&self, layer: &Layer, number: u32) {
         self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(layer = %layer.digest(), chunk = number, "a chunk on disk is not what it was");
+        tracing::warn!(layer = %layer.digest(), chunk = number, "a chunk on disk is corrupt");
     }
 
     /// True when layers are kept to be mounted, rather than only to be passed on.
@@ -352,13 +352,13 @@ impl Store {
                 Err(error) if error.is_shortage() => return Err(error),
                 Err(error) if error.is_damage() => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(path = %path.display(), error, "a damaged layer is dropped and will be refetched");
+                    tracing::warn!(path = %path.display(), error, "removing a damaged layer; it will be downloaded again");
                     self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
                     self.set_aside(&path)?.iter().for_each(|path| disk::delete(path));
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::error!(path = %path.display(), error, "a layer cannot be opened; it stays on disk unused");
+                    tracing::error!(path = %path.display(), error, "failed to open a layer; it stays on disk unused");
                 }
             }
         }

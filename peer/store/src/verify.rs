@@ -10,7 +10,7 @@ use zstd::bulk::Decompressor;
 pub enum VerifyError {
     #[error("the frame does not decode to a chunk of {0} bytes")]
     Decode(u64),
-    #[error("the chunk's digest is not the one in the index")]
+    #[error("the chunk's digest does not match the index")]
     Hash,
 }
 

@@ -52,7 +52,7 @@ impl Layer {
     fn decide(&self, form: &Form, n: u32, is_valid: bool, bytes: u64) -> Result<(), StoreError> {
         if form.decide(n, is_valid).map_err(StoreError::io(&self.directory))? {
             self.kept.subtract(bytes);
-            tracing::warn!(layer = %self.digest(), chunk = n, "a damaged chunk on disk is withdrawn and will be refetched");
+            tracing::warn!(layer = %self.digest(), chunk = n, "discarding a corrupt chunk on disk; it will be downloaded again");
         }
         Ok(())
     }

@@ -100,7 +100,7 @@ impl Store {
         let relieved = self.evict_until(None, || self.free.is_short(directory, 0).then_some(Shortage::Disk));
         match self.keep_to_quotas().and(relieved) {
             Ok(()) | Err(StoreError::Full(_)) => {}
-            Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "no layer can be evicted"),
+            Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "failed to evict layers"),
         }
         self.leave_room_for_pods();
     }
@@ -185,7 +185,7 @@ impl Store {
         deleted?;
         self.evicted_layers.fetch_add(1, Ordering::Relaxed);
         self.free.freed(bytes);
-        tracing::info!(layer = %oldest.digest(), bytes, "a layer that nobody uses makes room");
+        tracing::info!(layer = %oldest.digest(), bytes, "evicted an unused layer");
         Ok(Some(bytes))
     }
 
