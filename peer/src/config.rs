@@ -30,7 +30,7 @@ use d7y_types::is_address;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a peer is to its cluster.
+/// The peer's role: a `node` runs containers, and a `seed` reads origins for the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -56,7 +56,7 @@ pub struct Config {
     pub log: LogConfig,
     pub tracing: TracingConfig,
     pub shutdown: ShutdownConfig,
-    /// Unique in the cluster and stable over restarts; the host's name when empty.
+    /// The peer's name, unique in the cluster and stable across restarts. If empty, the host name is used.
     pub peer_id: String,
     pub role: Role,
     pub store: StoreConfig,
@@ -71,7 +71,7 @@ pub struct Config {
     pub manager: ManagerConfig,
     /// Work without a scheduler, with the peers listed under `seeds`.
     pub standalone: bool,
-    /// Seed peers, as host:port of their piece protocol: asked when no scheduler answers.
+    /// Seed peers to use when no scheduler answers, as the host:port of their `transfer.listen`.
     pub seeds: Vec<String>,
     pub origin: OriginConfig,
     pub mirror: MirrorConfig,
@@ -83,8 +83,8 @@ pub struct Config {
     pub access: AccessConfig,
     pub fetch: FetchConfig,
     pub rates: RatesConfig,
-    /// Rates, quotas and priorities of files by the application that asks for them. Its name is its own word: these keep neighbours apart, not
-    /// enemies.
+    /// Rate limits, quotas and priorities for files, by the application that requests them. Clients state their own application name, so
+    /// these limits are not a security boundary.
     pub applications: Vec<ApplicationConfig>,
     pub shedding: SheddingConfig,
 }
@@ -92,7 +92,8 @@ pub struct Config {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SheddingConfig {
-    /// While the peer's timers fire later than this, such as 50ms, it begins no new files of low priority, and then none of normal; 0s for never.
+    /// Timer delay above which the peer counts as overloaded, such as 50ms. It then pauses new file downloads of low priority, and next
+    /// those of normal priority. 0s disables load shedding.
     pub delay: HumanDuration,
 }
 
@@ -107,13 +108,13 @@ impl Default for SheddingConfig {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RatesConfig {
-    /// Bytes per second to other peers; 0 for no limit.
+    /// Maximum upload rate to other peers, in bytes per second; 0 for no limit.
     pub upload: ByteSize,
-    /// Bytes per second of each file or layer, to all other peers together; 0 for no limit.
+    /// Maximum upload rate of one file or layer to all peers together, in bytes per second; 0 for no limit.
     pub task_upload: ByteSize,
-    /// Bytes per second from other peers; 0 for no limit.
+    /// Maximum download rate from other peers, in bytes per second; 0 for no limit.
     pub download: ByteSize,
-    /// Bytes per second from registries and other origins; 0 for no limit. What the proxy only passes on is not counted.
+    /// Maximum download rate from origins, in bytes per second; 0 for no limit. Requests that the proxy only forwards are not counted.
     pub back_to_source: ByteSize,
 }
 
@@ -127,13 +128,12 @@ impl Default for RatesConfig {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct StoreConfig {
-    /// The chunks and indexes; on a local file system that has sparse files. Belongs to one peer.
+    /// Directory for chunks and indexes, on a local file system with sparse files. Each peer needs its own.
     pub directory: PathBuf,
-    /// Most bytes to keep on disk, indexes and access traces included; the layers used longest ago go first. With 0 a node keeps what its
-    /// images have until they are removed, as any snapshotter does, and of all else (preheated layers, files) half of the file system, 100 GiB
-    /// at most. A seed has no images.
-    /// Whatever it is, layers go before less than 256 MiB of the file system are free, and one that a container needs and nobody else has is
-    /// kept beyond it when all others are mounted.
+    /// Maximum size of the store in bytes, including indexes and access traces. The least recently used layers are evicted first. With 0, a
+    /// node keeps the layers of its images until the images are removed; other content (preheated layers, files, and everything on a seed)
+    /// may use half of the file system, up to 100 GiB. With any value, layers are evicted to keep 256 MiB of the file system free. If all
+    /// other layers are mounted, a layer that a container needs and no other peer has may exceed the limit.
     pub limit: ByteSize,
     /// Percent of the file system that the cache, preheats and background downloads leave free, 0 to 90. Keep it 5 above the kubelet's eviction
     /// threshold, or set 0 on a disk of its own. Default: 20 on a node, 0 on a seed.
@@ -148,18 +148,18 @@ pub struct StoreConfig {
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ScrubConfig {
-    /// Bytes that are read in a second; 0 switches it off.
+    /// Read rate of the scrub, in bytes per second; 0 disables the scrub.
     pub rate: ByteSize,
-    /// From the beginning of one pass over the store to that of the next.
+    /// Time between the starts of two scrubs of the store.
     pub interval: HumanDuration,
 }
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct TransferConfig {
-    /// Where other peers fetch from this one.
+    /// IP address and port on which this peer serves other peers.
     pub listen: SocketAddr,
-    /// host:port under which other peers reach `listen`; needed when that is a wildcard address.
+    /// The host:port at which other peers reach `listen`. Needed if `listen` is a wildcard address.
     pub advertise: String,
     /// Let the kernel encrypt uploads to other peers, so that they are sent with `sendfile`. Needs the kernel module `tls`; without it the
     /// peer warns once and encrypts them itself. Its effect on speed has not been measured.
@@ -169,7 +169,7 @@ pub struct TransferConfig {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ObservabilityConfig {
-    /// Each address answers /metrics and /healthy.
+    /// IP addresses and ports that serve `/metrics` and `/healthy`.
     pub listen: Vec<SocketAddr>,
 }
 
@@ -183,20 +183,19 @@ pub struct SchedulerConfig {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct IndexTrustConfig {
-    /// 32-byte Ed25519 seed in hex that signs the indexes built here; when empty, that in `signingKeyFile`.
+    /// Ed25519 key (a 32-byte seed in hex) that signs the indexes built here. If empty, `signingKeyFile` is used.
     pub signing_key: Secret,
-    /// The key that `d7y cluster init` makes for the seeds: what it signs is mounted on all hosts with the cluster's secret. Where there is no
-    /// such file the peer makes a key of its own, and others mount what it signs when their `publicKeys` list it.
+    /// File with the seeds' signing key, which `d7y cluster init` creates. All hosts of the cluster trust indexes signed with it. If the
+    /// file is missing, the peer generates its own key, which other peers trust only if their `publicKeys` list it.
     pub signing_key_file: PathBuf,
-    /// Ed25519 public keys in hex whose indexes this node mounts, beside its own and those that the cluster's secret file names.
+    /// Ed25519 public keys in hex whose indexes this node trusts, besides its own key and those in the cluster's secret file.
     pub public_keys: Vec<String>,
-    /// Whose word is taken for what a file is that `d7y get` fetches: that of any peer of the `cluster`, or only of those whose
-    /// keys are `listed`. Then each node reads the origin itself once no seed is left. Where the digest is given, it is checked
-    /// over the whole file in any case.
+    /// Which peers are trusted for the content of a file that `d7y get` downloads: any peer of the `cluster`, or only those whose keys are
+    /// `listed`. With `listed`, each node reads the origin itself if no seed is available. A digest given with the request is always
+    /// verified over the whole file.
     pub files: FileTrust,
-    /// Registries, by host, in which `d7y image index` publishes indexes. Whoever reads a layer of them first asks for its index, and takes it
-    /// when a key that he believes has signed it: then the first start ever downloads only what it touches. Costs one request for a manifest per
-    /// layer and cluster.
+    /// Hosts of the registries in which `d7y image index` publishes indexes. A peer first requests a layer's published index, and uses it
+    /// if a trusted key signed it, so that even the first start in the cluster is lazy. Costs one manifest request per layer and cluster.
     pub published_at: Vec<String>,
 }
 
@@ -210,11 +209,11 @@ impl Default for IndexTrustConfig {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AccessConfig {
-    /// The peers that this one gives private layers and blobs: those that have `proven` that they can read them at the registry, or all
-    /// `members` of the cluster. Where only the seeds have a login, set `members` on all peers.
+    /// Which peers may download private layers and blobs from this peer: those that have `proven` their access at the registry, or all
+    /// `members` of the cluster. If only the seeds have a login, set `members` on all peers.
     pub private_content: PrivateContent,
-    /// The time for which new containers have a private layer of this node's cache after its registry has last let this node in. Half-way
-    /// through, the registry is asked again. Containers that run read on in any case.
+    /// How long new containers may use a cached private layer after the registry last confirmed this node's access. Access is checked again
+    /// after half of this time. Running containers are not affected.
     pub proof_lifetime: HumanDuration,
 }
 
@@ -241,9 +240,9 @@ pub enum FileTrust {
 pub struct FetchConfig {
     /// Fetch the rest of a layer once nothing urgent is left to fetch. Seeds always do.
     pub background: bool,
-    /// A node whose cluster shows no sign of giving what it needs for this long reads the origin itself. Where a scheduler
-    /// says who reads, and that is somebody else, it waits four times as long; what peers had and lost, the node that is to
-    /// read it reads after a quarter of this. At least 1 s.
+    /// Time without progress from the cluster after which a node reads the origin itself. At least 1s. The node waits four times as long if
+    /// the scheduler has assigned the origin to another peer. For data that peers had and lost, the node assigned to read it waits a
+    /// quarter of this time.
     pub origin_fallback_after: HumanDuration,
     /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,
@@ -439,15 +438,17 @@ impl Validate for Config {
         }
         if self.fetch.origin_fallback_after.get() < LEAST_PATIENCE {
             let problem = format!(
-                "must be at least {LEAST_PATIENCE:?}: in less nobody else can be asked; without scheduler, manager and seeds a node \
-                 reads the origin at once anyhow"
+                "must be at least {LEAST_PATIENCE:?}, to leave time to ask other peers; without \
+                 scheduler, manager and seeds a node reads the origin at once"
             );
             faults.push(Fault::new("fetch.originFallbackAfter", problem));
         }
         faults.extend(self.store.faults());
         if self.store.scrub.interval.get() < Duration::from_secs(1) {
-            faults
-                .push(Fault::new("store.scrub.interval", "must be at least 1s; store.scrub.rate: 0 is off"));
+            faults.push(Fault::new(
+                "store.scrub.interval",
+                "must be at least 1s; to disable the scrub, set store.scrub.rate to 0",
+            ));
         }
         faults
     }
@@ -470,10 +471,7 @@ impl Validate for RatesConfig {
         ];
         let low = rates.into_iter().filter(|(_, rate)| (1..1 << 20).contains(&rate.as_u64()));
         low.map(|(key, _)| {
-            Fault::new(
-                key,
-                "must be at least 1MiB, or 0 for no limit: a peer would be taken for one that hangs",
-            )
+            Fault::new(key, "must be at least 1MiB, or 0 for no limit; a slower peer would appear to hang")
         })
         .collect()
     }

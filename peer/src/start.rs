@@ -318,7 +318,7 @@ fn identity(config: &Config) -> anyhow::Result<Identity> {
     if !config.peer_id.is_empty() && **identity.name() != config.peer_id {
         tracing::warn!(
             name = &**identity.name(),
-            "peerId does not count: this host's certificate has another name"
+            "ignoring peerId because this host's certificate has a different name"
         );
     }
     Ok(identity)
@@ -404,14 +404,14 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
         let full = refused > refused_before && !lost;
         if full && alarm.is_none() {
             let remedy = remedy(&store);
-            tracing::error!("the store is full: reads go on uncached; {remedy}");
-            health.fail("store", format!("full: reads go on uncached; {remedy}"));
+            tracing::error!("the store is full, so reads continue uncached; {remedy}");
+            health.fail("store", format!("full, so reads continue uncached; {remedy}"));
         }
         if full {
             alarm = Some(Instant::now());
         } else if alarm.is_some_and(|last| last.elapsed() >= STORE_CALM) {
             alarm = None;
-            tracing::info!("the store takes chunks again");
+            tracing::info!("the store has free space again");
             health.recover("store");
         }
         refused_before = refused;
@@ -424,7 +424,7 @@ fn remedy(store: &Store) -> String {
         Shortage::Limit => "raise store.limit".to_owned(),
         Shortage::Floor => "free some disk space, or lower store.keepFreePercent".to_owned(),
         Shortage::Disk => format!(
-            "the disk under {} has less than {} MiB free; free some, or give store.directory another disk",
+            "the disk under {} has less than {} MiB free; free some space, or move store.directory to another disk",
             store.directory().display(),
             RESERVE_BYTES >> 20
         ),
@@ -443,7 +443,7 @@ async fn look_at_directories(store: &Arc<Store>, health: &Health, lost: bool) ->
         Ok(Err(error)) => {
             if !lost {
                 let error = chain(&error);
-                tracing::error!("the store cannot be written, nothing new is kept: {error}");
+                tracing::error!("the store cannot be written, so no new data is cached: {error}");
                 health.fail(STORE, error);
             }
             true

@@ -75,7 +75,7 @@ async fn what_the_manager_sets_holds_at_once_and_after_a_restart_under_what_the_
     let mut running = Running::start(peer(place.path(), &address, &[]));
     running.wait_for(&[taken, "log.level", "store.limit"]);
     manager.set(Kind::Unspecified, &[("store.limit", "7KiB")]);
-    running.wait_for(&["does not fit and is left out"]);
+    running.wait_for(&["ignoring invalid configuration from the manager"]);
     running.wait_for(&["store.limit (manager)", "1MiB"]);
     running.wait_for(&[taken, "store.limit"]);
     manager.set(Kind::Unspecified, &[("store.limit", "8GiB")]);

@@ -116,23 +116,23 @@ fn check_refusal(command: Command, code: i32, parts: &[&str]) {
 fn every_obstacle_has_a_sentence_and_a_code() {
     let place = Place::new();
     let first = Running::start(place.peer(&[]));
-    check_refusal(place.peer(&[]), 75, &["local.socket", "runs already"]);
+    check_refusal(place.peer(&[]), 75, &["local.socket", "already running"]);
     let other_socket = format!("local.socket={}", place.path("other.sock").display());
-    check_refusal(place.peer(&[&other_socket]), 75, &["store.directory", "runs already"]);
+    check_refusal(place.peer(&[&other_socket]), 75, &["store.directory", "already running"]);
     drop(first);
 
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = format!("transfer.listen={}", taken.local_addr().unwrap());
-    check_refusal(place.peer(&[&listen]), 69, &["transfer.listen", "taken"]);
+    check_refusal(place.peer(&[&listen]), 69, &["transfer.listen", "address is in use"]);
 
     check_refusal(
         place.peer(&["store.directory=/proc/d7y"]),
         73,
-        &["/proc/d7y", "store.directory", "cannot be made"],
+        &["/proc/d7y", "store.directory", "cannot be created"],
     );
     check_refusal(place.peer(&["local.socket=/proc/d7y/s"]), 73, &["/proc/d7y/s", "local.socket"]);
     let below_a_file = format!("store.directory={}/below", place.path("peer.yaml").display());
-    check_refusal(place.peer(&[&below_a_file]), 73, &["no directory"]);
+    check_refusal(place.peer(&[&below_a_file]), 73, &["not a directory"]);
 
     fs::write(place.path("store/format"), "77\n").unwrap();
     check_refusal(place.peer(&[]), 65, &["\"77\"", "version 2", "move it away"]);
@@ -174,7 +174,7 @@ fn the_socket_of_a_dead_peer_is_replaced_and_a_file_is_not() {
     drop(Running::start(place.peer(&[])));
     fs::remove_file(place.path("run/peer.sock")).unwrap();
     fs::write(place.path("run/peer.sock"), "precious").unwrap();
-    check_refusal(place.peer(&[]), 69, &["no socket"]);
+    check_refusal(place.peer(&[]), 69, &["not a socket"]);
     assert_eq!(fs::read(place.path("run/peer.sock")).unwrap(), b"precious");
 }
 
@@ -221,7 +221,7 @@ fn a_reload_takes_over_what_it_can_and_names_the_rest() {
 
     fs::write(&config, "store:\n  limit: lots\n").unwrap();
     running.signal(Signal::SIGHUP);
-    let said = running.wait_for("stays as it was");
+    let said = running.wait_for("failed to reload the configuration");
     assert!(said.contains("fault"), "{said}");
     assert_eq!(store_limit(&place), 5 << 30);
     running.signal(Signal::SIGTERM);

@@ -47,13 +47,13 @@ async fn take(services: &Services, layer: &Arc<Layer>, numbers: Vec<u32>) -> boo
         Ok(Ok(())) | Err(_) => true,
         Ok(Err(StoreError::Full(_))) => false,
         Ok(Err(error)) => {
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "chunks cannot be taken from other layers");
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to reuse chunks from other layers");
             false
         }
     }
 }
 
 async fn finish(services: &Services, layer: Arc<Layer>) {
-    tracing::debug!(layer = %layer.digest(), bytes = layer.reused_bytes(), "took from other layers what they had");
+    tracing::debug!(layer = %layer.digest(), bytes = layer.reused_bytes(), "reused chunks from other layers");
     services.engine.duplicates_taken(layer).await;
 }

@@ -56,7 +56,7 @@ pub async fn keep(services: Arc<Services>, config: ErofsCacheConfig) {
                     hidden
                 }
                 Err(error) => {
-                    tracing::warn!("no entry of erofsCache is removed, and so none is added: {error:#}");
+                    tracing::warn!("failed to clean up erofsCache, so no entries are added: {error:#}");
                     0
                 }
             };
@@ -95,7 +95,7 @@ async fn add_all(services: &Services, directory: &Path, layers: Vec<Weak<Layer>>
         let Some(layer) = layer.upgrade().filter(|layer| services.store.holds(layer)) else { continue };
         let digest = layer.digest();
         if let Err(error) = add(services, directory, layer).await {
-            tracing::warn!(layer = %digest, "containerd will download it, it is not in erofsCache: {error:#}");
+            tracing::warn!(layer = %digest, "failed to add a layer to erofsCache, so containerd will download it: {error:#}");
         }
     }
 }
@@ -126,10 +126,10 @@ fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
     }
     let head = write_image_head(&tree, ImageUuid::derived(index.diff_id, index.diff_id, None))?;
     let stored = || index.chunks.iter().filter(|chunk| chunk.codec != Codec::Zero);
-    let directory = entry.parent().context("it has no directory")?;
+    let directory = entry.parent().context("the entry has no parent directory")?;
     fs::create_dir_all(directory)?;
     let needed = stored().map(|chunk| chunk.device_range().length).sum::<u64>() + floor_bytes;
-    ensure!(free_bytes(directory).is_none_or(|free| free >= needed), "the disk is too full");
+    ensure!(free_bytes(directory).is_none_or(|free| free >= needed), "the disk has too little free space");
     let unfinished = entry.with_extension(UNFINISHED);
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
     let (start, mut data) = (head.len() as u64, Vec::new());
@@ -162,8 +162,7 @@ async fn sweep(directory: &Path, mut wanted: HashSet<String>, containerd: &Path)
     }
     let named = tokio::time::timeout(LIST_TIMEOUT, named_by_snapshots(containerd)).await;
     let named = named.map_err(anyhow::Error::from).flatten();
-    wanted
-        .extend(named.context("containerd does not list its erofs snapshots; check erofsCache.containerd")?);
+    wanted.extend(named.context("failed to list containerd's erofs snapshots; check erofsCache.containerd")?);
     spawn_blocking(move || {
         let mut hidden = 0;
         for file in files {

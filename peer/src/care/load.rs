@@ -37,8 +37,14 @@ fn begin_from(services: &Services, least: Priority) {
     }
     services.metrics.shed_priorities.set(least as i64);
     match least {
-        Priority::Low => tracing::info!("files of any priority are begun again"),
-        Priority::Normal => tracing::warn!("for shedding.delay, no new files of low priority are begun"),
-        Priority::High => tracing::warn!("for shedding.delay, only new files of high priority are begun"),
+        Priority::Low => {
+            tracing::info!("the load is normal again; resuming file downloads of all priorities")
+        }
+        Priority::Normal => tracing::warn!(
+            "the peer is overloaded (shedding.delay); pausing new file downloads of low priority"
+        ),
+        Priority::High => tracing::warn!(
+            "the peer is overloaded (shedding.delay); pausing new file downloads of low and normal priority"
+        ),
     }
 }

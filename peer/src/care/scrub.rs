@@ -56,7 +56,7 @@ impl Scrubber {
                 if let Err(error) = self.scrub(&layer).await
                     && self.services.store.holds(&layer)
                 {
-                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer cannot be scrubbed");
+                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to scrub a layer");
                 }
             }
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -98,7 +98,7 @@ impl Scrubber {
         });
         let Some((mut scrub, index_whole)) = begun.await? else { return Ok(()) };
         if !index_whole && !self.services.engine.replace_index(layer).await? {
-            tracing::warn!(layer = %layer.digest(), "a mounted layer has a damaged index; restart d7y-peer to have it fetched anew");
+            tracing::warn!(layer = %layer.digest(), "a mounted layer has a damaged index; restart d7y-peer to download it again");
         }
         let numbers: Vec<u32> = (0..layer.chunk_count()).collect();
         for numbers in numbers.chunks(TURN_CHUNKS) {
@@ -138,7 +138,7 @@ impl Scrubber {
         }
         let mut chunks = lost.data.clone();
         let Err(error) = self.services.engine.refetch(layer, lost).await else { return };
-        tracing::warn!(layer = %layer.digest(), error = chain(&error), "damaged chunks are not fetched yet");
+        tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download damaged chunks again");
         chunks.retain(|number| !layer.readable().get(*number));
         if self.owed.is_empty() {
             self.asked = Instant::now();

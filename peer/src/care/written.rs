@@ -31,7 +31,7 @@ pub async fn watch(services: Arc<Services>) {
             if refused_before.insert(layer.digest())
                 && let Err(error) = services.engine.refetch(&layer, lost).await
             {
-                tracing::warn!(layer = %layer.digest(), error = chain(&error), "what the disk has refused is not fetched yet");
+                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download chunks again after a disk write error");
             }
         }
     }
@@ -40,7 +40,7 @@ pub async fn watch(services: Arc<Services>) {
 /// Writes a layer out and returns the lost chunks, if the disk has refused any.
 fn write_out(store: &Arc<Store>, layer: &Arc<Layer>) -> Option<Lost> {
     let Unwritten { error, chunks } = layer.write_out()?;
-    tracing::warn!(layer = %layer.digest(), chunks = chunks.len(), %error, "the disk has refused what was kept of a layer; it is looked at again");
+    tracing::warn!(layer = %layer.digest(), chunks = chunks.len(), %error, "failed to write a layer to disk; checking it again");
     let mut scrub = Scrub::begin(store, layer).ok()?;
     let mut lost = Lost::default();
     for number in chunks {

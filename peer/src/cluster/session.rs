@@ -106,7 +106,11 @@ impl Session {
                 // The loss of a session is told below.
                 Err(SessionError::Lost(error)) if !told && !was_heard => {
                     told = true;
-                    tracing::warn!(scheduler, error, "the scheduler cannot be reached; going on without it");
+                    tracing::warn!(
+                        scheduler,
+                        error,
+                        "the scheduler cannot be reached; continuing without it"
+                    );
                 }
                 Err(SessionError::Refused(error) | SessionError::Lost(error)) => {
                     tracing::debug!(scheduler, error, "no scheduler session");
@@ -114,7 +118,10 @@ impl Session {
             }
             if was_heard {
                 told = true;
-                tracing::warn!(scheduler, "lost the scheduler; going on with what is known");
+                tracing::warn!(
+                    scheduler,
+                    "lost the connection to the scheduler; continuing with the known peers"
+                );
             }
             self.ask_manager.notify_one();
             if began.elapsed() > RECONNECT_MOST {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ErofsCacheConfig {
-    /// The socket of the containerd that mounts them, which says which ones are in use; with null none is written or removed.
+    /// Socket of the containerd that mounts the cache's entries, used to find which are in use. With null, no entry is written or
+    /// removed.
     pub containerd: Option<PathBuf>,
 }

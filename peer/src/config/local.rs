@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct LocalConfig {
-    /// Where the snapshotter and tools of this node reach the peer.
+    /// Unix socket on which the snapshotter and local tools reach the peer.
     pub socket: PathBuf,
     /// Name or number of the Unix group whose members may run `d7y get` through the peer without root. Empty for none.
     pub group: String,
-    /// The socket for that group. It accepts only downloads. All users must be able to enter its directory.
+    /// Unix socket for the members of `group`. It accepts only downloads. All users must be able to enter its directory.
     pub user_socket: PathBuf,
 }
 

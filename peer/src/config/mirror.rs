@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct MirrorConfig {
-    /// Where Docker, Podman, CRI-O, buildkit and containerd find it, such as `127.0.0.1:4001`; null for nowhere. Clients get what their own
-    /// login opens.
+    /// IP address and port of the registry mirror for Docker, Podman, CRI-O, buildkit and containerd, such as `127.0.0.1:4001`;
+    /// null disables it. Clients can pull only what their own login allows.
     pub listen: Option<SocketAddr>,
-    /// The registry that is meant where a client names none, as Docker does.
+    /// Registry to use when a client names none, as is the case with Docker.
     pub default_registry: String,
-    /// Registries, as clients name them, to which pushes and deletions are passed on. Whoever reaches the mirror comes there with his own
-    /// login, but from this host's address and with its client certificate.
+    /// Registries, as clients name them, to which the mirror forwards pushes and deletions. Requests carry the client's own
+    /// login, but use this host's address and client certificate.
     pub push_to: Vec<String>,
     pub offline: OfflineConfig,
 }
@@ -26,11 +26,13 @@ pub struct MirrorConfig {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct OfflineConfig {
-    /// A registry that is silent for this long counts as away, for a request that can be answered without it.
+    /// Time without a response after which a registry counts as unreachable, for requests that the cache can answer.
     pub after: HumanDuration,
-    /// The time for which anybody is given what is kept of a repository, since the registry last let in a client without a login; 0s for never.
+    /// How long any client may pull a cached repository while its registry is unreachable, counted from the registry's last
+    /// successful anonymous response. 0s disables this.
     pub public_for: HumanDuration,
-    /// The same for a client that shows the very password or token which the registry let in.
+    /// How long a client may pull a cached private repository while its registry is unreachable, counted from when the registry
+    /// last accepted the same password or token.
     pub private_for: HumanDuration,
 }
 
@@ -50,14 +52,14 @@ impl Default for OfflineConfig {
 
 impl Validate for MirrorConfig {
     fn validate(&self) -> Vec<Fault> {
-        let host = "is host or host:port, without scheme, login and path";
+        let host = "must be host or host:port, without scheme, login or path";
         let checks = [
             (is_registry(&self.default_registry), "mirror.defaultRegistry", host),
             (self.push_to.iter().all(|name| is_registry(name)), "mirror.pushTo", host),
             (
                 self.offline.after != HumanDuration::from_secs(0),
                 "mirror.offline.after",
-                "must be above 0, or no registry is waited for",
+                "must be longer than 0s",
             ),
         ];
         checks

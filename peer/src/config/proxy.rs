@@ -22,48 +22,51 @@ const DOWNLOADS: &str = r"\.(7z|apk|bin|bz2|ckpt|conda|crate|deb|gem|gguf|gz|img
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ProxyConfig {
-    /// Such as `127.0.0.1:4001`; null for nowhere. May be the address of `mirror.listen` and `hub.listen`.
+    /// IP address and port of the HTTP proxy, such as `127.0.0.1:4001`; null disables it. It may equal `mirror.listen` and
+    /// `hub.listen`.
     pub listen: Option<SocketAddr>,
-    /// The first rule that matches a GET decides; without one it is passed on. By default packages, archives, disk images, weights
-    /// and URLs with a sha256 in them come through the swarm.
+    /// Rules that select which GET requests use the swarm. The first match applies, and other requests are forwarded. The default
+    /// matches packages, archives, disk images, model weights and URLs that contain a sha256.
     pub rules: Vec<ProxyRule>,
     /// Hosts whose HTTPS is decrypted so that the rules apply, such as `files.example` or `*.cdn.example`. Their clients have to trust
     /// `d7y proxy ca`. All other HTTPS is tunnelled.
     pub decrypt: Vec<String>,
-    /// The certificate of the authority for these hosts, in PEM; null for one that this peer makes and keeps in `store.directory`.
+    /// PEM file with the CA certificate for the hosts in `decrypt`. With null, the peer creates a CA in `store.directory`.
     pub ca_file: Option<PathBuf>,
-    /// Its key, in PEM (PKCS #8).
+    /// PEM file with the private key of `caFile` (PKCS #8).
     pub ca_key_file: Option<PathBuf>,
-    /// Regular expressions of URLs, without their query, that proxy, mirror, `d7y get` and preheats refuse. A tunnel's is
-    /// `https://host/`, an image's `https://registry/v2/repository/`.
+    /// Regular expressions for URLs that the proxy, the mirror, `d7y get` and preheats refuse. The query is ignored. A tunnel is
+    /// matched as `https://host/`, and an image as `https://registry/v2/repository/`.
     pub block: Vec<String>,
-    /// The ports to which CONNECT may lead.
+    /// Destination ports that CONNECT requests may use.
     pub connect_ports: Vec<u16>,
-    /// A tunnel or an upgraded connection, such as a WebSocket, is closed when no byte has passed either way for this long.
+    /// Idle time after which a tunnel or an upgraded connection, such as a WebSocket, is closed.
     pub tunnel_idle: HumanDuration,
     /// `user:password` that clients have to send (basic authentication).
     pub login: Secret,
-    /// Allows an address other than loopback without a `login`: whoever reaches it reaches the networks of this node.
+    /// Allow a non-loopback `listen` address without a `login`. Any client that reaches the proxy can then reach this node's
+    /// networks.
     pub open: bool,
-    /// Requests beyond this, of all clients together, are answered 429; 0 for no limit.
+    /// Maximum requests per second from all clients together; 0 for no limit. Further requests get status 429.
     pub requests_per_second: u32,
 }
 
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ProxyRule {
-    /// Searched for in the URL without its query.
+    /// Regular expression that is searched for in the URL without its query.
     pub regex: String,
-    /// Pass the request on, past the swarm.
+    /// Forward matching requests to the origin without using the swarm.
     pub direct: bool,
-    /// Ask the origin by https where the client says http.
+    /// Connect to the origin with https even if the client requested http.
     #[serde(rename = "useTLS")]
     pub use_tls: bool,
-    /// `host` or `host:port` that is asked in place of the URL's, without the client's cookies and `Authorization`.
+    /// `host` or `host:port` that replaces the URL's host. The client's cookies and `Authorization` header are not sent to it.
     pub redirect: String,
-    /// A file under such a URL never changes: it is shared even where its origin sends neither ETag nor Last-Modified.
+    /// Treat matching files as unchanging, and share them even if the origin sends neither ETag nor Last-Modified.
     pub immutable: bool,
-    /// Query parameters that say nothing of the content. Those of the usual signed URLs are known.
+    /// Query parameters that do not affect the content and are ignored when identifying a file. Those of common signed URLs are
+    /// built in.
     pub filtered_query_params: Vec<String>,
 }
 
@@ -71,13 +74,15 @@ pub struct ProxyRule {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct HubConfig {
-    /// Such as `127.0.0.1:4001`; null for nowhere. Clients get what their own token opens.
+    /// IP address and port of the model hub endpoint, such as `127.0.0.1:4001`; null disables it. Clients can download only what
+    /// their own token allows.
     pub listen: Option<SocketAddr>,
-    /// The hub itself, or a mirror of it; also for `d7y get hf://`.
+    /// URL of the Hugging Face hub or of a mirror. `d7y get hf://` uses it too.
     pub endpoint: String,
-    /// The same of ModelScope, whose clients are given `http://LISTEN/-/modelscope` as `MODELSCOPE_ENDPOINT`; also for `d7y get ms://`.
+    /// URL of ModelScope or of a mirror. `d7y get ms://` uses it too. Clients set `MODELSCOPE_ENDPOINT` to
+    /// `http://LISTEN/-/modelscope`.
     pub modelscope_endpoint: String,
-    /// Files from this size on are offered by Xet: huggingface_hub takes none of over 50 GB in another way.
+    /// File size from which files are offered through Xet. huggingface_hub cannot download files over 50 GB without Xet.
     pub xet_from: ByteSize,
 }
 
@@ -120,7 +125,7 @@ impl Validate for ProxyConfig {
             if let Err(error) = Regex::new(pattern) {
                 let why = error.to_string();
                 let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
-                faults.push(Fault::new(key, format!("{pattern:?} is no regular expression: {why}")));
+                faults.push(Fault::new(key, format!("{pattern:?} is not a valid regular expression: {why}")));
             }
         }
         for redirect in self.rules.iter().map(|rule| &rule.redirect).filter(|host| !host.is_empty()) {
@@ -130,7 +135,7 @@ impl Validate for ProxyConfig {
             if redirect.contains('@') || !is_host {
                 faults.push(Fault::new(
                     "rules",
-                    "a redirect is host or host:port, without scheme, login and path",
+                    "a redirect must be host or host:port, without scheme, login or path",
                 ));
             }
         }
@@ -139,7 +144,7 @@ impl Validate for ProxyConfig {
             if name.contains('*') || url::Host::parse(name).is_err() {
                 faults.push(Fault::new(
                     "decrypt",
-                    format!("{host:?} is no host; write files.example or *.cdn.example"),
+                    format!("{host:?} is not a valid host; write files.example or *.cdn.example"),
                 ));
             }
         }
@@ -155,7 +160,7 @@ impl Validate for ProxyConfig {
             faults.push(Fault::new("login", "must be user:password"));
         }
         if self.listen.is_some_and(|at| !at.ip().is_loopback()) && self.login.is_empty() && !self.open {
-            let problem = "whoever reaches this address would reach the networks of this node; set proxy.login, or proxy.open: true";
+            let problem = "any client that reaches this address could reach this node's networks; set proxy.login, or proxy.open: true";
             faults.push(Fault::new("listen", problem));
         }
         faults
@@ -171,7 +176,7 @@ fn certificate_fault(path: &Path) -> Option<String> {
     };
     let is_certificate =
         CertificateDer::from_pem_slice(&pem).is_ok_and(|own| ParsedCertificate::try_from(&own).is_ok());
-    (!is_certificate).then(|| format!("{} holds no certificate in PEM", path.display()))
+    (!is_certificate).then(|| format!("{} contains no PEM certificate", path.display()))
 }
 
 impl Validate for HubConfig {
@@ -180,7 +185,7 @@ impl Validate for HubConfig {
             .into_iter()
             .filter(|(_, url)| Hub::parse(url).is_err());
         faulty
-            .map(|(key, _)| Fault::new(key, "it is an http or https URL, without login and query"))
+            .map(|(key, _)| Fault::new(key, "must be an http or https URL, without login or query"))
             .collect()
     }
 }

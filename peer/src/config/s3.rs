@@ -17,25 +17,26 @@ const LEAST_SECRET_BYTES: usize = 16;
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct S3Config {
-    /// Such as `127.0.0.1:4001`; null for nowhere. Plain HTTP, with the bucket in the path.
+    /// IP address and port of the S3 gateway, such as `127.0.0.1:4001`; null disables it. It serves plain HTTP with path-style
+    /// buckets.
     pub listen: Option<SocketAddr>,
-    /// The access keys of clients. They are the gateway's own: no store knows them.
+    /// Access keys for the gateway's clients. They are separate from the stores' keys.
     pub keys: Vec<S3Key>,
-    /// The stores behind the gateway.
+    /// Object stores behind the gateway.
     pub stores: Vec<S3Store>,
 }
 
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct S3Key {
-    /// Letters, digits, `-` and `_`.
+    /// Access key ID, of letters, digits, `-` and `_`.
     pub access_key_id: String,
-    /// At least 16 characters.
+    /// Secret access key, of at least 16 characters.
     pub secret_access_key: Secret,
-    /// `read` lists and gets; `write` also puts, copies and deletes objects, and creates buckets; `admin` may do all that the store's
-    /// credentials may, such as making a bucket public.
+    /// The key's permissions: `read` lists and gets objects; `write` also puts, copies and deletes objects, and creates buckets;
+    /// `admin` may do everything that the store's credentials allow, such as making a bucket public.
     pub access: S3Access,
-    /// The buckets that it opens; `*` for all of the gateway.
+    /// Buckets that the key may access; `*` for all buckets of the gateway.
     pub buckets: Vec<String>,
 }
 
@@ -51,19 +52,20 @@ pub enum S3Access {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct S3Store {
-    /// Its buckets; `*` for all that no other store names.
+    /// Buckets in this store; `*` for all buckets that no other store lists.
     pub buckets: Vec<String>,
-    /// Such as `http://minio.example:9000`, or `https://{bucket}.store.example` where the bucket belongs into the host; Amazon's when empty.
+    /// URL of the store, such as `http://minio.example:9000`, or `https://{bucket}.store.example` for virtual-hosted buckets. If
+    /// empty, Amazon S3 is used.
     pub endpoint: String,
-    /// As the store wants it in signatures.
+    /// Region used to sign requests to the store.
     pub region: String,
-    /// When empty, `AWS_*` in the peer's environment or the role of the machine or pod opens the store.
+    /// Access key ID for the store. If empty, the peer uses the `AWS_*` environment variables or the role of the machine or pod.
     pub access_key_id: String,
-    /// Never leaves this peer: the seed is given a URL that is signed for one object.
+    /// Secret access key for the store. It never leaves this peer: a seed gets only a URL that is signed for one object.
     pub secret_access_key: Secret,
-    /// For this long an object is given again without asking the store whether it has changed. Writes through this peer are seen at once.
+    /// How long a cached object is served without checking the store for changes. Writes through this peer are visible at once.
     pub revalidate_after: HumanDuration,
-    /// So many seeds, and this node, fetch each object that was written through this peer, before anybody asks for it; 0 for none.
+    /// Number of seeds that prefetch each object written through this peer. This node prefetches it too. 0 disables prefetching.
     pub replicas: u8,
 }
 
@@ -104,25 +106,21 @@ impl Validate for S3Config {
         let are_buckets = |names: &[String]| {
             !names.is_empty() && names.iter().all(|name| name == ANY_BUCKET || is_bucket(name))
         };
-        let name_buckets = "each needs buckets: their names, or \"*\"";
-        need(
-            self.listen.is_none() || !self.keys.is_empty(),
-            "keys",
-            "without one nobody can use the gateway",
-        );
+        let name_buckets = "each entry needs buckets: a list of names, or \"*\"";
+        need(self.listen.is_none() || !self.keys.is_empty(), "keys", "the gateway needs at least one key");
         need(
             self.listen.is_none() || !self.stores.is_empty(),
             "stores",
-            "the gateway keeps no objects of its own; name a store",
+            "the gateway needs at least one store",
         );
         for key in &self.keys {
             let is_new = is_word(&key.access_key_id) && ids.insert(&key.access_key_id);
-            need(is_new, "keys", "each needs an accessKeyId of its own, of letters, digits, - and _");
+            need(is_new, "keys", "each key needs a unique accessKeyId of letters, digits, - and _");
             let is_long = key.secret_access_key.expose().len() >= LEAST_SECRET_BYTES;
             need(
                 is_long,
                 "keys",
-                "a secretAccessKey has at least 16 characters; `openssl rand -hex 20` makes one",
+                "a secretAccessKey must have at least 16 characters; generate one with `openssl rand -hex 20`",
             );
             need(are_buckets(&key.buckets), "keys", name_buckets);
         }
@@ -136,9 +134,9 @@ impl Validate for S3Config {
             need(
                 is_endpoint(&store.endpoint),
                 "stores",
-                "an endpoint is http(s)://HOST[:PORT], without login and path",
+                "an endpoint must be http(s)://HOST[:PORT], without login or path",
             );
-            need(is_word(&store.region), "stores", "a region is a word such as eu-west-1");
+            need(is_word(&store.region), "stores", "a region must be a name such as eu-west-1");
             let is_pair = store.access_key_id.is_empty() == store.secret_access_key.is_empty();
             need(is_pair, "stores", "set both accessKeyId and secretAccessKey, or neither");
         }

@@ -25,9 +25,9 @@ pub struct FdStore {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParkError {
-    #[error("too many descriptors are parked already")]
+    #[error("the peer already holds too many descriptors")]
     TooMany,
-    #[error("a descriptor's name is made of letters, digits and dashes")]
+    #[error("a descriptor's name must consist of letters, digits and dashes")]
     Name,
 }
 

@@ -148,15 +148,15 @@ impl Gateway {
         if web::list(request.headers(), VIA).contains(&self.via) {
             return self.refuse(
                 StatusCode::LOOP_DETECTED,
-                "this request has been here before; check origin.proxy and hub.endpoint",
+                "the request is in a proxy loop; check origin.proxy and hub.endpoint",
             );
         }
         // The next proxy would echo this peer's login to it.
         if request.method().as_str().eq_ignore_ascii_case("TRACE") {
-            return self.refuse(StatusCode::METHOD_NOT_ALLOWED, "TRACE is not passed on");
+            return self.refuse(StatusCode::METHOD_NOT_ALLOWED, "TRACE is not supported");
         }
         if !is_plainly_framed(request.headers()) {
-            return self.refuse(StatusCode::BAD_REQUEST, "of transfer codings only chunked is passed on");
+            return self.refuse(StatusCode::BAD_REQUEST, "only the chunked transfer coding is supported");
         }
         let client = upgrade::on(&mut request);
         for_next_hop(&mut request);
@@ -173,7 +173,7 @@ impl Gateway {
                 Err(_) if is_broken.load(Ordering::Relaxed) => {
                     return self.refuse(
                         StatusCode::BAD_REQUEST,
-                        "the request's body is not as long as it says, or its chunks are not",
+                        "the request's body does not match its declared length, or its chunks are malformed",
                     );
                 }
                 Err(error) => return self.fail(&error),
@@ -191,7 +191,7 @@ impl Gateway {
     pub fn pass_back(&self, mut answer: Response<Incoming>, why: Bypass) -> WebAnswer {
         if !is_plainly_framed(answer.headers()) {
             return self
-                .refuse(StatusCode::BAD_GATEWAY, "the origin uses another transfer coding than chunked");
+                .refuse(StatusCode::BAD_GATEWAY, "the origin uses a transfer coding other than chunked");
         }
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             end_to_end(answer.headers_mut());
@@ -219,14 +219,14 @@ impl Gateway {
         let cause = causes.last().map(ToString::to_string).unwrap_or_default();
         let (status, problem) = match error {
             OriginError::Address { host, .. } => {
-                let rule = "is this machine, its link or a cloud's metadata; put it into no_proxy, or name it under origin.registries";
+                let rule = "is this machine, a link-local address or a cloud's metadata address; add it to no_proxy or to origin.registries";
                 (StatusCode::FORBIDDEN, format!("{host} {rule}"))
             }
             OriginError::Connect { host, .. } => {
-                (StatusCode::BAD_GATEWAY, format!("{host} gives no answer: {cause}"))
+                (StatusCode::BAD_GATEWAY, format!("cannot connect to {host}: {cause}"))
             }
             OriginError::Tls { host, .. } => {
-                let remedy = "a private authority belongs into origin.registries[].caFile";
+                let remedy = "for a private CA, set origin.registries[].caFile";
                 (StatusCode::BAD_GATEWAY, format!("TLS with {host} failed: {cause}; {remedy}"))
             }
             OriginError::Timeout { .. } => (StatusCode::GATEWAY_TIMEOUT, error.to_string()),

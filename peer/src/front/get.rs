@@ -40,7 +40,7 @@ const MAX_HASHES: usize = 400_000;
 const RECOVERED_WITHIN: Duration = Duration::from_secs(150);
 const MAX_CHECKS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 const NO_ROOM: &str =
-    "this peer's store has no room for the file; raise store.limit, or its application's quota";
+    "this peer's store has no free space for the file; raise store.limit or the application's quota";
 
 /// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
 pub struct Checks(Mutex<LruCache<PackId, Check>>);
@@ -140,7 +140,7 @@ pub async fn get(services: &Arc<Services>, checks: &Checks, wanted: GetFile, cli
 }
 
 fn notices(services: &Services, file: &FileRef, priority: Priority) -> Vec<String> {
-    let shed = services.engine.sheds(file, priority).then(|| format!("{SHED}; waiting until that is over"));
+    let shed = services.engine.sheds(file, priority).then(|| format!("{SHED}; waiting for the load to drop"));
     shed.into_iter().chain(services.engine.priorities().unknown(&file.application)).collect()
 }
 
@@ -151,13 +151,11 @@ async fn export(services: &Services, wanted: &GetFile) -> Answer {
         Err(refusal) => return refusal,
     };
     let Content::File(file) = task.reference() else {
-        return Answer::failure(
-            Reason::Invalid,
-            "a layer lies here unpacked, and not as a file; pull its image",
-        );
+        return Answer::failure(Reason::Invalid, "the task is an unpacked layer, not a file; pull its image");
     };
     if file.is_private || (file.blob().is_some() && !services.engine.access().is_public(&task).await) {
-        let problem = "its origin gives it only with a login; `d7y get` with that login finds it here";
+        let problem =
+            "the file's origin requires a login; run `d7y get` with that login to use the cached copy";
         return Answer::failure(Reason::Unauthorized, problem);
     }
     // After a crash of the machine all that is here has to be hashed before it counts.
@@ -168,7 +166,7 @@ async fn export(services: &Services, wanted: &GetFile) -> Answer {
     if !task.readable().is_full() {
         return Answer::failure(
             Reason::NotFound,
-            "only a part of it is on this node; `d7y get` brings the rest",
+            "only a part of the file is on this node; run `d7y get` to download the rest",
         );
     }
     let send_from = wanted.send_from;
@@ -225,7 +223,10 @@ pub async fn read(
         Err(failure) => return refuse(&failure),
     };
     if !file.has_origin() {
-        return Answer::failure(Reason::Invalid, "no part of an import is given before all has its digest");
+        return Answer::failure(
+            Reason::Invalid,
+            "an imported file cannot be read in ranges, because its digest covers only the whole file",
+        );
     }
     if length == 0 || offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size)
     {
@@ -261,7 +262,7 @@ pub async fn read(
     let refusal = match tokio::time::timeout(deadline, gathering).await {
         Ok(Ok(answer)) => return answer,
         Err(_) if is_alive() => return Answer::of(response::Kind::FileBytes(FileBytes::default())),
-        Err(_) => Answer::failure(Reason::Deadline, "the swarm brings nothing of it"),
+        Err(_) => Answer::failure(Reason::Deadline, "timed out waiting for data from the swarm"),
         Ok(Err(failure)) => refuse(&failure),
     };
     services.metrics.hedged_downloads.inc();
@@ -297,7 +298,7 @@ async fn whole(
         // An older peer may have stored another response under this version.
         let store = services.store.clone();
         let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&task)).await;
-        let problem = "the cluster's copy of the file has another length than its origin says";
+        let problem = "the length of the cluster's copy differs from the length that the origin reported";
         return Err(OpenFailure::new(FailureCode::Changed, problem));
     }
     let brought = services.engine.make_whole(&task, lane(priority)).await;
@@ -321,7 +322,7 @@ fn check_digest(services: &Services, task: &Arc<Layer>) -> Result<(), OpenFailur
         return Ok(());
     }
     services.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
-    Err(OpenFailure::new(FailureCode::BadReply, "a peer gave other bytes than the digest says; try again"))
+    Err(OpenFailure::new(FailureCode::BadReply, "the data from a peer does not match the digest; try again"))
 }
 
 /// The device of a file that is not whole yet; says which of its pieces are there.

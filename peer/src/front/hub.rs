@@ -83,7 +83,7 @@ impl HubEndpoint {
             self.xet(path, request.headers()).await
         } else if path.starts_with("/-/") || path.starts_with("/api/v1/") {
             // Its token is none of Hugging Face's business.
-            self.gateway.refuse(StatusCode::BAD_REQUEST, "MODELSCOPE_ENDPOINT ends with /-/modelscope")
+            self.gateway.refuse(StatusCode::BAD_REQUEST, "MODELSCOPE_ENDPOINT must end with /-/modelscope")
         } else {
             self.hugging_face(request, visit).await
         }
@@ -92,7 +92,7 @@ impl HubEndpoint {
     async fn hugging_face(&self, mut request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         let url = request.uri().path_and_query().and_then(|path| self.hub.url(path.as_str()));
         let Some((uri, url)) = url.and_then(|url| Some((url.as_str().parse().ok()?, url))) else {
-            return self.gateway.refuse(StatusCode::BAD_REQUEST, "this is no path of the hub");
+            return self.gateway.refuse(StatusCode::BAD_REQUEST, "this is not a valid hub path");
         };
         let asked = asked(request.method(), request.uri().path());
         let given = match asked {
@@ -207,7 +207,7 @@ impl HubEndpoint {
         let Ok(Ok(page)) = page.await else {
             return self
                 .gateway
-                .refuse(StatusCode::BAD_GATEWAY, "the hub's listing broke off, or has more than 8 MiB");
+                .refuse(StatusCode::BAD_GATEWAY, "the hub's listing was truncated or is larger than 8 MiB");
         };
         let page = without_xet(page.to_bytes());
         head.headers.remove(CONTENT_LENGTH);

@@ -91,7 +91,9 @@ impl Handler for LocalService {
                 tasks::import(&self.services, import, descriptor).await
             }
             Some(request::Kind::LocateTask(locate)) => tasks::locate(&self.services, locate).await,
-            None => Answer::failure(Reason::Invalid, "the request is of a kind that this peer does not know"),
+            None => {
+                Answer::failure(Reason::Invalid, "this peer does not support the request; upgrade d7y-peer")
+            }
         }
     }
 }
@@ -190,7 +192,7 @@ impl LocalService {
             None => Supply::Shown,
         };
         match supply {
-            Supply::Shown => Answer::failure(Reason::Deadline, "the layer is still being read; ask again"),
+            Supply::Shown => Answer::failure(Reason::Deadline, "the layer is still being read; try again"),
             Supply::Failed(failure) => refuse(&failure),
             Supply::NotShown(why) => Answer::failure(Reason::Unsupplied, why.to_string()),
         }
@@ -282,10 +284,9 @@ impl LocalService {
         let put = tokio::task::spawn_blocking(move || logins.put(login)).await;
         match put {
             Ok(true) => done(),
-            _ => Answer::failure(
-                Reason::Invalid,
-                "the login is malformed, or for another registry than the image's",
-            ),
+            _ => {
+                Answer::failure(Reason::Invalid, "the login is malformed, or is not for the image's registry")
+            }
         }
     }
 
@@ -311,7 +312,7 @@ impl LocalService {
 
     fn unpark(&self, name: &str) -> Answer {
         match self.fd_store.get(name) {
-            None => Answer::failure(Reason::NotFound, "no descriptor of this name is parked"),
+            None => Answer::failure(Reason::NotFound, "the peer holds no descriptor with this name"),
             Some(Err(error)) => Answer::failure(Reason::Internal, chain(&error)),
             Some(Ok(descriptor)) => Answer { descriptor: Some(descriptor), ..done() },
         }
@@ -376,7 +377,7 @@ impl Read {
         let (source, parent) = (source.as_str_name(), parent.as_str());
         match outcome {
             Err(error) => {
-                tracing::warn!(request_id, %layer, offset, bytes, ms, %error, "a read could not be made possible");
+                tracing::warn!(request_id, %layer, offset, bytes, ms, %error, "failed to fetch the data for a read");
             }
             Ok(_) if self.took >= SLOW_READ => {
                 tracing::info!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited long");
@@ -425,9 +426,10 @@ async fn admitted(
 ) -> Result<(), Answer> {
     match tokio::time::timeout_at(deadline, admitting).await {
         Ok(admitted) => admitted.map_err(|failure| refuse(&failure)),
-        Err(_) => {
-            Err(Answer::failure(Reason::Unsupplied, "the registry has not said that this node may read it"))
-        }
+        Err(_) => Err(Answer::failure(
+            Reason::Unsupplied,
+            "the registry did not confirm in time that this node may read the layer",
+        )),
     }
 }
 
@@ -452,8 +454,9 @@ fn done() -> Answer {
 
 /// The message for a read that timed out, with the origin's answer when it was last asked for the layer.
 fn in_time(range: ByteRange, layer: Sha256Digest, origin: Option<OpenFailure>) -> String {
-    let nobody = format!("no parent and no origin gave {} bytes of layer {layer} in time", range.length);
-    origin.map_or(nobody.clone(), |origin| format!("{nobody}; its origin: {origin}"))
+    let nobody =
+        format!("timed out fetching {} bytes of layer {layer} from parents and the origin", range.length);
+    origin.map_or(nobody.clone(), |origin| format!("{nobody}; last origin error: {origin}"))
 }
 
 fn refuse(failure: &OpenFailure) -> Answer {

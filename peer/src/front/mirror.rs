@@ -73,7 +73,7 @@ impl Mirror {
         let Some(asked) =
             MirrorRequest::parse(request.uri(), request.headers(), &self.config.default_registry)
         else {
-            let problem = "it is not a path of a registry (distribution specification)";
+            let problem = "the path is not part of the OCI distribution API";
             return refuse(StatusCode::NOT_FOUND, "NAME_UNKNOWN", problem);
         };
         let Client { registry, repository, .. } = &asked.client;
@@ -98,9 +98,11 @@ impl Mirror {
                 self.manifest(&asked, name, &request.into_parts().0).await
             }
             (MirrorPath::List(_), "GET" | "HEAD") => self.list(&asked, &request.into_parts().0).await,
-            _ => {
-                Err(refuse(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "no registry has this method here"))
-            }
+            _ => Err(refuse(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "UNSUPPORTED",
+                "this method is not allowed for this path",
+            )),
         };
         answered.unwrap_or_else(|refusal| refusal)
     }
@@ -268,7 +270,7 @@ impl Mirror {
                 Ok(size)
             }
             _ if status.is_success() || status.is_redirection() => known.ok_or_else(|| {
-                let problem = "nothing says how long this blob is; ask for its manifest here first";
+                let problem = "the size of this blob is unknown; request its manifest from this mirror first";
                 refuse(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", problem)
             }),
             _ => {
@@ -306,8 +308,8 @@ impl Mirror {
         };
         let failed = |error: std::io::Error| refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string());
         let parts = self.services.engine.mirrored(&blob, range).await.map_err(failed)?;
-        let parts = parts
-            .inspect_err(move |error| tracing::warn!(%digest, %error, "a blob was not given to its end"));
+        let parts =
+            parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a whole blob"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
         let body = web::begun(parts.boxed()).await.map_err(failed)?;
         Ok(head.map(|_| body))
@@ -350,13 +352,13 @@ fn stale(manifest: Manifest) -> WebAnswer {
         (CONTENT_LENGTH, manifest.length.into()),
         (AGE, manifest.given.elapsed().as_secs().into()),
         (HeaderName::from_static("cache-status"), value("d7y; hit; detail=offline")),
-        (WARNING, value("299 - \"d7y: the registry is away; this is its last answer\"")),
+        (WARNING, value("299 - \"d7y: the registry is unreachable; this is a cached response\"")),
     ];
     whole(StatusCode::OK, HeaderMap::from_iter(headers), manifest.body.unwrap_or_default())
 }
 
 fn ask_for_login(challenge: HeaderValue) -> WebAnswer {
-    let problem = "the registry is away; it has asked for a login before";
+    let problem = "the registry is unreachable, and it required a login before";
     let mut refusal = refuse(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", problem);
     refusal.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     refusal

@@ -179,7 +179,7 @@ async fn open_within_share(
 ) -> Result<openings::Open, OpenFailure> {
     // It would need no ticket, and count as the place of the blob that it resembles.
     if !content.is_blob() && !content.repository().is_empty() {
-        return Err(OpenFailure::new(FailureCode::NotFound, "it is not the name of a blob"));
+        return Err(OpenFailure::new(FailureCode::NotFound, "the request does not name a valid blob"));
     }
     // On this code the asker reads the origin itself.
     if is_local(content) {
@@ -274,18 +274,18 @@ impl<'a> Follower<'a> {
                 return stopping();
             }
             if now.chain.iter().any(|peer| **peer == *self.asker) {
-                return unavailable("this peer waits for the layer from the asker itself");
+                return unavailable("this peer is waiting for the layer from the requesting peer");
             }
             if self.chain != now.chain {
                 self.chain = now.chain.clone();
                 if self.send.send(Opening::Following(now.chain.to_vec())).await.is_err() {
-                    return unavailable("the asker is gone");
+                    return unavailable("the requester disconnected");
                 }
             }
             if now.supplied && !std::mem::replace(&mut self.supplied, true) {
                 // Who gets pieces sees it by them, and this may be all that another one gets.
                 if self.send.send(Opening::Supplied).await.is_err() {
-                    return unavailable("the asker is gone");
+                    return unavailable("the requester disconnected");
                 }
             }
             let pieces = now.provenance.as_ref().filter(|_| now.staging.is_some() && now.staged_chunks > 0);
@@ -309,7 +309,7 @@ impl<'a> Follower<'a> {
                 },
             };
             if !passed_on {
-                return unavailable("the asker is gone");
+                return unavailable("the requester disconnected");
             }
         }
     }
@@ -399,7 +399,7 @@ impl Plea {
             if let Some(Outcome::Ready(ready)) = outcome
                 && let Opening::Failed { message, .. } = self.answer(&this, ready).await
             {
-                tracing::debug!(layer = %task, error = message, "it is not read again");
+                tracing::debug!(layer = %task, error = message, "not reading the origin again");
             }
             Ok::<_, std::convert::Infallible>(())
         });
@@ -430,7 +430,7 @@ impl Plea {
                 changed = progress.changed() => if changed.is_err() {
                     return stopping();
                 },
-                () = send.closed() => return unavailable("the asker is gone"),
+                () = send.closed() => return unavailable("the requester disconnected"),
             }
         }
     }

@@ -35,7 +35,7 @@ impl Prefetches {
         };
         services.tasks.spawn("the prefetch of a file", OnEnd::Expected, async move {
             if stopping.run_until_cancelled(whole).await.flatten().is_none() {
-                tracing::debug!(%task, "a file was not prefetched; its parts come when they are asked for");
+                tracing::debug!(%task, "failed to prefetch a file; its ranges will be fetched on demand");
             }
             begun.lock().remove(&task);
             Ok::<_, Infallible>(())

@@ -70,13 +70,14 @@ impl Proxy {
 
     pub async fn answer(self: &Arc<Self>, request: Request<Incoming>, visit: &Visit) -> WebAnswer {
         if !self.gate.knows(request.headers()) {
-            let problem = "this proxy wants the login of proxy.login: http://user:password@host:port";
+            let problem = "this proxy requires the login in proxy.login; use http://user:password@host:port";
             let mut refusal = self.gateway.refuse(StatusCode::PROXY_AUTHENTICATION_REQUIRED, problem);
             refusal.headers_mut().insert(PROXY_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"d7y\""));
             return refusal;
         }
         let Some(target) = Target::of(request.method(), request.uri()) else {
-            let problem = "a proxy is asked for http://host/path, without a login, or to CONNECT host:port";
+            let problem =
+                "a proxy request must be for http://host/path without a login, or CONNECT host:port";
             return self.gateway.refuse(StatusCode::BAD_REQUEST, problem);
         };
         match (self.refusal(&target), request.method()) {
@@ -90,7 +91,7 @@ impl Proxy {
         if !self.gate.has_room(Instant::now()) {
             let mut refusal = self
                 .gateway
-                .refuse(StatusCode::TOO_MANY_REQUESTS, "more requests than proxy.requestsPerSecond");
+                .refuse(StatusCode::TOO_MANY_REQUESTS, "the request rate exceeds proxy.requestsPerSecond");
             refusal.headers_mut().insert(RETRY_AFTER, 1.into());
             return Some(refusal);
         }
@@ -181,8 +182,8 @@ impl Proxy {
         let silence = visit.silence();
         let client = silence.client(client).await?;
         let client = tokio::time::timeout(web::HEADER_TIMEOUT, tls.accept(client)).await?.inspect_err(|error| {
-            let remedy = "does it trust `d7y proxy ca`? This is said once";
-            self.distrusted.call_once(|| tracing::warn!(host = tunnel.host(), %error, "a client of the proxy refuses TLS: {remedy}"));
+            let remedy = "check that it trusts the CA from `d7y proxy ca` (logged only once)";
+            self.distrusted.call_once(|| tracing::warn!(host = tunnel.host(), %error, "the TLS handshake with a proxy client failed; {remedy}"));
         })?;
         let is_http2 = client.get_ref().1.alpn_protocol() == Some(b"h2");
         let service = service_fn(move |request| -> BoxFuture<'static, Result<WebAnswer, Infallible>> {
@@ -213,7 +214,10 @@ impl Proxy {
             .or_else(|| web::text(request.headers(), HOST));
         let is_here = request.method() != Method::CONNECT && named.is_none_or(|host| tunnel.is_at(host));
         let Some(target) = tunnel.with_path_of(request.uri()).filter(|_| is_here) else {
-            return self.gateway.refuse(StatusCode::MISDIRECTED_REQUEST, "this tunnel leads to another host");
+            return self.gateway.refuse(
+                StatusCode::MISDIRECTED_REQUEST,
+                "the request does not match the host of this tunnel",
+            );
         };
         match self.refusal(&target) {
             Some(refusal) => refusal,

@@ -114,8 +114,11 @@ impl S3Gateway {
         let store = self.store(&call.resource.bucket)?;
         if let Some(source) = source {
             let is_same = std::ptr::eq(store, self.store(&source.bucket)?);
-            S3Error(Code::NotImplemented, "these buckets are in two stores; get the object and put it")
-                .unless(is_same)?;
+            S3Error(
+                Code::NotImplemented,
+                "cannot copy between buckets in different stores; download the object and upload it",
+            )
+            .unless(is_same)?;
         }
         let why = match self.object(store, &call).await {
             Ok(answer) => return Ok(answer),
@@ -268,7 +271,7 @@ impl Drop for Write {
                     tracing::debug!(
                         resource.bucket,
                         resource.key,
-                        "a written object has no replicas until it is read"
+                        "failed to replicate a written object; it will be cached when it is read"
                     );
                 }
                 Ok::<_, std::convert::Infallible>(())
@@ -280,7 +283,7 @@ impl Drop for Write {
 async fn deletions(call: &Call, body: StreamedBody) -> Result<StreamedBody, S3Error> {
     let odd = S3Error(
         Code::InvalidArgument,
-        "DeleteObjects takes a sound body of 2 MiB at most, without a coding or a trailer",
+        "DeleteObjects needs a valid body of at most 2 MiB, without a content encoding or a trailer",
     );
     odd.unless(!call.headers.contains_key(CONTENT_ENCODING) && !call.headers.contains_key("x-amz-trailer"))?;
     let xml = gathered(body).await.ok_or(odd)?;
@@ -295,7 +298,7 @@ async fn without_credentials(answer: WebAnswer) -> Result<WebAnswer, S3Error> {
     }
     let ((head, body), refused) = (
         answer.into_parts(),
-        S3Error(Code::AccessDenied, "the store refuses the gateway's signature; see s3.stores"),
+        S3Error(Code::AccessDenied, "the store rejected the gateway's signature; check s3.stores"),
     );
     let xml = gathered(body).await.ok_or(refused)?;
     refused.unless(

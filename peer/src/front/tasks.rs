@@ -96,7 +96,7 @@ pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
     if matches!(task.reference(), Content::Layer(_)) {
         return Answer::failure(
             Reason::Invalid,
-            "a layer stays and goes with its images: pull or remove those",
+            "a layer cannot be pinned or removed on its own; pull or remove its images",
         );
     }
     let store = services.store.clone();
@@ -104,7 +104,9 @@ pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
         Change::Remove => tokio::task::spawn_blocking(move || store.drop_damaged(&task).map(drop)),
         Change::Pin => tokio::task::spawn_blocking(move || task.retain()),
         Change::Unpin => tokio::task::spawn_blocking(move || task.release()),
-        Change::Unspecified => return Answer::failure(Reason::Invalid, "this peer does not know the change"),
+        Change::Unspecified => {
+            return Answer::failure(Reason::Invalid, "this peer does not support the requested change");
+        }
     };
     match changing.await {
         Ok(Ok(())) => Answer::of(response::Kind::Done(Done {})),

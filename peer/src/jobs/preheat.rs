@@ -40,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The interval between checks for preheats that ended while there was no session.
 const ENDED_EVERY: Duration = Duration::from_secs(10);
 const NO_ROOM: &str =
-    "this peer's store has no room for all layers at once; raise store.limit, or preheat fewer images";
+    "this peer's store is too small to hold all layers at once; raise store.limit, or preheat fewer images";
 const NOT_HTTP: &str = "file://, hdfs:// and ftp:// are not preheated; run `d7y get` on a node";
 
 /// The runner of this peer's preheat jobs.
@@ -105,7 +105,7 @@ impl Preheater {
     fn take(&self, grant: PullGrant) {
         let life = Duration::from_millis(u64::from(grant.lives_ms));
         let Some(token) = PullToken::new(&grant.authorization, life) else {
-            tracing::warn!(registry = grant.registry, "a malformed token for preheating is dropped");
+            tracing::warn!(registry = grant.registry, "ignoring a malformed registry token for a preheat");
             return;
         };
         self.services.origin.grant(&grant.registry, &grant.repository, token);
@@ -118,7 +118,7 @@ impl Preheater {
             .chain(order.files.into_iter().map(|file| d7y_proto::file_from_wire(file).map(Content::from)))
             .collect();
         let Ok(layers): Result<Vec<Content>, _> = parsed else {
-            tracing::warn!(job = order.job, "an order to preheat names a malformed layer and is dropped");
+            tracing::warn!(job = order.job, "ignoring a preheat request with a malformed layer");
             return;
         };
         let mut jobs = self.jobs.lock();
@@ -127,7 +127,7 @@ impl Preheater {
             return job.tell_again(&self.services);
         }
         if jobs.len() >= MAX_JOBS {
-            tracing::warn!(job = order.job, "too many preheats are under way; the scheduler asks again");
+            tracing::warn!(job = order.job, "too many preheats are in progress; the scheduler will retry");
             return;
         }
         let told = (0..).zip(&layers).map(|(layer, _)| progress(layer, PreheatState::Fetching)).collect();
@@ -212,7 +212,7 @@ impl Preheater {
                 teller.tell(PreheatState::Failed, 0, 0, &why);
                 return None;
             };
-            tracing::debug!(layer = %layer.task(), why, "a layer to preheat is not here yet");
+            tracing::debug!(layer = %layer.task(), why, "a layer of a preheat is not available yet");
             let (done, total) = teller.bytes();
             teller.tell(PreheatState::Fetching, done, total, &why);
             tokio::time::sleep(pause).await;
@@ -233,7 +233,7 @@ impl Preheater {
         if self.role == Role::Node
             && let Err(failure) = self.services.engine.admit_layer(&ready, layer).await
         {
-            tracing::warn!(layer = %layer.task(), error = failure.message, "a preheated layer is not for its image");
+            tracing::warn!(layer = %layer.task(), error = failure.message, "failed to confirm access to a preheated layer for its image");
         }
         self.complete(&ready, teller).await
     }
@@ -298,7 +298,7 @@ impl Preheater {
                 }
             }
             Some(failure) => failure.message,
-            None => return Missing::yet("no peer gives what is missing"),
+            None => return Missing::yet("no peer supplies the missing pieces"),
         };
         Missing { lack: Lack::Lasting, why }
     }

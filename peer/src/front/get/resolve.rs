@@ -126,7 +126,11 @@ impl Resolved {
         }
         self.file.version = last_version(services, &self.file).await.ok_or_else(|| failure.clone())?;
         self.is_stale = true;
-        tracing::warn!(url = self.file.without_query(), error = failure.message, "the last version is given");
+        tracing::warn!(
+            url = self.file.without_query(),
+            error = failure.message,
+            "failed to check the file at its origin; serving the last known version"
+        );
         Ok(())
     }
 

@@ -18,7 +18,7 @@ pub async fn admit(services: &Services, file: &FileRef) -> Result<(), OpenFailur
         if services.engine.access().is_given_to_anybody(&file.clone().into()).await {
             return Ok(());
         }
-        "without root the peer gives only public artifacts"
+        "without root the peer serves only public artifacts"
     } else if !file.has_origin() || TreeProtocol::of(&file.url).is_some() {
         "without root the peer reads only HTTP origins"
     } else {

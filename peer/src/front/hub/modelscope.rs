@@ -23,7 +23,7 @@ pub async fn answer(
     visit: &Visit,
 ) -> WebAnswer {
     let Some((uri, url)) = hub.url(path).and_then(|url| Some((url.as_str().parse().ok()?, url))) else {
-        return gateway.refuse(StatusCode::BAD_REQUEST, "this is no path of the hub");
+        return gateway.refuse(StatusCode::BAD_REQUEST, "this is not a valid hub path");
     };
     *request.uri_mut() = uri;
     request.headers_mut().remove(HOST);

@@ -43,8 +43,10 @@ const MAX_HOST_BYTES: usize = 260;
 
 type Refusal = (StatusCode, &'static str);
 
-const UNKNOWN: Refusal =
-    (StatusCode::NOT_FOUND, "of Xet only /v1/reconstructions is served, for files that were offered");
+const UNKNOWN: Refusal = (
+    StatusCode::NOT_FOUND,
+    "the only supported Xet request is /v1/reconstructions, for files that this peer offered through Xet",
+);
 const NO_RANGE: Refusal = (StatusCode::RANGE_NOT_SATISFIABLE, "there is no such range");
 
 pub struct Tickets(Mutex<LruCache<u128, (Instant, Box<HubFile>)>>);
@@ -113,7 +115,7 @@ impl HubEndpoint {
         let found = match self.resolve(&Method::GET, &url, token).await {
             Ok(Resolved::File(found)) if is_offered(&found) => found,
             Ok(Resolved::Other(answer)) if answer.status().as_u16() >= 400 => {
-                return Err((answer.status(), "the hub does not give this file"));
+                return Err((answer.status(), "the hub refused the request for this file"));
             }
             Ok(_) => return Err(UNKNOWN),
             Err(error) => return Ok(self.gateway.fail(&error)),
@@ -146,8 +148,10 @@ impl HubEndpoint {
         let wanted = HeaderMap::from_iter([(RANGE, web::value(wanted))]);
         let plain = self.gateway.give(&wanted, Offer::new(file, access, HeaderMap::new())).await;
         let plain = plain.ok().filter(|plain| plain.status() == StatusCode::PARTIAL_CONTENT);
-        let plain =
-            plain.ok_or((StatusCode::SERVICE_UNAVAILABLE, "neither the swarm nor the hub gives the file"))?;
+        let plain = plain.ok_or((
+            StatusCode::SERVICE_UNAVAILABLE,
+            "failed to download the file from both the swarm and the hub",
+        ))?;
         let mut chunks = Chunks { at: 0, length };
         let frames = plain
             .into_data_stream()

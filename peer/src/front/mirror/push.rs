@@ -37,7 +37,7 @@ impl Mirror {
         let MirrorRequest { client, what, naming, query } = asked;
         if !self.takes_pushes(client) {
             let problem =
-                format!("push to {} itself, or name it in this peer's mirror.pushTo", client.registry);
+                format!("push directly to {}, or add it to this peer's mirror.pushTo", client.registry);
             return refuse(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", &problem);
         }
         let (head, body) = request.into_parts();

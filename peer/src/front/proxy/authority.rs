@@ -59,11 +59,11 @@ impl Authority {
 
     fn read(path: &Path, key: &Path) -> anyhow::Result<Self> {
         let chain = CertificateDer::pem_file_iter(path)?.collect::<Result<Vec<_>, _>>()?;
-        let own = chain.first().context("it holds no certificate in PEM")?;
+        let own = chain.first().context("the file contains no PEM certificate")?;
         let pem = std::fs::read_to_string(key).with_context(|| format!("cannot read {}", key.display()))?;
         let pair = KeyPair::from_pem(&pem)
             .ok()
-            .context("its key is not PKCS #8 in PEM, as `openssl pkey` writes it")?;
+            .context("its key is not in PKCS #8 PEM format; convert it with `openssl pkey`")?;
         let public = ParsedCertificate::try_from(own)?.subject_public_key_info();
         ensure!(*public == pair.subject_public_key_info(), "{} is not its key", key.display());
         Ok(Self {
@@ -114,7 +114,7 @@ fn make(path: &Path, key: &Path) -> anyhow::Result<()> {
     durable::replace(key, pair.serialize_pem().as_bytes(), Readers::None)?;
     durable::replace(path, params.self_signed(&pair)?.pem().as_bytes(), Readers::All)?;
     tracing::info!(
-        "the proxy has a new certificate authority; `d7y proxy ca --install` has this host trust it"
+        "created a certificate authority for the proxy; run `d7y proxy ca --install` to trust it on this host"
     );
     Ok(())
 }

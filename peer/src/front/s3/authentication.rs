@@ -85,7 +85,7 @@ pub fn authenticate<'a>(
 fn key<'a>(keys: &'a [S3Key], id: &str) -> Result<&'a S3Key, S3Error> {
     let unknown = S3Error(
         Code::InvalidAccessKeyId,
-        "this access key is not under s3.keys; the gateway does not take those of the store",
+        "this access key is not in s3.keys; the gateway does not accept the store's own keys",
     );
     keys.iter().find(|key| key.access_key_id == id).ok_or(unknown)
 }
@@ -129,7 +129,7 @@ fn version_4<'a>(
     let all_signed = wanting.all(|name| {
         names.split(';').chain(OF_SIGNATURE).chain([CONTENT_SHA256]).any(|signed| signed == name)
     });
-    S3Error(Code::AccessDenied, "there are x-amz- headers that are not signed").unless(all_signed)?;
+    S3Error(Code::AccessDenied, "some x-amz- headers are not signed").unless(all_signed)?;
     parameters_to_headers(call)?;
     Ok((key, Chain { signer, previous: signature }))
 }
@@ -199,8 +199,8 @@ fn parameters_to_headers(call: &mut Call) -> Result<(), S3Error> {
     let is_header = |name: &str| name.starts_with("x-amz-") || matches!(name, "content-md5" | "content-type");
     for (name, value) in call.query.0.extract_if(.., |(name, _)| is_header(&name.to_ascii_lowercase())) {
         let header = name.parse::<HeaderName>().ok().zip(value.parse().ok());
-        let (name, value) =
-            header.ok_or(S3Error(Code::InvalidArgument, "an x-amz- parameter can be no header"))?;
+        let (name, value) = header
+            .ok_or(S3Error(Code::InvalidArgument, "an x-amz- query parameter is not valid as a header"))?;
         call.headers.insert(name, value);
     }
     Ok(())

@@ -46,19 +46,20 @@ impl Resource {
     pub fn parse(path: &str) -> Result<Self, S3Error> {
         let path = percent_decode_str(path)
             .decode_utf8()
-            .map_err(|_| S3Error(Code::InvalidArgument, "a key is UTF-8"))?;
+            .map_err(|_| S3Error(Code::InvalidArgument, "a key must be UTF-8"))?;
         let path = path.strip_prefix('/').unwrap_or(&path);
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         S3Error(Code::InvalidBucketName, "the path does not begin with a bucket")
             .unless(path.is_empty() || is_bucket(bucket))?;
-        S3Error(Code::KeyTooLongError, "a key has 1,024 bytes at most").unless(key.len() <= MAX_KEY_BYTES)?;
+        S3Error(Code::KeyTooLongError, "a key must not be longer than 1,024 bytes")
+            .unless(key.len() <= MAX_KEY_BYTES)?;
         // A store, or a proxy before it, may resolve them: to another bucket, or to the bucket itself.
         let parts = || key.split(['/', '\\']);
         let stays = key.is_empty()
             || (parts().all(|part| !matches!(part, "." | "..")) && parts().any(|part| !part.is_empty()));
         S3Error(
             Code::InvalidArgument,
-            "keys with . or .. between slashes, or of slashes alone, are not passed on",
+            "keys with . or .. between slashes, or with only slashes, are not supported",
         )
         .unless(stays)?;
         Ok(Self { bucket: bucket.to_owned(), key: key.to_owned() })
@@ -72,7 +73,7 @@ impl Resource {
 }
 
 const LEADS_OUT: S3Error =
-    S3Error(Code::InvalidArgument, "keys and ids with . or .. between slashes are not passed on");
+    S3Error(Code::InvalidArgument, "keys and ids with . or .. between slashes are not supported");
 
 fn has_dots(text: &str) -> bool {
     text.split(['/', '\\', '<', '>']).any(|part| matches!(part.trim(), "." | ".."))
@@ -103,8 +104,11 @@ impl Query {
         let mut query = Self::default();
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()).into_owned() {
             let fits = query.0.len() < MAX_PARAMETERS && query.get(&name).is_none();
-            S3Error(Code::InvalidArgument, "the query has a parameter twice, or more than 100")
-                .unless(fits)?;
+            S3Error(
+                Code::InvalidArgument,
+                "the query has a duplicate parameter, or more than 100 parameters",
+            )
+            .unless(fits)?;
             // Stores make paths of them.
             let is_id = matches!(name.as_str(), "versionId" | "uploadId") || name.ends_with("-id-marker");
             LEADS_OUT.unless(!(is_id && has_dots(&value)))?;

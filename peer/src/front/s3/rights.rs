@@ -26,10 +26,10 @@ pub fn check(call: &mut Call, key: &S3Key) -> Result<Option<Resource>, S3Error> 
         .iter()
         .chain([&call.resource])
         .all(|Resource { bucket, .. }| bucket.is_empty() || key.opens(bucket));
-    S3Error(Code::AccessDenied, "the bucket is not among those of this key").unless(opens)?;
+    S3Error(Code::AccessDenied, "this access key has no access to the bucket").unless(opens)?;
     // Stores have their own APIs there, for users and temporary credentials.
     let lists = call.method == Method::GET && needs(call) == S3Access::Read;
-    S3Error(Code::NotImplemented, "without a bucket in the path there is only ListBuckets")
+    S3Error(Code::NotImplemented, "only ListBuckets is supported without a bucket in the path")
         .unless(lists || !call.resource.bucket.is_empty())?;
     match needs(call) {
         needed if needed <= key.access => Ok(source),
@@ -65,7 +65,7 @@ fn needs(call: &Call) -> S3Access {
 /// Writes the header anew, as it was understood.
 fn copy_source(call: &mut Call) -> Result<Option<Resource>, S3Error> {
     let Some(header) = call.headers.remove(COPY_SOURCE) else { return Ok(None) };
-    let malformed = S3Error(Code::InvalidArgument, "x-amz-copy-source is BUCKET/KEY[?versionId=ID]");
+    let malformed = S3Error(Code::InvalidArgument, "x-amz-copy-source must be BUCKET/KEY[?versionId=ID]");
     let text = str::from_utf8(header.as_bytes()).map_err(|_| malformed)?;
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     // Here, S3 takes a plus for a space.

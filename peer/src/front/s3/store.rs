@@ -25,8 +25,7 @@ use d7y_peer_engine::failure::chain;
 const PASSED: [&str; 6] = ["x-amz-", "content-", "if-", "range", "cache-control", "expires"];
 /// A store that is away fails thousands of calls.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
-const AWAY: S3Error =
-    S3Error(Code::ServiceUnavailable, "the store gives no answer; the log of d7y-peer says why");
+const AWAY: S3Error = S3Error(Code::ServiceUnavailable, "the store did not respond; see the log of d7y-peer");
 const LOCKED: S3Error = S3Error(
     Code::ServiceUnavailable,
     "the gateway has no credentials for the store; see s3.stores and the log of d7y-peer",

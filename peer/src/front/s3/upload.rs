@@ -28,7 +28,7 @@ const SIGNED_WITH_TRAILER: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER";
 const UNSIGNED_WITH_TRAILER: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
 
 const INCOMPLETE: S3Error =
-    S3Error(Code::IncompleteBody, "the body is not as long as was said, or its chunks are malformed");
+    S3Error(Code::IncompleteBody, "the body does not match its declared length, or its chunks are malformed");
 const FORGED: S3Error = S3Error(Code::SignatureDoesNotMatch, "the signature of a chunk is wrong");
 
 /// Each chunk's signature covers the one before.
@@ -88,7 +88,7 @@ impl<R: AsyncBufRead + Unpin + Send + 'static> Upload<R> {
             _ => {
                 return Err(S3Error(
                     Code::InvalidArgument,
-                    "x-amz-content-sha256 is of no kind that is known, or x-amz-trailer is missing",
+                    "the value of x-amz-content-sha256 is not supported, or x-amz-trailer is missing",
                 ));
             }
         };
@@ -98,8 +98,10 @@ impl<R: AsyncBufRead + Unpin + Send + 'static> Upload<R> {
             _ => web::text(headers, CONTENT_LENGTH).or(Some("0")),
         };
         let left = length.and_then(|length| length.parse().ok()).filter(|left| *left < 1 << 60);
-        let left: u64 =
-            left.ok_or(S3Error(Code::MissingContentLength, "the length of the body is not said"))?;
+        let left: u64 = left.ok_or(S3Error(
+            Code::MissingContentLength,
+            "the request does not declare the length of its body",
+        ))?;
         headers.insert(CONTENT_SHA256, web::value(onward));
         if onward == UNSIGNED_WITH_TRAILER {
             headers.remove(CONTENT_LENGTH);
@@ -113,7 +115,7 @@ impl<R: AsyncBufRead + Unpin + Send + 'static> Upload<R> {
     pub fn parts(self) -> BoxStream<'static, io::Result<Bytes>> {
         let parts = stream::try_unfold(Some(self), async |upload| {
             let Some(mut upload) = upload else { return Ok(None) };
-            let late = Err(S3Error(Code::RequestTimeout, "the body has stood still for two minutes"));
+            let late = Err(S3Error(Code::RequestTimeout, "no body data arrived for two minutes"));
             let part = tokio::time::timeout(PART_TIMEOUT, upload.part())
                 .await
                 .unwrap_or(late)
@@ -141,7 +143,7 @@ impl<R: AsyncBufRead + Unpin + Send + 'static> Upload<R> {
         if let Framing::Digest(wanted, hash) = &mut self.framing {
             hash.update(&part);
             let is_right = self.left > 0 || hex::encode(hash.clone().finish()) == *wanted;
-            S3Error(Code::XAmzContentSHA256Mismatch, "the body has another sha256 than was signed")
+            S3Error(Code::XAmzContentSHA256Mismatch, "the body does not match the signed sha256")
                 .unless(is_right)?;
         }
         Ok(part)

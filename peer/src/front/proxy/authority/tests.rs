@@ -85,8 +85,8 @@ fn files_that_make_no_authority_are_refused_with_the_reason() {
     for (certificate, key, expected) in [
         (&*certificate, &*other, "is not its key"),
         (&certificate, "no key", "PKCS #8"),
-        (&key, &certificate, "no certificate"),
-        ("", &key, "no certificate"),
+        (&key, &certificate, "no PEM certificate"),
+        ("", &key, "no PEM certificate"),
     ] {
         let directory = tempfile::tempdir().unwrap();
         let said = Authority::open(&given(&directory, certificate, key)).err().unwrap().to_string();
