@@ -15,7 +15,7 @@ const NOTHING: &str = "/dev/null";
 pub fn raise_descriptor_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, "the limit of open files stays low: it is enough for some hundred layers or connections");
+        tracing::warn!(%error, "failed to raise the limit of open files; the current limit allows only a few hundred layers or connections");
     }
 }
 

@@ -21,12 +21,12 @@ pub enum BindError {
     #[error("cannot listen on {} (configuration key {key}): {}", path.display(), advice(.source))]
     Unix { path: PathBuf, key: &'static str, source: io::Error },
     #[error(
-        "cannot listen on {} (configuration key {key}): the daemon runs already and answers there; stop it or set another path",
+        "cannot listen on {} (configuration key {key}): the daemon is already running on this socket; stop it or set another path",
         path.display()
     )]
     Alive { path: PathBuf, key: &'static str },
     #[error(
-        "cannot listen on {} (configuration key {key}): the path exists and is no socket; remove it or set another path",
+        "cannot listen on {} (configuration key {key}): the path exists and is not a socket; remove it or set another path",
         path.display()
     )]
     NotASocket { path: PathBuf, key: &'static str },
@@ -90,11 +90,15 @@ fn remove_stale(path: &Path, key: &'static str) -> Result<(), BindError> {
 
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "the address is taken; stop its owner or set another one",
-        io::ErrorKind::AddrNotAvailable => "this host has no such address; set one it has, or 0.0.0.0",
+        io::ErrorKind::AddrInUse => {
+            "the address is in use; stop the process that uses it or set another address"
+        }
+        io::ErrorKind::AddrNotAvailable => {
+            "this host has no such address; set one of its addresses, or 0.0.0.0"
+        }
         io::ErrorKind::PermissionDenied => "not permitted; run as root or set another one",
         io::ErrorKind::ReadOnlyFilesystem => "its file system is read-only; set another path",
-        io::ErrorKind::NotADirectory => "a part of the path is no directory; set another path",
+        io::ErrorKind::NotADirectory => "a part of the path is not a directory; set another path",
         io::ErrorKind::InvalidInput => "the path is too long for a socket (107 bytes); set a shorter one",
         _ => "the system refused",
     }
@@ -109,7 +113,7 @@ mod tests {
         let first = bind("127.0.0.1:0".parse().unwrap(), "server.listen").await.unwrap();
         let address = first.local_addr().unwrap();
         let message = bind(address, "server.listen").await.unwrap_err().to_string();
-        for part in [address.to_string().as_str(), "server.listen", "taken", "set another"] {
+        for part in [address.to_string().as_str(), "server.listen", "address is in use", "set another"] {
             assert!(message.contains(part), "{message:?} lacks {part:?}");
         }
     }

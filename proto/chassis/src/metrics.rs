@@ -199,7 +199,7 @@ pub fn registry(name: DaemonName, version: &'static str) -> Registry {
     let prefix = name.as_str().replace('-', "_");
     let metrics = prometheus_client::registry::Registry::with_prefix(prefix.clone());
     let mut registry = Registry { prefix, metrics, described: Vec::new() };
-    registry.register("build", "What is running", Info::new(vec![("version", version)]));
+    registry.register("build", "Version of the running program", Info::new(vec![("version", version)]));
     if let Some(build) = registry.described.last_mut() {
         let values = vec!["1.2.3".to_owned()];
         build.labels.push(DescribedLabel { name: "version".to_owned(), values, are_all: false });
@@ -327,10 +327,9 @@ impl Server {
             (&Method::GET, "/healthy", _) => self.healthy(),
             // For liveness probes. A restart does not repair what fails `/healthy`, such as a full disk.
             (&Method::GET, "/alive", _) => text(StatusCode::OK, "ok\n"),
-            (_, _, Some(_)) if !is_here => text(
-                StatusCode::FORBIDDEN,
-                format!("{path} is shown only to who asks on the machine itself\n"),
-            ),
+            (_, _, Some(_)) if !is_here => {
+                text(StatusCode::FORBIDDEN, format!("{path} is available only from the local machine\n"))
+            }
             (&Method::GET, _, Some(view)) => document(view.clone()).await,
             (_, "/metrics" | "/healthy" | "/alive", _) | (_, _, Some(_)) => {
                 text(StatusCode::METHOD_NOT_ALLOWED, "GET only\n")
@@ -342,7 +341,7 @@ impl Server {
     fn not_here(&self) -> String {
         let paths: Vec<_> =
             ["/alive", "/metrics", "/healthy"].into_iter().chain(self.views.0.keys().copied()).collect();
-        format!("only these are served here: {}\n", paths.join(", "))
+        format!("not found; the available paths are {}\n", paths.join(", "))
     }
 
     fn metrics(&self) -> Response<Full<Bytes>> {
@@ -393,7 +392,7 @@ async fn document(view: View) -> Response<Full<Bytes>> {
                 .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
             response
         }
-        _ => text(StatusCode::INTERNAL_SERVER_ERROR, "the document could not be made\n"),
+        _ => text(StatusCode::INTERNAL_SERVER_ERROR, "failed to generate the document\n"),
     }
 }
 

@@ -36,7 +36,10 @@ impl Notifier {
         match connect(&address) {
             Ok(socket) => Self { socket: Some(Arc::new(socket)), watchdog },
             Err(error) => {
-                tracing::warn!("systemd is not told about this service: {}: {error}", address.display());
+                tracing::warn!(
+                    "cannot connect to systemd's notification socket {}: {error}",
+                    address.display()
+                );
                 Self::default()
             }
         }
@@ -94,7 +97,7 @@ impl Notifier {
         }
         let sent = sendmsg(socket, &[IoSlice::new(state.as_bytes())], &mut control, SendFlags::NOSIGNAL);
         if let Err(error) = sent {
-            tracing::debug!(state, "systemd was not told: {error}");
+            tracing::debug!(state, "failed to notify systemd: {error}");
         }
     }
 }

@@ -13,13 +13,13 @@ const DYNAMIC_USER_STATE: &str = "/var/lib/private";
 /// Each has an exit code of its own; the message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
-    #[error("{} is in use: the daemon runs already; stop the other one or set another path ({key})", path.display())]
+    #[error("{} is in use: the daemon is already running; stop it or set another path ({key})", path.display())]
     Twice { path: PathBuf, key: &'static str },
     #[error("cannot use the directory {} (configuration key {key}): {}", path.display(), advice(.source))]
     Directory { path: PathBuf, key: &'static str, source: io::Error },
     #[error(
-        "{} (configuration key {key}) belongs to the user {owner}, who could lead the daemon's writes elsewhere; give it to the \
-         daemon's user (chown -h), move it away, or set another path",
+        "{} (configuration key {key}) belongs to the user {owner}, who could redirect the daemon's \
+         writes; give it to the daemon's user (chown -h), move it away, or set another path",
         path.display()
     )]
     Foreign { path: PathBuf, key: &'static str, owner: u32 },
@@ -50,7 +50,7 @@ pub fn writable_directory(path: &Path, key: &'static str) -> Result<(), Obstacle
     }
     // Not refused: so Kubernetes makes an emptyDir, which nobody else can reach.
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o002 != 0) {
-        tracing::warn!(directory = %path.display(), "every user of this host may write there: chmod o-w");
+        tracing::warn!(directory = %path.display(), "it is writable by all users; run chmod o-w on it");
     }
     let probe = path.join(format!(".write-test-{}", std::process::id()));
     match fs::File::create(&probe).and_then(|_| fs::remove_file(&probe)) {
@@ -137,9 +137,9 @@ fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => "its file system is read-only; remount it or set another path",
         io::ErrorKind::PermissionDenied => "not permitted; run as root, or give it to the daemon's user",
-        io::ErrorKind::NotADirectory => "a part of the path is no directory; set another path",
+        io::ErrorKind::NotADirectory => "a part of the path is not a directory; set another path",
         io::ErrorKind::AlreadyExists => "there is a file of this name; move it away or set another path",
-        io::ErrorKind::NotFound => "it cannot be made; create it or set another path",
+        io::ErrorKind::NotFound => "it cannot be created; create it yourself or set another path",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "its file system is full; free space",
         _ => "the system refused",
     }

@@ -85,13 +85,15 @@ impl<C: DaemonConfig> Reloader<C> {
             Ok(loaded) => loaded.config,
             Err(error) => {
                 let error = anyhow::Error::from(error);
-                return tracing::error!("the configuration stays as it was: {error:#}");
+                return tracing::error!(
+                    "failed to reload the configuration; keeping the previous one: {error:#}"
+                );
             }
         };
         let new = config::flat(&read);
         let changes = Changes::between(&self.held, &new, &C::reloadable());
         if let Err(error) = self.level.set(&read.log().level) {
-            tracing::error!("the log level stays as it was: {error}");
+            tracing::error!("failed to change the log level: {error}");
         }
         for key in &changes.taken {
             match new.get(key) {

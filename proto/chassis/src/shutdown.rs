@@ -113,7 +113,10 @@ impl Shutdown {
         tracing::info!(reason = self.reason(), in_flight = self.0.in_flight.len(), "draining");
         if tokio::time::timeout(limit, self.0.in_flight.wait()).await.is_err() {
             let left = self.0.in_flight.len();
-            tracing::warn!(left, "work in flight did not finish within the drain timeout and is cut off");
+            tracing::warn!(
+                left,
+                "work in progress did not finish within the drain timeout and was cancelled"
+            );
         }
         self.0.stopping.cancel();
     }
@@ -131,7 +134,7 @@ impl Shutdown {
                     _ = interrupt.recv() => ("SIGINT", 130),
                 };
                 if shutdown.has_begun() {
-                    tracing::warn!("{name} during the drain: leaving at once");
+                    tracing::warn!("received {name} during the drain; exiting immediately");
                     std::process::exit(code);
                 }
                 shutdown.begin(name);

@@ -41,7 +41,7 @@ pub enum OnEnd {
 /// The fatal task that stopped the daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskFailure {
-    #[error("task {name} ended although it should run for as long as the daemon")]
+    #[error("task {name} ended unexpectedly")]
     Ended { name: Name },
     #[error("task {name} failed")]
     Failed { name: Name, source: anyhow::Error },
@@ -136,7 +136,7 @@ impl Tasks {
         let limit = state.shutdown.stop_timeout();
         if tokio::time::timeout(limit, state.tracker.wait()).await.is_err() {
             let names: Vec<_> = state.running.lock().values().cloned().collect();
-            tracing::warn!(tasks = ?names, "tasks did not end within the stop timeout and are dropped");
+            tracing::warn!(tasks = ?names, "tasks did not end within the stop timeout and were aborted");
             state.abort.cancel();
             let _ = tokio::time::timeout(ABORT_GRACE, state.tracker.wait()).await;
         }

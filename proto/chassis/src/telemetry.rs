@@ -15,10 +15,10 @@ use crate::tasks;
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct LogConfig {
-    /// A level (`error`, `warn`, `info`, `debug`, `trace`; of libraries nothing below `info`), or levels by module:
-    /// `info,d7y_store=debug`.
+    /// Log level (`error`, `warn`, `info`, `debug` or `trace`), or levels by module: `info,d7y_store=debug`. A single level does
+    /// not enable `debug` or `trace` in libraries.
     pub level: String,
-    /// Lines for people, or one JSON object per line.
+    /// Log format: readable text, or one JSON object per line.
     pub format: LogFormat,
 }
 
@@ -45,7 +45,7 @@ impl Validate for LogConfig {
         let stray = bare_words(&self.level).find(|word| word.parse::<LevelFilter>().is_err());
         let problem = |word| {
             format!(
-                "{word:?} is not a level: off, error, warn, info, debug or trace; that of a module is MODULE=LEVEL"
+                "{word:?} is not a level: off, error, warn, info, debug or trace; for one module, write MODULE=LEVEL"
             )
         };
         stray.map(|word| Fault::new("level", problem(word))).into_iter().collect()

@@ -80,7 +80,7 @@ impl<T: DaemonConfig> Loaded<T> {
 /// # Errors
 /// Its first fault, in one sentence.
 pub fn check_value<T: DeserializeOwned + Validate>(text: &str) -> Result<(), String> {
-    let value = parse_value(text).ok_or("is no YAML; write a list as [{key: value, key: value}]")?;
+    let value = parse_value(text).ok_or("is not valid YAML; write a list as [{key: value, key: value}]")?;
     let value: T = serde_json::from_value(value).map_err(|error| error.to_string())?;
     value.validate().first().map_or(Ok(()), |fault| Err(fault.to_string()))
 }
@@ -127,7 +127,7 @@ pub(crate) fn load_managed<C: DaemonConfig>(
     let environment = overlay::utf8(name, std::env::vars_os()).map_err(ConfigError::Faults)?;
     load_layers(name, args, environment, &managed).or_else(|error| {
         let error = anyhow::Error::from(error);
-        tracing::warn!("what the manager says of the configuration does not fit and is left out: {error:#}");
+        tracing::warn!("ignoring invalid configuration from the manager: {error:#}");
         Ok(local)
     })
 }
@@ -185,7 +185,7 @@ where
 {
     let path = args.config.clone().unwrap_or_default();
     if tree.as_ref().is_some_and(|tree| !matches!(tree, Tree::Map(_))) {
-        let problem = "line 1, column 1: a configuration is keys and values".to_owned();
+        let problem = "line 1, column 1: a configuration must be a mapping of keys and values".to_owned();
         return Err(ConfigError::Syntax { path, problem });
     }
     let mut overrides = overlay::from_manager(managed);
@@ -233,7 +233,7 @@ fn read_file(args: &DaemonArgs) -> Result<ConfigFile, ConfigError> {
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::PermissionDenied => {
-            "permission denied; run a command with sudo, and for a daemon let the daemon's user read it"
+            "permission denied; run the command with sudo, or, for a daemon, let the daemon's user read it"
         }
         ErrorKind::IsADirectory => "it is a directory; name a file",
         ErrorKind::NotADirectory => "a part of the path is not a directory; name a file",

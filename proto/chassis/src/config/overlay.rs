@@ -275,7 +275,7 @@ fn merge(base: Value, path: &[String], leaf: Value) -> Result<Value, String> {
     let mut map = match base {
         Value::Object(map) => map,
         Value::Null => Map::new(),
-        _ => return Err(format!("{key} would be a key inside a value that has none")),
+        _ => return Err(format!("cannot set {key} because its parent is not a section")),
     };
     let inner = map.remove(key).unwrap_or(Value::Null);
     map.insert(key.clone(), merge(inner, rest, leaf)?);

@@ -20,15 +20,17 @@ const LEAST_BYTES: u64 = 1 << 20;
 #[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ApplicationConfig {
-    /// As its programs say it.
+    /// The application name that clients send with their requests.
     pub name: String,
-    /// Bytes per second that its files receive together, from peers and origins: 0 for no limit, else at least 1MiB.
+    /// Maximum download rate of the application's files from peers and origins, in bytes per second: 0 for no limit, or at least
+    /// 1MiB.
     pub rate: ByteSize,
-    /// Bytes per second of its files that other peers are sent together: 0 for no limit, else at least 1MiB.
+    /// Maximum upload rate of the application's files to other peers, in bytes per second: 0 for no limit, or at least 1MiB.
     pub upload_rate: ByteSize,
-    /// Bytes that its files keep in the store together; those of them that were used longest ago make room. 0 for no limit, else at least 1MiB.
+    /// Maximum bytes of the application's files in the store: 0 for no limit, or at least 1MiB. The least recently used files are
+    /// evicted first.
     pub quota: ByteSize,
-    /// `low`, `normal` or `high`: that of its requests, unless they ask for `low` or `high` themselves.
+    /// Priority of the application's requests: `low`, `normal` or `high`. A request for `low` or `high` overrides it.
     #[schemars(with = "String")]
     pub priority: Priority,
 }
@@ -37,14 +39,15 @@ pub struct ApplicationConfig {
 #[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct OriginBudgetConfig {
-    /// The host that is spoken to, with the port where it is not the scheme's own: as in the peers' `origin_requests_total`. A storage that a registry
-    /// redirects to is a host of its own.
+    /// The origin's host, with the port unless it is the scheme's default, as shown in the peers' `origin_requests_total`.
+    /// Storage that a registry redirects to counts as a separate host.
     pub host: String,
-    /// Requests of any kind; 0 for no limit.
+    /// Maximum requests per second, of any kind; 0 for no limit.
     pub requests_per_second: u64,
-    /// Bytes of answers: 0 for no limit, else at least 1MiB.
+    /// Maximum download rate in bytes per second: 0 for no limit, or at least 1MiB.
     pub bytes_per_second: ByteSize,
-    /// Downloads of blobs and files at a time; 0 for no limit. Heads, tokens and the ranges that containers wait for need none.
+    /// Maximum number of concurrent blob and file downloads; 0 for no limit. HEAD requests, token requests and ranges that
+    /// containers wait for are not counted.
     pub connections: u64,
 }
 
@@ -64,7 +67,7 @@ impl Validate for Vec<ApplicationConfig> {
         let mut faults = repeats("applications", self.iter().map(|one| one.name.clone()));
         for (at, ApplicationConfig { name, rate, upload_rate, quota, .. }) in self.iter().enumerate() {
             let found = [
-                ("name", name.is_empty().then(|| "is empty; say whose limits these are".to_owned())),
+                ("name", name.is_empty().then(|| "must not be empty".to_owned())),
                 ("rate", too_small(*rate)),
                 ("uploadRate", too_small(*upload_rate)),
                 ("quota", too_small(*quota)),
@@ -84,7 +87,7 @@ impl Validate for Vec<OriginBudgetConfig> {
             let is_host = !host.ends_with(":80")
                 && !host.ends_with(":443")
                 && (is_address(host) || is_address(&format!("{host}:1")));
-            let no_host = format!("{host:?} is not a host, or host:port with another port than 80 and 443");
+            let no_host = format!("{host:?} is not a host, or host:port with a port other than 80 and 443");
             let found = [
                 ("host", (!is_host).then_some(no_host)),
                 ("requestsPerSecond", too_many(budget.requests_per_second)),

@@ -155,7 +155,7 @@ impl Exporter {
             tracing::warn!(
                 spans = rejected,
                 error,
-                "the OpenTelemetry collector does not take spans; they are dropped"
+                "failed to export spans to the OpenTelemetry collector; dropping them"
             );
         }
         self.failing = failed;

@@ -43,9 +43,10 @@ pub struct TracingConfig {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct OtlpConfig {
-    /// Where an OpenTelemetry collector takes OTLP over gRPC, such as `http://127.0.0.1:4317`; nothing is traced when empty.
+    /// URL of an OpenTelemetry collector that accepts OTLP over gRPC, such as `http://127.0.0.1:4317`. Empty disables tracing.
     pub endpoint: String,
-    /// Which part of what begins here is traced, from 0 to 1. What another daemon began is traced when that one traces it.
+    /// Fraction of the traces started by this daemon that are sampled, from 0 to 1. Traces started by another daemon follow that
+    /// daemon's decision.
     pub sample_ratio: f64,
 }
 
@@ -100,10 +101,14 @@ impl Labels for ByReason {
 impl SpanCounts {
     pub fn register(registry: &mut Registry) -> Self {
         let counts = Self::default();
-        registry.register("spans_sent", "Spans that the OpenTelemetry collector took", counts.sent.clone());
+        registry.register(
+            "spans_sent",
+            "Spans that the OpenTelemetry collector accepted",
+            counts.sent.clone(),
+        );
         registry.register_family(
             "spans_dropped",
-            "Spans that were lost: the queue was full, or the collector did not take them",
+            "Spans that were lost because the queue was full or the collector did not accept them",
             &counts.dropped,
         );
         counts
