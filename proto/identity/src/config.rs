@@ -10,24 +10,27 @@ const DEFAULT_SECRET_FILE: &str = "/etc/d7y/cluster.secret";
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ClusterConfig {
-    /// The cluster's secret, which `d7y cluster init` makes, or this host's own key, which `d7y cluster join` makes. Whoever can read it
-    /// belongs to the cluster. Of several secrets the first is shown to others and each is believed, so that it can be changed host by host.
-    /// `index-key` lines name whose layer indexes are mounted. Looked at every 10 s. What listens on a loopback address only does without.
+    /// File with the cluster secret from `d7y cluster init`, or with this host's own key from `d7y cluster join`. Anyone who can
+    /// read it can act as a cluster member. With several secrets, the daemon presents the first and accepts all, so that you can
+    /// rotate them host by host. `index-key` lines list the keys trusted to sign layer indexes. The file is checked for changes
+    /// every 10 s. A daemon that listens only on loopback does not need it.
     pub secret_file: PathBuf,
-    /// Holds the renewed certificate and the list of revoked hosts, for a start while the manager is away. When empty, a peer takes
-    /// `/var/lib/d7y/cluster.json`, or with another `secretFile` `cluster.json` in its store; a scheduler keeps nothing.
+    /// File that stores the renewed certificate and the list of revoked hosts, so that the daemon can start while the manager is
+    /// unreachable. If empty, a peer uses `/var/lib/d7y/cluster.json`, or `cluster.json` in its store if `secretFile` is not the
+    /// default. A scheduler then stores nothing.
     pub state_file: PathBuf,
-    /// An authority of your own instead of the secret: this daemon's certificate and its chain, in PEM, for server and client. Its DNS
-    /// names say what the daemon is: `peer.d7y.internal`, of a seed `seed.d7y.internal` too, `scheduler.d7y.internal` or
-    /// `manager.d7y.internal`; or a SPIFFE id does, `spiffe://DOMAIN/d7y/peer|seed|scheduler|manager[/NAME]`. Renewed files are taken over.
+    /// PEM file with this daemon's server and client certificate and its chain, to use your own CA instead of the cluster secret.
+    /// A DNS name states the role: `peer.d7y.internal` (for a seed also `seed.d7y.internal`), `scheduler.d7y.internal` or
+    /// `manager.d7y.internal`. A SPIFFE id works too: `spiffe://DOMAIN/d7y/peer|seed|scheduler|manager[/NAME]`. Renewed files are
+    /// loaded without a restart.
     pub certificate: PathBuf,
-    /// The certificate's key, in PEM.
+    /// PEM file with the private key of `certificate`.
     pub key: PathBuf,
-    /// The certificates of the authorities whose members are believed, in PEM.
+    /// PEM file with the certificates of the CAs that are trusted to identify cluster members.
     pub authority: PathBuf,
-    /// Also speak unencrypted, with anybody who can reach the ports: while hosts are given their secret, or where another layer
-    /// keeps strangers out. If no `cluster` key is set and the host has never had a secret, the daemon falls back to plaintext with a
-    /// warning. Set this key to `false` to forbid that.
+    /// Also allow unencrypted, unauthenticated connections. Use it while you distribute the cluster secret, or if the network
+    /// already restricts access. If no `cluster` key is set and the host has never had a secret, the daemon falls back to
+    /// plaintext with a warning. Set this key to `false` to forbid that.
     pub plaintext: bool,
     /// True if the operator has configured cluster security, which rules out the fallback to plaintext.
     #[serde(skip)]

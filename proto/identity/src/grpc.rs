@@ -88,7 +88,9 @@ pub fn incoming_with_door(
                 Ok((socket, from)) => match quotas.each_ref().map(|quotas| quotas.take(&from.ip().into(), 1))
                 {
                     [Some(turn), Some(place)] => return Some(((socket, turn, place), (listener, quotas))),
-                    _ => tracing::debug!(%from, "too many connections of this address; one more is refused"),
+                    _ => {
+                        tracing::debug!(%from, "refusing a connection: its address has too many connections")
+                    }
                 },
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a connection");
@@ -107,7 +109,7 @@ pub fn incoming_with_door(
                     .await;
             let accepted = accepted.map_err(io::Error::from).flatten();
             if let Err(error) = &accepted {
-                tracing::debug!(?address, %error, "somebody who connected is no member of the cluster");
+                tracing::debug!(?address, %error, "failed to authenticate a connection as a cluster member");
             }
             drop(turn);
             accepted.map(|accepted| (accepted, place))

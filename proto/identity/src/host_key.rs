@@ -24,7 +24,9 @@ pub struct PublicKey(pub [u8; 32]);
 pub struct HostKey(pub(crate) [u8; 32]);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a line is a secret of 64 hex digits, or index-key and a public key; `d7y cluster init` makes them")]
+#[error(
+    "each line must be a secret of 64 hex digits, or index-key and a public key; `d7y cluster init` creates them"
+)]
 pub struct SecretError;
 
 impl PublicKey {

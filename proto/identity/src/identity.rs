@@ -207,7 +207,8 @@ impl Identity {
 
     /// Has the daemon's metrics say [`Self::is_open`], as it is at each scrape.
     pub fn register(&self, registry: &mut Registry) {
-        let (this, help) = (self.clone(), "1 while it speaks unencrypted with anybody who reaches its port");
+        let (this, help) =
+            (self.clone(), "1 while the daemon accepts unencrypted, unauthenticated connections");
         registry.register("plaintext", help, Flag(move || this.is_open()));
     }
 
@@ -237,7 +238,7 @@ impl Identity {
                 _ => String::new(),
             };
             if now != problem && !now.is_empty() {
-                tracing::warn!("the cluster's secret stays what it was: {now}");
+                tracing::warn!("failed to reload the cluster credentials; keeping the previous ones: {now}");
             }
             problem = now;
         }
@@ -254,7 +255,7 @@ impl Identity {
                 self.install(proof, same_host.and_then(|keys| keys.membership.clone()))?;
                 self.record_history();
                 self.renew_soon();
-                tracing::info!("what makes this daemon one of its cluster has changed");
+                tracing::info!("reloaded the cluster credentials");
                 Ok(())
             }
             None if before.is_some() => Err(IdentityError::Missing(config.secret_file.clone())),

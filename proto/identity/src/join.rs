@@ -114,7 +114,9 @@ impl FromStr for JoinToken {
             let (authority, secret) = text.trim().strip_prefix(TOKEN_PREFIX)?.split_at_checked(64)?;
             Some(Self { authority: authority.parse().ok()?, secret: bytes(secret).ok()? })
         };
-        parsed().ok_or("a join token is d7yj_ and 96 hex digits; `d7y cluster join-token` makes one")
+        parsed().ok_or(
+            "a join token is d7yj_ followed by 96 hex digits; create one with `d7y cluster join-token`",
+        )
     }
 }
 
@@ -171,7 +173,7 @@ pub(crate) async fn apply(
         socket.set_nodelay(true)?;
         let stream = connector.connect(name, Socket::new(socket)).await.map_err(explained)?;
         if stream.get_ref().1.alpn_protocol() != Some(DOOR) {
-            return Err(io::Error::other("it gives no certificates: upgrade it"));
+            return Err(io::Error::other("the manager does not issue certificates; upgrade it"));
         }
         let mut stream = Stream::tls(stream, None);
         let signature = hex::encode(key.sign(&challenge(&stream)?));
@@ -188,7 +190,7 @@ pub(crate) async fn answer(mut stream: Stream, from: IpAddr, registrar: &dyn Reg
     let signature = hex::decode(signature).unwrap_or_default();
     let answer = match application.key.has_signed(&challenge(&stream)?, &signature) {
         true => registrar.decide(application, from).await,
-        false => Err("the application is not signed with its key".to_owned()),
+        false => Err("the certificate request is not signed with its own key".to_owned()),
     };
     send(&mut stream, &answer).await?;
     stream.shutdown().await
@@ -210,7 +212,10 @@ async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {
 async fn receive<T: DeserializeOwned>(stream: &mut Stream, most: u32) -> io::Result<T> {
     let length = stream.read_u32().await?;
     if length > most {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message of {length} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("a message of {length} bytes exceeds the size limit"),
+        ));
     }
     let mut json = vec![0; length as usize];
     stream.read_exact(&mut json).await?;

@@ -28,8 +28,9 @@ pub(crate) const DOOR: &[u8] = b"d7y-join/1";
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(
-        "there is no {} (configuration key cluster.secretFile): `d7y cluster init` makes it on the first host, and `d7y cluster join` \
-         on the others; with cluster.plaintext: true d7y does without",
+        "there is no {} (configuration key cluster.secretFile); create it with `d7y cluster init` on the \
+         first host and `d7y cluster join` on the others, or set cluster.plaintext: true to run without \
+         encryption",
         .0.display()
     )]
     Missing(PathBuf),
@@ -47,19 +48,21 @@ pub enum IdentityError {
         .0.display()
     )]
     Malformed(PathBuf),
-    #[error("cluster.certificate, cluster.key and cluster.authority belong together: set all three, or none")]
+    #[error("set all three of cluster.certificate, cluster.key and cluster.authority, or none")]
     Incomplete,
-    #[error("{} holds no certificate or key that can be used (PEM, RFC 7468)", .0.display())]
+    #[error("{} contains no usable certificate or key (PEM, RFC 7468)", .0.display())]
     NoPem(PathBuf),
     #[error("the certificate in {} does not name {}", .0.display(), .1.name())]
     Unnamed(PathBuf, Component),
     #[error("this host has joined in another role: its certificate does not name {}; join again with a token for this one", .0.name())]
     OtherRole(Component),
-    #[error("this host has joined as {0} meanwhile: restart the daemon")]
+    #[error("this host has since joined as {0}; restart the daemon")]
     Renamed(String),
     #[error("this host has not joined with a token")]
     NotJoined,
-    #[error("certificates are made of the cluster's secret, which this host has not (cluster.secretFile)")]
+    #[error(
+        "issuing certificates requires the cluster secret, which this host does not have (cluster.secretFile)"
+    )]
     NoAuthority,
     #[error("cannot make a certificate")]
     Certificate(#[source] io::Error),

@@ -107,7 +107,7 @@ pub(crate) fn revoked() -> io::Error {
 }
 
 const UNENCRYPTED: &str =
-    "it seems to speak unencrypted: give its host the cluster's secret (cluster.secretFile)";
+    "the remote host seems to run unencrypted; give it the cluster's secret (cluster.secretFile)";
 
 /// Says what to do where the other side is not one of this cluster.
 pub(crate) fn explained(error: io::Error) -> io::Error {
@@ -115,15 +115,16 @@ pub(crate) fn explained(error: io::Error) -> io::Error {
     let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     let problem = match found {
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "it belongs to another cluster: give both hosts the same secret (cluster.secretFile), or join with a token of its manager"
+            "the remote host belongs to another cluster; give both hosts the same secret \
+             (cluster.secretFile), or join with a token from its manager"
         }
         Some(Error::InvalidCertificate(
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
-        )) => "its certificate is not valid now: renew it, and look at both clocks",
-        Some(Error::InvalidCertificate(_)) => "what answers there is another component of d7y",
+        )) => "the remote host's certificate is not valid now; renew it, and check the clocks of both hosts",
+        Some(Error::InvalidCertificate(_)) => "the address belongs to another component of d7y",
         Some(Error::InvalidMessage(_)) => UNENCRYPTED,
         // It took the greeting for nonsense.
         None if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {

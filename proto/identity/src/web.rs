@@ -94,14 +94,14 @@ impl Web {
             let now = match tokio::task::spawn_blocking(move || Own::read(&files)).await {
                 Ok(Ok(own)) if self.own.read().as_ref().is_none_or(|before| before.read != own.read) => {
                     *self.own.write() = Some(own);
-                    tracing::info!("the certificate for people has been renewed");
+                    tracing::info!("reloaded the HTTPS certificate");
                     String::new()
                 }
                 Ok(Err(error)) => error.to_string(),
                 _ => String::new(),
             };
             if now != problem && !now.is_empty() {
-                tracing::warn!("the certificate for people stays what it was: {now}");
+                tracing::warn!("failed to reload the HTTPS certificate; keeping the previous one: {now}");
             }
             problem = now;
         }
@@ -167,12 +167,12 @@ fn explained(error: io::Error) -> io::Error {
     let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     let (kind, problem) = match found {
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            (io::ErrorKind::PermissionDenied, "its certificate is signed by no authority that is known here")
+            (io::ErrorKind::PermissionDenied, "its certificate is not signed by a trusted CA")
         }
         Some(Error::InvalidCertificate(_)) => {
-            (io::ErrorKind::PermissionDenied, "its certificate is another host's, or not valid now")
+            (io::ErrorKind::PermissionDenied, "its certificate is for another host, or is not valid now")
         }
-        Some(Error::InvalidMessage(_)) => (io::ErrorKind::InvalidData, "it speaks no TLS"),
+        Some(Error::InvalidMessage(_)) => (io::ErrorKind::InvalidData, "it does not use TLS"),
         _ => return error,
     };
     io::Error::new(kind, problem)

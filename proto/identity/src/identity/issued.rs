@@ -111,7 +111,9 @@ impl Identity {
         if !authorities.is_empty() && self.membership().is_some_and(|own| own.authorities != authorities) {
             match self.change_membership(|own| Membership { authorities, ..own.clone() }) {
                 Ok(()) => is_news = true,
-                Err(error) => tracing::warn!("the cluster's authorities stay what they were: {error}"),
+                Err(error) => {
+                    tracing::warn!("failed to update the cluster's CAs; keeping the previous ones: {error}")
+                }
             }
         }
         if is_news {
@@ -143,7 +145,7 @@ impl Identity {
                 Ok(renewed) => {
                     self.keep_state().await;
                     problem.clear();
-                    tracing::debug!(life = ?renewed.life(), "this host's certificate is renewed");
+                    tracing::debug!(life = ?renewed.life(), "renewed this host's certificate");
                     // What has asked for it meanwhile meant the old one.
                     self.0.renew_now.notified().now_or_never();
                     let _ =
@@ -154,7 +156,7 @@ impl Identity {
                 Err(error) => {
                     let now = format!("{:#}", anyhow::Error::from(error));
                     if now != problem {
-                        tracing::warn!("this host's certificate is not renewed: {now}");
+                        tracing::warn!("failed to renew this host's certificate: {now}");
                     }
                     problem = now;
                 }
@@ -204,7 +206,7 @@ impl Identity {
         });
         if let Ok(Err(error)) = kept.await {
             let file = self.0.config.state_file.display();
-            tracing::warn!(%file, %error, "cannot keep what the manager said of certificates for the next start");
+            tracing::warn!(%file, %error, "failed to save the certificate state for the next start");
         }
     }
 }
