@@ -131,11 +131,11 @@ pub struct LayerIndex {
 
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    #[error("the layer index is cut short or has bytes too many: {0}")]
+    #[error("the layer index is truncated or has trailing bytes: {0}")]
     Length(&'static str),
     #[error("not a layer index of version 1 or 2")]
     Magic,
-    #[error("the layer index breaks a limit: {0}")]
+    #[error("the layer index exceeds a limit: {0}")]
     Limit(&'static str),
     #[error("chunk {0} of the layer index is malformed")]
     Chunk(usize),

@@ -52,7 +52,7 @@ pub enum LayerError {
     Entries { limit: u32 },
     #[error("it has more than {limit} bytes of names, links and extended attributes")]
     Metadata { limit: u64 },
-    #[error("the way to the entry {path:?} and those before it leads through too many symbolic links")]
+    #[error("resolving the entry {path:?} and earlier entries follows too many symbolic links")]
     Steps { path: String },
 }
 
@@ -283,7 +283,7 @@ impl LayerBuilder {
             if trail.len() > MAX_DEPTH {
                 return Err(LayerError::Name {
                     path: at.text(),
-                    why: "it lies deeper than any path reaches",
+                    why: "it is nested deeper than any path can reach",
                 });
             }
         }

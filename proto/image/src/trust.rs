@@ -10,7 +10,7 @@ const KEY_BYTES: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
-    #[error("the layer index is signed by no key that this node trusts; compare indexTrust.publicKeys")]
+    #[error("the layer index is not signed by a key that this node trusts; check indexTrust.publicKeys")]
     UnknownKey,
     #[error("the layer index's signature is wrong")]
     Signature,

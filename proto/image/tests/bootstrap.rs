@@ -128,7 +128,7 @@ fn broken_rules_are_named() {
         ("outside the image", 1024 + 14, vec![0xff, 0xff]),
         ("extended inode", at(file), vec![0]),
         ("no file type", at(pipe) + 4, vec![0, 0]),
-        ("nanoseconds", at(file) + 40, vec![0xff; 4]),
+        ("invalid nanosecond field", at(file) + 40, vec![0xff; 4]),
         ("more than it holds", at(file) + 2, vec![0xff, 0xff]),
         ("indexed chunks", at(file) + 16, vec![0]),
         ("one after another", at(file) + 64 + 2, vec![2]),
@@ -136,7 +136,7 @@ fn broken_rules_are_named() {
         ("link target", at(other) + 8, vec![0xff, 0xff]),
         ("second name", at(NodeId::ROOT) + 64 + 2 * 12, nid(NodeId::ROOT).to_vec()),
         ("type is not", entry(2) + 10, vec![2]),
-        ("dots lead elsewhere", entry(1), nid(dir).to_vec()),
+        ("points to the wrong directory", entry(1), nid(dir).to_vec()),
         ("byte order", entry(5) + 3, b"!".to_vec()),
         ("do not fit", entry(0) + 8, vec![11]),
     ];

@@ -92,7 +92,7 @@ fn estargz_has_the_files_in_its_table_and_in_its_tar() {
 #[test]
 fn estargz_refuses_what_its_table_would_get_wrong() {
     for (item, why) in [
-        (Item::file(b"caf\xe9", ""), "cannot hold /caf\\xe9: its name"),
+        (Item::file(b"caf\xe9", ""), "cannot store /caf\\xe9: its name"),
         (Item::symlink("a", b"\xff"), "not UTF-8"),
         (Item::file("a", "").mtime("300000000000.5"), "years"),
         (Item::file(".wh.a/b", ""), "whiteout"),

@@ -50,7 +50,7 @@ pub(crate) fn read_foreign(read_at: ReadAt<'_>, limits: TreeLimits) -> Result<Fo
     read_at(SUPER_OFFSET as u64, &mut block).ok_or(MALFORMED)?;
     let head = Fields(&block);
     if head.u32(0) != MAGIC || !(9..=16).contains(&block[12]) {
-        return Err("it is no EROFS image");
+        return Err("it is not an EROFS image");
     }
     if head.u32(80) & !(INCOMPAT | INCOMPAT_COMPRESSION) != 0 {
         return Err(

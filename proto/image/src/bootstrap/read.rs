@@ -38,7 +38,10 @@ pub fn read_bootstrap(image: &[u8]) -> Result<Tree, ReadError> {
     let mut open = vec![(NodeId::ROOT, root, 0)];
     while let Some((directory, parent_nid, depth)) = open.pop() {
         if depth > MAX_DEPTH {
-            return Err(ReadError::Directory { nid: parent_nid, what: "deeper than any path reaches" });
+            return Err(ReadError::Directory {
+                nid: parent_nid,
+                what: "it is nested deeper than any path can reach",
+            });
         }
         let nid = reader.nodes[directory.index()].nid;
         let first_new = reader.nodes.len();
@@ -76,7 +79,7 @@ pub fn layer_tree(index: &LayerIndex) -> Result<Tree, ReadError> {
 fn check_super(image: &[u8]) -> Result<u64, ReadError> {
     let refuse = |what| Err(ReadError::Superblock(what));
     if image.len() < 2 * BLOCK || !image.len().is_multiple_of(BLOCK) {
-        return refuse("its length is not a whole number of blocks, two at least");
+        return refuse("its length is not a whole number of blocks, or is less than two blocks");
     }
     let block = Fields(&image[SUPER_OFFSET..BLOCK]);
     let slot = usize::from(block.u16(88)) * SLOT_BYTES;
@@ -136,7 +139,7 @@ impl<'i> Reader<'i> {
         };
         let mtime = (raw.u64(32).cast_signed(), raw.u32(40));
         if mtime.1 >= NANOSECONDS {
-            return Err(refuse("its time has more nanoseconds than a second"));
+            return Err(refuse("its timestamp has an invalid nanosecond field"));
         }
         let kind = self.kind(&inode)?;
         let nlink = if matches!(kind, NodeKind::Directory { .. }) { 2 } else { 0 };
@@ -233,13 +236,13 @@ impl<'i> Reader<'i> {
                 match name {
                     b"." if target == nid => dots += 1,
                     b".." if target == parent_nid => dots += 1,
-                    b"." | b".." => return Err(refuse("its dots lead elsewhere")),
+                    b"." | b".." => return Err(refuse("its . or .. entry points to the wrong directory")),
                     _ => entries.push((name.to_vec(), self.resolve(id, name, target, kind)?)),
                 }
             }
         }
         if dots != 2 {
-            return Err(refuse("it has no dots"));
+            return Err(refuse("it has no . and .. entries"));
         }
         let NodeKind::Directory { children, .. } = &mut self.nodes[id.index()].kind else {
             return Err(refuse("it is not a directory"));
@@ -262,7 +265,7 @@ impl<'i> Reader<'i> {
         };
         let node = &mut self.nodes[id.index()];
         if dirent_type(type_bits(&node.kind)) != Some(kind) {
-            return Err(refuse("an entry's type is not its inode's"));
+            return Err(refuse("an entry's type is not the type of its inode"));
         }
         let named = match (node.is_directory(), known) {
             (true, Some(_)) => return Err(refuse("a directory in it has a second name")),

@@ -28,9 +28,9 @@ const END_OF_TAR: [u8; 2 * RECORD] = [0; 2 * RECORD];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConvertError {
-    #[error("eStargz cannot hold {path}: {why}; --format nydus and --format erofs can")]
+    #[error("eStargz cannot store {path}: {why}; use --format nydus or --format erofs")]
     Unfit { path: String, why: &'static str },
-    #[error("a Nydus image has room for {0}; build the image with fewer")]
+    #[error("a Nydus image can hold at most {0}; build the image with fewer")]
     TooMany(&'static str),
     #[error(transparent)]
     Bootstrap(#[from] WriteError),

@@ -51,7 +51,7 @@ pub fn describe_layer(mut blob: impl Read + Seek, options: &BuildOptions) -> Res
         Format::Erofs
     } else if !begins_as_tar(&head) {
         return Err(BuildError::Metadata(
-            "it is no tar and no EROFS, plain or in gzip or zstd, and no Nydus bootstrap",
+            "it is neither a tar or EROFS image (plain, gzip or zstd) nor a Nydus bootstrap",
         ));
     } else if head.strip_prefix(b"./").unwrap_or(&head).starts_with(b"image")
         && rafs::unwrap(&layer, read, options).is_ok()

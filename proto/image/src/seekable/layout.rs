@@ -146,7 +146,7 @@ impl<'a> Layout<'a> {
             let (recipe, work) = recipe::encode(slices, start, span.range.offset).ok_or(TOO_LARGE)?;
             let left = (self.work_bytes + (data_end - start) * WORK_PER_BYTE).checked_sub(work);
             self.work_bytes =
-                left.ok_or(BuildError::Metadata("far more of it has to be decoded than its files have"))?;
+                left.ok_or(BuildError::Metadata("far more data has to be decoded than its files contain"))?;
             self.data_bytes += data_end - start;
             if span.range.length.saturating_add(4 + recipe.len() as u64).max(data_end - start)
                 > MAX_SPAN_BYTES

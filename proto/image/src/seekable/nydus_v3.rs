@@ -72,7 +72,7 @@ impl<'a> BlobTable<'a> {
         let head = Fields::within(table, 0, HEADER_BYTES).ok_or(MALFORMED)?;
         if head.u32(12) & INCOMPAT & !ZSTD != BLAKE3 {
             return Err(BuildError::Metadata(
-                "its Nydus v3 blobs have no BLAKE3 digests, or features that d7y does not know; run the image that it was made of",
+                "its Nydus v3 blobs have no BLAKE3 digests, or features that d7y does not know; run the image that it was converted from",
             ));
         }
         let records = |at, count, bytes: usize| {

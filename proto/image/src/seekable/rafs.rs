@@ -48,9 +48,10 @@ pub(super) fn unwrap(
     let is_wanted =
         |name: &[u8]| name == RAFS_BOOTSTRAP.as_bytes() || name.ends_with(nydus_v3::TABLE_SUFFIX.as_bytes());
     let mut files = read_files_of(spec, &*blob, is_wanted, MAX_BOOTSTRAP_BYTES as u64, options)?;
-    let at = files.iter().position(|(name, _)| name == RAFS_BOOTSTRAP.as_bytes()).ok_or(
-        BuildError::Metadata("it is called a Nydus bootstrap and has no image/image.boot of 256 MiB at most"),
-    )?;
+    let at =
+        files.iter().position(|(name, _)| name == RAFS_BOOTSTRAP.as_bytes()).ok_or(BuildError::Metadata(
+            "it is labelled as a Nydus bootstrap, but image/image.boot is missing or larger than 256 MiB",
+        ))?;
     let (_, image) = files.remove(at);
     files.retain(|(_, content)| content.starts_with(nydus_v3::TABLE_MAGIC));
     Ok((image, files))
@@ -117,12 +118,12 @@ fn extended_superblock(image: &[u8]) -> Result<Fields<'_>, BuildError> {
     let head = Fields::within(image, RAFS_SUPER_OFFSET as u64, 256).ok_or(MALFORMED)?;
     if Fields(image).u32(1024 + 8) & COMPAT_RAFS_V6 == 0 {
         return refuse(
-            "its bootstrap is neither RAFS version 6 nor Nydus v3 with the tables of its blobs; run the image that it was made of",
+            "its bootstrap is neither RAFS version 6 nor Nydus v3 with the tables of its blobs; run the image that it was converted from",
         );
     }
     if head.u64(0) & TARFS != 0 {
         return refuse(
-            "it is a Nydus tarfs image, whose data has no digests; run the image that it was made of",
+            "it is a Nydus tarfs image, whose data has no digests; run the image that it was converted from",
         );
     }
     if head.u32(20) > MAX_CHUNK_BYTES { Err(MALFORMED) } else { Ok(head) }

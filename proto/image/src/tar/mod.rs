@@ -29,7 +29,7 @@ pub enum TarError {
     Malformed { offset: u64, what: &'static str },
     #[error("the tar stream ends in the middle of the entry at byte {offset}")]
     CutShort { offset: u64 },
-    #[error("the tar entry at byte {offset} breaks a limit: {what}")]
+    #[error("the tar entry at byte {offset} exceeds a limit: {what}")]
     Limit { offset: u64, what: &'static str },
     #[error("the tar stream cannot be read")]
     Io(#[source] std::io::Error),
@@ -204,7 +204,7 @@ impl<R: Read> TarReader<R> {
             0 | b'7' => b'0',
             other => other,
         };
-        let device = || header.device().ok_or(malformed("its device number is not one that Linux has"));
+        let device = || header.device().ok_or(malformed("its device number is not valid on Linux"));
         let kind = match type_flag {
             b'0' | b'S' => {
                 let sparse_name = pax.sparse.name.clone();
@@ -218,7 +218,7 @@ impl<R: Read> TarReader<R> {
             b'4' => EntryKind::BlockDevice(device()?),
             b'5' => EntryKind::Directory,
             b'6' => EntryKind::Fifo,
-            _ => return Err(malformed("its type is none that a layer can hold")),
+            _ => return Err(malformed("its type is not allowed in a layer")),
         };
         let targets = match &kind {
             EntryKind::Symlink(target) | EntryKind::HardLink(target) => target.len(),
@@ -244,7 +244,7 @@ impl<R: Read> TarReader<R> {
         self.padding = stored.wrapping_neg() % RECORD as u64;
         let map = match (header.dialect(), header.type_flag()) {
             (Dialect::Gnu, b'S') => self.old_gnu_map(header)?,
-            (_, b'S') => return Err(self.malformed("a sparse file of GNU's in another format")),
+            (_, b'S') => return Err(self.malformed("a GNU sparse file in another format")),
             _ => self.pax_map(sparse)?,
         };
         let Some(sparse::Map { size, data }) = map else {
