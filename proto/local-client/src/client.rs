@@ -31,7 +31,7 @@ pub enum ClientError {
     Deadline(Duration),
     #[error("the peer refused ({reason:?}): {message}")]
     Refused { reason: Reason, message: String },
-    #[error("the peer's answer does not fit the request")]
+    #[error("the peer's response does not match the request")]
     Malformed,
     #[error("the request cannot be sent")]
     Request(#[source] FrameError),

@@ -17,7 +17,7 @@ pub enum FrameError {
     TooLarge(usize),
     #[error("the connection ended in the middle of a frame")]
     CutShort,
-    #[error("a frame announces a descriptor that did not come, or descriptors came unannounced")]
+    #[error("the descriptors received do not match those that the frame announces")]
     Descriptors,
 }
 

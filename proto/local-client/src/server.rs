@@ -146,7 +146,7 @@ async fn read_requests<H: Handler>(
         tasks.spawn(async move {
             let answer = match Request::decode(frame.message) {
                 Ok(request) => handler.handle(request, frame.descriptor).await,
-                Err(_) => Answer::failure(Reason::Invalid, "the request does not decode"),
+                Err(_) => Answer::failure(Reason::Invalid, "failed to decode the request"),
             };
             // It may say no more than that its work has ended with this process. The connection closes, and the caller asks the
             // successor; told of a failure, a snapshotter would leave the layer to containerd.
@@ -161,7 +161,7 @@ async fn read_requests<H: Handler>(
 async fn write_answer(stream: &UnixStream, id: u64, answer: Answer) -> Result<(), FrameError> {
     let message = match encode(&answer.response) {
         Err(FrameError::TooLarge(_)) => {
-            let refusal = Answer::failure(Reason::Internal, "the answer is larger than a frame may be");
+            let refusal = Answer::failure(Reason::Internal, "the response exceeds the maximum frame size");
             encode(&refusal.response)?
         }
         encoded => encoded?,
