@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ManagerConfig {
-    /// host:port of the manager's gRPC; without a manager when empty.
+    /// The host:port of the manager's gRPC endpoint. If empty, no manager is used.
     pub address: String,
-    /// Name of the cluster that this belongs to. When empty, a node gets the one whose scopes fit it best, all others the default one.
+    /// Name of the cluster to join. If empty, a node joins the cluster whose scopes match it best, and other daemons join the
+    /// default cluster.
     pub cluster: String,
-    /// The data centre of this node, for clusters' scopes.
+    /// This node's data centre, which is matched against the clusters' scopes.
     pub idc: String,
-    /// The place of this node for clusters' scopes, from the largest area down: `europe|de|fra`.
+    /// This node's location, which is matched against the clusters' scopes. The largest area comes first: `europe|de|fra`.
     pub location: String,
 }
 
@@ -30,7 +31,7 @@ impl Validate for ManagerConfig {
             faults.push(Fault::new("address", format!("{:?} is not of the form host:port", self.address)));
         }
         if !self.is_set() && !self.cluster.is_empty() {
-            faults.push(Fault::new("cluster", "is of no use without manager.address"));
+            faults.push(Fault::new("cluster", "requires manager.address"));
         }
         faults
     }

@@ -19,7 +19,7 @@ pub async fn connect(manager: &str, identity: &Identity) -> Result<Channel, Stri
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(5));
     channel(&endpoint, identity, Component::Manager).await.map_err(|error| {
-        format!("cannot connect, start d7y-manager there or correct manager.address: {}", chain(&error))
+        format!("cannot connect; start d7y-manager there or correct manager.address: {}", chain(&error))
     })
 }
 

@@ -107,7 +107,7 @@ async fn keep_asking(asking: &Asking, known: watch::Sender<Discovered>) {
                 if !std::mem::replace(&mut lost, true) && !asking.is_member {
                     tracing::warn!(
                         manager = asking.config.address,
-                        "the manager does not answer, going on with what is known: {why}"
+                        "the manager does not answer; continuing with the known schedulers and seeds: {why}"
                     );
                 }
                 backoff.next_delay()
@@ -191,7 +191,7 @@ fn learn(known: &Discovered, answer: Discovery) -> Option<Discovered> {
     if *known == now {
         return None;
     }
-    tracing::info!(cluster = now.cluster, schedulers = ?now.schedulers, seeds = ?now.seeds, config = ?now.config, "the manager says where the cluster is");
+    tracing::info!(cluster = now.cluster, schedulers = ?now.schedulers, seeds = ?now.seeds, config = ?now.config, "received the cluster's schedulers, seeds and settings from the manager");
     Some(now)
 }
 
@@ -200,7 +200,7 @@ async fn keep(file: PathBuf, now: Discovered) {
     let shown = file.display().to_string();
     let saved = tokio::task::spawn_blocking(move || save(&file, &now)).await;
     if let Err(error) = saved.unwrap_or(Ok(())) {
-        tracing::warn!(file = shown, %error, "cannot keep what the manager said for the next start");
+        tracing::warn!(file = shown, %error, "failed to save the manager's discovery data for the next start");
     }
 }
 

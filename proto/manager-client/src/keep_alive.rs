@@ -49,10 +49,13 @@ pub async fn keep_alive<C: Crowd>(config: ManagerConfig, identity: Identity, mut
     loop {
         let began = Instant::now();
         let ended = stream(&config, &identity, &mut member).await;
-        let why = ended.err().unwrap_or_else(|| "it closed the stream".to_owned());
+        let why = ended.err().unwrap_or_else(|| "the manager closed the stream".to_owned());
         // Once for each way of failing that lasts: the log of a night without a manager is one line.
         if !reported || began.elapsed() > FIRST_INTERVAL {
-            tracing::warn!(manager = config.address, "not with the manager, going on without it: {why}");
+            tracing::warn!(
+                manager = config.address,
+                "not connected to the manager; continuing without it: {why}"
+            );
             reported = true;
         }
         if began.elapsed() > FIRST_INTERVAL {
@@ -69,7 +72,7 @@ async fn stream<C: Crowd>(
 ) -> Result<(), String> {
     let register = member.register.clone();
     let mut link = Registration::open(config, identity, &register).await?;
-    tracing::info!(manager = config.address, "with the manager");
+    tracing::info!(manager = config.address, "registered with the manager");
     let mut look = tokio::time::interval(link.interval.min(LOOK_EVERY));
     let (mut fresh, mut last_word) = (true, Instant::now());
     let mut next: Option<Pin<Box<dyn Future<Output = Registration> + Send + '_>>> = None;
@@ -138,6 +141,6 @@ async fn welcome(heard: &mut Streaming<ManagerMessage>) -> Result<Duration, Stri
             message: Some(manager_message::Message::Welcome(Welcome { interval_ms })),
         }) => Ok(Duration::from_millis(u64::from(interval_ms.max(10)))),
         Some(_) => Ok(FIRST_INTERVAL),
-        None => Err("it closed the stream at once".to_owned()),
+        None => Err("the manager closed the stream immediately".to_owned()),
     }
 }
