@@ -152,7 +152,7 @@ pub enum MediaTypeError {
     #[error("a layer is encrypted, and only containerd has the keys")]
     Encrypted,
     #[error(
-        "a layer is a block device of overlaybd, which d7y does not read; run the image that it was made of"
+        "a layer is a block device of overlaybd, which d7y does not read; run the image that it was converted from"
     )]
     Overlaybd,
 }

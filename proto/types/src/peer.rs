@@ -10,7 +10,7 @@ pub struct PeerId(Arc<str>);
 #[error("a peer id has 1 to {} printable ASCII characters without spaces", PeerId::MAX_LENGTH)]
 pub struct PeerIdError;
 
-/// What a peer is to its cluster.
+/// The peer's role: a `node` runs containers, and a `seed` reads origins for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Role {
     /// Serves the containers of its own host, and passes on what it has.
