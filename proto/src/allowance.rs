@@ -192,7 +192,7 @@ impl Lengths {
 }
 
 fn used_up() -> Status {
-    Status::resource_exhausted("the calls of this host hold too much memory; end some first")
+    Status::resource_exhausted("this host's open calls use too much memory; close some first")
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ where
         let (known, turns, time) = (self.known.take(&party, 1), self.turns.share(&party), self.time);
         Box::pin(async move {
             let Some(_known) = known else {
-                let problem = "too many requests of this host are unfinished; end some first";
+                let problem = "this host has too many unfinished requests; finish some first";
                 return Ok(Status::resource_exhausted(problem).into_http());
             };
             let answered = tokio::time::timeout(time, async {
@@ -74,7 +74,7 @@ where
                 inner.call(request).await
             });
             answered.await.unwrap_or_else(|_| {
-                Ok(Status::deadline_exceeded("the request did not come whole in time").into_http())
+                Ok(Status::deadline_exceeded("timed out receiving the request").into_http())
             })
         })
     }
