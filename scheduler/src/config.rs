@@ -109,7 +109,7 @@ impl Validate for Config {
         }
         let (server, metrics) = (self.server.listen, self.metrics.listen);
         if server == metrics && server.port() != 0 {
-            faults.push(Fault::new("metrics.listen", format!("{metrics} is server.listen too")));
+            faults.push(Fault::new("metrics.listen", format!("{metrics} is also used by server.listen")));
         }
         faults
     }

@@ -334,7 +334,7 @@ impl Hub {
                 Action::SendTrace { to, image, body } => (to, Outgoing::Trace { image, body }),
                 Action::Quarantined { peer, reporters: [first, second], lasts } => {
                     let seconds = lasts.as_secs();
-                    tracing::warn!(%peer, %first, %second, seconds, "quarantined: two peers say that it lies; look at its disk and who runs it");
+                    tracing::warn!(%peer, %first, %second, seconds, "quarantined a peer because two peers reported corrupt data from it; check its disk and who controls the host");
                     self.metrics.quarantines.inc();
                     continue;
                 }

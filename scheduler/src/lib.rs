@@ -55,7 +55,7 @@ use session::Sessions;
 
 pub const DAEMON: Daemon = Daemon {
     name: DaemonName::new("d7y-scheduler"),
-    about: "Tells d7y peers who to fetch from and who reads the origin",
+    about: "Chooses the parents of d7y peers and decides which peer reads the origin",
     version: env!("CARGO_PKG_VERSION"),
     shorthands: &[],
     actions: &[],

@@ -78,29 +78,37 @@ impl Metrics {
         );
         registry.register(
             "quarantines",
-            "Quarantines begun: two hosts said that a peer lies",
+            "Peers quarantined because two hosts reported corrupt data from them",
             metrics.quarantines.clone(),
         );
-        registry.register("tasks", "Tasks that are held or open", metrics.tasks.clone());
+        registry.register("tasks", "Tasks that at least one peer holds or has open", metrics.tasks.clone());
         registry.register("open_tasks", "Tasks that at least one peer has open", metrics.open_tasks.clone());
         registry.register("traces", "Access traces kept", metrics.traces.clone());
         registry.register("trace_bytes", "Size of all access traces kept", metrics.trace_bytes.clone());
-        registry.register("decisions", "Sets of parents chosen", metrics.decisions.clone());
+        registry.register("decisions", "Parent selections made", metrics.decisions.clone());
         registry.register("assignments_sent", "Assignments queued for peers", metrics.assignments.clone());
-        registry.register("traces_sent", "Answers to GetTrace", metrics.traces_sent.clone());
+        registry.register(
+            "traces_sent",
+            "Responses to requests for access traces (GetTrace)",
+            metrics.traces_sent.clone(),
+        );
         registry.register_family("sessions_ended", "Sessions that ended", &metrics.sessions_ended);
         let (waiting, connections) = (&metrics.budget_waiting_peers, &metrics.budget_connections);
         registry.register_family(
             "budget_waiting_peers",
-            "Peers that wait for the budget at an origin",
+            "Peers that are waiting for an origin's budget",
             waiting,
         );
         registry.register_family(
             "budget_connections",
-            "Downloads from an origin that has a budget",
+            "Active downloads from an origin that has a budget",
             connections,
         );
-        registry.register("refusals", "Events refused for a limit", metrics.refusals.clone());
+        registry.register(
+            "refusals",
+            "Peer events refused because they exceeded a limit",
+            metrics.refusals.clone(),
+        );
         registry.register("messages_received", "Messages from peers", metrics.messages.clone());
         metrics
     }

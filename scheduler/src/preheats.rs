@@ -52,7 +52,7 @@ struct Entry {
 pub(crate) enum PreheatError {
     #[error("PreheatRequest.{0} is malformed")]
     Malformed(&'static str),
-    #[error("{MAX_JOBS} preheats are under way; wait until some have ended")]
+    #[error("{MAX_JOBS} preheats are in progress; wait until some have finished")]
     TooMany,
     #[error("{peers} peers and {layers} layers are too many for one preheat; give it fewer peers or images")]
     TooLarge { peers: usize, layers: usize },

@@ -54,7 +54,7 @@ impl scheduler_server::Scheduler for Sessions {
         }
         let newcomer = self.unannounced.clone().try_acquire_owned();
         let newcomer =
-            newcomer.map_err(|_| Status::unavailable("too many sessions are opening; try again"))?;
+            newcomer.map_err(|_| Status::unavailable("too many sessions are being opened; try again"))?;
         let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
         let outbox = Arc::new(Outbox::default());
         let arrival = Arrival { inbound: request.into_inner(), caller, newcomer, outbox: outbox.clone() };

@@ -19,23 +19,23 @@ pub(crate) enum SessionEnd {
     NoAnnounce(Duration),
     #[error(transparent)]
     Malformed(#[from] WireError),
-    #[error("the peer's certificate does not say what it announces")]
+    #[error("the peer's certificate does not allow the role that it announces")]
     Denied(Component),
-    #[error("the peer's certificate has another name than the one that it announces")]
+    #[error("the name in the peer's certificate differs from the name that it announces")]
     OtherName,
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("nothing came from the peer for {0:?}, three heartbeat intervals")]
+    #[error("received nothing from the peer for {0:?} (three heartbeat intervals)")]
     Silent(Duration),
     #[error("the peer does not read what the scheduler sends")]
     NotReading,
     #[error("the same peer id was announced in a newer session")]
     Replaced,
     #[error(
-        "the peer at {address} has the id {peer:?} already; give this one another host name, or set peerId"
+        "the peer at {address} has the id {peer:?} already; give this peer another host name, or set peerId"
     )]
     Taken { peer: PeerId, address: String },
-    #[error("the scheduler is shutting down; reconnect later or to another one")]
+    #[error("the scheduler is shutting down; reconnect later or to another scheduler")]
     Draining,
     #[error("the switch `schedule` is off; `d7y cluster set NAME --schedule true` turns it on")]
     SwitchedOff,

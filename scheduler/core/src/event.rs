@@ -148,10 +148,10 @@ pub enum Refusal {
     Peers,
     #[error("the cluster has {} tasks already", crate::MAX_TASKS)]
     Tasks,
-    #[error("one peer may report {} tasks", crate::MAX_TASKS_PER_PEER)]
+    #[error("one peer may report at most {} tasks", crate::MAX_TASKS_PER_PEER)]
     TasksOfPeer,
-    #[error("one peer may have {} tasks open", crate::MAX_OPEN_PER_PEER)]
+    #[error("one peer may have at most {} tasks open", crate::MAX_OPEN_PER_PEER)]
     OpenTasks,
-    #[error("a trace may have {} bytes", crate::MAX_TRACE_BYTES)]
+    #[error("a trace may have at most {} bytes", crate::MAX_TRACE_BYTES)]
     TraceSize,
 }

@@ -33,7 +33,7 @@ fn faults_are_told_before_anything_starts() {
             &["2 fault(s)", "heartbeat.interval", "settle"],
         ),
         (&["--log-level", "loud=="], 78, &["log.level"]),
-        (&["--set", &taken, PRIVATE[2], PRIVATE[3]], 69, &["server.listen", "taken"]),
+        (&["--set", &taken, PRIVATE[2], PRIVATE[3]], 69, &["server.listen", "address is in use"]),
         (&["--print-config"], 0, &["interval: 5s", "listen: 0.0.0.0:8002"]),
     ];
     for (arguments, code, parts) in table {
