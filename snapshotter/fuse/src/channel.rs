@@ -102,7 +102,9 @@ impl Channel {
     fn send_reply(&self, parts: &[IoSlice<'_>]) {
         match nix::sys::uio::writev(&self.device, parts) {
             Ok(_) => {}
-            Err(Os::ENOENT | Os::ENODEV | Os::ECONNABORTED) => tracing::debug!("reply without a reader"),
+            Err(Os::ENOENT | Os::ENODEV | Os::ECONNABORTED) => {
+                tracing::debug!("dropped a FUSE reply because its request no longer exists")
+            }
             Err(errno) => tracing::error!(%errno, "the kernel refused a FUSE reply"),
         }
     }

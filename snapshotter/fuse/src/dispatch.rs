@@ -31,10 +31,7 @@ impl Dispatcher {
     /// The same of a request that has been written down.
     pub(crate) fn handle_noted(&self, request: &[u8], noted: Option<Slot>) {
         let Ok((header, body)) = Header::parse(request) else {
-            tracing::error!(
-                bytes = request.len(),
-                "a FUSE request without a whole header; it cannot be answered"
-            );
+            tracing::error!(bytes = request.len(), "cannot answer a FUSE request with a truncated header");
             return;
         };
         self.channel.requests.fetch_add(1, Ordering::Relaxed);

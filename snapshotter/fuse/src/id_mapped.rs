@@ -37,7 +37,7 @@ pub fn probe_id_mapped_mounts(layers: &Path, mounts: &Path) -> io::Result<IdMapp
     let probe = Probe { layers: &layers.join("id-map-layers"), mounts: &mounts.join("id-map-mounts") };
     let result = probe.remove().and_then(|()| probe.run());
     if let Err(error) = probe.remove() {
-        tracing::warn!(%error, directory = %probe.mounts.display(), "the probe of idmapped mounts is left behind");
+        tracing::warn!(%error, directory = %probe.mounts.display(), "failed to clean up after the test of idmapped mounts");
     }
     result
 }
@@ -70,11 +70,11 @@ impl Probe<'_> {
         let namespace = match user_namespace() {
             Ok(namespace) => namespace,
             Err(error) => {
-                return Ok(IdMappedMounts::Refused(sentence("there are no user namespaces", &error)));
+                return Ok(IdMappedMounts::Refused(sentence("user namespaces are unavailable", &error)));
             }
         };
         if let Err(error) = mount_id_mapped(&self.mounts.join("lowers"), &mapped, namespace.as_fd()) {
-            let what = "this kernel makes no idmapped mounts of EROFS, or not of this file system";
+            let what = "this kernel does not support idmapped mounts of EROFS or of this file system";
             return Ok(IdMappedMounts::Refused(sentence(what, &error)));
         }
         let lowers = [mapped.join("erofs"), mapped.join("plain")];
@@ -82,7 +82,7 @@ impl Probe<'_> {
         match mount_overlay(&[&lowers[0], &lowers[1]], Some(writable), &merged) {
             Ok(()) => found(&merged),
             Err(MountError::Mount { source, .. }) => {
-                Ok(IdMappedMounts::Refused(sentence("overlayfs does not stack idmapped mounts", &source)))
+                Ok(IdMappedMounts::Refused(sentence("overlayfs does not support idmapped layers", &source)))
             }
             Err(error) => Err(io::Error::other(error)),
         }
@@ -107,7 +107,7 @@ fn found(merged: &Path) -> io::Result<IdMappedMounts> {
         let owner = fs::metadata(merged.join(name))?;
         if (owner.uid(), owner.gid()) != (OWNER, OWNER) {
             return Ok(IdMappedMounts::Refused(
-                "overlayfs shows other owners than idmapped mounts have".into(),
+                "overlayfs does not preserve the owners of idmapped mounts".into(),
             ));
         }
     }

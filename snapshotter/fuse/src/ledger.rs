@@ -119,7 +119,7 @@ impl Ledger {
         match self.file.write_all_at(&bytes, place(slot)) {
             Ok(()) => Some(Slot(slot)),
             Err(error) => {
-                tracing::debug!(%error, "a FUSE request is not written down");
+                tracing::debug!(%error, "failed to record a FUSE request in the ledger");
                 self.free.lock().push(slot);
                 None
             }

@@ -65,9 +65,9 @@ pub enum MountError {
     #[error("cannot unmount {target}")]
     Unmount { target: PathBuf, source: io::Error },
     /// Mount options are separated by commas and colons and cannot quote them.
-    #[error("{0:?} cannot be named in mount options")]
+    #[error("{0:?} contains a character that mount options do not allow")]
     Unspeakable(PathBuf),
-    #[error("mount options of {0} bytes; the kernel takes {MAX_OPTION_BYTES}")]
+    #[error("the mount options have {0} bytes; the kernel's limit is {MAX_OPTION_BYTES}")]
     OptionsTooLong(usize),
     #[error("cannot read the mount table")]
     Table(#[source] io::Error),
@@ -104,7 +104,7 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
     mounted.map_err(mount_error("erofs", target))?;
     for name in erofs_backing_devices().iter().filter(|name| !before.contains(name)) {
         if let Err(error) = write_read_ahead(name, source.read_ahead_kb) {
-            tracing::warn!(%error, target = %target.display(), "EROFS read-ahead stays as the kernel sets it");
+            tracing::warn!(%error, target = %target.display(), "failed to set the EROFS read-ahead; using the kernel's default");
         }
     }
     Ok(())
@@ -166,7 +166,7 @@ pub fn bind_read_only(source: &Path, target: &Path) -> Result<(), MountError> {
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
     mount(NONE, target, NONE, flags, NONE).map_err(|errno| {
         if let Err(error) = unmount_lazy(target) {
-            tracing::warn!(%error, "a writable bind mount is left behind");
+            tracing::warn!(%error, "failed to remove a writable bind mount");
         }
         mount_error("bind", target)(errno)
     })

@@ -28,7 +28,7 @@ pub fn probe_file_backed_erofs(scratch: &Path) -> io::Result<FileBackedErofs> {
     let directory = scratch.join("erofs-probe");
     let result = remove_probe(&directory).and_then(|()| probe_in(&directory));
     if let Err(error) = remove_probe(&directory) {
-        tracing::warn!(%error, directory = %directory.display(), "the EROFS probe is left behind");
+        tracing::warn!(%error, directory = %directory.display(), "failed to clean up after the EROFS test mount");
     }
     result
 }

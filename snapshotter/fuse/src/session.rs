@@ -99,7 +99,7 @@ pub enum SessionError {
     KernelTooOld,
     #[error("the connection ended before it was initialised: {0:?}")]
     Ended(SessionEnd),
-    #[error("what is not answered cannot be written down")]
+    #[error("cannot use the ledger of unanswered FUSE requests")]
     Ledger(#[source] io::Error),
     #[error("the kernel does not resend the requests of the previous server")]
     Resend(#[source] io::Error),
@@ -262,7 +262,9 @@ fn far_future() -> Instant {
 /// Handles what the previous server had taken and not answered, by what it has written down.
 fn go_on(dispatcher: &Dispatcher, ledger: Option<PathBuf>) -> Result<(), SessionError> {
     let Some(path) = ledger else {
-        tracing::warn!("this kernel sends no request twice: what the previous server had not answered hangs");
+        tracing::warn!(
+            "this kernel cannot resend FUSE requests; reads that the previous snapshotter left unanswered will hang"
+        );
         return Ok(());
     };
     let (ledger, found) = Ledger::open(&path).map_err(SessionError::Ledger)?;
@@ -297,7 +299,7 @@ fn shake_hands(dispatcher: &Dispatcher) -> Result<(), SessionError> {
 fn raise_read_ahead(mount_point: Option<&Path>) {
     let Some(mount_point) = mount_point else { return };
     if let Err(error) = mounts::set_read_ahead_kb(mount_point, mounts::READ_AHEAD_KB) {
-        tracing::warn!(%error, mount_point = %mount_point.display(), "read-ahead stays small: reads will be slow");
+        tracing::warn!(%error, mount_point = %mount_point.display(), "failed to raise the read-ahead; reads will be slow");
     }
 }
 
@@ -350,7 +352,7 @@ impl Worker {
                 Taken::Nothing => self.waiter.wait(),
                 Taken::Ended(end) => return end,
                 Taken::Failed(errno) => {
-                    tracing::error!(%errno, "cannot take a FUSE request");
+                    tracing::error!(%errno, "failed to read a FUSE request");
                     failures += 1;
                     if failures == TAKE_FAILURES_IN_A_ROW {
                         return SessionEnd::Failed(Errno::from(&errno.into()));
