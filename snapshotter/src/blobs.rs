@@ -52,15 +52,17 @@ const LAYER_LABEL: &str = "containerd.io/gc.ref.content.l.";
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobsError {
-    #[error("containerd has no image {name} in the namespace {namespace}; name another one with --namespace")]
+    #[error(
+        "containerd has no image {name} in the namespace {namespace}; choose another namespace with --namespace"
+    )]
     NoImage { namespace: String, name: String },
-    #[error("containerd does not list its images; check containerd.socket")]
+    #[error("failed to list containerd's images; check containerd.socket")]
     Containerd(#[source] Box<Status>),
     #[error(transparent)]
     Content(#[from] ContentError),
     #[error(transparent)]
     Unresolved(#[from] Unresolved),
-    #[error("layer {layer} is not fetched")]
+    #[error("failed to fetch layer {layer}")]
     Layer { layer: Sha256Digest, source: Box<UnpackError> },
 }
 
@@ -105,7 +107,7 @@ impl Blobs {
         let watching = async {
             loop {
                 let ended = self.watch(&namespaces, &changed).await;
-                tracing::debug!(?ended, "containerd tells of no new images");
+                tracing::debug!(?ended, "the stream of containerd's image events ended");
                 tokio::time::sleep(RESUBSCRIBE).await;
                 changed.notify_one();
             }
@@ -145,10 +147,20 @@ impl Blobs {
             match outcome {
                 Ok(layers) if layers.is_empty() => {}
                 Ok(layers) => {
-                    tracing::info!(namespace, image, layers = layers.len(), "containerd has its layers")
+                    tracing::info!(
+                        namespace,
+                        image,
+                        layers = layers.len(),
+                        "added an image's layers to containerd's content store"
+                    )
                 }
                 Err(error) => {
-                    tracing::warn!(namespace, image, "containerd lacks its layers: {}", chain(&error))
+                    tracing::warn!(
+                        namespace,
+                        image,
+                        "failed to add an image's layers to containerd's content store: {}",
+                        chain(&error)
+                    )
                 }
             }
         }

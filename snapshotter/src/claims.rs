@@ -96,7 +96,7 @@ impl Snapshotter {
         if proven.layer.digest != claimed {
             tracing::warn!(
                 %chain_id, %claimed, proven = %proven.layer.digest, image = own.reference,
-                "an image claims a diff id that its layer has not shown to have; the layer that has it is used"
+                "an image claims a diff id that is not verified for its layer; using another layer that is verified to have it"
             );
         }
         Ok(Some(proven))
@@ -108,7 +108,10 @@ impl Snapshotter {
             return Vec::new();
         };
         resolver.claims(namespace, chain_ids).await.unwrap_or_else(|error| {
-            tracing::debug!(error = &error as &dyn std::error::Error, "other images are not looked at");
+            tracing::debug!(
+                error = &error as &dyn std::error::Error,
+                "failed to check whether other images have the layer"
+            );
             Vec::new()
         })
     }

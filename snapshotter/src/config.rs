@@ -23,31 +23,32 @@ pub(crate) const KATA: &str = "kata";
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Config {
-    /// The socket on which containerd finds the snapshotter (`proxy_plugins.d7y.address`).
+    /// Unix socket on which containerd reaches the snapshotter (`proxy_plugins.d7y.address`).
     pub socket: PathBuf,
-    /// Where the kubelet may ask for images instead of at containerd (`imageServiceEndpoint`): image pull secrets then open private
-    /// images here too. Default: `images.sock` beside `socket`.
+    /// Unix socket of the CRI image service. Point the kubelet's `imageServiceEndpoint` at it so that d7y can use image pull
+    /// secrets for private images. Default: `images.sock` beside `socket`.
     pub image_service: Option<PathBuf>,
-    /// Snapshots and their metadata; on a file system that overlayfs takes as an upper directory. Survives reboots.
+    /// Directory for snapshots and their metadata. It must survive reboots, on a file system that overlayfs accepts as an upper
+    /// directory.
     pub root_directory: PathBuf,
-    /// Mount points; must be short and on this machine only. Need not survive a reboot.
+    /// Directory for mount points. It must be a short path on a local file system, and need not survive a reboot.
     pub run_directory: PathBuf,
     pub driver: DriverChoice,
     pub containerd: ContainerdConfig,
     pub peer: PeerConfig,
-    /// How long the first Prepare of an image may wait for its layers' indexes, all layers together, and how long that of
-    /// a container may wait for them once more: containerd holds a lock meanwhile.
+    /// Maximum time that an image's first Prepare call waits for the indexes of all its layers. A container's Prepare call may
+    /// wait this long again. containerd holds a lock during the wait.
     pub prepare_wait: HumanDuration,
     /// How long the start of a container may wait until its layers can be mounted.
     pub start_deadline: HumanDuration,
     /// How long a read of missing data may take before it fails with EIO.
     pub read_deadline: HumanDuration,
-    /// How long the layers of an image that is on the node stay mounted after its last container went: the next start
-    /// finds them, and the kernel's caches of them. Meanwhile the peer does not evict them, unless nothing else can make
-    /// room for what is wanted. 0s unmounts at once.
+    /// How long an image's layers stay mounted after its last container is removed, so that the next start reuses the mounts and
+    /// the kernel's caches. During this time the peer evicts them only if it cannot free space otherwise. 0s unmounts at once.
     pub idle_mounts: HumanDuration,
-    /// Whether images of `soci convert` are read by their index. Their first start in a cluster is then lazy, but a layer that two
-    /// of them share is fetched again, whole, before the second starts, and preheats and published indexes are of no use to them.
+    /// Whether to use the SOCI index of images made by `soci convert`. With `read`, their first start in a cluster is lazy.
+    /// However, a layer that two such images share is downloaded again in full before the second starts, and preheats and
+    /// published indexes do not help them.
     pub soci_indexes: SociIndexes,
     pub trace: TraceConfig,
     pub vm: VmConfig,
@@ -57,7 +58,7 @@ pub struct Config {
     pub shutdown: ShutdownConfig,
 }
 
-/// What serves a layer's files.
+/// How layers are mounted: by the kernel's EROFS, through FUSE, or `auto` for EROFS if the kernel supports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DriverChoice {
@@ -81,11 +82,10 @@ pub enum SociIndexes {
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ContainerdConfig {
-    /// containerd's own socket, whose content store tells which image a layer belongs to. Without it every layer is
-    /// an ordinary one.
+    /// containerd's socket, used to find the image of a layer in the content store. Without it, no layer is mounted lazily.
     pub socket: Option<PathBuf>,
-    /// containerd's namespaces in which every image gets its layers after its pull, as with `d7y image fetch`: for nodes that export, push
-    /// or build.
+    /// containerd namespaces in which every pulled image also gets its layer blobs, as with `d7y image fetch`. Use it on nodes
+    /// that export, push or build images.
     pub fetch_layers_in: Vec<String>,
 }
 
@@ -99,14 +99,14 @@ pub struct PeerConfig {
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct TraceConfig {
-    /// For how long after its first container's start an image's accesses are recorded; 0s records nothing.
+    /// How long an image's reads are recorded as an access trace after its first container starts. 0s disables recording.
     pub window: HumanDuration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct MetricsConfig {
-    /// Where `/metrics` and `/healthy` are served; null serves neither.
+    /// IP address and port that serve `/metrics` and `/healthy`; null disables both.
     pub listen: Option<SocketAddr>,
 }
 
@@ -287,16 +287,17 @@ impl Validate for Config {
             if text.iter().any(|byte| matches!(byte, b',' | b':' | b'\\')) {
                 faults.push(Fault::new(
                     key,
-                    "must not contain a comma, colon or backslash: mount options cannot",
+                    "must not contain a comma, colon or backslash, which mount options do not allow",
                 ));
             }
         }
         if self.containerd.socket.is_none() && !self.containerd.fetch_layers_in.is_empty() {
-            faults.push(Fault::new("containerd.fetchLayersIn", "takes containerd.socket"));
+            faults.push(Fault::new("containerd.fetchLayersIn", "requires containerd.socket"));
         }
         let run_bytes = self.run_directory.as_os_str().len();
         if run_bytes > MAX_RUN_DIRECTORY_BYTES {
-            let problem = format!("has {run_bytes} bytes; take a path of at most {MAX_RUN_DIRECTORY_BYTES}");
+            let problem =
+                format!("has {run_bytes} bytes; use a path of at most {MAX_RUN_DIRECTORY_BYTES} bytes");
             faults.push(Fault::new("runDirectory", problem));
         }
         for (key, value) in [("startDeadline", self.start_deadline), ("readDeadline", self.read_deadline)] {

@@ -149,7 +149,7 @@ impl Differ {
         let apply = apply.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let applied = DiffClient::new(self.0.clone()).apply(apply).await?.into_inner().applied;
         let diff_id = applied.and_then(|tar| tar.digest.parse().ok());
-        diff_id.ok_or_else(|| Status::internal("containerd does not say which diff id the layer has"))
+        diff_id.ok_or_else(|| Status::internal("containerd did not return the layer's diff id"))
     }
 }
 

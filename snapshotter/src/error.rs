@@ -23,33 +23,35 @@ pub enum SnapshotError {
     IdMaps { uids: String, gids: String },
     /// Why, as a sentence.
     #[error(
-        "layers cannot be given other owners: {0}; after `d7y containerd config --write` and a restart containerd makes copies"
+        "cannot map the owners of the layers' files: {0}; run `d7y containerd config --write` and restart \
+         containerd, which then copies the layers instead"
     )]
     NoIdMaps(String),
     /// containerd takes it for unpacked: it was answered with AlreadyExists while it was being read.
     #[error(
-        "a layer of the image cannot be mounted after all; remove the image and pull it again, containerd unpacks it then"
+        "a layer of the image cannot be mounted; remove the image and pull it again, so that containerd unpacks the layer"
     )]
     Stranded(#[source] LayerError),
     /// As [`SnapshotError::Stranded`], and containerd could not unpack it since.
     #[error(
-        "d7y does not take layer {layer}, and it could not be unpacked now; remove the image and pull it again, containerd downloads it then"
+        "d7y does not support layer {layer}, and unpacking it failed; remove the image and pull it again, \
+         so that containerd downloads it"
     )]
     NotUnpacked { layer: Sha256Digest, source: Arc<UnpackError> },
-    #[error("containerd is still unpacking layer {0}, which d7y does not take; start the container again")]
+    #[error("containerd is still unpacking layer {0}, which d7y does not support; start the container again")]
     Unpacking(Sha256Digest),
     #[error(
-        "images disagree about layer {0}, which is being read whole to find out; start the container again"
+        "images disagree about the content of layer {0}, which is being downloaded to verify it; start the container again"
     )]
     Proving(Sha256Digest),
     #[error(
-        "no image has shown that it has layer {chain_id}; remove {image}, which claimed it first, and pull again"
+        "no image is verified to contain layer {chain_id}; remove {image}, which claimed it first, and pull again"
     )]
     Unproven { chain_id: Sha256Digest, image: String },
-    #[error("no new container of the private image {image} starts: {why}")]
+    #[error("cannot start a new container of the private image {image}: {why}")]
     Denied { image: String, why: String },
     #[error(
-        "the registry of the private image {0} has not said yet whether this node may read it; start the container again"
+        "the registry of the private image {0} has not yet confirmed that this node may read it; start the container again"
     )]
     AccessAsked(String),
     /// Why, as a sentence.
@@ -83,11 +85,11 @@ impl From<Status> for ModelError {
 /// Why a layer that d7y does not take could not be unpacked either.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    #[error("the peer cannot read its blob")]
+    #[error("the peer cannot read the layer's blob")]
     Peer(#[from] ClientError),
     #[error("the peer could read {received} of its {expected} bytes; the peer's log says why")]
     Cut { received: u64, expected: u64 },
-    #[error("containerd refuses it")]
+    #[error("containerd rejected the layer")]
     Containerd(#[source] Box<Status>),
     #[error("its tar has the diff id {0}, and the image's config says another one")]
     Misnamed(Sha256Digest),

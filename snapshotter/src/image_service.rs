@@ -103,7 +103,7 @@ impl ImageService {
         let image = login.image.clone();
         if let Err(error) = self.peer.put_login(login, PEER_DEADLINE).await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(image, error, "the peer does not learn how its registry is opened");
+            tracing::warn!(image, error, "failed to pass the image's registry credentials to the peer");
         }
     }
 }

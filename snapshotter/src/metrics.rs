@@ -202,30 +202,32 @@ impl Metrics {
     }
 
     pub fn register(&self, registry: &mut Registry) {
-        registry.register_family("prepares", "Prepares of image layers by how they ended", &self.prepares);
+        registry.register_family("prepares", "Prepare calls for image layers, by outcome", &self.prepares);
         registry.register_family("reads", "Reads of layer devices by result", &self.reads);
         registry.register_family(
             "read_miss_seconds",
-            "Time to answer a read of missing data, by who gave the last part: origin, seed, node, another layer here, or shared with another read",
+            "Time to answer a read of missing data, by the source of its last part: origin, seed, node, \
+             another local layer, or shared with another read",
             &self.miss_seconds,
         );
         registry.register("mounted_layers", "Layers mounted now", self.mounted_layers.clone());
         registry.register(
             "stranded_starts",
-            "Mounts that failed because a layer that containerd takes for unpacked is bad, or can neither be taken nor unpacked",
+            "Mounts that failed because a layer that containerd considers unpacked is invalid, or can be \
+             neither mounted lazily nor unpacked",
             self.stranded_starts.clone(),
         );
         registry.register(
             "denied_starts",
-            "New containers of a private image that did not start because no proof stands that this node may read it",
+            "Container starts refused because this node has no valid proof of access to the private image",
             self.denied_starts.clone(),
         );
         registry.register(
             "unpacked_layers",
-            "Layers that containerd took for unpacked, that turned out not to be taken, and that it has unpacked since",
+            "Layers that were first accepted as lazy, proved to be unsupported, and were then unpacked by containerd",
             self.unpacked_layers.clone(),
         );
-        registry.register_family("mounts", "Mounts of layers made, by what stands below", &self.mounts);
+        registry.register_family("mounts", "Layer mounts, by kind of backing", &self.mounts);
         registry.register_family(
             "vm_containers",
             "Containers in virtual machines, by the form of root file system that they were given",

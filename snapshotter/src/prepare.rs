@@ -58,7 +58,7 @@ impl Fallback {
             outcome: format!("{:?}", self.outcome),
             why: match &self.why {
                 Why::Itself(why) => why.clone(),
-                Why::Below => "a layer below it was left".to_owned(),
+                Why::Below => "a layer below this one is not lazy".to_owned(),
             },
         }
     }
@@ -106,7 +106,9 @@ impl Snapshotter {
                         ?reason,
                         "containerd downloads this layer and those above it: {why}"
                     ),
-                    Why::Below => tracing::debug!(%chain_id, ?reason, "it lies above a layer that was left"),
+                    Why::Below => {
+                        tracing::debug!(%chain_id, ?reason, "this layer is not lazy because a layer below it is not")
+                    }
                 }
                 self.create(Kind::Active, new).await
             }
@@ -266,7 +268,7 @@ impl Snapshotter {
             let elsewhere = is_of_source(&error).then(|| image.sources.get(number + 1)).flatten();
             let error = refusal.unwrap_or(error);
             let Some(next) = elsewhere else { return Err(error) };
-            tracing::info!(layer = %layer.task(), at = layer.registry, next = next.registry, "a registry refuses the layer, and the next one is asked: {}", chain(&error));
+            tracing::info!(layer = %layer.task(), at = layer.registry, next = next.registry, "a registry refused the layer; trying the next registry: {}", chain(&error));
             number += 1;
             self.pulls.refused(image.manifest, number);
             refusal = Some(error);
@@ -366,7 +368,11 @@ impl Snapshotter {
     async fn hand_over(&self, trace: RecordTrace, top: &RemoteLayer) {
         if let Err(error) = self.peer.record_trace(trace, TRACE_DEADLINE).await {
             let cause = &error as &dyn std::error::Error;
-            tracing::info!(image = top.reference, error = cause, "an access trace is lost");
+            tracing::info!(
+                image = top.reference,
+                error = cause,
+                "failed to send an access trace to the peer"
+            );
         }
     }
 }

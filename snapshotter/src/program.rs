@@ -21,7 +21,7 @@ fn report(protection: &ReclaimProtection) {
         [("PR_SET_IO_FLUSHER", &protection.io_flusher), ("oom_score_adj", &protection.oom_score)]
     {
         if let Protection::Refused(error) = outcome {
-            tracing::warn!(%error, "{what} is refused: reads may stall when memory is short");
+            tracing::warn!(%error, "failed to set {what}; reads may stall when memory is low");
         }
     }
 }

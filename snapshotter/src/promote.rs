@@ -63,7 +63,7 @@ impl Snapshotter {
                 Ok(mounted) => return self.read_ahead(mounted, layers).await,
                 Err(error) => {
                     let cause = &error as &dyn std::error::Error;
-                    tracing::info!(error = cause, "a complete image is not mounted directly yet");
+                    tracing::info!(error = cause, "failed to mount a complete image directly");
                 }
             }
         }

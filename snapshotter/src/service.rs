@@ -81,7 +81,7 @@ impl Snapshots for SnapshotsService {
         request: Request<UpdateSnapshotRequest>,
     ) -> Result<Response<UpdateSnapshotResponse>, Status> {
         let UpdateSnapshotRequest { info: given, update_mask, .. } = request.into_inner();
-        let given = given.ok_or_else(|| Status::invalid_argument("an update needs an info"))?;
+        let given = given.ok_or_else(|| Status::invalid_argument("the update request has no info field"))?;
         let updating = Updating {
             name: given.name,
             labels: given.labels.into_iter().collect(),

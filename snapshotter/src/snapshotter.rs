@@ -125,7 +125,11 @@ impl Snapshotter {
         match mounting {
             Err(error) if error.is_of_time() => {
                 let error = chain_of(&error);
-                tracing::info!(snapshot = new.name, error, "layers are mounted when the container starts");
+                tracing::info!(
+                    snapshot = new.name,
+                    error,
+                    "the layers are not ready yet; they will be mounted when the container starts"
+                );
                 let snapshotter = Arc::clone(self);
                 blocking(move || {
                     let row = snapshotter.store.create(Kind::Active, new)?;
@@ -329,7 +333,7 @@ impl Snapshotter {
                 Ok(())
             });
             if let Err(error) = swept.await {
-                tracing::debug!(error = &error as &dyn std::error::Error, "idle layers stay mounted");
+                tracing::debug!(error = &error as &dyn std::error::Error, "failed to unmount idle layers");
             }
             self.look_at_images();
         }

@@ -176,7 +176,7 @@ async fn take_over(
     }
     let id_mapped = id_mapped_mounts(connection.driver, &place).await;
     say_who_is_lazy(&id_mapped);
-    tracing::info!(driver = ?connection.driver, "layers are mounted with this driver");
+    tracing::info!(driver = ?connection.driver, "selected the driver for mounting layers");
     let is_new = !connection.is_live();
     let parts = LayersParts {
         peer: peer.clone(),
@@ -282,7 +282,7 @@ fn keep_at_service_manager(session: &Session, is_new: bool) {
     match session.duplicate() {
         // Of one that it keeps already the manager takes no second.
         Ok(descriptor) => manager.store_descriptor(FUSE_DESCRIPTOR, descriptor.as_fd()),
-        Err(error) => tracing::warn!(%error, "the service manager does not keep the FUSE descriptor"),
+        Err(error) => tracing::warn!(%error, "failed to pass the FUSE descriptor to systemd"),
     }
 }
 
@@ -303,7 +303,7 @@ async fn watch_peer(peer: LocalClient, socket: PathBuf) {
         if tokio::time::timeout(PEER_RESTART, link.wait_for(is_up)).await.is_err() {
             tracing::warn!(
                 socket = %socket.display(),
-                "the peer does not answer, what is not on this node waits for it: start d7y-peer or correct peer.socket"
+                "the peer does not answer, so reads of uncached data wait; start d7y-peer or correct peer.socket"
             );
             let _ = link.wait_for(is_up).await;
             tracing::info!("the peer answers");
@@ -329,7 +329,7 @@ async fn follow_peer(peer: LocalClient, session: Arc<Session>, layers: Arc<Layer
                     layers.refresh().await;
                 }
                 Err(error) => {
-                    tracing::warn!("the FUSE descriptor is not parked with the peer: {error:#}");
+                    tracing::warn!("failed to store the FUSE descriptor with the peer: {error:#}");
                     tokio::time::sleep(PARK_PAUSE).await;
                     continue;
                 }
@@ -353,10 +353,10 @@ fn watch_session(tasks: &Tasks, session: Arc<Session>) {
         let waiting = Arc::clone(&session);
         let ended = tokio::task::spawn_blocking(move || waiting.wait());
         match stopping.run_until_cancelled(ended).await {
-            Some(end) => bail!("the FUSE connection has ended: {:?}; containers must be started anew", end?),
+            Some(end) => bail!("the FUSE connection has ended: {:?}; restart the containers", end?),
             None => {
                 let stopped = tokio::task::spawn_blocking(move || session.stop(SESSION_STOP)).await?;
-                tracing::info!(?stopped, "the FUSE mount waits for the next snapshotter");
+                tracing::info!(?stopped, "leaving the FUSE mount in place for the next snapshotter");
                 Ok(())
             }
         }

@@ -11,7 +11,8 @@ use anyhow::Context;
 use crate::meta::{SnapshotId, Store};
 use crate::place::{Place, numbers_in};
 
-const NOTE: &str = "The snapshot database is older than this directory, and d7y does not know whose it is.
+const NOTE: &str =
+    "The snapshot database is older than this directory, so d7y does not know which container it belongs to.
 What the container wrote is in fs/. Delete this directory when no container needs it any more.
 ";
 
@@ -29,7 +30,8 @@ pub fn keep(store: &Store, place: &Place) -> anyhow::Result<()> {
     let marked = place.snapshots().join("*").join("kept");
     tracing::warn!(
         snapshots = strange.len(),
-        "the snapshot database is older than some containers: they run on, and cannot be started again; their files are kept until you delete them, see {}",
+        "the snapshot database is older than some containers; they keep running but cannot be restarted, \
+         and their files are kept until you delete them; see {}",
         marked.display()
     );
     Ok(())

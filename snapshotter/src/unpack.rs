@@ -123,7 +123,7 @@ impl Snapshotter {
         // Whoever came here with an older look at it has what he wants.
         let Some(remote) = &row.remote else { return Ok(()) };
         let (layer, image) = (remote.layer.digest, &remote.reference);
-        tracing::warn!(%layer, image, "containerd takes a layer for unpacked, and unpacks it now: {why}");
+        tracing::warn!(%layer, image, "containerd is now unpacking a layer that was first accepted as lazy: {why}");
         let lease = Lease { namespace: namespace_of(key).unwrap_or_default(), id: format!("d7y-{}", row.id) };
         differ.begin(&lease).await?;
         if !differ.has(&lease, layer).await? {

@@ -50,13 +50,11 @@ pub struct Device {
 pub enum DeviceError {
     #[error("the peer cannot open layer {layer}")]
     Peer { layer: Sha256Digest, source: ClientError },
-    #[error("cannot read what the peer keeps of layer {layer} at {path}")]
+    #[error("cannot read the peer's copy of layer {layer} at {path}")]
     File { layer: Sha256Digest, path: String, source: io::Error },
-    #[error(
-        "the peer's index of layer {layer} is not as it was signed; restart d7y-peer to have it fetched anew"
-    )]
+    #[error("the peer's index of layer {layer} failed verification; restart d7y-peer to download it again")]
     Index { layer: Sha256Digest, source: TrustError },
-    #[error("the peer's index is of layer {found}, not of {layer}")]
+    #[error("the peer returned the index of layer {found} instead of {layer}")]
     OtherLayer { layer: Sha256Digest, found: Sha256Digest },
     #[error("the peer did not answer in time to open layer {layer}; is d7y-peer running?")]
     Busy { layer: Sha256Digest },
@@ -205,7 +203,9 @@ impl DeviceSlot {
     ) -> Result<(Arc<Device>, Decoded), DeviceError> {
         for _ in 1..OPENINGS {
             match self.open_once(peer, deadline).await {
-                Err(error) if error.is_of_eviction() => tracing::debug!(%error, "it is opened again"),
+                Err(error) if error.is_of_eviction() => {
+                    tracing::debug!(%error, "the layer was evicted; opening it again")
+                }
                 ended => return ended,
             }
         }

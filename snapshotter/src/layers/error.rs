@@ -14,9 +14,11 @@ use crate::layers::registry::RegistryError;
 pub enum LayerError {
     #[error(transparent)]
     Device(#[from] DeviceError),
-    #[error("the peer did not promise in time to keep the image's layers; is d7y-peer running?")]
+    #[error("timed out waiting for the peer to pin the image's layers; is d7y-peer running?")]
     Pins,
-    #[error("d7y-peer does not run, and layers of the image are not mounted yet: systemctl status d7y-peer")]
+    #[error(
+        "d7y-peer is not running, and the image's layers are not mounted yet; check `systemctl status d7y-peer`"
+    )]
     NoPeer,
     #[error("layer {layer} has a malformed bootstrap")]
     Read { layer: Sha256Digest, source: ReadError },

@@ -99,7 +99,10 @@ impl Pins {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(error = &error as &dyn std::error::Error, "layers are not pinned yet");
+                    tracing::debug!(
+                        error = &error as &dyn std::error::Error,
+                        "failed to pin layers at the peer"
+                    );
                     tokio::time::sleep(PAUSE).await;
                 }
             }

@@ -106,9 +106,9 @@ enum ReadError {
     Layout,
     #[error("the device or its bitmap cannot be read")]
     Device(#[from] io::Error),
-    #[error("the peer cannot make the range readable")]
+    #[error("the peer failed to fetch the range")]
     Peer(#[source] ClientError),
-    #[error("the peer gave {0} bytes instead of the {1} asked for")]
+    #[error("the peer returned {0} bytes instead of the {1} requested")]
     Length(usize, u64),
     #[error("the read's deadline has passed")]
     Deadline,
@@ -354,7 +354,7 @@ fn refused(source: &Source, range: ByteRange, Unread { reply, error }: Unread) -
 
 fn log_unreadable(source: &Source, range: ByteRange, error: &io::Error) {
     let (layer, offset, bytes) = (source.slot.task, range.offset, range.length);
-    tracing::warn!(%layer, offset, bytes, %error, "the disk does not give back a part of a layer; the peer is asked for it");
+    tracing::warn!(%layer, offset, bytes, %error, "failed to read a part of a layer from disk; requesting it from the peer");
 }
 
 fn about(wait: &Wait, error: Option<&ReadError>) -> About {
@@ -374,7 +374,7 @@ fn log(wait: &Wait, error: Option<&ReadError>) {
     match error {
         Some(error) => {
             let error = error as &dyn std::error::Error;
-            tracing::error!(%request_id, %layer, offset, bytes, ms, error, "a read fails");
+            tracing::error!(%request_id, %layer, offset, bytes, ms, error, "a read failed");
         }
         None if *took >= SLOW_READ => {
             tracing::info!(%request_id, %layer, offset, bytes, ms, source, parent, "a read waited long");

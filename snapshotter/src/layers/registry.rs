@@ -110,9 +110,9 @@ struct State {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    #[error("all numbers for mounts are used up; drain the node and start it anew")]
+    #[error("no mount ids are left; drain the node and restart it")]
     NumbersExhausted,
-    #[error("cannot write down what is mounted at {}", path.display())]
+    #[error("cannot record the mounts in {}", path.display())]
     File { path: PathBuf, source: io::Error },
 }
 
@@ -169,7 +169,7 @@ impl Registry {
             if let Err(error) = fs::remove_file(self.directory.join(id.to_string()))
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(%error, %id, "a mount that is gone stays registered");
+                tracing::warn!(%error, %id, "failed to delete the record of a removed mount");
             }
             if let Some(record) = state.records.remove(id) {
                 state.ids.remove(&record.key);

@@ -69,7 +69,7 @@ impl Connection {
             && let Some(driver) = driver_of(&mount)
             && let Some(device) = take(inherited, peer, &mount).await
         {
-            tracing::info!(?driver, "serving the mounts of the snapshotter before");
+            tracing::info!(?driver, "taking over the mounts of the previous snapshotter");
             return Ok(Self { live: Some(device), driver });
         }
         clear(place)?;
@@ -126,7 +126,7 @@ impl Connection {
 /// large read-ahead: its trees are never mounted in another way, also when all of their data is here.)
 fn read_no_further_than_asked(mount_point: &Path) {
     if let Err(error) = mounts::set_read_ahead_kb(mount_point, mounts::LAZY_READ_AHEAD_KB) {
-        tracing::warn!(%error, "read-ahead stays large: containers fetch more than they need");
+        tracing::warn!(%error, "failed to lower the read-ahead; containers will fetch more data than they need");
     }
 }
 
@@ -145,7 +145,7 @@ async fn take(
     };
     let device = descriptor.and_then(|descriptor| FuseDevice::from_fd(descriptor).ok());
     if device.is_none() {
-        tracing::warn!("nobody has a live FUSE descriptor: containers on the mounts there lose their files");
+        tracing::warn!("found no live FUSE descriptor; containers on the existing mounts lose their files");
     }
     device
 }
@@ -154,7 +154,10 @@ async fn take_from_peer(peer: &LocalClient) -> Option<OwnedFd> {
     match peer.take_descriptor(FUSE_DESCRIPTOR, HAND_OVER_DEADLINE).await {
         Ok(descriptor) => descriptor,
         Err(error) => {
-            tracing::warn!(error = &error as &dyn std::error::Error, "no FUSE descriptor from the peer");
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to get the FUSE descriptor from the peer"
+            );
             None
         }
     }
@@ -192,7 +195,7 @@ fn driver_of(mount: &MountPoint) -> Option<Driver> {
 fn clear(place: &Place) -> Result<(), SessionError> {
     for directory in [place.disk_mount_points(), place.mount_points(), place.fuse()] {
         for mount in mounts::mount_points_below(&directory)? {
-            tracing::info!(path = %mount.path.display(), "unmounting what a snapshotter before left");
+            tracing::info!(path = %mount.path.display(), "unmounting a leftover mount of the previous snapshotter");
             mounts::unmount_lazy(&mount.path)?;
         }
     }
@@ -203,7 +206,7 @@ fn clear(place: &Place) -> Result<(), SessionError> {
 /// ones.
 pub async fn id_mapped_mounts(driver: Driver, place: &Place) -> IdMappedMounts {
     if driver == Driver::Fuse {
-        return IdMappedMounts::Refused("with the FUSE driver there are no idmapped mounts".into());
+        return IdMappedMounts::Refused("the FUSE driver does not support idmapped mounts".into());
     }
     let (layers, mounts) = (place.root().to_owned(), place.run().to_owned());
     let probed = tokio::task::spawn_blocking(move || mounts::probe_id_mapped_mounts(&layers, &mounts)).await;
@@ -211,7 +214,7 @@ pub async fn id_mapped_mounts(driver: Driver, place: &Place) -> IdMappedMounts {
         Ok(found) => found,
         // On a full disk nothing can be tried, and the answer would stand until the next start.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => IdMappedMounts::Work,
-        Err(error) => IdMappedMounts::Refused(format!("idmapped mounts could not be tried: {error}")),
+        Err(error) => IdMappedMounts::Refused(format!("failed to test idmapped mounts: {error}")),
     }
 }
 

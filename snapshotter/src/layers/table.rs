@@ -266,7 +266,7 @@ impl Layers {
         let mounted = match self.mount_prepared(&prepared, slot) {
             Err(LayerError::Mount(error)) if prepared.record.key.backing == Backing::Direct => {
                 let (layer, cause) = (prepared.record.key.layer, &error as &dyn std::error::Error);
-                tracing::warn!(%layer, error = cause, "a complete layer cannot be mounted directly and is served");
+                tracing::warn!(%layer, error = cause, "a complete layer cannot be mounted directly; using FUSE");
                 self.parts.metrics.mounted(MountKind::Refused);
                 slot.refuse_direct();
                 prepared.record.key.backing = Backing::Served;
@@ -488,7 +488,7 @@ impl Layers {
             && let Err(error) = mounts::unmount(&mounted.path)
         {
             let cause = &error as &dyn std::error::Error;
-            tracing::debug!(layer = %key.layer, error = cause, "a layer stays mounted");
+            tracing::debug!(layer = %key.layer, error = cause, "failed to unmount a layer");
             return;
         }
         let id = mounted.id;
@@ -549,7 +549,7 @@ impl Layers {
             let deadline = Instant::now() + REFRESH_DEADLINE;
             if let Err(error) = slot.reopen(&self.parts.peer, deadline).await {
                 let cause = &error as &dyn std::error::Error;
-                tracing::warn!(layer = %slot.task, error = cause, "a layer is not opened anew");
+                tracing::warn!(layer = %slot.task, error = cause, "failed to reopen a layer");
             }
         }
     }

@@ -31,7 +31,7 @@ impl Copies {
             // A database without rows may have lost them.
             Err(error) if !latest.is_empty() => {
                 let directory = self.directory.display();
-                tracing::warn!(%directory, %error, "the copies of the snapshot database's rows cannot be read; the database counts alone: look at the disk");
+                tracing::warn!(%directory, %error, "cannot read the backup copies of the snapshot database's rows; using only the database; check the disk");
                 Vec::new()
             }
             found => found?,
@@ -100,7 +100,7 @@ impl Copies {
         let encoded = serde_json::to_string(row).expect("a row is plain data");
         let text = format!("{}\n{encoded}", digest_of(encoded.as_bytes()));
         if let Err(error) = fs::write(self.path(row.id, row.revision), text) {
-            tracing::debug!(%error, snapshot = row.name, "a row of the snapshot database has no copy");
+            tracing::debug!(%error, snapshot = row.name, "failed to write the backup copy of a row of the snapshot database");
         }
     }
 

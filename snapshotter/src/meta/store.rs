@@ -77,13 +77,15 @@ impl Store {
             tracing::warn!(
                 error,
                 restored,
-                "the snapshot database was damaged and is made anew from the copies of its rows; the damaged one is kept as {}: look at the disk",
+                "the snapshot database was damaged and has been rebuilt from the copies of its rows; the \
+                 damaged file is kept as {}; check the disk",
                 kept.display()
             );
         } else if restored > 0 {
             tracing::warn!(
                 restored,
-                "the snapshot database is older than the copies of its rows: later states are taken from these; nothing is to be done if it was put back on purpose"
+                "the snapshot database is older than the copies of its rows, so the newer rows were \
+                 restored from the copies; no action is needed if you restored the database on purpose"
             );
         }
         let next_id = next_id.max(merged.iter().map(|row| row.id.0 + 1).max().unwrap_or(0));
@@ -242,7 +244,7 @@ impl Store {
             // Whoever removes images frees the disk. Should this process end before there is room, the row is one again, and containerd
             // has it removed again.
             Err(error) if error.is_of_full_disk() => {
-                tracing::warn!("the disk is full: a snapshot is removed all the same")
+                tracing::warn!("the disk is full; removing the snapshot without updating the database")
             }
             removed => removed?,
         }

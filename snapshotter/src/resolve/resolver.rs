@@ -90,9 +90,11 @@ impl Source {
 pub enum Unresolved {
     #[error("no image in containerd's content store has this chain id")]
     NoImage,
-    #[error("neither a label nor the content store tells the image's registry and repository")]
+    #[error("neither a label nor the content store names the image's registry and repository")]
     NoSource,
-    #[error("image {manifest} has {layers} layers, and overlayfs stacks {MAX_LAYERS}; rebuild it with fewer")]
+    #[error(
+        "image {manifest} has {layers} layers, but overlayfs supports at most {MAX_LAYERS}; rebuild it with fewer"
+    )]
     TooManyLayers { manifest: Sha256Digest, layers: usize },
     #[error(transparent)]
     Content(#[from] ContentError),

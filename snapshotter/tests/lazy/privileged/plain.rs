@@ -17,7 +17,7 @@ async fn mounts_for_a_user_namespace_say_so_or_are_refused() {
         if driver == "fuse" {
             let refused = prepared.unwrap_err();
             assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-            assert!(refused.message().contains("other owners"), "{refused}");
+            assert!(refused.message().contains("cannot map the owners"), "{refused}");
             continue;
         }
         for mounts in [prepared.unwrap(), setting.containerd.mounts("c1").await.unwrap()] {
@@ -44,7 +44,10 @@ async fn an_image_of_too_many_layers_is_left_to_containerd_with_one_line() {
     }
     let log = fs::read_to_string(setting.node.path().join("snapshotter.log")).unwrap();
     let lines: Vec<_> = log.lines().filter(|line| line.contains("containerd downloads")).collect();
-    assert!(lines.len() == 1 && lines[0].contains("600 layers, and overlayfs stacks 500"), "{lines:#?}");
+    assert!(
+        lines.len() == 1 && lines[0].contains("600 layers, but overlayfs supports at most 500"),
+        "{lines:#?}"
+    );
 }
 
 /// containerd notes at a manifest every registry that it was pulled from.
@@ -114,7 +117,7 @@ async fn without_a_peer_what_is_not_mounted_fails_soon_and_says_why() {
     let began = Instant::now();
     let refused = setting.containerd.prepare("extract-1-abcd", &top, &[]).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    assert!(refused.message().contains("d7y-peer does not run"), "{refused}");
+    assert!(refused.message().contains("d7y-peer is not running"), "{refused}");
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 }
 
