@@ -172,8 +172,8 @@ mod tests {
             (Of::Peer, json!({ "applications": [{"name": "a", "rate": "1KiB"}] }), Err("[0].rate: must be")),
             (Of::Peer, json!({ "applications": [{"name": "a"}, {"name": "a"}] }), Err("twice")),
             (Of::Peer, json!({ "applications": [{"name": "a", "priority": "top"}] }), Err("`low`")),
-            (Of::Peer, json!({ "applications": [{"rate": 0}] }), Err("name: is empty")),
-            (Of::Peer, json!({ "applications": "[{" }), Err("is no YAML")),
+            (Of::Peer, json!({ "applications": [{"rate": 0}] }), Err("name: must not be empty")),
+            (Of::Peer, json!({ "applications": "[{" }), Err("is not valid YAML")),
             (
                 Of::Scheduler,
                 json!({ "originBudgets": [{"host": "A.example:5000", "connections": 2}] }),

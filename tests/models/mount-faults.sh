@@ -46,7 +46,7 @@ at one mount $HTTP/m/a first --digest "$wrong" --verify-first
 refused "Input/output error" head -c 1 first/a
 at one mount $HTTP/m/a later --digest "$wrong" --tag other
 refused "Input/output error" head -c 1 later/a
-grep -q "later/a.*another digest" mount.log
+grep -q "later/a.*does not match the requested digest" mount.log
 
 crash one; rm one.sock
 at one mount $HTTP/m/ alone

@@ -69,7 +69,7 @@ fn twice(daemon: &Daemon) {
     let (code, said) = preflight::run(&daemon.command(place.path(), &same));
     assert_eq!(code, Some(0), "the check passes beside the running daemon: {said}");
     let (code, key) = daemon.twice;
-    let said = if code == TWICE { "runs already" } else { "taken" };
+    let said = if code == TWICE { "already running" } else { "address is in use" };
     check_refusal(daemon.command(place.path(), &same), code, &[key, said, "stop"]);
     for key in daemon.shared_directories {
         let socket = daemon.socket.map(|(key, _)| format!("{key}=@/other.sock"));
@@ -77,7 +77,7 @@ fn twice(daemon: &Daemon) {
         let elsewhere = others.map(|other| format!("{other}=@/other-{other}")).chain(socket);
         let elsewhere: Vec<_> = elsewhere.collect();
         let elsewhere: Vec<_> = elsewhere.iter().map(String::as_str).collect();
-        check_refusal(daemon.command(place.path(), &elsewhere), TWICE, &[key, "runs already", "stop"]);
+        check_refusal(daemon.command(place.path(), &elsewhere), TWICE, &[key, "already running", "stop"]);
     }
     drop(first);
 }
@@ -230,11 +230,11 @@ fn port_taken(daemon: &Daemon) {
     let address = taken.local_addr().unwrap().to_string();
     for (key, value) in daemon.listens {
         let setting = format!("{key}={}", value.replace("ADDRESS", &address));
-        let parts = [*key, &address, "is taken", "set another"];
+        let parts = [*key, &address, "address is in use", "set another"];
         check_predicted_refusal(daemon.command(place.path(), &[&setting]), UNAVAILABLE, &parts);
         // TEST-NET-1: no host has it.
         let setting = format!("{key}={}", value.replace("ADDRESS", "192.0.2.1:1"));
-        let parts = [*key, "192.0.2.1:1", "no such address", "set one it has"];
+        let parts = [*key, "192.0.2.1:1", "no such address", "set one of its addresses"];
         check_predicted_refusal(daemon.command(place.path(), &[&setting]), UNAVAILABLE, &parts);
     }
 }
@@ -255,8 +255,8 @@ fn no_directory(daemon: &Daemon) {
     fs::write(&file, "precious").unwrap();
     let cases = [
         (file.clone(), "is a file", "move it away"),
-        (file.join("below"), "no directory", "set another path"),
-        ("/proc/d7y".into(), "cannot be made", "set another path"),
+        (file.join("below"), "not a directory", "set another path"),
+        ("/proc/d7y".into(), "cannot be created", "set another path"),
     ];
     for (path, what, remedy) in cases {
         let path = path.to_str().unwrap();
@@ -330,7 +330,7 @@ fn no_socket(daemon: &Daemon) {
     drop(Running::start(daemon.command(place.path(), &[])));
     fs::remove_file(&path).unwrap();
     fs::write(&path, "precious").unwrap();
-    let parts = [key, path.to_str().unwrap(), "no socket", "remove it"];
+    let parts = [key, path.to_str().unwrap(), "not a socket", "remove it"];
     check_predicted_refusal(daemon.command(place.path(), &[]), UNAVAILABLE, &parts);
     assert_eq!(fs::read(&path).unwrap(), b"precious");
     let long = format!("{key}=@/{}", "x".repeat(200));

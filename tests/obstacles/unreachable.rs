@@ -13,10 +13,10 @@ struct Need {
     there: &'static str,
 }
 
-const MANAGER_AWAY: [&str; 4] = ["manager", "going on", "start d7y-manager", "correct manager.address"];
+const MANAGER_AWAY: [&str; 4] = ["manager", "continuing", "start d7y-manager", "correct manager.address"];
 
 const PEER_AWAY: [&str; 4] =
-    ["the peer does not answer", "waits for it", "start d7y-peer", "correct peer.socket"];
+    ["the peer does not answer", "reads of uncached data wait", "start d7y-peer", "correct peer.socket"];
 
 const OF_MANAGER: [Need; 3] = [
     Need { program: "d7y-peer", settings: &[], away: &MANAGER_AWAY, there: "the manager answers again" },

@@ -65,7 +65,7 @@ async fn an_image_that_cannot_be_listed_ends_its_job_soon() {
     let manager = Manager::start(directory.path()).await;
     let mut jobs = Vec::new();
     let damaged = Turn::Status(200, vec![], r#"{"schemaVersion":"#.to_owned());
-    for (turn, why) in [(Turn::RedirectToSelf, "redirects in a circle"), (damaged, "the manifest of")] {
+    for (turn, why) in [(Turn::RedirectToSelf, "redirects in a loop"), (damaged, "the manifest of")] {
         let registry = FakeRegistry::start().await;
         let layer = registry.add_blob("app", &b"layer"[..]);
         registry.add_image("app", "1", &[layer]);

@@ -37,7 +37,7 @@ fn faults_are_told_before_anything_starts() {
             &["2 fault(s)", "keepAlive.interval", "secrets.key", "64 hex digits"],
         ),
         (&["--set", "rest.port=1"], 78, &["rest.port"]),
-        (&["--set", &taken], 69, &["grpc.listen", "taken"]),
+        (&["--set", &taken], 69, &["grpc.listen", "address is in use"]),
         (&["--set", &no_directory], 73, &["cannot use the directory", "file/sub"]),
         (
             &["--print-config", "--set", "initialRootPassword=hunter2hunter2"],

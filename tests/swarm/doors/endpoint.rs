@@ -207,7 +207,7 @@ async fn a_listing_loses_its_hashes_of_xet_and_nothing_else() {
         assert_eq!(answer.header("content-length"), Some(&*answer.body.len().to_string()));
     }
     // More of them than there is room for at once.
-    let others = [("page", 200, "<html>"), ("gone", 404, "none"), ("cut", 502, "broke off")].repeat(9);
+    let others = [("page", 200, "<html>"), ("gone", 404, "none"), ("cut", 502, "was truncated")].repeat(9);
     for (revision, status, text) in others.into_iter().chain([("endless", 502, "8 MiB")]) {
         let answer = door.ask(&format!("GET /api/models/org/a/tree/{revision}")).await;
         assert!(answer.status() == status && answer.text().contains(text), "{revision}: {}", answer.head);

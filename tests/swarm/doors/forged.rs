@@ -79,7 +79,7 @@ async fn a_copy_of_another_length_than_its_version_is_not_used() {
     let (address, _seed) = liar(Lie::Denied(page)).await;
     let _node = site.peer("node", &[], |config| config.seeds = vec![address.to_string()]).await;
     let said = site.sh(None, "d7y get --peer node.yaml $HTTP/a 2>&1; cmp a www/a").await;
-    assert!(said.contains("another length"), "{said}");
+    assert!(said.contains("differs from the length"), "{said}");
 }
 
 /// The index describes zeros, so the seed has all of it at once.

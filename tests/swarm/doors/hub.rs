@@ -47,7 +47,7 @@ async fn a_gated_model_on_the_node_is_given_to_nobody_whom_the_hub_refuses() {
     assert!(site.asked("/signed/").await.iter().all(|line| !line.contains("hf_good")));
     assert_eq!(site.sh(None, "grep -rl hf_good seed one || true").await, "");
     let out = format!("curl -s --path-as-is http://{}/../info.json", one.running.hub.unwrap());
-    assert_eq!(site.sh(None, &out).await, "d7y: this is no path of the hub");
+    assert_eq!(site.sh(None, &out).await, "d7y: this is not a valid hub path");
 }
 
 /// The hub's clients check no digest, and ask for the rest of what broke off.

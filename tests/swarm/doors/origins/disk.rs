@@ -44,9 +44,9 @@ async fn a_mounted_directory_is_read_once_and_nothing_beside_it() {
         ("www/odd/above/secret", "leads out"),
         ("www/odd/above/", "leads out"),
         ("www/odd/absolute", "leads out"),
-        ("www/odd/circle", "circle"),
-        ("www/odd/fifo", "no regular file"),
-        ("www/odd", "-r gets a directory"),
+        ("www/odd/circle", "forms a loop"),
+        ("www/odd/fifo", "not a regular file"),
+        ("www/odd", "use -r to download a directory"),
         ("www/none", "No such file"),
     ] {
         let said = refusal(&site, &url(&site, path)).await;
@@ -101,7 +101,7 @@ async fn a_file_that_is_written_while_it_is_read_gives_none_of_its_new_bytes() {
             failed => break failed,
         }
     };
-    assert_fails(ended, "another one by now");
+    assert_fails(ended, "has changed; request it again");
     assert!(content(LARGE).starts_with(&given));
 }
 
@@ -164,7 +164,7 @@ async fn a_file_in_a_mounted_image_is_refused() {
     let script = "mkfs.erofs --quiet -T0 image www/m; get='d7y get --peer alone.yaml -o got'; $get file://$PWD/www/m/large
         unshare --mount sh -c \"mount -o loop,ro image www/m && ! $get file://$PWD/www/m/large 2>&1\"";
     let said = site.sh(None, script).await;
-    assert!(said.contains("lies in a mounted image"), "{said}");
+    assert!(said.contains("is in a mounted image"), "{said}");
 }
 
 /// `open` waits for the holder of a lease as it does for a server that is gone.
@@ -186,7 +186,7 @@ fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK); print(flush=True); signal.pa
     });
     let hung = url(&site, "www/hung/file");
     for ended in join_all((0..200).map(|_| find(&origin, &hung))).await {
-        assert_fails(ended, "waiting too long");
+        assert_fails(ended, "timed out while d7y waited");
     }
     let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());

@@ -45,7 +45,7 @@ async fn tls_is_spoken_either_way_and_only_to_a_server_that_is_trusted() {
     for scheme in ["ftpes", "ftps"] {
         let site = site().await;
         let (_server, host) = pyftpdlib(&site, scheme).await;
-        assert_fails(get(&origin(|_| {}), &format!("{scheme}://{host}/m/large")).await, "TLS fails");
+        assert_fails(get(&origin(|_| {}), &format!("{scheme}://{host}/m/large")).await, "TLS failed");
         assert_eq!(commands(&site, "USER"), [""; 0]);
         let trusted = RegistryConfig { ca_file: Some(site.path("origin.crt")), ..RegistryConfig::new(&host) };
         let peers = site.swarm(|config| config.origin.registries = vec![trusted.clone()]).await;
@@ -55,7 +55,7 @@ async fn tls_is_spoken_either_way_and_only_to_a_server_that_is_trusted() {
     }
     let site = site().await;
     let (_server, host) = pyftpdlib(&site, "new").await;
-    assert_fails(get(&origin(|_| {}), &format!("ftpes://{host}/m/large")).await, "it has no TLS");
+    assert_fails(get(&origin(|_| {}), &format!("ftpes://{host}/m/large")).await, "does not support TLS");
     assert_eq!(commands(&site, "USER"), [""; 0]);
 }
 
@@ -68,7 +68,7 @@ async fn a_handshake_that_is_cut_is_tried_again_once_one_has_worked() {
     let (origin, url) =
         (origin(|config| config.registries = vec![trusted]), format!("ftpes://{host}/m/large"));
     std::fs::write(site.path("cut-control"), "").unwrap();
-    assert_fails(find(&origin, &url).await, "TLS fails");
+    assert_fails(find(&origin, &url).await, "TLS failed");
     let file = find(&origin, &url).await.unwrap();
     for sign in ["cut-control", "cut-data"].map(|name| site.path(name)) {
         std::fs::write(&sign, "").unwrap();
@@ -104,7 +104,7 @@ async fn a_login_opens_its_own_files_and_stays_with_its_node() {
     for (url, words) in [
         ("me:wrong@HOST/m/large", "the login with 530"),
         ("HOST/none", "check the path"),
-        ("HOST/m", "-r gets"),
+        ("HOST/m", "use -r"),
     ] {
         let said = refusal(&site, &format!("ftp://{}", url.replace("HOST", &host))).await;
         assert!(said.contains(words), "{url}: {said}");
@@ -137,8 +137,8 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
             break failed;
         }
     };
-    assert_fails(ended, "another one by now");
-    assert_fails(read(&origin, &file, &access).await, "another one by now");
+    assert_fails(ended, "has changed; request it again");
+    assert_fails(read(&origin, &file, &access).await, "has changed; request it again");
     assert_eq!(commands(&site, "RETR /m/large").len(), 2);
 }
 
@@ -148,8 +148,8 @@ async fn neither_a_server_nor_a_name_leads_astray() {
     let ((_server, host), origin) = (pyftpdlib(&site, "new").await, origin(|_| {}));
     site.serve("bounce", content(9));
     for (name, words) in [
-        ("bounce", "that of a service"),
-        ("endless", "does not answer as by FTP"),
+        ("bounce", "is below 1024"),
+        ("endless", "is not valid FTP"),
         ("m/large%0D%0ADELE%20m/large", "no control character"),
     ] {
         assert_fails(get(&origin, &format!("ftp://{host}/{name}")).await, words);

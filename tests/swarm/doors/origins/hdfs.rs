@@ -111,7 +111,7 @@ async fn a_directory_is_read_once_and_a_token_stays_with_its_node() {
     assert_guarded(&peers[2]).await;
     let other = format!("! d7y get --peer two.yaml {top}/home/a --hdfs-delegation-token of-another 2>&1");
     assert!(site.sh(None, &other).await.contains("AccessControlException"), "it is on that node");
-    for (path, words) in [("home/a", "--hdfs-delegation-token"), ("none", "check the path"), ("m", "-r gets")]
+    for (path, words) in [("home/a", "--hdfs-delegation-token"), ("none", "check the path"), ("m", "use -r")]
     {
         let said = refusal(&site, &format!("{top}/{path}")).await;
         assert!(said.contains(words), "{path}: {said}");
@@ -133,7 +133,7 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
     let file = find(&origin, &format!("webhdfs://{}/m/large", name.address)).await.unwrap();
     assert!(read(&origin, &file, &FileAccess::default()).await.unwrap() == content(LARGE));
     site.serve("m/large", content(LARGE + 1));
-    assert_fails(read(&origin, &file, &FileAccess::default()).await, "another one by now");
+    assert_fails(read(&origin, &file, &FileAccess::default()).await, "has changed; request it again");
     assert_eq!(offsets(&data, "/large"), ["0", "100000"]);
 }
 
@@ -149,7 +149,7 @@ async fn a_file_that_is_replaced_as_it_is_opened_gives_no_byte() {
     let ([name, _data], origin) = (hadoop(&site, replace).await, origin(|_| {}));
     let file = find(&origin, &format!("hdfs://{}/m/large", name.address)).await.unwrap();
     let mut stream = origin.open_file(&file, &FileAccess::default(), 0).unwrap();
-    assert_fails(stream.next().await.unwrap(), "another one by now");
+    assert_fails(stream.next().await.unwrap(), "has changed; request it again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -157,11 +157,11 @@ async fn no_other_bytes_are_taken_for_the_file() {
     let site = site().await;
     let chunked = "200\nTransfer-Encoding: chunked";
     for (head, body, words) in [
-        ("200", "a page of a proxy", "another range"),
+        ("200", "a page of a proxy", "a different range"),
         (chunked, "3\r\nabc\r\n0\r\n\r\n", "more bytes"),
         (chunked, "2\r\nab\r\n1\r\nc\r\n0\r\n\r\n", "more bytes"),
         (chunked, "0\r\n\r\n", "ends at byte 0 of 2"),
-        ("307\nLocation: file:///etc/passwd", "", "nowhere usable"),
+        ("307\nLocation: file:///etc/passwd", "", "missing or invalid URL"),
         ("307\nLocation: http://127.0.0.2:0/", "", "a cloud's metadata"),
     ] {
         let ([name, _data], origin) =
@@ -181,8 +181,8 @@ async fn a_name_node_that_cannot_be_used_is_told_from_a_missing_file() {
         ("200", listing(".."), "leads out"),
         ("200", listing("a/../../b"), "leads out"),
         ("200", listing(&long), "too long"),
-        ("200", listing(""), "no directory"),
-        ("200", "<html>".into(), "not answered as by WebHDFS"),
+        ("200", listing(""), "not a directory"),
+        ("200", "<html>".into(), "is not valid WebHDFS"),
         ("403", standby, "the active NameNode"),
         ("404", "This is the port for RPC.".into(), "9870"),
     ] {

@@ -163,7 +163,7 @@ async fn what_a_client_of_the_proxy_has_named_is_read_by_http_only() {
     let origin = origin(|config| config.file_roots = vec!["/etc".into()]);
     for url in ["file:///etc/passwd", "ftp://127.0.0.1/a", "hdfs://127.0.0.1/a"] {
         let file = FileRef { is_proxied: true, ..FileRef::new(url.into(), FileVersion::default()) };
-        assert_fails(read(&origin, &file, &FileAccess::default()).await, "is no URL");
+        assert_fails(read(&origin, &file, &FileAccess::default()).await, "is not a valid file URL");
     }
 }
 

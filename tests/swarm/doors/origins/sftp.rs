@@ -48,7 +48,7 @@ async fn a_server_is_read_by_the_callers_ssh_and_by_nobody_who_has_no_key() {
         ("key unknown", format!("{url}/large"), "Host key verification failed"),
         ("key changed", format!("{url}/large"), "Host key verification failed"),
         ("key known", format!("{url}/none"), "check the path"),
-        ("key known", format!("{url}/sub"), "-r gets"),
+        ("key known", format!("{url}/sub"), "use -r"),
         ("key known", format!("sftp://me:s3cret@{host}/m/large"), "does not support passwords"),
         ("key known", format!("sftp://%24(id)@{host}/m/large"), "only letters"),
     ] {
@@ -63,7 +63,7 @@ async fn a_server_is_read_by_the_callers_ssh_and_by_nobody_who_has_no_key() {
 #[tokio::test]
 async fn no_ssh_is_had_by_another_peer_nor_from_who_has_taken_the_name_of_a_socket() {
     let (origin, file) = (origin(|_| {}), FileRef::new("sftp://127.0.0.1/a".into(), FileVersion::default()));
-    assert_fails(read(&origin, &file, &FileAccess::of_stranger()).await, "its caller's ssh only");
+    assert_fails(read(&origin, &file, &FileAccess::of_stranger()).await, "needs the caller's own ssh");
     let name = format!("d7y-test-{}", std::process::id());
     let _taken = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
     let socket = SshSocket { owner: nix::unistd::geteuid().as_raw() + 1, account: "a".into(), name };

@@ -292,7 +292,7 @@ async fn a_manager_elsewhere_is_known_before_it_hears_a_password() {
     let site = Site::alone_in(cluster).await;
     let place = format!("https://{}", site.rest);
     for (authority, says) in [
-        (Some(&wrong), "signed by no authority"),
+        (Some(&wrong), "not signed by a trusted CA"),
         (None, "--ca-file ca.pem"),
         (Some(&right), "is logged in to https://127.0.0.1"),
     ] {
