@@ -50,9 +50,10 @@ impl BlobStream {
     pub(crate) async fn open(
         fetcher: Arc<Fetcher>,
         layer: LayerRef,
-        route: Route,
+        mut route: Route,
         offset: u64,
     ) -> Result<Self, OriginError> {
+        route.patience.is_blob_stream = true;
         let size = layer.size;
         let state = match offset.cmp(&size) {
             Ordering::Less => BlobStreamState::Disconnected,

@@ -128,7 +128,7 @@ impl Origin {
     }
 
     /// The same origin for a caller that retries failed reads itself. A registry's server error before the first byte is not retried
-    /// here, because the two loops would multiply the requests.
+    /// here, because the two loops would multiply the requests. The same holds when [`Self::open_blob`] is throttled for a short time.
     #[must_use]
     pub fn for_retrying_caller(&self) -> Self {
         Self { caller_retries: true, ..self.clone() }

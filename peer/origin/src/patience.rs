@@ -14,6 +14,9 @@ const PROGRESS_BYTES: u64 = 64 << 10;
 /// The bytes that a connection has to bring for the next one to count as the first attempt. Some hosts and proxies end every reply
 /// after so many bytes: containerd goes on as long as any come.
 const WORTHWHILE_BYTES: u64 = 4 << 10;
+/// A `Retry-After` of this length is waited for within the read, also for a caller that retries. The attempts are then no more
+/// frequent than a seed's, and a seed that counted each one as a failure would give up after one or two.
+const LONG_RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
@@ -23,6 +26,8 @@ pub(crate) struct Patience {
     pub bulk_expense: Expense,
     /// The caller retries a read that a server error ends before its first byte.
     pub caller_retries: bool,
+    /// The read is for all the rest of a blob. A range or a manifest is one of many requests, which the caller would all repeat.
+    pub is_blob_stream: bool,
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,
@@ -41,6 +46,7 @@ impl Patience {
         Self {
             bulk_expense: Expense::Download,
             caller_retries: false,
+            is_blob_stream: false,
             retry,
             no_progress,
             waited: Duration::ZERO,
@@ -107,8 +113,7 @@ impl Patience {
     /// The delay before the next attempt after one that failed with `error`; none when there should be no
     /// further one. `jitter` is in `0.0..1.0`.
     pub fn next_delay(&self, error: &OriginError, jitter: f64) -> Option<Duration> {
-        let is_server_error = matches!(error, OriginError::Refused { status, retry_after: None, .. } if status.is_server_error());
-        if is_server_error && self.caller_retries && !self.has_advanced {
+        if self.is_left_to_caller(error) {
             return None;
         }
         let attempts = match error.verdict()? {
@@ -158,6 +163,18 @@ impl Patience {
     pub async fn rest_until(&mut self, time: Instant) {
         let _watch = Stopwatch::start(&mut self.waited);
         tokio::time::sleep_until(time).await;
+    }
+
+    /// True when the caller retries after this error. After a 429 or 503, the transport delays that retry as the host has asked.
+    fn is_left_to_caller(&self, error: &OriginError) -> bool {
+        let is_server_error =
+            matches!(error, OriginError::Refused { status, .. } if status.is_server_error());
+        let is_throttled = is_server_error || matches!(error, OriginError::RateLimited { .. });
+        let asked = error.retry_after();
+        let is_wait_short = asked.is_none_or(|asked| asked < LONG_RETRY_AFTER);
+        let is_left =
+            (is_server_error && asked.is_none()) || (is_throttled && is_wait_short && self.is_blob_stream);
+        is_left && self.caller_retries && !self.has_advanced
     }
 
     fn is_spent(&self) -> bool {
@@ -245,6 +262,30 @@ mod tests {
             (refused(503, None), 1 << 20, true),
         ] {
             let mut patience = Patience { caller_retries: true, ..patience() };
+            patience.begin("registry.example").unwrap();
+            patience.advanced(received);
+            assert_eq!(patience.next_delay(&error, 0.0).is_some(), retries, "{error}");
+        }
+    }
+
+    #[test]
+    fn throttling_is_left_to_the_caller_for_a_short_wait_before_a_streams_first_byte() {
+        let limited = |retry_after_s: Option<u64>| OriginError::RateLimited {
+            host: "registry.example".into(),
+            retry_after: retry_after_s.map(Duration::from_secs),
+            detail: Detail::default(),
+        };
+        for (error, is_blob_stream, received, retries) in [
+            (limited(None), true, 0, false),
+            (limited(Some(4)), true, 0, false),
+            (refused(503, Some(1)), true, 0, false),
+            (limited(Some(5)), true, 0, true),
+            (refused(503, Some(30)), true, 0, true),
+            (limited(None), true, 1 << 20, true),
+            (limited(None), false, 0, true),
+            (refused(408, None), true, 0, true),
+        ] {
+            let mut patience = Patience { caller_retries: true, is_blob_stream, ..patience() };
             patience.begin("registry.example").unwrap();
             patience.advanced(received);
             assert_eq!(patience.next_delay(&error, 0.0).is_some(), retries, "{error}");

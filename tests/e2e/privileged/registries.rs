@@ -13,7 +13,7 @@ use d7y_bench::rig::counter::{Answer, Asked, Traffic};
 use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::{Node, Snapshotter};
-use http::header::LOCATION;
+use http::header::{LOCATION, RETRY_AFTER};
 use http::{HeaderValue, StatusCode};
 use tokio::sync::Barrier;
 
@@ -96,6 +96,10 @@ const FAULTS: &[Fault] = &[
     fault("404", requests(1), |_| status(404)),
     fault("slow first byte", Plain, |_| Answer::Late(Duration::from_secs(2))),
     fault("503 always", requests(6), |_| status(503)),
+    fault("429 always", requests(6), |_| status(429)),
+    fault("503 with Retry-After always", requests(6), |_| {
+        Answer::Refuse(StatusCode::SERVICE_UNAVAILABLE, vec![(RETRY_AFTER, HeaderValue::from_static("1"))])
+    }),
     Fault { has_wrong_diff_id: true, ..fault("wrong diff ID", ONE_READ, |_| Answer::Pass) },
 ];
 const IN_CI: usize = 5;

@@ -55,6 +55,19 @@ fn limited(retry_after: &str) -> Turn {
 }
 
 #[tokio::test]
+async fn a_retrying_caller_gets_the_first_throttled_response() {
+    let busy = Turn::Status(503, vec![("retry-after", "1".to_owned())], String::new());
+    for case in [
+        always("429", Turn::status(429), "rate-limited", 1),
+        always("429 with a short wait", limited("1"), "rate-limited", 1),
+        always("503 with a short wait", busy, "refused 503", 1),
+        always("429 with a long wait", limited("60"), "rate-limited", 3),
+    ] {
+        check(&origin().for_retrying_caller(), case, Ending::Orderly).await;
+    }
+}
+
+#[tokio::test]
 async fn statuses() {
     check_all(vec![
         case("a good registry", vec![], "ok", 1),
