@@ -226,6 +226,23 @@ fn a_lease_that_comes_back_from_a_node_does_not_restart_the_retries() {
     ));
 }
 
+/// After 15 s every node's containerd would download the layer.
+#[test]
+fn a_registry_that_restarts_is_read_by_the_seed_before_containerd_pulls() {
+    for (back, by) in [(2000, 3100), (5000, 7100), (11_000, 12_100)] {
+        play(&format!(
+            "{FAILING_SEED}
+            10 ms me has 2 followers
+            by 1100 ms offers the lease as Failing
+            1100 ms node-1 says working
+            1100 ms scheduler names reader node-1 after me
+            1200 ms scheduler names reader me after node-1
+            {back} ms origin answers well
+            by {by} ms has the table"
+        ));
+    }
+}
+
 #[test]
 fn a_seed_retries_only_while_a_peer_waits() {
     play(&format!(
