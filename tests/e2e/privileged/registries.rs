@@ -20,7 +20,7 @@ use tokio::sync::Barrier;
 use self::Bound::{Copies, Plain};
 use crate::images::{STAY, noise};
 use crate::privileged::formats::changed;
-use crate::stage::{SOON, UNLIMITED, node, push, wait_until, with_nerdctl};
+use crate::stage::{SOON, UNLIMITED, metric, node, push, wait_until, with_nerdctl};
 use crate::tar::Tar;
 
 /// Large enough for nodes to share the layer's blob.
@@ -75,6 +75,7 @@ const FAULTS: &[Fault] = &[
         let to = HeaderValue::from_str(&it.asked.path).expect("a path fits in a header");
         Answer::Refuse(StatusCode::TEMPORARY_REDIRECT, vec![(LOCATION, to)])
     }),
+    fault("404", requests(1), |_| status(404)),
     fault("connections refused for 5 s", Copies(1.2), |it| {
         when(it.earlier == 0, Answer::Outage(500_000, Duration::from_secs(5)))
     }),
@@ -93,7 +94,6 @@ const FAULTS: &[Fault] = &[
     fault("wrong byte for the seed", BAD_REPLIES, |it| when(it.is_seed, Answer::Flip(500_000))),
     fault("503 once", Plain, |it| when(it.earlier == 0, status(503))),
     fault("429 once", Plain, |it| when(it.earlier == 0, status(429))),
-    fault("404", requests(1), |_| status(404)),
     fault("slow first byte", Plain, |_| Answer::Late(Duration::from_secs(2))),
     fault("503 always", requests(6), |_| status(503)),
     fault("429 always", requests(6), |_| status(429)),
@@ -102,7 +102,7 @@ const FAULTS: &[Fault] = &[
     }),
     Fault { has_wrong_diff_id: true, ..fault("wrong diff ID", ONE_READ, |_| Answer::Pass) },
 ];
-const IN_CI: usize = 5;
+const IN_CI: usize = 6;
 
 fn when(is_faulty: bool, answer: Answer) -> Answer {
     if is_faulty { answer } else { Answer::Pass }
@@ -149,7 +149,7 @@ fn compare(lab: &Lab, client: &dyn Client, nodes: usize, faults: &[Fault]) -> Re
         }
         let run = |nodes: &[Node], snapshotter| {
             inject(&cluster, &image, fault, nodes.len());
-            let outcome = start_all(&cluster, client, nodes, &Wanted { snapshotter, ..wanted.clone() });
+            let outcome = start_all(&cluster, client, nodes, &Wanted { snapshotter, ..wanted.clone() })?;
             wait_until("the registry is back", || Ok(!cluster.registry.counter.is_down())).map(|()| outcome)
         };
         let (expected, limit) = run(&plain, Snapshotter::Overlayfs)?;
@@ -206,8 +206,20 @@ fn inject(cluster: &Cluster, image: &Image, fault: &Fault, nodes: usize) {
 }
 
 /// Starts the image on all nodes at once. Returns the number of containers that ran, and the registry's traffic.
-fn start_all(cluster: &Cluster, client: &dyn Client, nodes: &[Node], wanted: &Wanted) -> (usize, Traffic) {
-    let before = cluster.registry.counter.total();
+fn start_all(
+    cluster: &Cluster,
+    client: &dyn Client,
+    nodes: &[Node],
+    wanted: &Wanted,
+) -> Result<(usize, Traffic)> {
+    let (counter, is_lazy) = (&cluster.registry.counter, matches!(wanted.snapshotter, Snapshotter::D7y));
+    // A late request of the seed must not raise the limit that plain pulls set.
+    let sent = || match is_lazy {
+        true => counter.total(),
+        false => counter.total().since(&counter.of(cluster.seed.address())),
+    };
+    let failures = || metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "failed")]);
+    let (before, failures_before) = (sent(), failures()?);
     let runs = |node: &Node| {
         let started = client.start(node, wanted, &wanted.reference.tag);
         let output = started.and_then(|started| started.first_output(SOON));
@@ -217,5 +229,9 @@ fn start_all(cluster: &Cluster, client: &dyn Client, nodes: &[Node], wanted: &Wa
         let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(|| runs(node))).collect();
         threads.into_iter().filter_map(|thread| thread.join().ok()).filter(|ran| *ran).count()
     });
-    (started, cluster.registry.counter.total().since(&before))
+    // The seed may retry after the nodes have given up, and those requests count too.
+    if is_lazy && started == 0 {
+        wait_until("the seed gives up the layer", || Ok(failures()? > failures_before))?;
+    }
+    Ok((started, sent().since(&before)))
 }
