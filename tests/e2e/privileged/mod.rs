@@ -24,6 +24,7 @@ mod killed;
 mod kubelet;
 mod limits;
 mod manifests;
+mod manual;
 mod matrix;
 mod mirror;
 mod models;
