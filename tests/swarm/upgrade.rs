@@ -1,4 +1,4 @@
-//! "Move a plaintext cluster to TLS" of docs/how-to/certificates.md, host by host while nodes read.
+//! "Secure a plaintext cluster" of docs/how-to/upgrade.md, host by host while nodes read.
 
 use std::net::SocketAddr;
 use std::time::Duration;
