@@ -125,12 +125,11 @@ enter() {
     for pattern in "${@:2}"; do has "$pattern" cat output; done
 }
 
-# enter_with_password HOST: runs the current line on a terminal, and answers its prompt.
+# enter_with_password HOST: runs the current line on a terminal, and types the password once the terminal hides it.
 enter_with_password() {
     step "$1\$ $LINE"
-    rm -f output
-    { await grep -qi password output && echo "$PASSWORD"; } |
-        timeout "$TIMEOUT" cluster on "$1" script -qefc "$LINE" /dev/null | tee output
+    { await has ' -echo ' cluster on "$1" stty -a -F /dev/pts/0 </dev/null && echo "$PASSWORD"; } |
+        timeout "$TIMEOUT" cluster on "$1" script --echo always -qefc "$LINE" /dev/null | sed 's/^/        /'
 }
 
 unknown() {
