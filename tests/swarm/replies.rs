@@ -103,7 +103,7 @@ async fn what_d7y_does_not_take_is_read_once_and_said_as_that() {
         let (reason, message) = refused(node.client.open_layer(&reference, SOON).await);
         assert_eq!(reason, Reason::NotTaken, "{message}");
         assert!(
-            message.contains("d7y does not take the layer") && message.contains("\"../file-0\""),
+            message.contains("d7y does not support the layer") && message.contains("\"../file-0\""),
             "{message}"
         );
         assert!(!message.contains("digest"), "its digests are right: {message}");

@@ -292,7 +292,7 @@ impl FetchLoop {
         }
         self.tell(task, TaskEvent::Evicted);
         let chunks = layer.chunks().map_err(unreadable).inspect_err(|error| {
-            tracing::warn!(layer = %task, %error, "nothing of a layer can be fetched");
+            tracing::warn!(layer = %task, %error, "failed to start fetching a layer");
         })?;
         let shrinks_by = if layer.is_uncompressed() { LINK_COMPRESSION } else { 1 };
         let frame_bytes = chunks.iter().map(|chunk| chunk.frame_bytes.div_ceil(shrinks_by)).collect();

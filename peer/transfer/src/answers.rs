@@ -149,7 +149,7 @@ impl Questions {
             self.chooser.arrived(header.coding, header.length, payload.len() as u32, Instant::now());
         }
         let stream = self.streams.get_mut(header.stream as usize);
-        let stream = stream.ok_or(WireError::Protocol("an answer to no question"))?;
+        let stream = stream.ok_or(WireError::Protocol("a response without a request"))?;
         let (pack, number) = (stream.pack, header.number);
         match header.kind {
             Kind::Frame => {
@@ -188,7 +188,7 @@ impl Stream {
     /// Notes an answer; true when it is to a question that was taken back: they are answered in their order.
     fn settle(&mut self, chunk: u32) -> Result<bool, WireError> {
         let asked =
-            self.chunks.get_mut(&chunk).ok_or(WireError::Protocol("a chunk that nobody asked for"))?;
+            self.chunks.get_mut(&chunk).ok_or(WireError::Protocol("a chunk that was not requested"))?;
         let was_cancelled = asked.cancelled > 0;
         (asked.times, asked.cancelled) = (asked.times - 1, asked.cancelled.saturating_sub(1));
         if asked.times == 0 {

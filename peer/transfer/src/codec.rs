@@ -130,7 +130,7 @@ pub enum WireError {
     Protocol(&'static str),
     #[error("the other side speaks version {0} of the piece protocol, this one version {PROTOCOL_VERSION}")]
     Version(u32),
-    #[error("the other side took nothing for too long")]
+    #[error("timed out while sending to the other side")]
     Stalled,
 }
 
@@ -211,7 +211,7 @@ pub(crate) fn encode_numbers_for(caller: Caller, numbers: &[u32]) -> Vec<u8> {
 /// The caller and the chunks of a GetFor.
 pub(crate) fn numbers_for(payload: &[u8]) -> Result<(Option<Caller>, Vec<u32>), WireError> {
     let (Some(raw), Some(rest)) = (payload.first_chunk::<16>(), payload.get(16..)) else {
-        return Err(WireError::Protocol("chunks asked for by nobody"));
+        return Err(WireError::Protocol("a chunk request without a caller"));
     };
     let word = u128::from_le_bytes(*raw);
     Ok((Caller::from_raw(word as u64, (word >> 64) as u64), numbers(rest)?))

@@ -155,7 +155,7 @@ fn left_to_containerd(lab: &Lab, image: &Image, tag: &str, files: &[&str]) -> Re
         let outcomes = (prepares(&node, "Lazy")?, prepares(&node, "NotTaken")?);
         ensure!(outcomes == (1, image.layers.len() as u64 - 1), "lazy, and left: {outcomes:?}");
         let log = fs::read_to_string(node.snapshotter.daemon.log())?;
-        let said = log.lines().filter(|line| line.contains("d7y does not take the layer")).count();
+        let said = log.lines().filter(|line| line.contains("d7y does not support the layer")).count();
         ensure!(said == 1, "the reason stands {said} times in the log:\n{log}");
         for file in files {
             ensure!(lazy.rootfs.join(file).exists(), "there is no {file}");
@@ -163,7 +163,7 @@ fn left_to_containerd(lab: &Lab, image: &Image, tag: &str, files: &[&str]) -> Re
         let status = d7y(lab, &node, &["image", "status", "app"])?;
         let status = String::from_utf8(status.stdout)?;
         ensure!(
-            status.contains("(NotTaken): ") && status.contains("d7y does not take the layer"),
+            status.contains("(NotTaken): ") && status.contains("d7y does not support the layer"),
             "{status}"
         );
         is_as_without_d7y(client, &node, &wanted, &lazy)?;

@@ -149,10 +149,10 @@ impl FetchLoop {
                 tracing::warn!(%address, peer, layer = %task, number = piece, left = is_left, "a parent sent a chunk that fails its digest");
             }
             Fault::Hangs => {
-                tracing::warn!(%address, "a parent does not answer and is left alone for a while")
+                tracing::warn!(%address, "a parent does not respond and is not used for a while")
             }
             Fault::SuppliesNothing(task) => {
-                tracing::warn!(layer = %task, %address, "a parent brings nothing from the origin");
+                tracing::warn!(layer = %task, %address, "a parent makes no progress in reading the origin");
             }
         }
     }

@@ -27,7 +27,7 @@ impl FetchLoop {
         let (layer, commands) = (layer.clone(), self.commands.clone());
         self.context.workers.take(true, move || match layer.spans() {
             Ok(table) => drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table(table)))),
-            Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "a layer can come from peers only"),
+            Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to load the layer's span table; origin fallback is unavailable"),
         });
     }
 
@@ -45,7 +45,7 @@ impl FetchLoop {
                 if let (false, Err(failure)) =
                     (std::mem::replace(&mut seekable.is_failing, outcome.is_err()), &outcome)
                 {
-                    tracing::warn!(layer = %task, error = failure.message, "the origin does not give a part of a layer");
+                    tracing::warn!(layer = %task, error = failure.message, "failed to read a range of a layer from the origin");
                 }
                 TaskEvent::SpanRead { read, failed, outcome }
             }
@@ -89,7 +89,7 @@ impl Reply {
         let outcome = bytes.and_then(|bytes| {
             failed.retain(|number| !self.settle_chunk(*number, read.span.range.offset, &bytes));
             let (blob, offset) = (self.table.blobs[usize::from(read.span.blob)], read.span.range.offset);
-            let problem = || format!("blob {blob} has other bytes after {offset} than the image's metadata says; push the image again");
+            let problem = || format!("blob {blob} does not match the image's metadata after byte {offset}; push the image again");
             if failed.is_empty() { Ok(()) } else { Err(OpenFailure::new(FailureCode::BadReply, problem())) }
         });
         let _ = self

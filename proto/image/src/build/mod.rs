@@ -162,21 +162,21 @@ pub enum BuildError {
     Size { expected: u64 },
     #[error("the layer ended after {found} of {expected} bytes; fetch it again")]
     Truncated { expected: u64, found: u64 },
-    #[error("d7y does not take the layer: {0}")]
+    #[error("d7y does not support the layer: {0}")]
     Limit(Limit),
-    #[error("d7y does not take the layer: it does not decompress; rebuild the image")]
+    #[error("d7y does not support the layer: it does not decompress; rebuild the image")]
     Decompress(#[source] std::io::Error),
-    #[error("d7y does not take the layer: its tar cannot be read at byte {offset}; rebuild the image")]
+    #[error("d7y does not support the layer: its tar cannot be read at byte {offset}; rebuild the image")]
     Tar {
         offset: u64,
         #[source]
         source: TarError,
     },
-    #[error("d7y does not take the layer: {0}")]
+    #[error("d7y does not support the layer: {0}")]
     Layer(LayerError),
-    #[error("d7y does not take the layer: {0}")]
+    #[error("d7y does not support the layer: {0}")]
     Metadata(&'static str),
-    #[error("d7y does not take the layer: it cannot be described as an EROFS image")]
+    #[error("d7y does not support the layer: it cannot be described as an EROFS image")]
     Bootstrap(#[from] WriteError),
     #[error("the layer's bytes could not be read")]
     Read(#[source] std::io::Error),
@@ -184,9 +184,9 @@ pub enum BuildError {
     Sink(#[source] std::io::Error),
     #[error("a chunk could not be compressed")]
     Compress(#[source] std::io::Error),
-    #[error("no thread could be started for it")]
+    #[error("failed to start a thread for the layer builder")]
     Threads(#[source] std::io::Error),
-    #[error("the build options make no sense: {0}")]
+    #[error("invalid build options: {0}")]
     Options(&'static str),
 }
 
@@ -198,7 +198,7 @@ impl BuildError {
             Self::Limit(why) => why.to_string(),
             Self::Layer(why) => why.to_string(),
             Self::DigestMismatch { .. } => {
-                "its table of contents has another digest than its manifest says".into()
+                "its table of contents does not match the digest in its manifest".into()
             }
             _ => "its table of contents cannot be read".into(),
         }

@@ -51,7 +51,7 @@ pub fn describe_layer(mut blob: impl Read + Seek, options: &BuildOptions) -> Res
         Format::Erofs
     } else if !begins_as_tar(&head) {
         return Err(BuildError::Metadata(
-            "it is neither a tar or EROFS image (plain, gzip or zstd) nor a Nydus bootstrap",
+            "it is not a tar, an EROFS image (plain, gzip or zstd) or a Nydus bootstrap",
         ));
     } else if head.strip_prefix(b"./").unwrap_or(&head).starts_with(b"image")
         && rafs::unwrap(&layer, read, options).is_ok()

@@ -71,7 +71,7 @@ fn what_is_no_layer_is_refused_with_a_sentence() {
         (deep, "too many to list"),
         (kept("none"), "No such file"),
         (kept(""), "not a regular file"),
-        (kept("README.md"), "it is neither a tar or EROFS image"),
+        (kept("README.md"), "it is not a tar, an EROFS image"),
         (kept("encrypted.boot"), "encrypted"),
     ] {
         let ended = image("tree", &file);
