@@ -59,7 +59,7 @@ first-cluster() {
     'd7y login') enter_with_password "$FIRST" ;;
     'd7y preheat '*)
         push_image app:1.2 '[]'
-        enter "$FIRST"
+        enter "$FIRST" ' 2/2 '
         before=$(cluster served app)
         has "^$(sha256sum <images/app:1.2/data | cut -c-64) " \
             cluster on "$NODE" nerdctl --snapshotter d7y run --rm registry.test/app:1.2 sha256sum /data
