@@ -401,12 +401,13 @@ impl Staging {
     /// is cut off: offsets are running sums, and a byte left there could lie where the index says zeros.
     pub(crate) fn settle(&self, index: &LayerIndex, sealed: &[u8], boot: &str) -> Result<(), StoreError> {
         let path = || StoreError::io(&self.directory);
-        let pieces = self.pieces.lock();
-        let pairs = pieces.chunks.iter().zip(&index.chunks);
-        let same = pairs.take_while(|(staged, wanted)| staged == wanted).count();
-        if let Some(first) = pieces.chunks.get(same) {
-            self.cut(first).map_err(path())?;
-        }
+        let same = {
+            let pieces = self.pieces.lock();
+            pieces.chunks.iter().zip(&index.chunks).take_while(|(staged, wanted)| staged == wanted).count()
+        };
+        // They leave the list too: the device is about to have holes in their place, which a reader would take for them.
+        self.truncate(same as u32)?;
+        let _pieces = self.pieces.lock();
         let create = |name: &str| {
             let path = self.directory.join(name);
             OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)

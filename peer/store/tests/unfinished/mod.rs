@@ -196,5 +196,6 @@ fn device_version_changes_only_when_a_piece_is_replaced() {
         }
         let layer = store.commit(&staging, &file.index, &file.sealed).unwrap();
         assert_eq!(layer.device_version() == first, is_same, "{case}");
+        assert_eq!(staging.len(), layer.readable().count(), "{case}: pieces that are still listed");
     }
 }
