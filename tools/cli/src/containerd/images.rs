@@ -136,7 +136,7 @@ impl Image {
     }
 
     /// The setting may leave out `docker.io/`, or have both a tag and a digest.
-    fn is_sandbox(&self, settings: &CriSettings) -> bool {
+    pub fn is_sandbox(&self, settings: &CriSettings) -> bool {
         let wanted = &settings.sandbox_image;
         let suffix = wanted.find('@').map_or_else(|| format!("/{wanted}"), |at| wanted[at..].to_owned());
         self.names().any(|name| name == wanted || name.ends_with(&suffix))

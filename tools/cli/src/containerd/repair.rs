@@ -34,7 +34,10 @@ pub async fn all(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
 pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
     let (images, mut changes) = (affected(api).await?, Vec::new());
     let (target, system) = (&settings.snapshotter, images::of_system_pods(api).await?);
-    for image in images::stranded(api, &images, settings).await? {
+    let mut stranded = images::stranded(api, &images, settings).await?;
+    // No pod can start until the sandbox image is copied.
+    stranded.sort_by_key(|image| !image.is_sandbox(settings));
+    for image in stranded {
         let source = image.snapshotters.iter().find(|name| *name != target);
         let Some(source) = source.filter(|_| image.must_stay(settings, &system)) else { continue };
         let name = image.name();
