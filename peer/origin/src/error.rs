@@ -163,6 +163,7 @@ impl OriginError {
         match self {
             Self::Connect { .. }
             | Self::Timeout { .. }
+            | Self::Truncated { .. }
             | Self::RateLimited { .. }
             | Self::FileRateLimited { .. } => true,
             Self::Refused { status, .. } => {
