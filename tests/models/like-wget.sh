@@ -24,13 +24,14 @@ echo '<a href="../">up</a> <a href="slash/">a</a> <a href="v1.2">b</a> <a href="
 at one get -r "$HTTP/mixed/" -o got
 diff -r -x index.html www/mixed got; rm -r got
 
-# A link's query is sent, as with wget. Two queries for one name are two files, which cannot both have that name.
+# A link's query is sent, as with wget. Two queries for one name are two files, which keep their queries in their names.
 echo '<a href="?C=N">name</a> <a href="?C=S">size</a> <a href="weights?Signature=good#top">a</a>' >www/signed/index.html
 at one get -r "$HTTP/signed/?Signature=good" -o got
 is "$(find got -type f)" = got/weights; cmp got/weights www/signed/weights; rm -r got
 random www/twice/get 3
-echo '<a href="get?id=1">a</a> <a href="get?id=2">b</a>' >www/twice/index.html
-refused 'two files' at one get -r "$HTTP/twice/" -o got
+echo '<a href="get">a</a> <a href="get?id=1">b</a> <a href="get?id=2">c</a>' >www/twice/index.html
+at one get -r "$HTTP/twice/" -o got
+is "$(find got -type f | sort | xargs)" = 'got/get got/get?id=1 got/get?id=2'; rm -r got
 
 # The usual redirect to HTTPS keeps the caller's headers, as with wget.
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.crt 2>/dev/null

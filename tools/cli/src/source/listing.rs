@@ -49,11 +49,24 @@ pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSe
             reading.push_back(site.follow(link, path, &top));
         }
         match reading.next().await.transpose()? {
-            None => return Ok(files),
+            None => return Ok(with_distinct_names(files)),
             Some(Entry::File(file)) => files.push(file),
             Some(Entry::Directory(next)) => page = Some(next),
         }
     }
+}
+
+/// Files whose links differ only in the query keep it in their names, as with wget.
+fn with_distinct_names(mut files: Vec<Found>) -> Vec<Found> {
+    let mut paths = BTreeSet::new();
+    let shared: BTreeSet<_> =
+        files.iter().filter(|file| !paths.insert(&file.path)).map(|file| file.path.clone()).collect();
+    for file in files.iter_mut().filter(|file| shared.contains(&file.path)) {
+        if let Some(query) = Url::parse(&file.name).ok().as_ref().and_then(Url::query) {
+            file.path.as_mut_os_string().push(format!("?{}", query.replace('/', "%2F")));
+        }
+    }
+    files
 }
 
 struct Site<'a> {
