@@ -27,7 +27,7 @@ pub struct Args {
     /// The manager's address; prefix it with http:// if it has no TLS. Default: that of the last login, or else 127.0.0.1:8080
     #[arg(value_name = "HOST:PORT", env = "D7Y_MANAGER")]
     manager: Option<String>,
-    /// User name. The first user is root, whose password `d7y setup` or the manager's first start printed
+    /// User name. The first user is root, whose password is in the log of the manager's first start
     #[arg(long, value_name = "NAME", default_value = "root")]
     username: String,
     /// Read the password from standard input instead of asking for it

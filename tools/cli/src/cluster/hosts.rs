@@ -66,8 +66,9 @@ pub fn make_token(args: &TokenArgs) -> Result<ExitCode> {
         TokenRequest { roles: args.role.clone(), name: args.name.clone(), uses: args.uses, life_ms };
     let made = args.at.ask(async |client| client.make_token(request).await)?;
     let (id, uses, until) = (made.id, made.uses_left, time(made.expires_ms));
+    let hosts = if uses == 1 { "host" } else { "hosts" };
     eprintln!(
-        "Token {id} is valid for {uses} host(s) until {until}, and is shown only once. On each host, run:"
+        "Token {id} is valid for {uses} {hosts} until {until}, and is shown only once. On each host, run:"
     );
     eprintln!("  d7y setup {} --manager THIS-HOST --token TOKEN", made.roles.join(" "));
     println!("{}", made.token);

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::Places;
 use super::image::{Status, share};
-use super::table::{Table, amount, percent, short};
+use super::table::{Table, amount, counted, percent, short};
 use crate::image_name::Known;
 use crate::names::Names;
 
@@ -102,13 +102,14 @@ fn head(peer: &StatusView) -> String {
     let store = &peer.store;
     let used = store.kept_bytes as f64 / store.limit_bytes.max(1) as f64;
     format!(
-        "{}  scheduler {scheduler}, {seeds} seeds and {nodes} nodes to fetch from\ncache  {} of {} ({}) in {} layers, {} \
-         evicted\n",
+        "{}  scheduler {scheduler}, {} and {} to fetch from\ncache  {} of {} ({}) in {}, {} evicted\n",
         peer.peer_id,
+        counted(seeds, "seed"),
+        counted(nodes, "node"),
         amount(store.kept_bytes),
         amount(store.limit_bytes),
         percent(used),
-        peer.layers.len(),
+        counted(peer.layers.len(), "layer"),
         store.evicted_layers
     )
 }

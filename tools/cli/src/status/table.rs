@@ -35,6 +35,11 @@ pub fn amount(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().si().to_string()
 }
 
+/// A number and a noun whose plural ends in s.
+pub fn counted(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 pub fn percent(share: f64) -> String {
     // 99.9 % is not all of it.
     format!("{} %", (share * 100.0).floor())
