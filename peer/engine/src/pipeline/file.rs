@@ -13,11 +13,11 @@ use super::workers::Workers;
 
 /// Call [`Self::flush`] before the staging files are used in any other way.
 pub struct FilePieces {
-    writer: Arc<Writer>,
+    writer: Arc<Appender>,
     steps: Ordered<(), StoreError>,
 }
 
-struct Writer {
+struct Appender {
     store: Arc<Store>,
     staging: Arc<Staging>,
     written: Box<dyn Fn(u32) + Send + Sync>,
@@ -34,7 +34,7 @@ impl FilePieces {
         let panicked =
             || StoreError::Io { path: "staging".into(), source: io::Error::other("a worker panicked") };
         Self {
-            writer: Arc::new(Writer { store, staging, written: Box::new(written) }),
+            writer: Arc::new(Appender { store, staging, written: Box::new(written) }),
             steps: Ordered::new(workers, panicked),
         }
     }
@@ -56,7 +56,7 @@ impl FilePieces {
     }
 }
 
-impl Writer {
+impl Appender {
     /// A piece of zeros has no hash.
     fn append(&self, data: &[u8], hash: Option<ChunkHash>) -> Result<(), StoreError> {
         let Self { store, staging, written } = self;

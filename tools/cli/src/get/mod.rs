@@ -201,7 +201,7 @@ impl<'a> Getter<'a> {
         );
         let files = self.source.choose(&self.args.choice, &self.config).await?;
         if let Some(checksums) = &self.checksums {
-            checksums.require_all(&files, &self.args.choice)?;
+            self.args.choice.require_listed(checksums, &files)?;
         }
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
             bail!("there are {} files, and --max-files allows {most}", files.len());

@@ -10,6 +10,7 @@ use globset::Glob;
 use http::{HeaderName, HeaderValue};
 
 use super::checksums::Checksums;
+use super::found::Found;
 use super::hub::HubFlags;
 use super::typed;
 use crate::node_peer::NodePeer;
@@ -100,6 +101,11 @@ pub struct Storage {
 }
 
 impl Choice {
+    /// Fails if `checksums` has a line for none of the `files`. With `--include` or `--exclude` that is intended.
+    pub fn require_listed(&self, checksums: &Checksums, files: &[Found]) -> Result<()> {
+        if self.include.is_empty() && self.exclude.is_empty() { checksums.require_all(files) } else { Ok(()) }
+    }
+
     pub fn checksums(&self) -> Result<Option<Checksums>> {
         self.checksums.as_deref().map(|path| Checksums::parse(&typed::read(path)?)).transpose()
     }

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use d7y_types::Sha256Digest;
 
-use super::args::Choice;
 use super::found::{Found, below};
 use super::typed;
 
@@ -49,11 +48,8 @@ impl Checksums {
         digest.copied().with_context(|| format!("--checksums has no line for {}", path.display()))
     }
 
-    /// Fails, as `sha256sum -c` does, if a line is for none of the `files`. With `--include` or `--exclude` that is intended.
-    pub fn require_all(&self, files: &[Found], choice: &Choice) -> Result<()> {
-        if !choice.include.is_empty() || !choice.exclude.is_empty() {
-            return Ok(());
-        }
+    /// Fails, as `sha256sum -c` does, if a line is for none of the `files`.
+    pub fn require_all(&self, files: &[Found]) -> Result<()> {
         let listed: HashSet<&Path> = files.iter().map(|file| file.path.as_path()).collect();
         let is_listed = |path: &Path| {
             let trimmed = below(OsStr::from_bytes(path.as_os_str().as_bytes().trim_ascii()));

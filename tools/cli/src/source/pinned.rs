@@ -24,7 +24,7 @@ pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config)
         None => {
             let files = source.choose(choice, config).await?;
             if let Some(checksums) = &checksums {
-                checksums.require_all(&files, choice)?;
+                choice.require_listed(checksums, &files)?;
             }
             files
         }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{files, programs};
+use super::files;
 use crate::{packages, run, setup};
 
 const PROFILE: &str = "shipped";
@@ -135,12 +135,38 @@ impl Architecture {
         files::output(&mut link).context("failed to link a trial program")?;
         let mut readelf = self.binutil("readelf")?;
         let text = files::output(readelf.args(["--wide", "--dynamic"]).arg(&program).env("LC_ALL", "C"))?;
-        programs::check_search_path(&text)
+        check_search_path(&text)
             .with_context(|| format!("cannot ship programs that {} links", gcc.display()))?;
         Ok(flag)
     }
 
     fn rust_target(self) -> String {
         format!("{}-unknown-linux-gnu", self.machine())
+    }
+}
+
+/// Fails if readelf shows a library search path. The daemons run as root, and must not load libraries from the builder's directories.
+pub fn check_search_path(readelf: &str) -> Result<()> {
+    match readelf.lines().find_map(|line| line.split_once("(RPATH)").or(line.split_once("(RUNPATH)"))) {
+        Some((_, path)) => bail!("the linker has added a library search path ({})", path.trim()),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn library_search_paths_are_rejected() {
+        let needed = " 0x01 (NEEDED)   Shared library: [libc.so.6]\n";
+        assert!(check_search_path(needed).is_ok());
+        for line in [
+            " 0x0f (RPATH)   Library rpath: [/home/a/lib]",
+            " 0x1d (RUNPATH)   Library runpath: [/home/a/lib]",
+        ] {
+            let error = check_search_path(&format!("{needed}{line}\n")).unwrap_err();
+            assert!(error.to_string().contains("/home/a/lib"), "{error}");
+        }
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::architecture::Architecture;
+use super::architecture::{Architecture, check_search_path};
 use super::files;
 use crate::{run, sbom};
 
@@ -107,14 +107,6 @@ impl Programs {
     }
 }
 
-/// Fails if readelf shows a library search path. The daemons run as root, and must not load libraries from the builder's directories.
-pub fn check_search_path(readelf: &str) -> Result<()> {
-    match readelf.lines().find_map(|line| line.split_once("(RPATH)").or(line.split_once("(RUNPATH)"))) {
-        Some((_, path)) => bail!("the linker has added a library search path ({})", path.trim()),
-        None => Ok(()),
-    }
-}
-
 /// Finds the highest version among readelf's lines such as `0x0010: Name: GLIBC_2.2.5 Flags: none`.
 fn newest_glibc(readelf: &str) -> Option<(u32, u32)> {
     let versions = readelf.split("Name: GLIBC_").skip(1).filter_map(|rest| {
@@ -134,18 +126,5 @@ mod tests {
             "Name: GCC_4.2.0 Flags\nName: GLIBC_2.9 Flags\nName: GLIBC_2.28 Flags\nName: GLIBC_2.3.4 Flags";
         assert_eq!(newest_glibc(text), Some((2, 28)));
         assert_eq!(newest_glibc("There is no dynamic section in this file."), None);
-    }
-
-    #[test]
-    fn library_search_paths_are_rejected() {
-        let needed = " 0x01 (NEEDED)   Shared library: [libc.so.6]\n";
-        assert!(check_search_path(needed).is_ok());
-        for line in [
-            " 0x0f (RPATH)   Library rpath: [/home/a/lib]",
-            " 0x1d (RUNPATH)   Library runpath: [/home/a/lib]",
-        ] {
-            let error = check_search_path(&format!("{needed}{line}\n")).unwrap_err();
-            assert!(error.to_string().contains("/home/a/lib"), "{error}");
-        }
     }
 }
