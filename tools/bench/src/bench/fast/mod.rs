@@ -2,6 +2,7 @@
 //!
 //! Each round has a new cluster, and measures the baseline and d7y one after the other. [`Recorder`] takes the times.
 
+mod chart;
 mod file;
 mod image;
 mod recorder;
@@ -9,7 +10,7 @@ mod recorder;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 
 use self::recorder::Recorder;
@@ -44,6 +45,9 @@ pub struct Options {
     /// Rate of every link for the images, in Mbit/s [default: unlimited]
     #[arg(long, requires = "image")]
     rate: Option<u32>,
+    /// Also write the ratios to this SVG file, after each round
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
 }
 
 /// The connections between the peers, and the round-trip time that is added for the nodes.
@@ -84,6 +88,10 @@ pub fn run(options: &Options) -> Result<()> {
             lab.keep_logs(image::round(&lab, reference, options, &mut recorder))?;
         }
         results.save(recorder.samples())?;
+        if let Some(path) = &options.chart {
+            let written = std::fs::write(path, chart::svg(&recorder.bars()));
+            written.with_context(|| format!("cannot write {}", path.display()))?;
+        }
     }
     println!("\n{}", recorder.table());
     println!("Medians of {} rounds. All samples are in {}", options.rounds, results.path().display());

@@ -1,6 +1,6 @@
 //! Wall time of a step, and the CPU time that it costs each daemon and the busiest of their threads.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
+use super::chart::Bar;
 use crate::bench::median;
 use crate::rig::daemon::Daemon;
 use crate::rig::usage;
@@ -99,22 +100,37 @@ impl Recorder {
             "busiest thread s/GB",
             "peak MiB",
         ]);
-        let is_first = |(at, sample): &(usize, &Sample)| {
-            self.samples[..*at]
-                .iter()
-                .all(|other| (&other.group, other.step.name) != (&sample.group, sample.step.name))
-        };
-        self.samples.iter().enumerate().filter(is_first).for_each(|(_, sample)| table.row(self.row(sample)));
+        self.first_samples().for_each(|sample| table.row(self.row(sample)));
         table
+    }
+
+    /// One bar for each step that has a baseline.
+    pub fn bars(&self) -> Vec<Bar> {
+        let bar = |first: &Sample| {
+            let Step { name, baseline, .. } = first.step;
+            let seconds = |step| self.median(first, step, |sample| sample.seconds);
+            let label = format!("{}: {name} / {}", first.group, baseline?);
+            Some(Bar { label, ratio: seconds(name) / seconds(baseline?) })
+        };
+        self.first_samples().filter_map(bar).collect()
+    }
+
+    /// The first sample of each step in each group.
+    fn first_samples(&self) -> impl Iterator<Item = &Sample> {
+        let mut seen = HashSet::new();
+        self.samples.iter().filter(move |sample| seen.insert((sample.group.clone(), sample.step.name)))
+    }
+
+    /// The median over the samples of `step` in the group of `first`.
+    fn median(&self, first: &Sample, step: &str, figure: impl Fn(&Sample) -> f64) -> f64 {
+        let samples =
+            self.samples.iter().filter(|sample| sample.group == first.group && sample.step.name == step);
+        median(samples.map(figure))
     }
 
     fn row(&self, first: &Sample) -> Vec<String> {
         let Step { name, baseline, bytes } = first.step;
-        let median = |step: &str, figure: &dyn Fn(&Sample) -> f64| {
-            let samples =
-                self.samples.iter().filter(|sample| sample.group == first.group && sample.step.name == step);
-            median(samples.map(figure))
-        };
+        let median = |step: &str, figure: &dyn Fn(&Sample) -> f64| self.median(first, step, figure);
         let (seconds, gigabytes) = (median(name, &|sample| sample.seconds), bytes as f64 / 1e9);
         let cpu = first.cpu_seconds.keys().filter_map(|daemon| {
             let spent = median(name, &|sample| sample.cpu_seconds.get(daemon).copied().unwrap_or_default());
@@ -183,5 +199,7 @@ mod tests {
             ["TLS", "get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
         );
         assert_eq!(recorder.table().to_string().lines().count(), 5);
+        let bars: Vec<_> = recorder.bars().into_iter().map(|bar| (bar.label, bar.ratio)).collect();
+        assert_eq!(bars, [("TLS: get / curl".to_owned(), 2.0)]);
     }
 }
