@@ -20,8 +20,10 @@ pub const DATE_SETTLES_AFTER: Duration = Duration::from_secs(2);
 const SETTLED_BY_OWN_CLOCK: Duration = Duration::from_secs(60);
 /// Reproducible builds give every file a date on the first day of 1970.
 const PLACEHOLDER_DATES: Duration = Duration::from_secs(24 * 3600);
-/// In a version's entity tag, separates the ETag from a hash of the path that a redirect led to.
+/// In a version's entity tag, separates the ETag from a hash of the resource that a redirect led to.
 const VIA: &str = " via ";
+/// Object stores make their ETags from a hash of at least this many hex digits.
+const HASH_DIGITS: usize = 32;
 
 /// The version of a file, and the callers that may be given one copy of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +65,7 @@ pub struct FileHead {
     status: StatusCode,
     headers: HeaderMap,
     received: SystemTime,
-    /// The final path, if there was a redirect. Validators of different resources cannot be compared (RFC 9110, section 8.8.1).
+    /// The final path and query, if there was a redirect. Validators of different resources cannot be compared (RFC 9110, section 8.8.1).
     redirected_to: Option<String>,
     is_signed: bool,
     answered_by: Option<Url>,
@@ -77,6 +79,7 @@ pub fn identify(headers: &HeaderMap, own: &FileHead, anonymous: Option<&FileHead
     let is_public = |anonymous: &FileHead| {
         own.may_be_public(headers)
             && anonymous.may_be_public(headers)
+            && own.answered_by().map(Url::host) == anonymous.answered_by().map(Url::host)
             && is_same_for_both(&version, &anonymous.version())
     };
     let sharing = match own.obstacle() {
@@ -124,9 +127,17 @@ impl FileHead {
 
     /// Notes that the request was for `asked`, and that `answered` sent this response.
     pub(crate) fn with_urls(self, asked: &Url, answered: &Url) -> Self {
+        let signature = FileRef::ignorable(answered.as_str(), &[]);
+        let is_signed = !signature.is_empty();
+        // Services add tokens of their own to an object store's signature, and its ETag identifies the bytes under any query.
+        let query = answered.query().filter(|_| !(is_signed && self.has_object_tag())).unwrap_or_default();
+        let selects = |pair: &&str| {
+            !pair.is_empty() && !signature.iter().any(|name| pair.split('=').next() == Some(name))
+        };
+        let resource = std::iter::once(answered.path()).chain(query.split('&').filter(selects));
         Self {
-            redirected_to: (asked != answered).then(|| answered.path().to_owned()),
-            is_signed: !FileRef::ignorable(answered.as_str(), &[]).is_empty(),
+            redirected_to: (asked != answered).then(|| resource.collect::<Vec<_>>().join("?")),
+            is_signed,
             answered_by: Some(answered.clone()),
             ..self
         }
@@ -218,6 +229,12 @@ impl FileHead {
         }
     }
 
+    /// True for a hash, and for Azure's `0x` and a write's timestamp. A web server's ETag, made of a date and a length, is neither.
+    fn has_object_tag(&self) -> bool {
+        let tag = text(&self.headers, ETAG).trim_start_matches('"');
+        tag.starts_with("0x") || tag.bytes().take_while(u8::is_ascii_hexdigit).count() >= HASH_DIGITS
+    }
+
     fn has_weak_tag(&self) -> bool {
         text(&self.headers, ETAG).starts_with("W/")
     }
@@ -245,7 +262,8 @@ impl FileHead {
 
 /// The validators and the length that a response states, however weak they are.
 pub(crate) fn marks_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
-    let entity_tag = text(headers, ETAG);
+    // An empty tag cannot tell two versions apart.
+    let entity_tag = Some(text(headers, ETAG)).filter(|tag| *tag != r#""""#).unwrap_or_default();
     let bytes = match meant(status, headers) {
         StatusCode::PARTIAL_CONTENT => content_range(headers).and_then(|range| range.total),
         StatusCode::RANGE_NOT_SATISFIABLE => None,

@@ -38,6 +38,8 @@ enum Redirect {
     Nowhere,
     /// To a path for each generation. All of them have the same validators.
     Release,
+    /// The same with the generation in the query.
+    ReleaseByQuery,
     /// To two servers in turn, each with its own ETag.
     Mirrors,
     Signed,
@@ -98,7 +100,7 @@ impl Model {
         Self {
             seed,
             validator: pick(random, &validators),
-            redirect: pick(random, &[Nowhere, Nowhere, Release, Mirrors, Signed]),
+            redirect: pick(random, &[Nowhere, Nowhere, Release, ReleaseByQuery, Mirrors, Signed]),
             audience: pick(
                 random,
                 &[Everyone, Everyone, EachCaller, EachCallerByVary, SignInPage, Unauthorized],
@@ -146,7 +148,9 @@ impl Model {
         if fault == Some(Fault::Change) || (is_download && self.validator == Validator::Generated) {
             self.generation += 1;
         }
-        let release = request.path().strip_prefix("/release/").map(|number| number.parse().unwrap());
+        let release =
+            ["/release/", "/release?v="].iter().find_map(|start| request.target().strip_prefix(start));
+        let release = release.map(|number| number.parse().unwrap());
         let generation = release.unwrap_or(self.generation);
         let headers = self.headers(request.path(), caller, if release.is_some() { 0 } else { generation });
         let body = self.body(caller, generation).unwrap();
@@ -167,6 +171,7 @@ impl Model {
         match self.redirect {
             Redirect::Nowhere => None,
             Redirect::Release => Some(format!("/release/{}", self.generation)),
+            Redirect::ReleaseByQuery => Some(format!("/release?v={}", self.generation)),
             Redirect::Mirrors => Some(format!("/mirror{}/file.bin", self.redirects % 2)),
             Redirect::Signed => Some(format!("/store/file.bin?Expires=1&Signature={}", self.redirects)),
         }

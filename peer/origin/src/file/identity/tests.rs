@@ -6,7 +6,8 @@ const URL: &str = "https://files.example/a";
 const NOW: &str = "Thu, 24 Dec 2026 10:00:00 GMT";
 
 /// Abbreviations in the tables. `TO url` is the target of a redirect.
-const WORDS: [(&str, &str); 6] = [
+const WORDS: [(&str, &str); 7] = [
+    ("HASH", "etag: \"0123456789abcdef0123456789abcdef-2\""),
     ("STRONG", "etag: \"1\""),
     ("WEAK", "etag: W/\"1\""),
     ("OLD", "last-modified: Mon, 01 Jun 2026 10:00:00 GMT"),
@@ -38,6 +39,7 @@ fn sharing_without_request_headers() {
         ("STRONG|NINE|cache-control: no-cache|vary: Accept-Encoding, Cookie", Cluster),
         ("NINE", Never(NoValidator)),
         ("WEAK|NINE", Never(NoValidator)),
+        ("etag: \"\"|NINE", Never(NoValidator)),
         ("OLD", Never(NoValidator)),
         ("STRONG", Never(NoLength)),
         ("SENT|NINE|last-modified: Thu, 24 Dec 2026 09:59:58 GMT", Cluster),
@@ -65,6 +67,8 @@ fn sharing_with_request_headers() {
         ("STRONG|NINE", Some("NINE"), SameHeaders),
         ("STRONG|NINE", Some("etag: \"2\"|NINE"), SameHeaders),
         ("STRONG|NINE", Some("STRONG|NINE|TO /sign-in"), SameHeaders),
+        ("STRONG|NINE|TO /f?user=a", Some("STRONG|NINE|TO /f?user=guest"), SameHeaders),
+        ("STRONG|NINE|TO https://a.example/f", Some("STRONG|NINE|TO https://guest.example/f"), SameHeaders),
         ("STRONG|NINE|vary: Authorization", Some("STRONG|NINE"), SameHeaders),
         ("STRONG|NINE", Some("STRONG|NINE|vary: Authorization"), SameHeaders),
         ("STRONG|NINE|cache-control: private", Some("STRONG|NINE"), SameHeaders),
@@ -81,7 +85,13 @@ fn sharing_with_request_headers() {
 #[test]
 fn versions_differ_when_content_may() {
     for (one, other, is_same) in [
-        ("STRONG|NINE|TO /v1?key=a", "STRONG|NINE|TO https://mirror.example/v1?key=b", true),
+        ("STRONG|NINE|TO /v1?key=a", "STRONG|NINE|TO https://mirror.example/v1?key=a", true),
+        ("STRONG|NINE|TO /f?v=1", "STRONG|NINE|TO /f?v=2", false),
+        ("HASH|NINE|TO /f?v=1", "HASH|NINE|TO /f?v=2", false),
+        ("STRONG|NINE|TO /f?Expires=1&Signature=a", "STRONG|NINE|TO /f?Expires=2&Signature=b", true),
+        ("STRONG|NINE|TO /f?v=1&Expires=1&Signature=a", "STRONG|NINE|TO /f?v=2&Expires=1&Signature=a", false),
+        ("HASH|NINE|TO /f?jwt=1&Expires=1&Signature=a", "HASH|NINE|TO /f?jwt=2&Expires=1&Signature=b", true),
+        ("etag: \"0x8D1\"|NINE|TO /f?jwt=1&sv=1&sig=a", "etag: \"0x8D1\"|NINE|TO /f?jwt=2&sv=1&sig=b", true),
         ("STRONG|NINE|TO /v1", "STRONG|NINE|TO /v2", false),
         ("OLD|NINE|TO /v1", "OLD|NINE|TO /v2", false),
         ("WEAK|OLD|NINE", "etag: W/\"2\"|OLD|NINE", false),
@@ -108,7 +118,7 @@ fn later_responses_have_to_confirm_the_version() {
         ("WEAK|OLD|NINE", "WEAK|OLD", [true, true]),
         ("WEAK|OLD|NINE", "etag: W/\"2\"|OLD|NINE", [false, false]),
         ("STRONG|NINE", "STRONG|NINE|TO /storage", [true, true]),
-        ("STRONG|NINE|TO /v1", "STRONG|NINE|TO /v1?key=b", [true, true]),
+        ("STRONG|NINE|TO /v1", "STRONG|NINE|TO /v1?key=b", [false, true]),
         ("STRONG|NINE|TO /v1", "STRONG|NINE|TO /v2", [false, true]),
         ("OLD|NINE|TO /v1", "OLD|NINE", [false, true]),
         ("NINE", "NINE", [true, true]),
