@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -16,7 +17,7 @@ const CRI_PLUGINS: [&str; 2] = ["io.containerd.grpc.v1.cri", "io.containerd.cri.
 /// `ctr` and nerdctl use this runtime without an entry in containerd's configuration.
 const DEFAULT_RUNTIME: &str = "io.containerd.kata.v2";
 /// Where Kata looks for its configuration, in this order.
-const CONFIG_DIRECTORIES: [&str; 3] = [
+pub const CONFIG_DIRECTORIES: [&str; 3] = [
     "/etc/kata-containers",
     "/usr/share/defaults/kata-containers",
     "/opt/kata/share/defaults/kata-containers",
@@ -29,6 +30,8 @@ pub struct Runtime {
     /// The snapshotter that containerd's entry selects instead of the default one.
     pub snapshotter: Option<String>,
     pub shim: Option<PathBuf>,
+    /// Whether containerd's configuration has an entry for it.
+    pub has_entry: bool,
     config: Option<PathBuf>,
 }
 
@@ -42,6 +45,14 @@ pub struct Shim {
 /// Kata's configuration file, followed by its drop-ins.
 pub struct KataConfig(Vec<(PathBuf, Document)>);
 
+/// Why Kata's configuration is unknown.
+pub enum ConfigError {
+    /// No `ConfigPath` is set, and none of the default directories has a file of this name.
+    NoDefault(&'static str),
+    Unreadable(PathBuf, io::Error),
+    Invalid(PathBuf, String),
+}
+
 /// The runtimes that the snapshotter treats as Kata's.
 pub fn runtimes(containerd: &Document, vm: &VmConfig, machine: &impl Machine) -> Vec<Runtime> {
     let describe = |name: &str, entry: Option<&Item>| {
@@ -53,7 +64,7 @@ pub fn runtimes(containerd: &Document, vm: &VmConfig, machine: &impl Machine) ->
         let (snapshotter, config) =
             (text(&["snapshotter"]), text(&["options", "ConfigPath"]).map(PathBuf::from));
         let rootfs = vm.rootfs_of(name).filter(|_| name.contains("kata"))?;
-        Some(Runtime { name: name.to_owned(), rootfs, snapshotter, shim, config })
+        Some(Runtime { name: name.to_owned(), rootfs, snapshotter, shim, has_entry: entry.is_some(), config })
     };
     let tables = CRI_PLUGINS.iter().filter_map(|plugin| {
         containerd.get(&["plugins", plugin, "containerd", "runtimes"]).and_then(Item::as_table_like)
@@ -71,14 +82,18 @@ pub fn runtimes(containerd: &Document, vm: &VmConfig, machine: &impl Machine) ->
     found
 }
 
-/// containerd runs `containerd-shim-NAME-VERSION` for `io.containerd.NAME.VERSION`.
 fn shim_of(runtime: &str, machine: &impl Machine) -> Option<PathBuf> {
     if runtime.starts_with('/') {
         return Some(runtime.into());
     }
+    machine.find_program(&shim_name(runtime))
+}
+
+/// containerd runs `containerd-shim-NAME-VERSION` for `io.containerd.NAME.VERSION`.
+pub fn shim_name(runtime: &str) -> String {
     let mut parts = runtime.rsplit('.');
-    let (version, name) = (parts.next()?, parts.next()?);
-    machine.find_program(&format!("containerd-shim-{name}-{version}"))
+    let (version, name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    format!("containerd-shim-{name}-{version}")
 }
 
 impl Shim {
@@ -98,19 +113,24 @@ impl fmt::Display for Shim {
 }
 
 impl KataConfig {
-    /// None if the main file is missing or malformed.
-    pub fn read(runtime: &Runtime, shim: Shim) -> Option<Self> {
+    pub fn read(runtime: &Runtime, shim: Shim) -> Result<Self, ConfigError> {
         let name = if shim.is_rust { "runtime-rs/configuration.toml" } else { "configuration.toml" };
         let mut defaults = CONFIG_DIRECTORIES.iter().map(|directory| Path::new(directory).join(name));
-        let main = runtime.config.clone().or_else(|| defaults.find(|path| path.is_file()))?;
+        let main = runtime.config.clone().or_else(|| defaults.find(|path| path.is_file()));
+        let main = main.ok_or(ConfigError::NoDefault(name))?;
         let drop_ins = fs::read_dir(main.with_file_name("config.d")).into_iter().flatten().flatten();
-        let mut drop_ins: Vec<_> = drop_ins.map(|entry| entry.path()).collect();
+        let mut drop_ins: Vec<_> = drop_ins.map(|entry| entry.path()).filter(|path| path.is_file()).collect();
         drop_ins.sort();
-        let parse = |path: PathBuf| {
-            let document = Document::parse(&fs::read_to_string(&path).ok()?).ok()?;
-            Some((path, document))
+        let parse = |path: PathBuf| match fs::read_to_string(&path).map(|text| Document::parse(&text)) {
+            Ok(Ok(document)) => Ok((path, document)),
+            Ok(Err(error)) => Err(ConfigError::Invalid(path, error.message().trim().replace('\n', ", "))),
+            Err(error) => Err(ConfigError::Unreadable(path, error)),
         };
-        Some(Self(std::iter::once(parse(main)?).chain(drop_ins.into_iter().filter_map(parse)).collect()))
+        std::iter::once(main).chain(drop_ins).map(parse).collect::<Result<Vec<_>, _>>().map(Self)
+    }
+
+    pub fn has_hypervisor(&self, name: &str) -> bool {
+        self.0.iter().any(|(_, document)| document.get(&["hypervisor", name]).is_some())
     }
 
     /// The effective value of a key in `[section]` or `[section.ANY]`, and the file in which to change it.

@@ -2,6 +2,8 @@
 
 mod installed;
 
+use std::io::ErrorKind;
+
 use d7y_fuse::mounts::FileBackedErofs;
 use d7y_snapshotter::config::Rootfs;
 use toml_edit::Item;
@@ -11,9 +13,10 @@ use super::kernel::Scratch;
 use super::machine::Machine;
 use super::settings::Settings;
 use crate::containerd::{Document, NAME as PLUGIN};
-use installed::{KataConfig, Runtime, Shim};
+use installed::{CONFIG_DIRECTORIES, ConfigError, KataConfig, Runtime, Shim};
 
 const RUNTIME: &str = "kata.runtime";
+const CONFIG: &str = "kata.config";
 const CONFIDENTIAL: &str = "kata.confidential";
 const EROFS: &str = "kata.erofs";
 const VIRTIO_FS: &str = "kata.virtiofs";
@@ -27,6 +30,7 @@ const DISK_SINCE: (u32, u32) = (3, 29);
 const MEMORY_UPPER_SINCE: (u32, u32) = (3, 32);
 /// With one thread, every request of a pod waits behind a read of missing data.
 const VIRTIO_FS_ARGS: [&str; 2] = ["--thread-pool-size=16", "--xattr"];
+const THREADS: &str = "--thread-pool-size";
 /// Added to `readDeadline`, in seconds, so that a failed read is reported before Kata gives up.
 const TIMEOUT_MARGIN: u64 = 60;
 
@@ -47,7 +51,7 @@ pub fn check(containerd: &Document, settings: &Settings, machine: &impl Machine)
 }
 
 fn examine(runtime: &Runtime, settings: &Settings, machine: &impl Machine) -> Vec<Check> {
-    let Runtime { name, rootfs, .. } = runtime;
+    let name = &runtime.name;
     if let Some(other) = runtime.snapshotter.as_ref().filter(|snapshotter| *snapshotter != PLUGIN) {
         return vec![Check::ok(
             RUNTIME,
@@ -55,14 +59,17 @@ fn examine(runtime: &Runtime, settings: &Settings, machine: &impl Machine) -> Ve
         )];
     }
     let Some(shim) = runtime.shim.as_deref().and_then(Shim::ask) else {
-        let detail = format!("{name} gets `rootfs: {rootfs}`, but its shim is missing or reports no version");
-        let program =
-            runtime.shim.as_ref().map_or("containerd-shim-kata-v2".into(), |path| path.to_string_lossy());
-        return vec![Check::warning(RUNTIME, detail, Mend::run(format!("{program} --version")))];
+        return vec![without_shim(runtime)];
     };
     let mut checks = vec![form(runtime, shim, settings)];
     checks.extend(host_mount(runtime, settings, machine));
-    let Some(config) = KataConfig::read(runtime, shim) else { return checks };
+    let config = match KataConfig::read(runtime, shim) {
+        Ok(config) => config,
+        Err(error) => {
+            checks.push(without_config(name, error));
+            return checks;
+        }
+    };
     let is_set = |section, key| config.get(section, key).0.and_then(Item::as_bool) == Some(true);
     if is_set("hypervisor", "confidential_guest") || is_set("runtime", "experimental_force_guest_pull") {
         let detail = format!(
@@ -70,9 +77,41 @@ fn examine(runtime: &Runtime, settings: &Settings, machine: &impl Machine) -> Ve
         );
         return vec![Check::ok(CONFIDENTIAL, detail)];
     }
-    checks.extend(virtio_fs(runtime, &config));
+    checks.extend(firecracker(runtime, &config).or_else(|| virtio_fs(runtime, &config)));
     checks.extend(timeout(name, &config, settings));
     checks
+}
+
+fn without_shim(Runtime { name, rootfs, shim, has_entry, .. }: &Runtime) -> Check {
+    if shim.is_none() && !has_entry {
+        let detail = format!(
+            "vm.runtimes lists {name}, but containerd has no runtime with that runtime_type; correct or remove the entry"
+        );
+        return Check::warning(RUNTIME, detail, Mend::run("containerd config dump | grep runtime_type"));
+    }
+    let program = shim.as_ref().map_or_else(|| installed::shim_name(name), |path| path.display().to_string());
+    let detail =
+        format!("{name} gets `rootfs: {rootfs}`, but its shim {program} is missing or reports no version");
+    Check::warning(RUNTIME, detail, Mend::run(format!("{program} --version")))
+}
+
+fn without_config(name: &str, error: ConfigError) -> Check {
+    let search = Mend::run(format!("find {} -name 'configuration*.toml'", CONFIG_DIRECTORIES.join(" ")));
+    let (cause, mend) = match error {
+        ConfigError::NoDefault(file) => (
+            format!("containerd sets no ConfigPath for it, and Kata's default directories have no {file}"),
+            search,
+        ),
+        ConfigError::Unreadable(path, error) => {
+            let mend = if error.kind() == ErrorKind::PermissionDenied { Mend::sudo() } else { search };
+            (format!("cannot read {}: {error}", path.display()), mend)
+        }
+        ConfigError::Invalid(path, why) => {
+            let path = path.display();
+            (format!("{path} is not valid TOML: {why}"), Mend::run(format!("sudoedit {path}")))
+        }
+    };
+    Check::warning(CONFIG, format!("the settings of {name} were not checked: {cause}"), mend)
 }
 
 /// Whether the shim accepts the configured form.
@@ -92,7 +131,21 @@ fn form(Runtime { name, rootfs, .. }: &Runtime, shim: Shim, settings: &Settings)
         }
         _ => {
             let mend = set_form(name, best, settings);
-            Check::failed(RUNTIME, format!("{detail}, which it does not accept as a disk"), mend)
+            Check::failed(RUNTIME, format!("{detail}, which {}", requirement(*rootfs, shim)), mend)
+        }
+    }
+}
+
+/// What a shim lacks for a disk form that it does not accept.
+fn requirement(rootfs: Rootfs, shim: Shim) -> String {
+    let since = |(major, minor): (u32, u32)| format!("{major}.{minor} or newer");
+    match (rootfs == Rootfs::Disk, shim.is_rust) {
+        (true, false) => "only runtime-rs accepts".to_owned(),
+        (false, true) => "only the Go runtime accepts".to_owned(),
+        (false, false) => format!("needs version {}", since(LAYER_DISK_SINCE)),
+        (true, true) if shim.version < DISK_SINCE => format!("needs version {}", since(DISK_SINCE)),
+        (true, true) => {
+            format!("needs version {}, or a vm.writableDiskSize above 0", since(MEMORY_UPPER_SINCE))
         }
     }
 }
@@ -124,6 +177,21 @@ fn set_form(name: &str, rootfs: Rootfs, settings: &Settings) -> Mend {
     settings.set_snapshotter(format!("vm.runtimes: [{}]", entries.collect::<Vec<_>>().join(", ")))
 }
 
+/// Firecracker has no virtio-fs, and its configuration has no `shared_fs` that would say so.
+fn firecracker(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Option<Check> {
+    (*rootfs == Rootfs::Share && config.has_hypervisor("firecracker")).then(|| {
+        let detail = format!(
+            "{name} gets `rootfs: share`, but Firecracker has no virtio-fs; use another snapshotter, or try a disk form (untested)"
+        );
+        let mend = Mend::Set {
+            line: "snapshotter = \"devmapper\"".to_owned(),
+            file: format!("containerd's entry for {name}"),
+            then: "systemctl restart containerd".to_owned(),
+        };
+        Check::warning(VIRTIO_FS, detail, mend)
+    })
+}
+
 fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Option<Check> {
     let (shared_fs, file) = config.get("hypervisor", "shared_fs");
     match (rootfs, shared_fs.and_then(Item::as_str)?) {
@@ -147,23 +215,42 @@ fn virtio_fs(Runtime { name, rootfs, .. }: &Runtime, config: &KataConfig) -> Opt
                 Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
             ));
         }
+        (Rootfs::Share, "virtio-fs-nydus") => {
+            let detail = format!(
+                "{name} gets `rootfs: share` through nydusd, which is untested with d7y; use virtiofsd, in virtio_fs_daemon too"
+            );
+            return Some(Check::warning(
+                VIRTIO_FS,
+                detail,
+                Mend::set("shared_fs = \"virtio-fs\"", file, APPLY),
+            ));
+        }
         (Rootfs::Share, "virtio-fs") => {}
         _ => return None,
     }
+    virtiofsd_arguments(name, config)
+}
+
+fn virtiofsd_arguments(name: &str, config: &KataConfig) -> Option<Check> {
     let (args, file) = config.get("hypervisor", "virtio_fs_extra_args");
     let args = args.and_then(Item::as_array).into_iter().flatten();
-    let mut args: Vec<_> = args.filter_map(|arg| arg.as_str()).collect();
-    let threads = |arg: &str| arg.strip_prefix("--thread-pool-size=")?.parse::<u32>().ok();
+    let mut args: Vec<_> = args.filter_map(|arg| arg.as_str()).map(str::to_owned).collect();
+    // virtiofsd also takes the number as a separate argument.
+    if let Some(at) = args.windows(2).position(|pair| pair[0] == THREADS) {
+        let count = args.remove(at + 1);
+        args[at] = format!("{THREADS}={count}");
+    }
+    let threads = |arg: &str| arg.strip_prefix(THREADS)?.strip_prefix('=')?.parse::<u32>().ok();
     let has_threads = args.iter().any(|arg| threads(arg).is_some_and(|threads| threads > 1));
-    let has_xattrs = args.iter().any(|arg| ["--xattr", "xattr"].contains(arg));
+    let has_xattrs = args.iter().any(|arg| ["--xattr", "xattr"].contains(&arg.as_str()));
     let mut problems = Vec::new();
     if !has_threads {
         args.retain(|arg| threads(arg).is_none());
-        args.push(VIRTIO_FS_ARGS[0]);
+        args.push(VIRTIO_FS_ARGS[0].to_owned());
         problems.push("has one thread, so all requests wait behind a read of missing data");
     }
     if !has_xattrs {
-        args.push(VIRTIO_FS_ARGS[1]);
+        args.push(VIRTIO_FS_ARGS[1].to_owned());
         problems.push("hides extended attributes, including file capabilities");
     }
     let detail = format!("the virtiofsd of {name} {}", problems.join(", and "));

@@ -116,9 +116,103 @@ pub const ROWS: &[Row] = &[
             node.snapshotter["vm"] =
                 json!({"runtimes": [{"name": "io.containerd.kata.v2", "rootfs": "share"}]})
         },
-        bad: &[("kata.runtime", Warning, "containerd-shim-kata-v2 --version")],
+        bad: &[("kata.runtime", Warning, "containerd config dump | grep runtime_type")],
+    },
+    Row {
+        what: "containerd has a runtime whose shim is missing",
+        broken: |node, _| {
+            node.containerd_config += &format!(
+                "\n[plugins.'io.containerd.cri.v1.runtime'.containerd.runtimes.kata-qemu]\nruntime_type = '{NAME}'\n"
+            );
+        },
+        bad: &[("kata.runtime", Warning, "containerd-shim-kata-qemu-v2 --version")],
+    },
+    Row {
+        what: "Kata's configuration is missing",
+        broken: |node, _| {
+            install(node, "Rust", "4.1.0", TUNED, None);
+            fs::remove_file(node.at("kata.toml")).unwrap();
+        },
+        bad: &[(
+            "kata.config",
+            Warning,
+            "find /etc/kata-containers /usr/share/defaults/kata-containers /opt/kata/share/defaults/kata-containers -name 'configuration*.toml'",
+        )],
+    },
+    Row {
+        what: "Kata's configuration is not TOML",
+        broken: |node, _| install(node, "Rust", "4.1.0", "[hypervisor.qemu\n", None),
+        bad: &[("kata.config", Warning, "sudoedit DIR/kata.toml")],
+    },
+    Row {
+        what: "a drop-in is not TOML",
+        broken: |node, _| {
+            install(node, "Rust", "4.1.0", TUNED, None);
+            fs::create_dir(node.at("config.d")).unwrap();
+            fs::write(node.at("config.d/10.toml"), "shared_fs =\n").unwrap();
+        },
+        bad: &[("kata.config", Warning, "sudoedit DIR/config.d/10.toml")],
+    },
+    Row {
+        what: "Firecracker gets share",
+        broken: |node, _| install(node, "Golang", "4.1.0", "[hypervisor.firecracker]\n", None),
+        bad: &[(
+            "kata.virtiofs",
+            Warning,
+            "set `snapshotter = \"devmapper\"` in containerd's entry for io.containerd.kata-qemu.v2; systemctl restart containerd",
+        )],
+    },
+    Row {
+        what: "nydusd replaces virtiofsd",
+        broken: |node, _| {
+            install(node, "Rust", "4.1.0", &TUNED.replace("'virtio-fs'", "'virtio-fs-nydus'"), None)
+        },
+        bad: &[(
+            "kata.virtiofs",
+            Warning,
+            "set `shared_fs = \"virtio-fs\"` in DIR/kata.toml; new pods use it",
+        )],
+    },
+    Row {
+        what: "16 threads as a separate argument",
+        broken: |node, _| install(node, "Rust", "4.1.0", &TUNED.replace("size=16", "size', '16"), None),
+        bad: &[],
+    },
+    Row {
+        what: "one thread as a separate argument",
+        broken: |node, _| install(node, "Rust", "4.1.0", &TUNED.replace("size=16", "size', '1"), None),
+        bad: &[(
+            "kata.virtiofs",
+            Warning,
+            "set `virtio_fs_extra_args = [\"--xattr\", \"--thread-pool-size=16\"]` in DIR/kata.toml; new pods use it",
+        )],
     },
 ];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kata_refused_form_names_its_cause() {
+    let site = Site::start().await;
+    for (language, version, rootfs, size, expected) in [
+        ("Golang", "4.1.0", "disk", "10GiB", "which only runtime-rs accepts"),
+        ("Rust", "4.1.0", "layerDisk", "10GiB", "which only the Go runtime accepts"),
+        ("Golang", "3.22.0", "layerDisk", "10GiB", "which needs version 3.23 or newer"),
+        ("Rust", "3.28.0", "disk", "10GiB", "which needs version 3.29 or newer"),
+        (
+            "Rust",
+            "3.31.0",
+            "disk",
+            "0B",
+            "which needs version 3.32 or newer, or a vm.writableDiskSize above 0",
+        ),
+    ] {
+        let mut node = Node::well(&site);
+        install(&mut node, language, version, TUNED, Some(rootfs));
+        node.snapshotter["vm"]["writableDiskSize"] = json!(size);
+        let lines = node.examine().await.checks;
+        let line = lines.iter().find(|check| check.name == "kata.runtime").unwrap();
+        assert!(line.state == Failed && line.detail.ends_with(expected), "{line:?}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kata_lines_name_the_version_or_the_confidential_limit() {
