@@ -1,6 +1,7 @@
 //! `deploy/kata/check.sh`, with runc's shim under Kata's name. It must report that no virtual machine ran, and nothing else.
 
 use std::os::unix::fs::symlink;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use d7y_bench::rig::client::{Api, Client};
@@ -12,6 +13,20 @@ use crate::stage::{UNLIMITED, in_lab, node, push};
 use crate::tar::Tar;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kata/check.sh");
+
+#[test]
+fn check_script_checks_its_arguments_first() -> Result<()> {
+    for (arguments, code, expected) in [
+        ("--help", 0, "check.sh [--kill] RUNTIME IMAGE"),
+        ("runtime", 2, "check.sh [--kill] RUNTIME IMAGE"),
+        ("--kil image", 2, "unknown option --kil"),
+    ] {
+        let output = Command::new(SCRIPT).args(arguments.split(' ')).output()?;
+        let text = String::from_utf8_lossy(if code == 0 { &output.stdout } else { &output.stderr });
+        ensure!(output.status.code() == Some(code) && text.contains(expected), "{arguments}: {output:?}");
+    }
+    Ok(())
+}
 
 #[test]
 fn check_script_passes_all_but_the_virtual_machine() -> Result<()> {
@@ -34,6 +49,7 @@ fn check_script_passes_all_but_the_virtual_machine() -> Result<()> {
         let failed: Vec<_> = printed.lines().filter(|line| line.starts_with("FAILED")).collect();
         ensure!(failed == ["FAILED  the container runs in a virtual machine"], "{printed}{errors}");
         let passed = printed.lines().filter(|line| line.starts_with("ok")).count();
+        ensure!(printed.contains("ok      the container got `rootfs: share`"), "{printed}{errors}");
         ensure!(
             passed == 6 && printed.contains("all 3 files") && output.status.code() == Some(1),
             "{printed}{errors}"
