@@ -84,9 +84,11 @@ kill_during_reads() {
   if guest_is_reading; then was_reading=true; fi
 }
 
+# containerd reconnects some time after the snapshotter is back.
 has_restarted() {
   local pid deadline=$((SECONDS + 30))
-  until pid=$(snapshotter_pid) && [ "$pid" != "$old_pid" ] && scrape restarted; do
+  until pid=$(snapshotter_pid) && [ "$pid" != "$old_pid" ] && scrape restarted &&
+    ctr snapshots --snapshotter d7y ls >/dev/null 2>&1; do
     [ "$SECONDS" -lt "$deadline" ] || return 1
     sleep 0.2
   done
@@ -163,7 +165,8 @@ else
   echo "info    0 reads waited for missing data, so lazy reads are not proven; use a larger image that the node does not have yet"
 fi
 
-"${run[@]}" "$image" "check-$$-host" sh -c "$report" >"$work/host" </dev/null
+"${run[@]}" "$image" "check-$$-host" sh -c "$report" >"$work/host" </dev/null ||
+  stop "the container for the comparison failed under runc; see the error above"
 boot=$(lines guest boot) own=$(cat /proc/sys/kernel/random/boot_id)
 check "the container runs in a virtual machine" [ "${boot:-$own}" != "$own" ]
 check "all $(lines host sum | wc -l) files equal those under runc" files_are_equal
