@@ -253,7 +253,7 @@ async function outliveFaults() {
   await see(/^Live$/);
   await rig("kill the seed");
   await see("Start d7y-peer with role: seed");
-  await see(/for [\d.]+ MB from origins/);
+  await see(/[\d.]+ MB read from origins/);
   await see(/offline since 2/);
   await judge("no-seed");
   await follow("Peers");
