@@ -203,6 +203,7 @@ async fn headers_withheld_after_a_redirect_are_named_as_the_cause() {
     let other = Scripted::start(|request| match request.path() {
         "/file" => request.file("ETag: \"1\"", &body(1)),
         "/page" => Message::new("200\nContent-Type: text/html", "<html>sign in</html>"),
+        "/json" => Message::new("200\nContent-Type: application/json; charset=utf-8", r#"{"error":"login"}"#),
         status => Message::new(&status[1..], ""),
     });
     let other = other.await;
@@ -219,6 +220,9 @@ async fn headers_withheld_after_a_redirect_are_named_as_the_cause() {
         ("page -H 'X-Api-Key: a' -e none.sock", false),
         ("page?Expires=1\\&Signature=a -H 'X-Api-Key: a'", true),
         ("page", true),
+        ("json -H 'X-Api-Key: a'", false),
+        ("json -H 'X-Api-Key: a' -e none.sock", false),
+        ("json -H 'Authorization: a'", true),
         ("file -H 'X-Api-Key: a'", true),
     ] {
         let (got, said) = get(&site, "node", &format!("http://{}/{args}", origin.address)).await;

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use http::header::{
-    ACCEPT, ACCEPT_LANGUAGE, AUTHORIZATION, CONTENT_RANGE, COOKIE, LOCATION, RANGE, USER_AGENT,
+    ACCEPT, ACCEPT_LANGUAGE, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION, RANGE, USER_AGENT,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
@@ -196,16 +196,16 @@ impl FileClient {
         self.headers.keys().filter(move |name| speaker != Speaker::Registry && !HARMLESS.contains(name))
     }
 
-    /// Refuses an HTML page from a host to which curl would have sent more headers. A signed URL needs none.
+    /// Refuses HTML or JSON from a host to which curl would have sent more headers. A signed URL needs none.
     fn unless_sign_in_page(&self, reply: FileReply) -> Result<FileReply, OriginError> {
         let differs_from_curl = self.withheld(reply.speaker).any(|name| !LOGINS.contains(name));
         if differs_from_curl
             && reply.status.is_success()
-            && reply.head.is_html()
+            && (reply.head.is_html() || reply.is_json())
             && !is_signed(reply.url.as_str())
         {
             let problem = format!(
-                "{WITHHELD}, and it sent an HTML page that may be a sign-in page; if you trust this host, give its URL instead"
+                "{WITHHELD}, and it sent HTML or JSON that may be a sign-in page or an error; if you trust this host, give its URL instead"
             );
             return Err(TreeFault::Denied.at(&reply.host, problem));
         }
@@ -325,6 +325,12 @@ impl Part {
 }
 
 impl FileReply {
+    fn is_json(&self) -> bool {
+        let kind = self.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let kind = kind.and_then(|kind| kind.split(';').next());
+        kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
+    }
+
     /// True when a range was refused that begins at this byte, and nothing says that the file ends elsewhere.
     pub fn ends_at(&self, position: u64) -> bool {
         let said = self.headers.get(CONTENT_RANGE).and_then(|value| value.to_str().ok());
