@@ -201,9 +201,9 @@ impl OriginError {
 impl RedirectFault {
     fn answer(self) -> Answer {
         match self {
-            Self::TooMany => Answer::RedirectLoop,
+            Self::TooMany | Self::FileLimit(_) => Answer::RedirectLoop,
             Self::Downgrade => Answer::RedirectDowngrade,
-            Self::Location => Answer::RedirectNowhere,
+            Self::Location | Self::Credentials => Answer::RedirectNowhere,
         }
     }
 }

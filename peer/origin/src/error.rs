@@ -74,7 +74,7 @@ pub enum OriginError {
     TooLong { host: String, expected: u64 },
     #[error("{host} timed out while d7y waited for {wait}; check its load and the network, or {}", .wait.remedy())]
     Timeout { host: String, wait: Wait },
-    #[error("{host} cannot be reached; {}", connect_remedy(.source))]
+    #[error("{host} {}", connect_problem(.source))]
     Connect {
         host: String,
         #[source]
@@ -91,7 +91,7 @@ pub enum OriginError {
          link-local address or a cloud's metadata address; to allow it, add {host} to origin.registries"
     )]
     Address { host: String, address: IpAddr },
-    #[error("{host} redirects {fault}; check its storage and proxy settings")]
+    #[error("{host} redirects {fault}; {}", .fault.remedy())]
     Redirect { host: String, fault: RedirectFault },
     #[error("{host} sent an unusable response: {fault}")]
     Protocol { host: String, fault: ProtocolFault },
@@ -122,14 +122,29 @@ pub enum OriginError {
 
 /// The innermost cause of a failed connection to the origin of a file. It selects the advice for files instead of that for registries.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct FileCause(String);
+#[error("{text}")]
+struct FileCause {
+    text: String,
+    is_invalid_response: bool,
+}
 
-fn connect_remedy(source: &Cause) -> &'static str {
-    if source.is::<FileCause>() {
-        return "check the URL and the network";
+/// True when the host answered, but the head of its response could not be parsed.
+fn is_invalid_response(source: &Cause) -> bool {
+    let first: &(dyn Error + 'static) = &**source;
+    std::iter::successors(Some(first), |&cause| cause.source()).any(|cause| {
+        cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse)
+            || cause.downcast_ref::<FileCause>().is_some_and(|cause| cause.is_invalid_response)
+    })
+}
+
+fn connect_problem(source: &Cause) -> &'static str {
+    if is_invalid_response(source) {
+        return "sent an invalid HTTP response, such as one with a folded header or too many headers";
     }
-    "check the name, the network and the registry's port (a port other than the scheme's or 5000 must be \
+    if source.is::<FileCause>() {
+        return "cannot be reached; check the URL and the network";
+    }
+    "cannot be reached; check the name, the network and the registry's port (a port other than the scheme's or 5000 must be \
      configured on nodes and seeds: `host: name:port` under origin.registries)"
 }
 
@@ -146,7 +161,8 @@ impl OriginError {
         if let Self::Connect { source, .. } | Self::Tls { source, .. } = &mut self {
             let causes = std::iter::successors(Some(&**source as &dyn Error), |&cause| cause.source());
             let innermost = causes.last().map(ToString::to_string).unwrap_or_default();
-            *source = Arc::new(FileCause(innermost));
+            let cause = FileCause { text: innermost, is_invalid_response: is_invalid_response(source) };
+            *source = Arc::new(cause);
         }
         match self {
             Self::RateLimited { host, retry_after, .. } => Self::FileRateLimited { host, retry_after },
@@ -303,16 +319,32 @@ impl fmt::Display for Wait {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectFault {
     TooMany,
+    /// The URL of a file led to more redirects than this.
+    FileLimit(usize),
     /// From HTTPS to HTTP: the bytes, and with a signed URL the right to them, would be readable on the way.
     Downgrade,
-    /// No Location, or one that is not an http(s) URL without user and password.
+    /// No Location, or one that is not an http(s) URL.
     Location,
+    /// A Location with a user name or a password.
+    Credentials,
+}
+
+impl RedirectFault {
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::FileLimit(_) => "check the URL, and pass any cookie that the server needs with --header",
+            Self::Credentials => "d7y does not follow such redirects",
+            Self::TooMany | Self::Downgrade | Self::Location => "check its storage and proxy settings",
+        }
+    }
 }
 
 impl fmt::Display for RedirectFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::TooMany => "in a loop or too many times",
+            Self::FileLimit(limit) => return write!(f, "in a loop or more than {limit} times"),
+            Self::Credentials => "to a URL that contains a user name or password",
             Self::Downgrade => "from https to http",
             Self::Location => "to a missing or invalid URL",
         })

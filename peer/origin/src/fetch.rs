@@ -364,7 +364,10 @@ pub(crate) fn is_redirect(status: StatusCode) -> bool {
 pub(crate) fn location(from: &Url, headers: &HeaderMap) -> Result<Url, RedirectFault> {
     let location = headers.get(LOCATION).and_then(|value| value.to_str().ok());
     let to = location.and_then(|text| from.join(text).ok()).ok_or(RedirectFault::Location)?;
-    if !to.username().is_empty() || to.password().is_some() || !to.has_host() {
+    if !to.username().is_empty() || to.password().is_some() {
+        return Err(RedirectFault::Credentials);
+    }
+    if !to.has_host() {
         return Err(RedirectFault::Location);
     }
     match (from.scheme(), to.scheme()) {

@@ -252,7 +252,7 @@ impl FileClient {
             url = next;
         }
         let host = self.url.host_str().unwrap_or_default().to_owned();
-        Err(OriginError::Redirect { host, fault: RedirectFault::TooMany })
+        Err(OriginError::Redirect { host, fault: RedirectFault::FileLimit(MAX_REDIRECTS) })
     }
 }
 

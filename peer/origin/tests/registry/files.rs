@@ -376,7 +376,10 @@ async fn retry_after_of_a_files_origin_is_obeyed() {
 
 #[tokio::test]
 async fn errors_about_files_name_the_cause_and_no_registry() {
-    let table: [(Script, &str); 5] = [
+    let table: [(Script, &str); 8] = [
+        (|_| Reply::status(200).with("x-folded", "a\r\n b"), "sent an invalid HTTP response"),
+        (|_| Reply::redirect(302, "/file"), "more than 20 times"),
+        (|_| Reply::redirect(302, "http://me:secret@127.0.0.1:1/"), "contains a user name or password"),
         (|_| Reply::status(301).with("x-amz-bucket-region", "eu-west-1"), "in the region eu-west-1"),
         (|_| Reply::status(302), "missing or invalid URL"),
         (|it| file(it).chunked().cut(0), "at byte 0 of 100002"),
@@ -406,10 +409,10 @@ async fn errors_about_files_name_the_cause_and_no_registry() {
 #[tokio::test]
 async fn redirects_that_are_not_followed() {
     let table: [(Script, &str, usize); 4] = [
-        (|_| Reply::redirect(302, "/file"), "redirect TooMany", 21),
+        (|_| Reply::redirect(302, "/file"), "redirect FileLimit(20)", 21),
         (|_| Reply::status(302), "redirect Location", 1),
         (|_| Reply::redirect(302, "file:///etc/passwd"), "redirect Location", 1),
-        (|_| Reply::redirect(302, "http://me:secret@127.0.0.1/"), "redirect Location", 1),
+        (|_| Reply::redirect(302, "http://me:secret@127.0.0.1/"), "redirect Credentials", 1),
     ];
     for (script, expected, requests) in table {
         let server = Server::start(script).await;

@@ -71,7 +71,7 @@ async fn where_a_redirect_may_not_lead() {
         (to("ftp://storage.example/blob"), "redirect Location", 1),
         (to("file:///etc/passwd"), "redirect Location", 1),
         (to("http://"), "redirect Location", 1),
-        (to("http://user:s3cret@storage.example/"), "redirect Location", 1),
+        (to("http://user:s3cret@storage.example/"), "redirect Credentials", 1),
         (to(&format!("http://{closed}/?sig=s3cret")), "connect", 3),
         (Turn::status(304), "protocol Status(304)", 3),
     ];
