@@ -33,6 +33,16 @@ echo '<a href="get">a</a> <a href="get?id=1">b</a> <a href="get?id=2">c</a>' >ww
 at one get -r "$HTTP/twice/" -o got
 is "$(find got -type f | sort | xargs)" = 'got/get got/get?id=1 got/get?id=2'; rm -r got
 
+# Files that -r cannot find are reported.
+random www/paged/a 3; random www/paged/site/hidden 4
+echo '<a href="a">a</a> <a href="site/">site</a> <a href="?page=2">next</a>' >www/paged/index.html
+echo '<a href="../">up</a>' >www/paged/site/index.html
+at one get -r "$HTTP/paged/" -o got 2>said
+grep -q 'files may be missing: .*/paged/ links to itself' said; grep -q 'skipping .*/paged/site/' said
+is "$(find got -type f)" = got/a; rm -r got
+refused 'listed at .*/paged/site/; only HTML' at one get -r "$HTTP/paged/site/" -o got
+refused 'needs a directory' at one get -r "$HTTP/paged/a" -o got
+
 # The usual redirect to HTTPS keeps the caller's headers, as with wget.
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.crt 2>/dev/null
 cat >tls.conf <<'END'

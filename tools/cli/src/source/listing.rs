@@ -18,17 +18,34 @@ use super::found::{Found, ListingSize, file_name};
 const MOST_PAGE_BYTES: usize = 32 << 20;
 /// Each costs one or two round trips.
 const LINKS_AT_ONCE: usize = 16;
+/// The query parameters with which Apache, nginx's fancyindex and Caddy sort or format a listing.
+const SORT_PARAMETERS: [&str; 11] = ["C", "O", "F", "V", "N", "M", "S", "D", "sort", "order", "layout"];
 
 /// Does not read the directories that `exclude` matches.
 pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSet) -> Result<Vec<Found>> {
     let (url, access) = directory.request()?;
     let site = Site { origin, access };
-    let first = site.top_page(&with_slash(Url::parse(&url)?)).await?;
+    let asked = with_slash(Url::parse(&url)?);
+    let first = site.top_page(&asked).await.map_err(|error| match error.downcast_ref::<OriginError>() {
+        Some(OriginError::NoFile { .. }) => {
+            error.context(format!("cannot list {} (-r needs a directory)", without_query(&asked)))
+        }
+        _ => error,
+    })?;
     let (top, mut page) = (first.directory.clone(), Some(first));
     let (mut files, mut waiting, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     let (mut reading, mut size) = (FuturesOrdered::new(), ListingSize::default());
     loop {
-        if let Some(Page { links, .. }) = page.take() {
+        if let Some(Page { directory, links, has_more_pages }) = page.take() {
+            if has_more_pages {
+                eprintln!(
+                    "d7y: files may be missing: {directory} links to itself with a query, such as a next page, which -r does not follow"
+                );
+            } else if links.is_empty() && directory != top {
+                eprintln!(
+                    "d7y: skipping {directory}: it is empty, or its index page does not link to its files"
+                );
+            }
             for link in links {
                 let Some(path) = path_below(&top, &link) else { continue };
                 if !seen.insert((path.clone(), is_directory(&link), link.query().map(str::to_owned))) {
@@ -49,11 +66,13 @@ pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSe
             reading.push_back(site.follow(link, path, &top));
         }
         match reading.next().await.transpose()? {
-            None => return Ok(with_distinct_names(files)),
+            None => break,
             Some(Entry::File(file)) => files.push(file),
             Some(Entry::Directory(next)) => page = Some(next),
         }
     }
+    ensure!(!files.is_empty(), "no files are listed at {top}; only HTML listings are read");
+    Ok(with_distinct_names(files))
 }
 
 /// Files whose links differ only in the query keep it in their names, as with wget.
@@ -83,6 +102,8 @@ struct Page {
     directory: Url,
     /// Only those below `directory`.
     links: Vec<Url>,
+    /// It links to itself with a query that may select other files.
+    has_more_pages: bool,
 }
 
 impl Site<'_> {
@@ -135,14 +156,14 @@ impl Site<'_> {
         // Some servers also serve `page.html/`, where the page's relative links would seem to lead below it.
         let is_document = [".html", ".htm"].iter().any(|end| link.path().to_ascii_lowercase().ends_with(end));
         for url in [Some(link), (!is_document).then_some(&directory)].into_iter().flatten() {
-            let mut links = match self.html(url).await {
-                Ok(Some(html)) => Page::parse(&html, url)?.links,
+            let mut page = match self.html(url).await {
+                Ok(Some(html)) => Page::parse(&html, url)?,
                 Ok(None) | Err(OriginError::NoFile { .. }) => continue,
                 Err(error) => return Err(error.into()),
             };
-            links.retain(|link| path_below(&directory, link).is_some());
-            if !links.is_empty() {
-                return Ok(Some(Page { directory: directory.clone(), links }));
+            page.links.retain(|link| path_below(&directory, link).is_some());
+            if !page.links.is_empty() {
+                return Ok(Some(Page { directory: directory.clone(), ..page }));
             }
         }
         Ok(None)
@@ -183,7 +204,8 @@ impl Page {
     fn parse(html: &[u8], url: &Url) -> Result<Self> {
         let is_index = url.path().rsplit('/').next().is_some_and(|name| name.starts_with("index."));
         let directory = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
-        let (mut page, mut base) = (Self { directory, links: Vec::new() }, url.clone());
+        let (mut page, mut base) =
+            (Self { directory, links: Vec::new(), has_more_pages: false }, url.clone());
         // Each link repeats the directory's URL, however short it is in the page.
         let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
         for token in Tokenizer::new(html) {
@@ -193,7 +215,11 @@ impl Page {
             let target = percent_encode(target.trim_ascii(), CONTROLS).to_string();
             let Ok(mut link) = base.join(&target) else { continue };
             link.set_fragment(None);
-            // The query of a directory or of this page only sorts it. The query of a file may select its content.
+            let is_this_page =
+                link.origin() == url.origin() && [url.path(), page.directory.path()].contains(&link.path());
+            page.has_more_pages |=
+                tag.name.as_slice() == b"a" && is_this_page && selects_other_files(&link, url);
+            // The query of a directory or of this page is not followed. The query of a file may select its content.
             if is_directory(&link) || [url.path(), base.path()].contains(&link.path()) {
                 link.set_query(None);
             }
@@ -208,6 +234,15 @@ impl Page {
         }
         Ok(page)
     }
+}
+
+/// True when `link` has a query parameter that `page` lacks, and that does not only sort the listing.
+fn selects_other_files(link: &Url, page: &Url) -> bool {
+    let own: Vec<_> = page.query().unwrap_or_default().split(['&', ';']).collect();
+    link.query().unwrap_or_default().split(['&', ';']).any(|pair| {
+        let name = pair.split('=').next().unwrap_or_default();
+        !name.is_empty() && !SORT_PARAMETERS.contains(&name) && !own.contains(&pair)
+    })
 }
 
 fn path_below(directory: &Url, link: &Url) -> Option<PathBuf> {
@@ -255,5 +290,23 @@ mod tests {
         let links = Page::parse(page, &top).unwrap().links;
         let found: Vec<_> = links.iter().filter_map(|link| path_below(&top, link)).collect();
         assert_eq!(found, ["a b.bin", "sub", "c&d", "..%2F..%2Fetc", "sub/h"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn a_link_to_a_next_page_is_noticed_and_one_that_sorts_is_not() {
+        let url = Url::parse("http://h/pub/?token=a").unwrap();
+        for (link, expected) in [
+            ("?page=2", true),
+            ("/pub/?C=N&amp;marker=b", true),
+            ("?C=N;O=D", false),
+            ("?token=a&amp;C=S", false),
+            ("#top", false),
+            ("./", false),
+            ("file?id=2", false),
+            ("../?page=2", false),
+        ] {
+            let page = Page::parse(format!("<a href='{link}'>").as_bytes(), &url).unwrap();
+            assert_eq!(page.has_more_pages, expected, "{link}");
+        }
     }
 }
