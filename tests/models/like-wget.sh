@@ -91,6 +91,12 @@ for format in --text --binary --tag; do
     at one get -r "$HTTP/pub/" -o got --checksums sums
     (cd got && sha256sum --strict --quiet -c ../sums) && rm -r got
 done
+cp sums www/pub/SHA256SUMS
+refused 'exclude "SHA256SUMS"' at one get -r "$HTTP/pub/" -o got --checksums sums
+at one get -r "$HTTP/pub/" -o got --checksums sums --exclude SHA256SUMS
+rm -r got www/pub/SHA256SUMS
+echo '# nothing' >empty-list
+refused 'no files are listed in "empty-list"' at one get -i empty-list
 { cat sums; sha256sum list; } >more-sums
 refused 'not listed: "list"' at one get -r "$HTTP/pub/" -o got --checksums more-sums
 refused 'not listed: "list"' at one mount "$HTTP/pub/" mounted --checksums more-sums

@@ -72,8 +72,8 @@ async fn write(
     }
     let found = Sha256Digest(hash.finalize().into());
     located.check_length(length)?;
-    if located.download().digest.is_some_and(|wanted| wanted != found) {
-        bail!("digest mismatch: the file has the digest {found}");
+    if let Some(wanted) = located.download().digest.filter(|wanted| *wanted != found) {
+        bail!("digest mismatch: the file has the digest {found}; expected {wanted}");
     }
     bar.finish_and_clear();
     target.finish(draft).await

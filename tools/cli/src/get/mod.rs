@@ -107,7 +107,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let ended = runtime.block_on(async {
         let config = args.choice.peer.config_for_downloads()?;
         let source = match &args.input_file {
-            Some(list) => Source::List(source::typed::read(list)?, headers),
+            Some(list) => Source::from_list(list, headers)?,
             None => Source::new(args.url(), &args.choice, headers, &config)?,
         };
         let checksums = args.choice.checksums()?;
@@ -282,6 +282,8 @@ impl<'a> Getter<'a> {
             Err(Failed::Denied(problem)) => return Err(self.source.denied(problem)),
             Err(Failed::File(problem)) => bail!("{problem}"),
             Err(Failed::Mismatch(problem)) => {
+                let expected = download.digest.map(|digest| format!("; expected {digest}"));
+                let problem = format!("{problem}{}", expected.unwrap_or_default());
                 let may_retry = download.digest.is_some() && !self.args.disable_back_to_source;
                 ensure!(may_retry && direct::get_contradicts_head(&located, &self.config).await, problem);
                 "the origin's responses to HEAD and GET describe different files".to_owned()

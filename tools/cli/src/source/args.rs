@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use d7y_origin::FileAccess;
 use d7y_proto::local::Header;
 use d7y_types::Sha256Digest;
@@ -133,7 +133,8 @@ pub fn headers(given: &[String]) -> Result<Vec<Header>> {
             lines += 1;
             headers.extend(header(typed::utf8(line)?)?);
             Ok(())
-        })?;
+        })
+        .map_err(|error| if is_file { error } else { anyhow!("invalid --header: {}", error.root_cause()) })?;
         // A failed export of a token leaves such a file, and the origin might answer with a sign-in page.
         ensure!(lines > 0 || !is_file, "{source} has no header");
     }
@@ -171,6 +172,7 @@ mod tests {
         assert_eq!((name.as_str(), value.as_str()), ("X", "a:b"));
         assert_eq!(headers(&["@/dev/null".into()]).unwrap_err().to_string(), "/dev/null has no header");
         let refused = headers(&["Bearer s3cret".into()]).unwrap_err();
+        assert_eq!(format!("{refused:#}"), "invalid --header: a header must have the form NAME: VALUE");
         assert!(!format!("{refused:?}").contains("s3cret"), "{refused:?}");
     }
 }

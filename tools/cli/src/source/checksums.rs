@@ -45,7 +45,12 @@ impl Checksums {
 
     pub fn of(&self, path: &Path) -> Result<Sha256Digest> {
         let digest = self.exact.get(path).or_else(|| self.trimmed.get(path));
-        digest.copied().with_context(|| format!("--checksums has no line for {}", path.display()))
+        digest.copied().with_context(|| {
+            format!(
+                "--checksums has no line for {} (in a directory or a list, skip it with --exclude {path:?})",
+                path.display()
+            )
+        })
     }
 
     /// Fails, as `sha256sum -c` does, if a line is for none of the `files`.

@@ -23,6 +23,7 @@ pub use located::Located;
 pub use ssh::end_ssh;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -91,6 +92,13 @@ impl Source {
                  ftpes://, sftp:// or file://"
             ),
         })
+    }
+
+    /// Reads `--input-file`.
+    pub fn from_list(path: &Path, headers: Vec<Header>) -> Result<Self> {
+        let text = typed::read(path)?;
+        ensure!(!input_file::parse(&text)?.is_empty(), "no files are listed in {path:?}");
+        Ok(Self::List(text, headers))
     }
 
     /// The name of the one file that is meant, where the URL may be that of a file.

@@ -87,6 +87,7 @@ fn a_file_is_put_where_it_belongs_with_and_without_a_peer() {
     }
     let ended = place.get(&file, &["--digest", &format!("sha256:{}", "7".repeat(64)), "-o", &out_text]);
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
+    assert!(ended.stderr.contains("expected sha256:7777"), "{}", ended.stderr);
     assert!(std::fs::read(&out).unwrap() == content, "what was there stays");
 }
 
