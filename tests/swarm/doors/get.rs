@@ -50,6 +50,7 @@ async fn lists_globs_and_checksums_say_which_files_come() {
         ("-r $HTTP/pub --checksums sums", "1 a.bin sub/c.bin"),
         ("$HTTP/pub/b.txt --checksums sums", "1"),
         ("-r $HTTP/pub/sub --checksums more", "1"),
+        ("-r $HTTP/pub/sub --checksums more --exclude other", "1"),
         ("-r $HTTP/pub/sub --checksums more --include '*'", "0 c.bin"),
         ("$HTTP/pub/sub/c.bin --checksums more", "0 c.bin"),
         ("-i - <<< \"# two\n$HTTP/pub/a.bin\r\n$HTTP/pub/b.txt  x/y\"", "0 a.bin x/y"),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use d7y_origin::FileAccess;
 use d7y_proto::local::Header;
 use d7y_types::Sha256Digest;
-use globset::Glob;
+use globset::{Glob, GlobSet};
 use http::{HeaderName, HeaderValue};
 
 use super::checksums::Checksums;
@@ -101,9 +101,13 @@ pub struct Storage {
 }
 
 impl Choice {
-    /// Fails if `checksums` has a line for none of the `files`. With `--include` or `--exclude` that is intended.
+    /// Fails if `checksums` has a line for none of the `files`. With `--include`, or for an excluded path, that is intended.
     pub fn require_listed(&self, checksums: &Checksums, files: &[Found]) -> Result<()> {
-        if self.include.is_empty() && self.exclude.is_empty() { checksums.require_all(files) } else { Ok(()) }
+        if self.include.is_empty() {
+            checksums.require_all(files, &GlobSet::new(&self.exclude)?)
+        } else {
+            Ok(())
+        }
     }
 
     pub fn checksums(&self) -> Result<Option<Checksums>> {

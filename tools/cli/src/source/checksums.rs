@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_types::Sha256Digest;
+use globset::GlobSet;
 
 use super::found::{Found, below};
 use super::typed;
@@ -54,13 +55,14 @@ impl Checksums {
     }
 
     /// Fails, as `sha256sum -c` does, if a line is for none of the `files`.
-    pub fn require_all(&self, files: &[Found]) -> Result<()> {
+    pub fn require_all(&self, files: &[Found], excluded: &GlobSet) -> Result<()> {
         let listed: HashSet<&Path> = files.iter().map(|file| file.path.as_path()).collect();
         let is_listed = |path: &Path| {
             let trimmed = below(OsStr::from_bytes(path.as_os_str().as_bytes().trim_ascii()));
             listed.contains(path) || trimmed.is_ok_and(|trimmed| listed.contains(trimmed.as_path()))
         };
         let mut missing: Vec<_> = self.exact.keys().filter(|path| !is_listed(path.as_path())).collect();
+        missing.retain(|path| !path.ancestors().any(|path| excluded.is_match(path)));
         missing.sort();
         let named: Vec<_> = missing.iter().take(MAX_NAMED_PATHS).map(|path| format!("{path:?}")).collect();
         ensure!(
