@@ -215,7 +215,7 @@ async fn an_application_is_listed_and_one_that_no_limit_knows_is_told_once() {
     serve_distinct(&site, (0..3).map(|n| format!("m/{n}.bin")), 100);
     let _node = site.peer("node", &[], applications(json!([{"name": "batch", "rate": "1GiB"}]))).await;
     let script = r#"for name in batch bacth ''; do
-            d7y get --peer node.yaml --application "$name" -r $HTTP/m/ -o out 2>&1 | grep -c 'has no limits.*only batch' || true
+            d7y get --peer node.yaml --application "$name" -r $HTTP/m/ -o out 2>&1 | grep -c 'no limits apply.*only batch' || true
         done; d7y task ls --peer node.yaml | grep -c ' bacth '"#;
     assert_eq!(site.sh(None, script).await, "0\n1\n0\n3");
 }
@@ -313,7 +313,7 @@ async fn a_peer_that_sheds_begins_only_what_is_urgent_and_gives_what_it_has() {
     let get = "d7y get --peer node.yaml";
     let waits = format!(
         "{get} --priority high $HTTP/a.bin; {get} $HTTP/a.bin; {get} --timeout 2s $HTTP/b.bin 2> said || echo $?
-        grep -c 'short of processor' said"
+        grep -c 'CPU is overloaded' said"
     );
     assert_eq!(site.sh(None, &waits).await, "3\n1");
     let serving = "-H 'X-Dragonfly-Application: serving'";

@@ -38,7 +38,7 @@ async fn an_import_outlives_its_node_at_a_seed() {
     let _seed = site.join(&scheduler, "seed", |config| config.role = Role::Seed).await;
     let (one, _two) =
         (site.join(&scheduler, "one", |_| {}).await, site.join(&scheduler, "two", strict).await);
-    let import = "refused 'no peer in reach' at two task export $(sum www/large) -o out
+    let import = "refused 'no reachable peer' at two task export $(sum www/large) -o out
         for name in large small empty; do
             test $(at one task import www/$name 2> said) = $(sum www/$name); cat said >&2; grep 'copies at seed' said
         done
@@ -62,7 +62,7 @@ async fn a_file_that_is_named_as_the_digest_of_another_is_not_exported_for_it() 
     site.serve("real", content(7));
     let _node = site.join(&scheduler, "one", |_| {}).await;
     let script = "name=$(sum www/real | cut -c8-); echo other > $name; at one task import $name
-        refused 'no peer in reach' at one task export sha256:$name -o out
+        refused 'no reachable peer' at one task export sha256:$name -o out
         at one task import www/real; at one task export sha256:$name -o out; cmp out www/real";
     sh(&site, script).await;
 }
@@ -76,7 +76,7 @@ async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
         (site.join(&scheduler, "one", |_| {}).await, site.join(&scheduler, "two", |_| {}).await);
     sh(&site, "at one task import www/a; at one task import www/b 2>&1 | grep 'no seed has a copy'").await;
     one.crash().await;
-    let gone = "told 'knows of no peer' two $(sum www/a); refused 'no peer in reach' at two task export $(sum www/a) -o out
+    let gone = "told 'knows of no peer' two $(sum www/a); refused 'no reachable peer' at two task export $(sum www/a) -o out
         test ! -e out";
     sh(&site, gone).await;
     // As after a reboot of its machine.
@@ -104,7 +104,7 @@ async fn an_export_ends_when_the_last_holder_dies_in_the_middle() {
         two.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
         one.crash().await;
     };
-    let export = "refused 'no peer in reach' at two task export $(sum www/a) -o out; ls -A | grep -c '^out\\|d7y-get' || true";
+    let export = "refused 'no reachable peer' at two task export $(sum www/a) -o out; ls -A | grep -c '^out\\|d7y-get' || true";
     assert_eq!(tokio::join!(sh(&site, export), dying).0, "0");
 }
 
@@ -139,11 +139,11 @@ async fn nothing_is_imported_but_the_file_that_was_hashed() {
             node.client.import_file(import, std::fs::File::open(site.path("www/a")).unwrap(), SOON).await;
         assert_eq!(imported.map_err(|error| error.reason()), Err(Reason::Misnamed), "{}", hashed.len());
     }
-    let script = "refused 'has changed while' at node task import /proc/sys/kernel/random/uuid
+    let script = "refused 'has changed during' at node task import /proc/sys/kernel/random/uuid
         refused 'digest mismatch' at node task import www/a --digest $(sum www/huge)
         refused 'no room' at node task import www/huge
         mkfifo pipe; refused 'not a regular file' at node task import pipe; refused 'not a regular file' at node task import www
-        refused 'no peer in reach' at node task export $(sum www/a) -o out
+        refused 'no reachable peer' at node task export $(sum www/a) -o out
         refused 'has no scheduler' at node task stat $(sum www/a)
         at node task ls -o json";
     assert_eq!(sh(&site, script).await, "[]");
@@ -180,12 +180,12 @@ async fn what_takes_a_login_is_not_exported_and_a_digest_opens_nothing_at_anothe
     let script = format!(
         "at one get $HTTP/a; at one get $HTTP/a --digest $(sum a); at one get $HTTP/login/b -H 'Authorization: x'
         at one task export $HTTP/a -o out; cmp out a
-        refused 'only with a login' at one task export $(sum b) -o out
-        refused 'only with a login' at one task export {blob} -o out
+        refused 'requires a login' at one task export $(sum b) -o out
+        refused 'requires a login' at one task export {blob} -o out
         refused 'pull its image' at one task export {layer} -o out
         refused 'several files' at one task export $HTTP/ -o out
         for name in $HTTP/a $(sum a) {layer}; do told 'holders  1 complete, 0 partial: one$' two $name; done
-        for name in $(sum a) $(sum b) {blob} {layer}; do refused 'no peer in reach' at two task export $name -o out; done
+        for name in $(sum a) $(sum b) {blob} {layer}; do refused 'no reachable peer' at two task export $name -o out; done
         at one task stat $HTTP/a | grep -q '^until    space is needed; not used for [0-9]'
         at two task stat $HTTP/a -o json | tr -d ' \n'"
     );

@@ -204,6 +204,6 @@ async fn a_name_node_that_cannot_be_used_is_told_from_a_missing_file() {
     let endless = Scripted::start(|_| Message::new("200", vec![b' '; 1 << 20])).await;
     assert_fails(
         get(&origin(|_| {}), &format!("hdfs://{}/a", endless.address)).await,
-        "more than 65536 bytes",
+        "larger than 65536 bytes",
     );
 }
