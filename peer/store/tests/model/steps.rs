@@ -112,13 +112,12 @@ impl World {
             return (data.len() + task.sealed.len() + 1024) as u64;
         }
         // Pieces give way to the index, and only where nothing else does.
-        let left = staging.len() as usize;
-        assert!(left == begun.pieces.len() || store.usage().lacked_room > lacked_before);
-        if begun.honest(task) < left {
+        let (taken, honest) = (staging.len() as usize, begun.honest(task));
+        assert!(taken == honest || (taken < honest && store.usage().lacked_room > lacked_before));
+        if taken == honest && honest < begun.pieces.len() {
             self.met.insert("a lie cut off");
         }
         let first = |count| task.pieces.iter().enumerate().map(|(n, it)| n < count || it.is_zero()).collect();
-        let taken = begun.honest(task).min(left);
         let on_device = if self.role == Role::Node || task.content.is_verbatim() { taken } else { 0 };
         let kept = Kept { readable: first(on_device), shareable: first(taken), is_retained: false };
         self.states[number].kept = Some(kept);
