@@ -85,7 +85,7 @@ async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
     }
     let _one = site.join(&scheduler, "one", |_| {}).await;
     let back = "for name in a b; do
-            told 'part: one' two $(sum www/$name); at two task export $(sum www/$name) -o - | cmp - www/$name
+            told 'partial: one' two $(sum www/$name); at two task export $(sum www/$name) -o - | cmp - www/$name
         done
         at one task ls | grep -c 'yes$'";
     assert_eq!(sh(&site, back).await, "2");
@@ -141,7 +141,7 @@ async fn nothing_is_imported_but_the_file_that_was_hashed() {
     }
     let script = "refused 'has changed during' at node task import /proc/sys/kernel/random/uuid
         refused 'digest mismatch' at node task import www/a --digest $(sum www/huge)
-        refused 'no room' at node task import www/huge
+        refused 'no free space' at node task import www/huge
         mkfifo pipe; refused 'not a regular file' at node task import pipe; refused 'not a regular file' at node task import www
         refused 'no reachable peer' at node task export $(sum www/a) -o out
         refused 'has no scheduler' at node task stat $(sum www/a)
