@@ -20,6 +20,8 @@ use crate::rig::command::command;
 /// Later times in an image become this one (2025-06-15), as `SOURCE_DATE_EPOCH` has it.
 pub const EPOCH: u64 = 1_750_000_000;
 
+const WRITE_BYTES: usize = 256 << 10;
+
 /// What building leaves behind and no image should hold: the contents of these directories,
 const EMPTIED: [&str; 8] =
     ["proc", "sys", "run", "tmp", "var/log", "var/cache", "var/lib/apt/lists", "var/tmp"];
@@ -141,15 +143,15 @@ fn is_opaque(dir: &Path) -> bool {
     rustix::fs::lgetxattr(dir, "trusted.overlay.opaque", &mut value) == Ok(1) && value == *b"y"
 }
 
+/// Writes full buffers only. The gzip encoder's output depends on the sizes of its writes, and a pipe's reads vary with
+/// the load, so the same tar would get different digests.
 fn copy(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
-    let mut buffer = vec![0; 256 << 10];
-    loop {
-        let length = from.read(&mut buffer)?;
-        if length == 0 {
-            return Ok(());
-        }
-        to.write_all(&buffer[..length])?;
+    let mut buffer = Vec::with_capacity(WRITE_BYTES);
+    while from.by_ref().take(WRITE_BYTES as u64).read_to_end(&mut buffer)? > 0 {
+        to.write_all(&buffer)?;
+        buffer.clear();
     }
+    Ok(())
 }
 
 /// Passes bytes on, counting and hashing them.
@@ -198,6 +200,23 @@ mod tests {
         ] {
             assert_eq!(belongs(Path::new(path)), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn the_blob_does_not_depend_on_how_the_tar_is_read() -> io::Result<()> {
+        fn gzip(mut tar: impl Read) -> io::Result<Vec<u8>> {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+            copy(&mut tar, &mut encoder)?;
+            encoder.finish()
+        }
+        let tar: Vec<u8> =
+            (0..100_000u64).flat_map(|line| format!("{}\n", line * line).into_bytes()).collect();
+        let whole = gzip(&tar[..])?;
+        for short_read in [512, 10_240, 70_000] {
+            let (first, rest) = tar.split_at(short_read);
+            assert!(gzip(first.chain(rest))? == whole, "a first read of {short_read} bytes changed the blob");
+        }
+        Ok(())
     }
 
     #[test]
