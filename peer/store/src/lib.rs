@@ -57,6 +57,7 @@ mod table;
 mod uncached;
 mod verify;
 mod version;
+mod write_behind;
 mod written;
 
 pub use access::Visibility;

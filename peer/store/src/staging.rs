@@ -17,6 +17,7 @@ use crate::reference::{FrameLocation, KeptReference};
 use crate::room::Shortage;
 use crate::segment::SMALL_FILE_BYTES;
 use crate::version::Version;
+use crate::write_behind::WriteBehind;
 
 /// The records of the proven pieces of a file.
 const PROVEN: &str = "proven";
@@ -47,6 +48,7 @@ pub struct Staging {
     total_bytes: Arc<AtomicU64>,
     pub(crate) last_use: Mutex<Instant>,
     pub(crate) version: Version,
+    write_behind: WriteBehind,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +107,7 @@ impl Staging {
             total_bytes,
             last_use: Mutex::new(Instant::now()),
             version: Version::default(),
+            write_behind: WriteBehind::default(),
         })
     }
 
@@ -145,6 +148,7 @@ impl Staging {
             total_bytes,
             last_use,
             version: Version::default(),
+            write_behind: WriteBehind::default(),
         })
     }
 
@@ -187,6 +191,7 @@ impl Staging {
             total_bytes,
             last_use: Mutex::new(Instant::now()),
             version: Version::default(),
+            write_behind: WriteBehind::default(),
         };
         staging.count(bytes);
         Ok(Some(staging))
@@ -230,6 +235,9 @@ impl Staging {
         }
         if let Some(device) = self.device_for(&chunk) {
             device.write_all_at(data, chunk.device_range().offset).map_err(path())?;
+            if self.is_uncompressed(&chunk) {
+                self.write_behind.wrote(device, chunk.bytes());
+            }
         }
         self.count(self.cost_of(&chunk));
         let mut pieces = self.pieces.lock();
