@@ -42,6 +42,11 @@ mod d7y {
         pub mod v1 {
             pub use crate::heartbeat::Heartbeat;
             tonic::include_proto!("d7y.scheduler.v1");
+
+            /// The request header of a peer that holds a session with every scheduler.
+            pub const SEVERAL_SESSIONS_HEADER: &str = "d7y-several-sessions";
+            /// The response header that identifies a scheduler's process.
+            pub const INCARNATION_HEADER: &str = "d7y-scheduler-incarnation";
         }
     }
 }

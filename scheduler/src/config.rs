@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 const HEARTBEAT_LIMITS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(60));
 /// Longer, and a cluster without seeds looks broken after a restart of the scheduler.
 const MAX_SETTLE: Duration = Duration::from_secs(60);
+/// Longer, and a cluster runs on its old schedulers for most of a rollout.
+const MAX_JOIN_DELAY: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -34,8 +36,11 @@ pub struct Config {
     pub advertise: String,
     /// Time after the start during which no node is sent to an origin, so that seeds and peers with the content can reconnect.
     pub settle: HumanDuration,
-    /// Limits on the combined load that this scheduler's peers put on an origin host. Peers wait for their turn. Unlisted hosts have no
-    /// limit, and no limit applies while the scheduler is unreachable.
+    /// Time from the first peer's connection until this scheduler takes its share of the tasks from other schedulers. All peers must find
+    /// it within this time, so keep it above the manager's `discovery.refresh`. It does not delay a cluster's only scheduler.
+    pub join_delay: HumanDuration,
+    /// Limits on the combined load that the cluster's peers put on an origin host. Peers wait for their turn. Unlisted hosts have no
+    /// limit, and no limit applies while no scheduler is reachable. Give all schedulers of a cluster the same list.
     pub origin_budgets: Vec<OriginBudgetConfig>,
     /// Set to false to refuse all peers, which then work as if there were no scheduler. The manager sets it from the cluster's `schedule` switch.
     pub schedule: bool,
@@ -58,6 +63,15 @@ pub struct HeartbeatConfig {
     pub interval: HumanDuration,
 }
 
+impl Config {
+    pub(crate) fn name_or_host_name(&self) -> nix::Result<String> {
+        match self.name.is_empty() {
+            false => Ok(self.name.clone()),
+            true => Ok(nix::unistd::gethostname()?.to_string_lossy().into_owned()),
+        }
+    }
+}
+
 impl ListenConfig {
     fn everywhere(port: u16) -> Self {
         Self { listen: (Ipv4Addr::UNSPECIFIED, port).into() }
@@ -75,6 +89,7 @@ impl Default for Config {
             name: String::new(),
             advertise: String::new(),
             settle: HumanDuration::from_secs(3),
+            join_delay: HumanDuration::from_secs(45),
             origin_budgets: Vec::new(),
             schedule: true,
             log: LogConfig::default(),
@@ -102,6 +117,9 @@ impl Validate for Config {
         }
         if self.settle.get() > MAX_SETTLE {
             faults.push(Fault::new("settle", format!("must be at most {MAX_SETTLE:?}")));
+        }
+        if self.join_delay.get() > MAX_JOIN_DELAY {
+            faults.push(Fault::new("joinDelay", format!("must be at most {MAX_JOIN_DELAY:?}")));
         }
         if !self.advertise.is_empty() && advertised(&self.advertise, None).is_err() {
             let problem = format!("{:?} is not of the form host:port", self.advertise);

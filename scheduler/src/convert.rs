@@ -54,7 +54,8 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
             Message::PreheatProgress(_)
             | Message::BudgetDemand(_)
             | Message::Report(_)
-            | Message::GetHolders(_),
+            | Message::GetHolders(_)
+            | Message::RelayedComplaint(_),
         ) => {
             return Ok(None);
         }
@@ -89,7 +90,7 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
         Some(Message::GetTrace(wanted)) => {
             Event::TraceWanted { peer, image: digest("GetTrace.image", &wanted.image)? }
         }
-        Some(Message::Heartbeat(heartbeat)) => {
+        Some(Message::Heartbeat(heartbeat) | Message::SecondaryHeartbeat(heartbeat)) => {
             Event::Uploaded { peer, bytes_total: heartbeat.upload_bytes_total }
         }
     }))
@@ -111,8 +112,16 @@ fn hold_state(state: i32) -> Result<HoldState, WireError> {
     }
 }
 
-pub(crate) fn welcome(heartbeat_interval_ms: u32) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::Welcome(wire::Welcome { heartbeat_interval_ms }))
+pub(crate) fn welcome(welcome: &wire::Welcome) -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::Welcome(welcome.clone()))
+}
+
+pub(crate) fn state(state: wire::SchedulerState) -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::State(state))
+}
+
+pub(crate) fn quarantined(address: &str) -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::Quarantined(wire::Quarantined { address: address.to_owned() }))
 }
 
 pub(crate) fn budgets(budgets: &[OriginBudget]) -> wire::SchedulerMessage {

@@ -1,5 +1,7 @@
 //! The decision core, and the outboxes of those who are connected.
 
+mod readiness;
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use crate::observed::Observed;
 use crate::outbox::{Outbox, Outgoing};
 use crate::preheats::{PreheatError, Preheats, Wanted};
 use crate::status::SessionEnd;
+use readiness::Readiness;
 
 /// By then all peers have tried again to reach a scheduler that was started anew.
 const COME_BACK: Duration = Duration::from_secs(10);
@@ -39,6 +42,7 @@ struct State {
     core: Scheduler,
     preheats: Preheats,
     budgets: Budgets,
+    readiness: Readiness,
     /// Grows when somebody comes or goes.
     crowd: u64,
     sessions: HashMap<PeerId, Session>,
@@ -54,7 +58,16 @@ struct Session {
     incarnation: String,
     address: String,
     is_certified: bool,
+    reach: Reach,
     observed: Observed,
+}
+
+/// The schedulers that a peer can use at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Only this one, like a peer of release 7c55f28.
+    One,
+    Several,
 }
 
 /// A connected peer's place in the hub; worthless once the peer has a newer session.
@@ -69,11 +82,12 @@ impl Hub {
     pub fn new(settle: Duration, metrics: Metrics) -> Self {
         let core = Scheduler::new(Settings { settle });
         let preheats = Preheats::default();
-        let (budgets, of_nodes, of_seeds) = Default::default();
+        let (budgets, readiness, of_nodes, of_seeds) = Default::default();
         let state = State {
             core,
             preheats,
             budgets,
+            readiness,
             crowd: 0,
             sessions: HashMap::new(),
             next_session: 0,
@@ -92,6 +106,14 @@ impl Hub {
         }
     }
 
+    pub fn incarnation(&self) -> &str {
+        &self.incarnation
+    }
+
+    pub fn set_join_delay(&self, delay: Duration) {
+        self.state.lock().readiness.set_join_delay(delay);
+    }
+
     /// Announces a peer; an older session of the same peer ends. Another process under the same id is refused while
     /// the first one is there: the two would end each other's sessions for ever. One that has the first one's address is
     /// the first one started again. A name belongs to who has it in its certificate, before all who only say it.
@@ -99,6 +121,7 @@ impl Hub {
         &self,
         info: PeerInfo,
         incarnation: String,
+        reach: Reach,
         outbox: &Arc<Outbox>,
     ) -> Result<Member, SessionEnd> {
         let mut state = self.state.lock();
@@ -119,11 +142,19 @@ impl Hub {
             incarnation,
             address,
             is_certified: info.is_certified,
+            reach,
             observed: Observed::default(),
         };
-        if let Some(older) = state.sessions.insert(info.id.clone(), session) {
+        if state.sessions.is_empty() {
+            state.readiness.begin_joining(self.started.elapsed());
+        }
+        if let Some(older) = state.remove_session(&info.id) {
             older.outbox.close(SessionEnd::Replaced);
         }
+        state.readiness.count_single_session_peer((reach == Reach::One).into());
+        state.publish_readiness(self.started.elapsed());
+        session.tell_if_several(Outgoing::State(state.readiness.published()));
+        state.sessions.insert(info.id.clone(), session);
         let seed = info.role == Role::Seed;
         self.carry_out(&mut state, Event::PeerAnnounced(info));
         state.crowd += 1;
@@ -152,7 +183,7 @@ impl Hub {
     pub fn leave(&self, member: &Member) {
         let mut state = self.state.lock();
         if state.is_current(member) {
-            state.sessions.remove(&member.peer);
+            state.remove_session(&member.peer);
             self.carry_out(&mut state, Event::PeerGone { peer: member.peer.clone() });
             state.crowd += 1;
             state.preheats.gone(&member.peer);
@@ -163,6 +194,7 @@ impl Hub {
     pub fn tick(&self) {
         let mut state = self.state.lock();
         self.carry_out(&mut state, Event::Tick);
+        state.publish_readiness(self.started.elapsed());
         for (job, peers) in state.preheats.expire(self.started.elapsed()) {
             state.tell_end(&job, peers);
         }
@@ -253,11 +285,11 @@ impl Hub {
         (crowd != Some(state.crowd)).then(|| (state.core.peers().cloned().collect(), state.crowd))
     }
 
-    pub fn beat(&self, member: &Member, vitals: observe::Vitals) {
+    /// Takes in a heartbeat's vitals. Only one scheduler adds a peer's traffic to its totals, because the manager sums them.
+    pub fn beat(&self, member: &Member, vitals: observe::Vitals, counts_traffic: bool) {
         let mut state = self.state.lock();
-        let Some(new) = state.observed(member).map(|observed| observed.beat(vitals, Instant::now())) else {
-            return;
-        };
+        let new = state.observed(member).map(|observed| observed.beat(vitals, Instant::now()));
+        let Some(new) = new.filter(|_| counts_traffic) else { return };
         let total = match member.role {
             Role::Node => &mut state.of_nodes,
             Role::Seed => &mut state.of_seeds,
@@ -328,7 +360,12 @@ impl Hub {
     }
 
     fn carry_out(&self, state: &mut State, event: Event) {
-        for action in state.core.apply(event, self.started.elapsed()) {
+        let actions = state.core.apply(event, self.started.elapsed());
+        self.execute(state, actions);
+    }
+
+    fn execute(&self, state: &State, actions: Vec<Action>) {
+        for action in actions {
             let (to, message) = match action {
                 Action::Assign { to, assignment } => (to, Outgoing::Assignment(assignment)),
                 Action::SendTrace { to, image, body } => (to, Outgoing::Trace { image, body }),
@@ -336,6 +373,7 @@ impl Hub {
                     let seconds = lasts.as_secs();
                     tracing::warn!(%peer, %first, %second, seconds, "quarantined a peer because two peers reported corrupt data from it; check its disk and who controls the host");
                     self.metrics.quarantines.inc();
+                    state.tell_quarantine(&peer, [&first, &second]);
                     continue;
                 }
                 Action::Refuse { to, reason } => {
@@ -352,7 +390,35 @@ impl Hub {
     }
 }
 
+impl Session {
+    fn tell_if_several(&self, message: Outgoing) {
+        if self.reach == Reach::Several {
+            self.outbox.push(message);
+        }
+    }
+}
+
 impl State {
+    fn remove_session(&mut self, peer: &PeerId) -> Option<Session> {
+        let session = self.sessions.remove(peer)?;
+        self.readiness.count_single_session_peer(-isize::from(session.reach == Reach::One));
+        Some(session)
+    }
+
+    fn publish_readiness(&mut self, now: Duration) {
+        if let Some(state) = self.readiness.publish(now) {
+            self.sessions.values().for_each(|session| session.tell_if_several(Outgoing::State(state)));
+        }
+    }
+
+    /// The reporters relay it. Other schedulers cannot detect a false claim about a task of this one by themselves.
+    fn tell_quarantine(&self, liar: &PeerId, reporters: [&PeerId; 2]) {
+        let Some(liar) = self.sessions.get(liar) else { return };
+        for session in reporters.into_iter().filter_map(|peer| self.sessions.get(peer)) {
+            session.tell_if_several(Outgoing::Quarantined { address: liar.address.clone() });
+        }
+    }
+
     fn tell_budget_grants(&self, grants: Vec<Granted>) {
         for Granted { to, host, total } in grants {
             if let Some(session) = self.sessions.get(&to) {

@@ -49,13 +49,7 @@ pub(crate) fn keep_alive(
 
 /// What this scheduler shows to its peers and its manager.
 pub(crate) fn identity(config: &Config) -> anyhow::Result<Identity> {
-    let name = match config.name.is_empty() {
-        false => config.name.clone(),
-        true => {
-            let name = nix::unistd::gethostname().context("cannot read the host's name; set name")?;
-            name.to_string_lossy().into_owned()
-        }
-    };
+    let name = config.name_or_host_name().context("cannot read the host's name; set name")?;
     let (listens, history) = (config.server.listen.ip(), History::default());
     let identity = Identity::open_daemon(&config.cluster, &name, &[Component::Scheduler], listens, history);
     Ok(identity.map_err(Obstacle::configured)?)

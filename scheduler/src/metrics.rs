@@ -144,7 +144,9 @@ impl Metrics {
         match message {
             Outgoing::Assignment(_) => self.assignments.inc(),
             Outgoing::Trace { .. } => self.traces_sent.inc(),
-            Outgoing::Welcome { .. }
+            Outgoing::Welcome(_)
+            | Outgoing::State(_)
+            | Outgoing::Quarantined { .. }
             | Outgoing::Inspect
             | Outgoing::Budgets(_)
             | Outgoing::BudgetGrant { .. }

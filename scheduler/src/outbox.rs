@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_proto::scheduler::{Preheat, SchedulerMessage, TaskHolders};
+use d7y_proto::scheduler::{Preheat, SchedulerMessage, SchedulerState, TaskHolders, Welcome};
 use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER};
 use d7y_types::{Expenses, OriginBudget, Sha256Digest};
 use parking_lot::Mutex;
@@ -24,7 +24,9 @@ const BEHIND: usize = 32;
 /// Encoded only when it is sent: a trace waits as a shared body.
 #[derive(Debug, Clone)]
 pub(crate) enum Outgoing {
-    Welcome { heartbeat_interval_ms: u32 },
+    Welcome(Welcome),
+    State(SchedulerState),
+    Quarantined { address: String },
     Assignment(Assignment),
     Trace { image: Sha256Digest, body: Arc<[u8]> },
     Grant(Arc<Grant>),
@@ -39,6 +41,8 @@ pub(crate) enum Outgoing {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Key {
     Welcome,
+    State,
+    Quarantined(String),
     Task(Sha256Digest),
     Image(Sha256Digest),
     /// Registry and repository.
@@ -75,7 +79,9 @@ pub(crate) enum Next {
 impl Outgoing {
     fn key(&self) -> Key {
         match self {
-            Self::Welcome { .. } => Key::Welcome,
+            Self::Welcome(_) => Key::Welcome,
+            Self::State(_) => Key::State,
+            Self::Quarantined { address } => Key::Quarantined(address.clone()),
             Self::Inspect => Key::Inspect,
             Self::Budgets(_) => Key::Budgets,
             Self::BudgetGrant { host, .. } => Key::Host(host.clone()),
@@ -95,7 +101,9 @@ impl Outgoing {
 
     fn encode(&self) -> SchedulerMessage {
         match self {
-            Self::Welcome { heartbeat_interval_ms } => convert::welcome(*heartbeat_interval_ms),
+            Self::Welcome(welcome) => convert::welcome(welcome),
+            Self::State(state) => convert::state(*state),
+            Self::Quarantined { address } => convert::quarantined(address),
             Self::Assignment(assignment) => convert::assignment(assignment),
             Self::Trace { image, body } => convert::trace(image, body),
             Self::Grant(grant) => convert::grant(grant),

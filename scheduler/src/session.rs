@@ -2,13 +2,15 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d7y_chassis::{DrainGuard, OnEnd, Tasks};
 use d7y_identity::{Caller, Component};
 use d7y_proto::scheduler::peer_message::Message;
-use d7y_proto::scheduler::{PeerMessage, SchedulerMessage, scheduler_server};
+use d7y_proto::scheduler::{
+    INCARNATION_HEADER, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, Welcome, scheduler_server,
+};
 use d7y_types::Role;
 use futures_util::{Stream, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -17,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::Config;
 use crate::convert;
-use crate::hub::{Hub, Member};
+use crate::hub::{Hub, Member, Reach};
 use crate::outbox::{Next, Outbox, Outgoing};
 use crate::status::SessionEnd;
 
@@ -34,6 +36,8 @@ pub(crate) struct Sessions {
     hub: Arc<Hub>,
     tasks: Tasks,
     heartbeat: Duration,
+    /// The name by which peers rank this scheduler. The first configuration sets it.
+    name: Arc<OnceLock<String>>,
     unannounced: Arc<Semaphore>,
     /// The switch `schedule`.
     schedules: watch::Sender<bool>,
@@ -57,19 +61,26 @@ impl scheduler_server::Scheduler for Sessions {
             newcomer.map_err(|_| Status::unavailable("too many sessions are being opened; try again"))?;
         let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
         let outbox = Arc::new(Outbox::default());
-        let arrival = Arrival { inbound: request.into_inner(), caller, newcomer, outbox: outbox.clone() };
+        let is_several = request.metadata().contains_key(SEVERAL_SESSIONS_HEADER);
+        let reach = if is_several { Reach::Several } else { Reach::One };
+        let arrival =
+            Arrival { inbound: request.into_inner(), caller, reach, newcomer, outbox: outbox.clone() };
         let sessions = self.clone();
         self.tasks.spawn("session", OnEnd::Expected, async move {
             sessions.attend(arrival).await;
             Ok::<_, Infallible>(())
         });
-        Ok(Response::new(outbound(outbox, self.tasks.shutdown().drain_guard())))
+        let mut response = Response::new(outbound(outbox, self.tasks.shutdown().drain_guard()));
+        let incarnation = self.hub.incarnation().parse().expect("hex digits are a valid header value");
+        response.metadata_mut().insert(INCARNATION_HEADER, incarnation);
+        Ok(response)
     }
 }
 
 struct Arrival {
     inbound: Streaming<PeerMessage>,
     caller: Caller,
+    reach: Reach,
     newcomer: OwnedSemaphorePermit,
     outbox: Arc<Outbox>,
 }
@@ -77,11 +88,14 @@ struct Arrival {
 impl Sessions {
     pub fn new(hub: Arc<Hub>, tasks: Tasks, heartbeat: Duration) -> Self {
         let (unannounced, schedules) = (Arc::new(Semaphore::new(MAX_UNANNOUNCED)), watch::Sender::new(true));
-        Self { hub, tasks, heartbeat, unannounced, schedules }
+        Self { hub, tasks, heartbeat, name: Arc::default(), unannounced, schedules }
     }
 
     /// Takes over the keys that can change while the scheduler runs.
     pub fn set(&self, config: &Config) {
+        self.name
+            .get_or_init(|| config.name_or_host_name().unwrap_or_else(|_| self.hub.incarnation().to_owned()));
+        self.hub.set_join_delay(config.join_delay.get());
         self.hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
         if config.schedule && !*self.schedules.borrow() {
             self.hub.gather_anew();
@@ -143,9 +157,10 @@ impl Sessions {
         }
         let (id, role, address) = (info.id.clone(), info.role, info.address.clone());
         let heartbeat_interval_ms = u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX);
-        let member = self.hub.join(info, incarnation.clone(), &arrival.outbox)?;
+        let member = self.hub.join(info, incarnation.clone(), arrival.reach, &arrival.outbox)?;
         // It has opened nothing yet: nothing was queued before this.
-        arrival.outbox.push(Outgoing::Welcome { heartbeat_interval_ms });
+        let name = self.name.get().cloned().unwrap_or_default();
+        arrival.outbox.push(Outgoing::Welcome(Welcome { heartbeat_interval_ms, name }));
         tracing::info!(peer = %id, ?role, address, version, incarnation, "joined");
         Ok(member)
     }
@@ -172,8 +187,9 @@ impl Sessions {
                 Err(_) => return SessionEnd::Silent(patience),
             };
             self.hub.metrics.messages.inc();
-            if let Some(Message::Heartbeat(heartbeat)) = &mut message.message {
-                self.hub.beat(member, heartbeat.vitals.take().unwrap_or_default());
+            let counts_traffic = matches!(message.message, Some(Message::Heartbeat(_)));
+            if let Some(Message::Heartbeat(beat) | Message::SecondaryHeartbeat(beat)) = &mut message.message {
+                self.hub.beat(member, beat.vitals.take().unwrap_or_default(), counts_traffic);
             }
             match message.message {
                 Some(Message::Report(report)) => self.hub.report(member, &report.into()),

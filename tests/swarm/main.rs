@@ -25,6 +25,7 @@ mod reuse;
 mod rig;
 mod rights;
 mod scheduled;
+mod schedulers;
 mod scrub;
 mod seeds;
 mod seekable;

@@ -268,7 +268,7 @@ pub async fn wait_for_metric_at(address: SocketAddr, name: &str, at_least: f64) 
     }
 }
 
-async fn metric_at(address: SocketAddr, name: &str) -> f64 {
+pub async fn metric_at(address: SocketAddr, name: &str) -> f64 {
     let text = get(address, "/metrics").await;
     let samples = text.lines().filter(|line| line.starts_with(name));
     samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()

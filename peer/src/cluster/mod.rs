@@ -1,7 +1,13 @@
-//! The control plane: the session with the scheduler, and what the manager says.
+//! The control plane: the sessions with the schedulers, and what the manager says.
 
+mod addresses;
+mod context;
 pub mod control;
+mod link;
+mod plan;
 pub mod report;
+mod roster;
+mod router;
 mod session;
 
 pub use report::Observed;

@@ -58,6 +58,8 @@ struct Job {
     cancelled: CancellationToken,
     /// The time at which it was last ordered.
     ordered: Mutex<Moment>,
+    /// The time since which a scheduler could have ordered it again, after the loss of the session that had ordered it.
+    orphaned: Mutex<Moment>,
     /// The progress last reported for each layer.
     told: Mutex<Vec<LayerProgress>>,
 }
@@ -82,20 +84,24 @@ impl Preheater {
 
     /// Takes orders for as long as the peer runs.
     pub async fn run(self: Arc<Self>, mut orders: mpsc::Receiver<Order>) {
-        let mut session = clock::now();
         loop {
             match tokio::time::timeout(ENDED_EVERY, orders.recv()).await {
                 Ok(Some(Order::Grant(grant))) => self.take(grant),
                 Ok(Some(Order::Preheat(order))) => self.begin(order),
                 Ok(Some(Order::End(end))) => self.end(|job| *job.name == *end.job),
-                Ok(Some(Order::Anew)) => session = clock::now(),
+                Ok(Some(Order::Anew(jobs))) => self.orphan(&jobs),
                 Ok(None) => break,
                 Err(_) => {}
             }
-            self.end(|job| is_preheat_over(*job.ordered.lock(), session, clock::now()));
+            self.end(|job| is_preheat_over(*job.ordered.lock(), *job.orphaned.lock(), clock::now()));
         }
         // Without a scheduler nobody orders anything.
         std::future::pending().await
+    }
+
+    fn orphan(&self, names: &[String]) {
+        let jobs = self.jobs.lock();
+        names.iter().filter_map(|name| jobs.get(name)).for_each(|job| *job.orphaned.lock() = clock::now());
     }
 
     fn end(&self, is_over: impl Fn(&Job) -> bool) {
@@ -133,8 +139,9 @@ impl Preheater {
         let told = (0..).zip(&layers).map(|(layer, _)| progress(layer, PreheatState::Fetching)).collect();
         let (name, cancelled) = (Arc::from(order.job.as_str()), CancellationToken::new());
         let login = if order.granted { Login::Renewed } else { Login::Own };
-        let (ordered, told) = (Mutex::new(clock::now()), Mutex::new(told));
-        let job = Arc::new(Job { name, login, cancelled: cancelled.clone(), ordered, told });
+        let (ordered, orphaned, told) =
+            (Mutex::new(clock::now()), Mutex::new(Moment::START), Mutex::new(told));
+        let job = Arc::new(Job { name, login, cancelled: cancelled.clone(), ordered, orphaned, told });
         jobs.insert(order.job, job.clone());
         drop(jobs);
         tracing::info!(job = &*job.name, layers = layers.len(), "preheating");

@@ -1,0 +1,50 @@
+//! The parts of the peer that all scheduler sessions use.
+
+use std::sync::Arc;
+
+use d7y_identity::Identity;
+use d7y_origin::BudgetTurns;
+use d7y_peer_core::Event;
+use d7y_peer_engine::cluster::Cluster;
+use d7y_proto::scheduler::{Announce, EndPreheat, Preheat, PullGrant};
+use tokio::sync::{Notify, mpsc};
+
+use super::report::Observed;
+use super::roster::Roster;
+
+pub(super) struct Context {
+    pub identity: Identity,
+    pub cluster: Arc<Cluster>,
+    pub observed: Observed,
+    pub inspected: Notify,
+    pub announce: Announce,
+    pub ask_manager: Arc<Notify>,
+    pub orders: mpsc::Sender<Order>,
+    pub roster: Roster,
+}
+
+/// An order from a scheduler about the content of this peer's disk.
+#[derive(Debug)]
+pub enum Order {
+    /// A grant that opens layers for a limited time.
+    Grant(PullGrant),
+    Preheat(Preheat),
+    End(EndPreheat),
+    /// These jobs have lost the session that ordered them. They end unless a scheduler orders them again soon.
+    Anew(Vec<String>),
+}
+
+impl Context {
+    pub fn budgets(&self) -> &BudgetTurns {
+        self.observed.services.origin.budgets()
+    }
+
+    pub async fn tell(&self, event: Event) {
+        self.observed.services.engine.feed(event).await;
+    }
+
+    pub async fn order(&self, order: Order) {
+        // The preheater ends with the peer.
+        let _ = self.orders.send(order).await;
+    }
+}

@@ -1,0 +1,289 @@
+//! The link to one scheduler address: it connects, runs a session, and connects again.
+
+use std::time::Duration;
+
+use d7y_chassis::Backoff;
+use d7y_identity::Component;
+use d7y_peer_core::{Event, TaskEvent};
+use d7y_peer_engine::cluster::{Candidate, SessionId};
+use d7y_peer_engine::failure::chain;
+use d7y_proto::scheduler::scheduler_client::SchedulerClient;
+use d7y_proto::scheduler::scheduler_message::Message as Heard;
+use d7y_proto::scheduler::{
+    INCARNATION_HEADER, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, SchedulerState, Welcome,
+    peer_message,
+};
+use d7y_types::Sha256Digest;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Interval};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use tonic::metadata::MetadataValue;
+
+use super::context::{Context, Order};
+use super::plan::plan_of;
+use super::roster::{LinkState, Phase};
+
+/// Messages to the scheduler between the topics and the socket.
+const OUTBOUND_QUEUE: usize = 16;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RECONNECT_FIRST: Duration = Duration::from_millis(200);
+const RECONNECT_MOST: Duration = Duration::from_secs(5);
+const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
+
+/// It is in the roster until it is dropped.
+pub(super) struct Link<'a> {
+    context: &'a Context,
+    number: u64,
+    address: String,
+    entry: String,
+}
+
+/// The reason why there is no session.
+enum SessionError {
+    /// Another peer has this one's id, or the switch `schedule` is off.
+    Refused(String),
+    Lost(String),
+    /// Another link has a session with the scheduler of this incarnation.
+    Duplicate(String),
+}
+
+impl From<tonic::Status> for SessionError {
+    fn from(status: tonic::Status) -> Self {
+        match status.code() {
+            tonic::Code::AlreadyExists | tonic::Code::FailedPrecondition => {
+                Self::Refused(status.message().to_owned())
+            }
+            _ => Self::Lost(chain(&status)),
+        }
+    }
+}
+
+impl<'a> Link<'a> {
+    pub fn new(context: &'a Context, number: u64, address: String, entry: String) -> Self {
+        let state = LinkState { entry: entry.clone(), ..LinkState::default() };
+        context.roster.links.send_modify(|links| drop(links.insert(number, state)));
+        Self { context, number, address, entry }
+    }
+
+    pub async fn run(self) {
+        let (roster, scheduler) = (&self.context.roster, self.address.as_str());
+        let mut backoff = Backoff::new(RECONNECT_FIRST, RECONNECT_MOST);
+        let (mut refused, mut told) = (false, false);
+        loop {
+            let began = Instant::now();
+            let ended = self.speak().await;
+            let was_heard = roster.any(|number, link| number == self.number && link.candidate().is_some());
+            roster.update(self.number, |link| {
+                *link = LinkState { entry: self.entry.clone(), phase: Phase::Idle, ..LinkState::default() };
+            });
+            match ended {
+                Ok(()) => {}
+                Err(SessionError::Duplicate(incarnation)) => roster.until_free(&incarnation).await,
+                Err(SessionError::Refused(error)) if !refused => {
+                    refused = true;
+                    tracing::error!(scheduler, error, "the scheduler refuses this peer");
+                }
+                // The loss of a session is logged below.
+                Err(SessionError::Lost(error)) if !told && !was_heard => {
+                    told = true;
+                    self.log_unreachable(&error);
+                }
+                Err(SessionError::Refused(error) | SessionError::Lost(error)) => {
+                    tracing::debug!(scheduler, error, "no scheduler session");
+                }
+            }
+            if was_heard {
+                told = true;
+                let rest = match roster.any(|_, link| link.candidate().is_some()) {
+                    true => "the other schedulers",
+                    false => "the known peers",
+                };
+                tracing::warn!(scheduler, "lost the connection to the scheduler; continuing with {rest}");
+            }
+            self.context.ask_manager.notify_one();
+            roster.lost.notify_one();
+            if began.elapsed() > RECONNECT_MOST {
+                refused = false;
+                backoff.reset();
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+            roster.update(self.number, |link| link.phase = Phase::Dialling);
+        }
+    }
+
+    /// A name such as `localhost` often has one address on which the scheduler does not listen, which is no fault.
+    fn log_unreachable(&self, error: &str) {
+        let (scheduler, address) = (self.entry.as_str(), self.address.as_str());
+        if self.context.roster.any(|_, link| link.entry == self.entry && link.phase != Phase::Idle) {
+            tracing::info!(scheduler, address, error, "one address of the scheduler cannot be reached");
+        } else {
+            tracing::warn!(scheduler, error, "the scheduler cannot be reached; continuing without it");
+        }
+    }
+
+    async fn speak(&self) -> Result<(), SessionError> {
+        let Context { identity, roster, cluster, announce, .. } = self.context;
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", self.address))
+            .map_err(|error| SessionError::Lost(chain(&error)))?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(Duration::from_secs(10))
+            .keep_alive_timeout(Duration::from_secs(5));
+        let channel = d7y_identity::channel(&endpoint, identity, Component::Scheduler).await;
+        let channel = channel.map_err(|error| SessionError::Lost(chain(&error)))?;
+        roster.update(self.number, |link| link.phase = Phase::Connected);
+        let (send, outbound) = mpsc::channel(OUTBOUND_QUEUE);
+        let mut request = tonic::Request::new(ReceiverStream::new(outbound));
+        request.metadata_mut().insert(SEVERAL_SESSIONS_HEADER, MetadataValue::from_static("1"));
+        let mut client = SchedulerClient::new(channel);
+        let answer = client.session(request).await?;
+        let header = answer.metadata().get(INCARNATION_HEADER).and_then(|value| value.to_str().ok());
+        // A scheduler of release 7c55f28 has no identity, so all addresses of one entry count as one scheduler.
+        let (is_old, incarnation) = (header.is_none(), header.unwrap_or(&self.entry).to_owned());
+        // A second announcement to the same scheduler would end the first session.
+        if !roster.claim(self.number, &incarnation) {
+            return Err(SessionError::Duplicate(incarnation));
+        }
+        let _ =
+            send.try_send(PeerMessage { message: Some(peer_message::Message::Announce(announce.clone())) });
+        let state = SchedulerState { joining_since_ms: 0, has_single_session_peers: is_old };
+        let id = cluster.open_session();
+        let scheduler = Candidate { session: id, name: self.entry.clone(), incarnation, state };
+        let session = OpenSession { link: self, id, is_old, send };
+        tokio::select! {
+            () = session.say() => Ok(()),
+            ended = session.listen(answer.into_inner(), scheduler) => ended,
+        }
+    }
+}
+
+impl Drop for Link<'_> {
+    fn drop(&mut self) {
+        self.context.roster.links.send_modify(|links| drop(links.remove(&self.number)));
+    }
+}
+
+/// One session, from the announcement on. Dropping it closes its queue.
+struct OpenSession<'a> {
+    link: &'a Link<'a>,
+    id: SessionId,
+    /// The scheduler is of release 7c55f28.
+    is_old: bool,
+    send: mpsc::Sender<PeerMessage>,
+}
+
+impl OpenSession<'_> {
+    async fn say(&self) {
+        let Context { cluster, observed, .. } = self.link.context;
+        while let Some(message) = cluster.next_to_say(self.id).await {
+            let message = match message {
+                peer_message::Message::Heartbeat(mut heartbeat) => {
+                    heartbeat.vitals = Some(observed.vitals());
+                    match cluster.is_counted_elsewhere(self.id) && !self.is_old {
+                        true => peer_message::Message::SecondaryHeartbeat(heartbeat),
+                        false => peer_message::Message::Heartbeat(heartbeat),
+                    }
+                }
+                other => other,
+            };
+            if self.send.send(PeerMessage { message: Some(message) }).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn listen(
+        &self,
+        mut inbound: Streaming<SchedulerMessage>,
+        mut scheduler: Candidate,
+    ) -> Result<(), SessionError> {
+        let mut heartbeat = tokio::time::interval(DEFAULT_HEARTBEAT);
+        loop {
+            tokio::select! {
+                message = inbound.message() => match message?.map(|message| message.message) {
+                    Some(Some(Heard::Welcome(welcome))) => self.welcome(welcome, &mut scheduler, &mut heartbeat),
+                    Some(Some(Heard::State(state))) => {
+                        scheduler.state = state;
+                        self.update(|link| {
+                            if let Phase::Welcomed(known) = &mut link.phase {
+                                known.state = state;
+                            }
+                        });
+                    }
+                    Some(Some(message)) => self.hear(message).await,
+                    Some(None) => {}
+                    None => return Ok(()),
+                },
+                _ = heartbeat.tick() => self.link.context.cluster.beat(self.id),
+            }
+        }
+    }
+
+    fn welcome(&self, welcome: Welcome, scheduler: &mut Candidate, heartbeat: &mut Interval) {
+        if !welcome.name.is_empty() {
+            scheduler.name = welcome.name;
+        }
+        self.update(|link| link.phase = Phase::Welcomed(scheduler.clone()));
+        // Traffic is counted from the first one on.
+        self.link.context.cluster.beat(self.id);
+        tracing::info!(scheduler = self.link.address, name = scheduler.name, "scheduler session is up");
+        if welcome.heartbeat_interval_ms > 0 {
+            let every = Duration::from_millis(u64::from(welcome.heartbeat_interval_ms));
+            *heartbeat = tokio::time::interval_at(Instant::now() + every, every);
+        }
+    }
+
+    async fn hear(&self, message: Heard) {
+        let context = self.link.context;
+        let cluster = &context.cluster;
+        match message {
+            Heard::Assignment(assignment) => {
+                if let Some(task) = digest(&assignment.task).filter(|task| cluster.is_owner(self.id, task)) {
+                    let plan = plan_of(assignment, context.identity.name());
+                    context.tell(Event::Task(task, TaskEvent::Assigned(plan))).await;
+                }
+            }
+            Heard::Trace(trace) => {
+                if let Some(image) = digest(&trace.image) {
+                    cluster.hear_trace(self.id, image, trace.body);
+                }
+            }
+            Heard::Budgets(said) => {
+                self.update(|link| link.budgets = said.budgets.into_iter().map(Into::into).collect());
+            }
+            // Grants are totals, so a late one of a former owner does no harm.
+            Heard::BudgetGrant(grant) => {
+                context.budgets().grant(&grant.host, grant.total.unwrap_or_default().into());
+            }
+            Heard::Holders(holders) => cluster.hear_holders(&holders),
+            Heard::Quarantined(liar) => cluster.relay_quarantine(self.id, &liar.address),
+            Heard::Inspect(_) => {
+                context.roster.inspectors.lock().insert(self.id, self.send.downgrade());
+                context.inspected.notify_one();
+            }
+            Heard::Grant(grant) => context.order(Order::Grant(grant)).await,
+            Heard::Preheat(order) => {
+                cluster.preheats.begin(self.id, &order.job);
+                context.order(Order::Preheat(order)).await;
+            }
+            Heard::EndPreheat(end) if cluster.preheats.end(self.id, &end.job) => {
+                context.order(Order::End(end)).await;
+            }
+            _ => {}
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut LinkState)) {
+        self.link.context.roster.update(self.link.number, change);
+    }
+}
+
+impl Drop for OpenSession<'_> {
+    fn drop(&mut self) {
+        self.link.context.cluster.close_session(self.id);
+    }
+}
+
+fn digest(raw: &[u8]) -> Option<Sha256Digest> {
+    raw.try_into().ok().map(Sha256Digest)
+}

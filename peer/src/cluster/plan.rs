@@ -1,0 +1,33 @@
+//! The conversion of a scheduler's assignment into the peer core's plan.
+
+use d7y_peer_core::{Lease, Parent, Plan};
+use d7y_proto::scheduler::Assignment;
+
+/// The ingester first: while it reads the layer it is the only one that has anything.
+pub(super) fn plan_of(assignment: Assignment, me: &str) -> Plan {
+    let mut plan = Plan { ingest: assignment.ingest_yourself, leased: true, ..Plan::default() };
+    let fallback = assignment.fallback.as_ref().map(|parent| parent.peer_id.as_str());
+    if fallback == Some(me) {
+        plan.lease = Lease::Myself;
+    }
+    plan.former = match &assignment.former_ingester {
+        None => Lease::Nobody,
+        Some(former) if former.peer_id == me => Lease::Myself,
+        Some(former) => Lease::Other(parent_of(former)),
+    };
+    let named = assignment.ingester.iter().chain(&assignment.parents).chain(&assignment.fallback);
+    for named in named.filter(|parent| parent.peer_id != me) {
+        let parent = parent_of(named);
+        if fallback == Some(named.peer_id.as_str()) {
+            plan.lease = Lease::Other(parent.clone());
+        }
+        if !plan.ask.iter().any(|known| known.address == parent.address) {
+            plan.ask.push(parent);
+        }
+    }
+    plan
+}
+
+fn parent_of(named: &d7y_proto::scheduler::Parent) -> Parent {
+    Parent { address: named.address.as_str().into(), seed: named.role() == d7y_proto::scheduler::Role::Seed }
+}
