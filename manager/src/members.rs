@@ -49,6 +49,8 @@ pub(crate) struct Members {
 /// A scheduler's peers, which it says only when they change.
 #[derive(Default)]
 struct PeerRows {
+    /// The time of the last heartbeat that was recorded.
+    noted: Option<std::time::Instant>,
     /// Unknown at first, and after a write that failed: that may have been committed.
     written: Option<Vec<SeenPeer>>,
     unwritten: Option<Vec<SeenPeer>>,
@@ -211,6 +213,12 @@ impl Members {
     async fn note(&self, member: &member::Model, crowd: &mut PeerRows) -> Result<(), DbError> {
         let Manager { db, clock, .. } = &*self.manager;
         let heard = clock.steady();
+        // While a scheduler counts as dead, the rows of its peers that another scheduler also has are deleted.
+        if crowd.noted.is_some_and(|noted| noted.elapsed() >= self.manager.settings.patience()) {
+            let written = crowd.written.take();
+            crowd.unwritten = crowd.unwritten.take().or(written);
+        }
+        let began = std::time::Instant::now();
         if let Some(peers) = &crowd.unwritten {
             match crowd.written.take() {
                 Some(before) => db.change_peers(member, &before, peers, clock.wall()).await?,
@@ -218,7 +226,9 @@ impl Members {
             }
             crowd.written = crowd.unwritten.take();
         }
-        db.keep_alive(member.id, heard).await
+        db.keep_alive(member.id, heard).await?;
+        crowd.noted = Some(began);
+        Ok(())
     }
 
     fn search<'a>(&self, roster: &'a Roster, node: &Whereabouts) -> Option<&'a cluster::Model> {

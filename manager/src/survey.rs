@@ -296,7 +296,7 @@ impl Cluster {
             return self.has(Trouble::NoScheduler, String::new());
         }
         let is_whole = self.problems.is_empty();
-        // A peer that has just moved is with two schedulers.
+        // A peer is connected to every scheduler.
         self.peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         self.peers.dedup_by(|(a, _), (b, _)| a.name == b.name);
         let mut versions: BTreeSet<_> =

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use sea_orm::sea_query::Expr;
 use sea_orm::{
     ActiveModelTrait, ActiveValue::Set, ColumnTrait, Condition, EntityTrait, PaginatorTrait, QueryFilter,
-    QueryOrder, Select,
+    QueryOrder, QuerySelect, QueryTrait, Select,
 };
 
 use crate::connection::Transaction;
@@ -117,9 +117,9 @@ impl Database {
         write_difference(self.begin().await?, scheduler, [before, seen], now).await
     }
 
-    /// The peers of schedulers that said something since then.
+    /// The peers of schedulers that said something since then, each peer once.
     pub async fn peers(&self, since: Timestamp) -> Result<Vec<peer::Model>, DbError> {
-        Ok(peers_of(&self.alive(Kind::Scheduler, since).await?).all(&self.connection).await?)
+        Ok(distinct_peers_of(&self.alive(Kind::Scheduler, since).await?).all(&self.connection).await?)
     }
 
     /// A page of these schedulers' peers, and how many all pages have.
@@ -128,7 +128,7 @@ impl Database {
         schedulers: &[Model],
         Selection { page, size, .. }: &Selection,
     ) -> Result<(Vec<peer::Model>, u64), DbError> {
-        let pages = peers_of(schedulers).paginate(&self.connection, (*size).max(1));
+        let pages = distinct_peers_of(schedulers).paginate(&self.connection, (*size).max(1));
         Ok((pages.fetch_page(page.saturating_sub(1)).await?, pages.num_items().await?))
     }
 }
@@ -165,6 +165,21 @@ async fn write_difference(
 
 fn as_registered(member: &Model) -> Condition {
     Condition::all().add(Column::Id.eq(member.id)).add(Column::UpdatedAt.eq(member.updated_at))
+}
+
+/// A peer has a row at each scheduler that it is connected to. The newest one has its current address.
+fn distinct_peers_of(schedulers: &[Model]) -> Select<peer::Entity> {
+    let rows = peers_of(schedulers);
+    if schedulers.len() < 2 {
+        return rows;
+    }
+    let newest = peer::Entity::find()
+        .filter(peer::Column::SchedulerId.is_in(schedulers.iter().map(|row| row.id)))
+        .select_only()
+        .column_as(peer::Column::Id.max(), "newest")
+        .group_by(peer::Column::ClusterId)
+        .group_by(peer::Column::Name);
+    rows.filter(peer::Column::Id.in_subquery(newest.into_query()))
 }
 
 fn peers_of(schedulers: &[Model]) -> Select<peer::Entity> {

@@ -187,6 +187,7 @@ async fn peers_are_what_a_living_scheduler_says() {
     assert!(after.contains(&before[7]), "a peer that stays keeps its id");
     let other = db.register(member(Kind::Scheduler, "t", "b:1"), T, T).await.unwrap();
     db.replace_peers(&other, vec![seen("n8", PeerRole::Seed)], T).await.unwrap();
+    assert_eq!(ids().await.len(), 3, "a peer of two schedulers counts once");
     let later = [seen("n7", PeerRole::Node), seen("N8", PeerRole::Seed), seen("new", PeerRole::Seed)];
     db.change_peers(&scheduler, &some, &later, T).await.unwrap();
     let (names, numbers): (Vec<_>, Vec<_>) = ids().await.into_iter().unzip();

@@ -1,6 +1,7 @@
 //! The schedulers' side of a job: what is asked of them, and what they answer.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use d7y_identity::Identity;
 use d7y_manager_db::{Placement, PlacementState, Timestamp};
@@ -30,6 +31,8 @@ pub(super) struct Wanted<'a> {
 pub(super) struct Seen {
     incarnation: String,
     version: u64,
+    /// A hash of the peers that it was asked about. Changes of other peers were skipped, so another set needs a full report.
+    peers: u64,
 }
 
 /// A job as far as one scheduler is concerned.
@@ -75,6 +78,8 @@ impl Schedulers {
                 Content::File(file) => files.push(d7y_proto::file_to_wire(file)),
             }
         }
+        let asked = BuildHasherDefault::<DefaultHasher>::new().hash_one(peers);
+        let seen = if seen.peers == asked { seen } else { Seen::default() };
         let request = wire::PreheatRequest {
             job: wanted.key(),
             image: wanted.image.0.to_vec(),
@@ -89,7 +94,7 @@ impl Schedulers {
         };
         let report = self.client(scheduler)?.preheat(request).await;
         let report = report.map_err(|status| said(&status))?.into_inner();
-        let seen = Seen { incarnation: report.incarnation.clone(), version: report.version };
+        let seen = Seen { incarnation: report.incarnation.clone(), version: report.version, peers: asked };
         let nobody = report.peers.is_empty();
         let settling = report.settling;
         Ok(Answer { settling, nobody, changed: wanted.changed(peers, placed, report), seen })

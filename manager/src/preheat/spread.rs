@@ -1,5 +1,5 @@
-//! One job over all schedulers of a cluster. A peer has a session with one of them, and only that one reaches it; which one
-//! that is may change at any time.
+//! One job over all schedulers of a cluster. Each peer is ordered through one of the schedulers that it is connected to, which may
+//! change at any time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -15,7 +15,7 @@ use super::request::Scope;
 pub(super) struct Crowd(BTreeMap<String, (i64, PeerRole)>);
 
 impl Crowd {
-    /// A peer that two schedulers speak of has gone from one to the other: the newer word counts.
+    /// Of several schedulers that have a peer, the one with the newest session reaches it.
     pub fn of(rows: Vec<peer::Model>, cluster: i64) -> Self {
         let mut newest: HashMap<String, peer::Model> = HashMap::new();
         for row in rows.into_iter().filter(|row| row.cluster_id == cluster) {

@@ -1,6 +1,6 @@
 //! What goes on in the clusters now. A tenant is shown the tenant's clusters only.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
@@ -334,9 +334,9 @@ pub(super) async fn holders(
     if clusters.is_empty() || clusters.iter().any(|(_, cluster)| cluster.schedulers.is_empty()) {
         silent.push("a cluster has no scheduler".to_owned());
     }
-    // A peer that has just moved is with two schedulers.
+    // Each scheduler knows only some of a peer's tasks.
     all.sort_by(|a, b| a.key().cmp(&b.key()));
-    all.dedup_by(|a, b| a.key() == b.key());
+    all.dedup_by(|other, kept| kept.absorb(other));
     let mut copies = vec![0_u64; tasks.len()];
     for place in all.iter().flat_map(|row| &row.holder.complete) {
         if let Some(count) = copies.get_mut(*place as usize) {
@@ -363,6 +363,19 @@ impl LivePeer {
 }
 
 impl LiveHolder {
+    /// Adds another scheduler's row if it is about the same peer, and returns whether it is.
+    fn absorb(&mut self, other: &Self) -> bool {
+        if self.key() != other.key() {
+            return false;
+        }
+        let (own, other) = (&mut self.holder, &other.holder);
+        let complete: BTreeSet<u32> = own.complete.iter().chain(&other.complete).copied().collect();
+        let partial: BTreeSet<u32> = own.partial.iter().chain(&other.partial).copied().collect();
+        own.partial = partial.difference(&complete).copied().collect();
+        own.complete = complete.into_iter().collect();
+        true
+    }
+
     fn key(&self) -> (i64, &str) {
         (self.cluster_id, &self.holder.name)
     }

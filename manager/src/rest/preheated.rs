@@ -134,7 +134,7 @@ async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) ->
     let tasks: Vec<_> = ids.iter().map(|id| id.0.to_vec()).collect();
     let schedulers: Vec<_> = schedulers.iter().filter(|row| row.cluster_id == cluster.id).collect();
     let mut silent = schedulers.is_empty().then(|| "the cluster has no scheduler".to_owned());
-    // Sets: a peer that has just moved is with two schedulers.
+    // Sets: several schedulers know of the same task.
     let mut complete: BTreeMap<String, HashSet<(usize, u32)>> = BTreeMap::new();
     for scheduler in schedulers {
         for (part, tasks) in tasks.chunks(LocateRequest::MAX_TASKS).enumerate() {
