@@ -50,7 +50,8 @@ manager:
   affinity: {}
 
 scheduler:
-  replicas: 1
+  # Schedulers share the tasks and replace each other. At most 8.
+  replicas: 2
   config: {}
   resources:
     requests: {cpu: 100m, memory: 128Mi}

@@ -53,6 +53,19 @@ fn values_select_what_is_rendered() {
 }
 
 #[test]
+fn two_schedulers_are_spread_and_replaced_one_at_a_time() {
+    let Some(program) = crate::tool("helm") else { return };
+    let rendered = helm(&program, "template d7y --show-only templates/scheduler.yaml", "").unwrap();
+    for text in ["replicas: 2", "minReadySeconds", "podAntiAffinity", "topology.kubernetes.io/zone"] {
+        assert!(rendered.contains(text), "{text}");
+    }
+    let budgets = helm(&program, "template d7y --show-only templates/policies.yaml", "").unwrap();
+    assert!(
+        budgets.split("---").any(|one| one.contains("d7y-scheduler") && one.contains("maxUnavailable: 1"))
+    );
+}
+
+#[test]
 fn kata_runtimes_reach_the_snapshotter_and_the_notes() {
     let Some(program) = crate::tool("helm") else { return };
     let runtime = "node.snapshotter.vm.runtimes[0]";
@@ -71,6 +84,7 @@ fn bad_values_fail_with_their_key() {
         ("mode=pods", "/mode"),
         ("seeds.replicas=2", "'seeds'"),
         ("seed.replicas=0", "/seed/replicas"),
+        ("scheduler.replicas=9", "/scheduler/replicas"),
         ("seed.volumeSize=50GiB", "/seed/volumeSize"),
         ("node.parallel=many", "/node/parallel"),
         ("warmUp.timeout=10", "/warmUp/timeout"),

@@ -154,6 +154,15 @@ spec:
               matchLabels:
                 {{- include "d7y.selector" .name | nindent 16 }}
   {{- end }}
+  {{- if eq .name "scheduler" }}
+  topologySpreadConstraints:
+    - topologyKey: topology.kubernetes.io/zone
+      maxSkew: 1
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels:
+          {{- include "d7y.selector" .name | nindent 10 }}
+  {{- end }}
   containers:
     - name: {{ .name }}
       {{- include "d7y.image" .root | nindent 6 }}

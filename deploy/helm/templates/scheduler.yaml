@@ -2,13 +2,15 @@
 {{- $_ := set $pod "command" (list "d7y-scheduler" "--set" "advertise=$(POD_IP):8002") }}
 {{- $_ = set $pod "ports" (dict "grpc" 8002 "metrics" 8000) }}
 {{- $_ = set $pod "readiness" "port: metrics" -}}
-# A StatefulSet, because the manager knows a scheduler by its host name.
+# A StatefulSet, because the manager and the peers know a scheduler by its host name.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "d7y.metadata" (list . "d7y-scheduler" "scheduler") | nindent 2 }}
 spec:
   replicas: {{ .Values.scheduler.replicas }}
+  # Peers find a replaced scheduler within 30 s. The next one must not stop before that.
+  minReadySeconds: 35
   serviceName: d7y-pods
   podManagementPolicy: Parallel
   selector:
