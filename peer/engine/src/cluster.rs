@@ -28,7 +28,7 @@ use crate::metrics::Metrics;
 use crate::starts::Starts;
 pub use orders::PreheatOrders;
 use queue::{Queue, Topic};
-pub use routes::{Candidate, Routes, SessionId};
+pub use routes::{KnownScheduler, Routes, SessionId};
 
 /// Traces kept from the schedulers' answers; the newest asked for are what counts.
 const MAX_TRACES: usize = 64;

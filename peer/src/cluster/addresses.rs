@@ -16,7 +16,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The schedulers that this peer should be connected to.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Listed {
+pub(super) struct SchedulerList {
     /// The cluster that discovery named. Empty if the schedulers are configured.
     pub cluster: String,
     /// Each address, with the entry of the list that it came from.
@@ -28,7 +28,7 @@ pub(super) async fn follow(
     configured: &str,
     mut discovered: watch::Receiver<Discovered>,
     lost: &Notify,
-    listed: &watch::Sender<Listed>,
+    listed: &watch::Sender<SchedulerList>,
 ) {
     let mut resolver = Resolver::default();
     loop {
@@ -41,7 +41,7 @@ pub(super) async fn follow(
         };
         let found = join_all(entries.iter().map(|entry| look_up(entry))).await;
         let addresses = resolver.update(entries.into_iter().zip(found));
-        listed.send_replace(Listed { cluster, addresses });
+        listed.send_replace(SchedulerList { cluster, addresses });
         tokio::select! {
             Ok(()) = discovered.changed(), if configured.is_empty() => {}
             () = lost.notified() => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use d7y_chassis::Backoff;
 use d7y_identity::Component;
 use d7y_peer_core::{Event, TaskEvent};
-use d7y_peer_engine::cluster::{Candidate, SessionId};
+use d7y_peer_engine::cluster::{KnownScheduler, SessionId};
 use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::scheduler_message::Message as Heard;
@@ -32,7 +32,7 @@ const RECONNECT_MOST: Duration = Duration::from_secs(5);
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// It is in the roster until it is dropped.
-pub(super) struct Link<'a> {
+pub(super) struct SchedulerLink<'a> {
     context: &'a Context,
     number: u64,
     address: String,
@@ -59,7 +59,7 @@ impl From<tonic::Status> for SessionError {
     }
 }
 
-impl<'a> Link<'a> {
+impl<'a> SchedulerLink<'a> {
     pub fn new(context: &'a Context, number: u64, address: String, entry: String) -> Self {
         let state = LinkState { entry: entry.clone(), ..LinkState::default() };
         context.roster.links.send_modify(|links| drop(links.insert(number, state)));
@@ -148,7 +148,7 @@ impl<'a> Link<'a> {
             send.try_send(PeerMessage { message: Some(peer_message::Message::Announce(announce.clone())) });
         let state = SchedulerState { joining_since_ms: 0, has_single_session_peers: is_old };
         let id = cluster.open_session();
-        let scheduler = Candidate { session: id, name: self.entry.clone(), incarnation, state };
+        let scheduler = KnownScheduler { session: id, name: self.entry.clone(), incarnation, state };
         let session = OpenSession { link: self, id, is_old, send };
         tokio::select! {
             () = session.say() => Ok(()),
@@ -157,7 +157,7 @@ impl<'a> Link<'a> {
     }
 }
 
-impl Drop for Link<'_> {
+impl Drop for SchedulerLink<'_> {
     fn drop(&mut self) {
         self.context.roster.links.send_modify(|links| drop(links.remove(&self.number)));
     }
@@ -165,7 +165,7 @@ impl Drop for Link<'_> {
 
 /// One session, from the announcement on. Dropping it closes its queue.
 struct OpenSession<'a> {
-    link: &'a Link<'a>,
+    link: &'a SchedulerLink<'a>,
     id: SessionId,
     /// The scheduler is of release 7c55f28.
     is_old: bool,
@@ -195,7 +195,7 @@ impl OpenSession<'_> {
     async fn listen(
         &self,
         mut inbound: Streaming<SchedulerMessage>,
-        mut scheduler: Candidate,
+        mut scheduler: KnownScheduler,
     ) -> Result<(), SessionError> {
         let mut heartbeat = tokio::time::interval(DEFAULT_HEARTBEAT);
         loop {
@@ -219,7 +219,7 @@ impl OpenSession<'_> {
         }
     }
 
-    fn welcome(&self, welcome: Welcome, scheduler: &mut Candidate, heartbeat: &mut Interval) {
+    fn welcome(&self, welcome: Welcome, scheduler: &mut KnownScheduler, heartbeat: &mut Interval) {
         if !welcome.name.is_empty() {
             scheduler.name = welcome.name;
         }

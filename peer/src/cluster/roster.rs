@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use d7y_peer_engine::cluster::{Candidate, SessionId};
+use d7y_peer_engine::cluster::{KnownScheduler, SessionId};
 use d7y_types::OriginBudget;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
@@ -34,13 +34,13 @@ pub(super) enum Phase {
     #[default]
     Dialling,
     Connected,
-    Welcomed(Candidate),
+    Welcomed(KnownScheduler),
     /// The link waits before its next attempt.
     Idle,
 }
 
 impl LinkState {
-    pub fn candidate(&self) -> Option<&Candidate> {
+    pub fn candidate(&self) -> Option<&KnownScheduler> {
         match &self.phase {
             Phase::Welcomed(candidate) => Some(candidate),
             Phase::Dialling | Phase::Connected | Phase::Idle => None,

@@ -1,6 +1,6 @@
 //! The sessions with all schedulers of the cluster, kept up by one task (`docs/adr/0045-several-schedulers.md`).
 //!
-//! `addresses` lists the schedulers, a `Link` runs the session with each one, and the `Router` divides the tasks among the links that
+//! `addresses` lists the schedulers, a `SchedulerLink` runs the session with each one, and the `Router` divides the tasks among the links that
 //! are up. After every reconnect the peer announces its share again, because a scheduler remembers nothing over a restart.
 
 use std::collections::HashMap;
@@ -18,10 +18,10 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::addresses::{self, Listed};
+use super::addresses::{self, SchedulerList};
 use super::context::Context;
 pub use super::context::Order;
-use super::link::Link;
+use super::link::SchedulerLink;
 use super::report::Observed;
 use super::roster::Roster;
 use super::router::Router;
@@ -72,7 +72,7 @@ impl Session {
         let roster = Roster::default();
         let context =
             Context { identity, cluster, observed, inspected, announce, ask_manager, orders, roster };
-        let (list, listed) = watch::channel(Listed::default());
+        let (list, listed) = watch::channel(SchedulerList::default());
         tokio::join!(
             Router::new(&context).run(context.roster.links.subscribe()),
             addresses::follow(&scheduler, discovered, &context.roster.lost, &list),
@@ -83,7 +83,7 @@ impl Session {
 }
 
 /// Runs one link for each listed address.
-async fn keep_links(context: &Context, mut list: watch::Receiver<Listed>) {
+async fn keep_links(context: &Context, mut list: watch::Receiver<SchedulerList>) {
     let mut links: HashMap<String, Running> = HashMap::new();
     let mut running = FuturesUnordered::new();
     let (mut cluster, mut next_number) = (String::new(), 0);
@@ -116,7 +116,7 @@ async fn keep_links(context: &Context, mut list: watch::Receiver<Listed>) {
             }
             next_number += 1;
             let (link, stop) =
-                (Link::new(context, next_number, address.clone(), entry), CancellationToken::new());
+                (SchedulerLink::new(context, next_number, address.clone(), entry), CancellationToken::new());
             running.push(stop.clone().run_until_cancelled_owned(link.run()));
             links.insert(
                 address,

@@ -18,7 +18,7 @@ pub struct SessionId(pub(super) u64);
 
 /// A scheduler that has welcomed this peer.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Candidate {
+pub struct KnownScheduler {
     pub session: SessionId,
     pub name: String,
     /// Decides between two schedulers that have the same name.
@@ -28,11 +28,11 @@ pub struct Candidate {
 
 /// The schedulers among which this peer divides its tasks.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Routes(Vec<(Candidate, NameHash)>);
+pub struct Routes(Vec<(KnownScheduler, NameHash)>);
 
 impl Routes {
-    pub fn new(candidates: impl IntoIterator<Item = Candidate>) -> Self {
-        let hashed = |candidate: Candidate| {
+    pub fn new(candidates: impl IntoIterator<Item = KnownScheduler>) -> Self {
+        let hashed = |candidate: KnownScheduler| {
             let hash = NameHash::of(&candidate.name);
             (candidate, hash)
         };
@@ -74,9 +74,9 @@ impl Routes {
 
 /// The smallest rank wins.
 fn rank<'a>(
-    (candidate, hash): &'a (Candidate, NameHash),
+    entry: &'a (KnownScheduler, NameHash),
     key: &Sha256Digest,
 ) -> (u64, bool, Reverse<u64>, &'a str, &'a str) {
-    let Candidate { name, incarnation, state, .. } = candidate;
+    let (KnownScheduler { name, incarnation, state, .. }, hash) = entry;
     (state.joining_since_ms, !state.has_single_session_peers, Reverse(hash.score(key)), name, incarnation)
 }

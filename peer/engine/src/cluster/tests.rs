@@ -12,15 +12,20 @@ fn tasks() -> impl Iterator<Item = Sha256Digest> {
     (0..60).map(|number| Sha256Digest([number; 32]))
 }
 
-fn candidate(cluster: &Cluster, name: &str) -> Candidate {
-    Candidate { session: cluster.open_session(), name: name.into(), incarnation: String::new(), state: READY }
+fn candidate(cluster: &Cluster, name: &str) -> KnownScheduler {
+    KnownScheduler {
+        session: cluster.open_session(),
+        name: name.into(),
+        incarnation: String::new(),
+        state: READY,
+    }
 }
 
-fn route(cluster: &Cluster, candidates: &[&Candidate]) {
+fn route(cluster: &Cluster, candidates: &[&KnownScheduler]) {
     cluster.route(Routes::new(candidates.iter().copied().cloned()));
 }
 
-fn sent(cluster: &Cluster, to: &Candidate) -> Vec<Message> {
+fn sent(cluster: &Cluster, to: &KnownScheduler) -> Vec<Message> {
     std::iter::from_fn(|| cluster.next_to_say(to.session).now_or_never().flatten()).collect()
 }
 
@@ -90,8 +95,8 @@ fn joining_and_old_peers_decide_before_the_hash() {
     ];
     for (winner, loser) in table {
         let cluster = Cluster::new(Arc::default());
-        let a = Candidate { state: winner, ..candidate(&cluster, "a") };
-        let b = Candidate { state: loser, ..candidate(&cluster, "b") };
+        let a = KnownScheduler { state: winner, ..candidate(&cluster, "a") };
+        let b = KnownScheduler { state: loser, ..candidate(&cluster, "b") };
         route(&cluster, &[&b, &a]);
         assert!(tasks().all(|task| cluster.is_owner(a.session, &task)), "{winner:?} {loser:?}");
     }
