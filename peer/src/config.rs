@@ -176,8 +176,15 @@ pub struct ObservabilityConfig {
 #[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SchedulerConfig {
-    /// host:port of the scheduler.
+    /// host:port of the scheduler, or of several, separated by commas. A name may have several addresses. At most 16 addresses are used.
     pub address: String,
+}
+
+impl SchedulerConfig {
+    /// The entries of `address`.
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.address.split(',').filter(|_| !self.address.is_empty()).map(str::trim)
+    }
 }
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
@@ -402,12 +409,11 @@ impl Validate for Config {
         faults.extend(self.access.validate().into_iter().map(|fault| fault.within("access")));
         faults.extend(self.rates.validate().into_iter().map(|fault| fault.within("rates")));
         faults.extend(self.applications.validate());
-        let addresses = [
-            ("scheduler.address", &self.scheduler.address),
-            ("transfer.advertise", &self.transfer.advertise),
-        ];
-        let seeds = self.seeds.iter().map(|seed| ("seeds", seed));
-        for (key, address) in addresses.into_iter().filter(|(_, a)| !a.is_empty()).chain(seeds) {
+        let schedulers = self.scheduler.addresses().map(|address| ("scheduler.address", address));
+        let advertised =
+            Some(("transfer.advertise", &*self.transfer.advertise)).filter(|(_, a)| !a.is_empty());
+        let seeds = self.seeds.iter().map(|seed| ("seeds", seed.as_str()));
+        for (key, address) in schedulers.chain(advertised).chain(seeds) {
             if !is_address(address) {
                 faults.push(Fault::new(key, format!("{address:?} is not of the form host:port")));
             }

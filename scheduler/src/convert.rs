@@ -70,14 +70,7 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
         }
         Some(Message::Complaint(complaint)) => {
             let task = digest("Complaint.task", &complaint.task)?;
-            let grievance = match complaint.kind() {
-                wire::complaint::Kind::Unspecified => Grievance::GivesNothing,
-                wire::complaint::Kind::Denies => Grievance::Denies,
-                wire::complaint::Kind::Lacks => Grievance::Lacks,
-                wire::complaint::Kind::Disowns => Grievance::Disowns,
-                wire::complaint::Kind::Incomplete => Grievance::Incomplete,
-                wire::complaint::Kind::Lies => Grievance::Lies,
-            };
+            let grievance = grievance(complaint.kind());
             Event::Complained { peer, task, address: complaint.address, grievance }
         }
         Some(Message::LeaseOffer(offer)) => {
@@ -94,6 +87,17 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
             Event::Uploaded { peer, bytes_total: heartbeat.upload_bytes_total }
         }
     }))
+}
+
+pub(crate) fn grievance(kind: wire::complaint::Kind) -> Grievance {
+    match kind {
+        wire::complaint::Kind::Unspecified => Grievance::GivesNothing,
+        wire::complaint::Kind::Denies => Grievance::Denies,
+        wire::complaint::Kind::Lacks => Grievance::Lacks,
+        wire::complaint::Kind::Disowns => Grievance::Disowns,
+        wire::complaint::Kind::Incomplete => Grievance::Incomplete,
+        wire::complaint::Kind::Lies => Grievance::Lies,
+    }
 }
 
 pub(crate) fn digest(field: &'static str, raw: &[u8]) -> Result<Sha256Digest, WireError> {

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use d7y_proto::observe;
 use d7y_proto::scheduler as wire;
-use d7y_scheduler_core::{Action, Budgets, Event, Granted, PeerInfo, Refusal, Scheduler, Settings};
+use d7y_scheduler_core::{
+    Action, Budgets, Event, Granted, Grievance, PeerInfo, Refusal, Scheduler, Settings,
+};
 use d7y_types::{OriginBudget, PeerId, Role, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -177,6 +179,15 @@ impl Hub {
         let mut state = self.state.lock();
         if state.is_current(member) {
             self.carry_out(&mut state, event);
+        }
+    }
+
+    /// Takes in a member's complaint about a task of another scheduler, unless it has a newer session.
+    pub fn relayed_complaint(&self, member: &Member, address: &str, grievance: Grievance) {
+        let mut state = self.state.lock();
+        if state.is_current(member) {
+            let actions = state.core.hear_relayed(&member.peer, address, grievance, self.started.elapsed());
+            self.execute(&state, actions);
         }
     }
 

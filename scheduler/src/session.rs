@@ -29,6 +29,8 @@ const MISSED_HEARTBEATS: u32 = 3;
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sessions that have not announced themselves yet; a whole cluster reconnecting comes in waves of this size.
 const MAX_UNANNOUNCED: usize = 4096;
+/// Relayed complaints that one peer may send in three heartbeat intervals; the rest is dropped. Each may cost a look at every peer.
+const MAX_RELAYED: u32 = 16;
 
 /// The session service.
 #[derive(Debug, Clone)]
@@ -173,6 +175,7 @@ impl Sessions {
     ) -> SessionEnd {
         let patience = self.heartbeat * MISSED_HEARTBEATS;
         let closing = self.tasks.shutdown().closing();
+        let (mut relayed, mut relayed_since) = (0, Instant::now());
         loop {
             let message = tokio::select! {
                 biased;
@@ -195,6 +198,15 @@ impl Sessions {
                 Some(Message::Report(report)) => self.hub.report(member, &report.into()),
                 Some(Message::PreheatProgress(said)) => self.hub.preheat_progress(member, said),
                 Some(Message::BudgetDemand(said)) => self.hub.budget_demand(member, &said),
+                Some(Message::RelayedComplaint(said)) => {
+                    if relayed_since.elapsed() > patience {
+                        (relayed, relayed_since) = (0, Instant::now());
+                    }
+                    if relayed < MAX_RELAYED {
+                        relayed += 1;
+                        self.hub.relayed_complaint(member, &said.address, convert::grievance(said.kind()));
+                    }
+                }
                 Some(Message::GetHolders(asked)) => match convert::digest("GetHolders.task", &asked.task) {
                     Ok(task) => self.hub.tell_holders(task, outbox),
                     Err(error) => return error.into(),

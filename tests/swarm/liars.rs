@@ -51,7 +51,7 @@ impl Session {
     }
 
     /// The scheduler has heard it when this returns.
-    async fn claim(&mut self, task: TaskId) {
+    pub async fn claim(&mut self, task: TaskId) {
         let (task, state) = (task.0.to_vec(), wire::inventory::State::Complete.into());
         self.say.send(Message::Inventory(wire::Inventory { task: task.clone(), state })).await.unwrap();
         self.say.send(Message::GetTrace(wire::GetTrace { image: task })).await.unwrap();
@@ -61,7 +61,7 @@ impl Session {
 }
 
 /// An address whose connections come to `to` from 127.0.0.`host`.
-async fn from_host(host: u8, to: SocketAddr) -> SocketAddr {
+pub async fn from_host(host: u8, to: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind(any()).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -75,7 +75,7 @@ async fn from_host(host: u8, to: SocketAddr) -> SocketAddr {
     address
 }
 
-fn member(name: &str) -> Identity {
+pub fn member(name: &str) -> Identity {
     Identity::open(&in_cluster(), name, &[Component::Peer, Component::Seed], any().ip()).unwrap()
 }
 

@@ -295,3 +295,35 @@ async fn a_preheat_counts_each_peer_once_and_outlives_a_scheduler() {
     assert_eq!((ended["state"].as_str(), placements), (Some("SUCCESS"), 4), "{ended}");
     assert_eq!(layer_requests(&registry, &layers), 2);
 }
+
+/// Neither scheduler gets two complaints about a task of its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_liar_caught_on_tasks_of_two_schedulers_is_quarantined_by_both() {
+    use crate::liars::{from_host, member};
+
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
+    let both = [scheduler("a").await, scheduler("b").await];
+    let (address, _liar) = crate::sick::liar(crate::sick::Lie::Rotten).await;
+    let mut sessions = Vec::new();
+    for scheduler in &both {
+        let channel =
+            crate::joined::to(scheduler.address, &member("liar"), d7y_identity::Component::Scheduler).await;
+        sessions.push(
+            Session::open(channel, announce("liar", wire::Role::Seed, &address.to_string())).await.unwrap(),
+        );
+    }
+    let mut nodes = Vec::new();
+    for (host, order, session) in [(2, ["a", "b"], 0), (3, ["b", "a"], 1)] {
+        let ways = [from_host(host, both[0].address).await, from_host(host, both[1].address).await];
+        let node = join_with(&cluster, ways[0], &format!("node-{host}"), |config| {
+            config.scheduler.address = format!("{},{}", ways[0], ways[1]);
+        })
+        .await;
+        join_all(both.iter().map(|scheduler| scheduler.wait_for_metric(NODES, f64::from(host - 1)))).await;
+        let (reference, layer) = layer_of(&registry, &order);
+        sessions[session].claim(reference.task()).await;
+        node.assert_reads(&reference, &layer).await;
+        nodes.push(node);
+    }
+    join_all(both.iter().map(|scheduler| scheduler.wait_for_metric("quarantines_total", 1.0))).await;
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_types::{Role, TaskId};
+use d7y_types::{PeerId, Role, TaskId};
 
 use super::{Complaint, Scheduler};
 use crate::CLAIM_AGE;
@@ -13,6 +13,39 @@ use crate::quarantine::{Claim, Denial, Report};
 use crate::sickness::Witness;
 
 impl Scheduler {
+    /// Takes in a complaint about a task of another scheduler. It counts towards a quarantine and against a seed's health, which both
+    /// need two reporters, and changes nothing for a single task. A lie costs a look at every peer.
+    pub fn hear_relayed(
+        &mut self,
+        by: &PeerId,
+        address: &str,
+        grievance: Grievance,
+        now: Duration,
+    ) -> Vec<Action> {
+        let slot = self.peers.find(by).filter(|slot| !self.peers.is_quarantined(*slot));
+        let Some(reporter) = slot.and_then(|slot| Some(self.peers.get(slot)?.info.clone())) else {
+            return Vec::new();
+        };
+        let is_meant = |info: &&Arc<PeerInfo>| info.address == address && info.id != *by;
+        let accused: Vec<_> = match grievance {
+            Grievance::Lies => self.peers.iter().map(|peer| &peer.info).filter(is_meant).cloned().collect(),
+            Grievance::GivesNothing => {
+                self.peers.seeds().map(|(_, seed)| &seed.info).filter(is_meant).cloned().collect()
+            }
+            Grievance::Denies | Grievance::Lacks | Grievance::Disowns | Grievance::Incomplete => Vec::new(),
+        };
+        let mut begun = Vec::new();
+        for about in accused {
+            if let Some(slot) = self.peers.find(&about.id) {
+                self.testify(Witness::Peer(by.clone()), slot, now);
+            }
+            if grievance == Grievance::Lies {
+                begun.extend(self.accuse(Report { by: reporter.clone(), about, at: now }));
+            }
+        }
+        begun
+    }
+
     /// It is about all who were named at that address: one of several would be a decoy.
     pub(super) fn hear(&mut self, complaint: Complaint, address: &str) -> Vec<Action> {
         let Complaint { by, task: id, grievance, at } = complaint;

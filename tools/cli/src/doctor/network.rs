@@ -25,8 +25,8 @@ pub async fn check(settings: &Settings, identity: &Identity) -> Vec<Check> {
     let mut checks = Vec::new();
     let manager::Answer { check, schedulers, seeds } = manager::ask(settings, identity).await;
     checks.extend(check);
-    let configured = Some(&config.scheduler.address).filter(|address| !address.is_empty());
-    let schedulers = configured.map_or(schedulers, |scheduler| vec![scheduler.clone()]);
+    let configured = Vec::from_iter(config.scheduler.addresses().map(str::to_owned));
+    let schedulers = if configured.is_empty() { schedulers } else { configured };
     if config.standalone {
         checks.push(Check::ok("scheduler", "no scheduler is needed: the peer is standalone"));
     } else if schedulers.is_empty() {
