@@ -13,6 +13,7 @@ mod preheat;
 mod reads;
 mod report;
 mod site;
+pub mod soak;
 mod stock;
 mod walk;
 

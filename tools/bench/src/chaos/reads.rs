@@ -42,12 +42,17 @@ impl Reader {
     /// Reads here and there until the end, past the page cache.
     pub fn on_and_on(mut self) {
         while !self.log.is_stopping() {
-            let number = self.dice.below(self.files.count);
-            let content = self.files.content(number);
-            let blocks = u32::try_from(self.files.bytes.div_ceil(READ_BYTES)).unwrap_or(1);
-            let offset = self.dice.below(blocks) as usize * READ_BYTES;
-            self.one(number, &content, offset, Cached::No);
+            self.anywhere();
         }
+    }
+
+    /// Reads one random block, past the page cache.
+    pub fn anywhere(&mut self) {
+        let number = self.dice.below(self.files.count);
+        let content = self.files.content(number);
+        let blocks = u32::try_from(self.files.bytes.div_ceil(READ_BYTES)).unwrap_or(1);
+        let offset = self.dice.below(blocks) as usize * READ_BYTES;
+        self.one(number, &content, offset, Cached::No);
     }
 
     fn one(&self, number: u32, content: &[u8], offset: usize, cached: Cached) {

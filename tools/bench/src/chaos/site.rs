@@ -17,7 +17,6 @@ use crate::rig::host::{Host, Link, Plug};
 use crate::rig::lab::Lab;
 use crate::rig::lie::Lie;
 use crate::rig::manager::Manager;
-use crate::rig::metrics::Samples;
 
 /// Each node's link in Mbit/s: reads of missing data are under way at any time.
 const NODE: Link = Link(Some(200));
@@ -238,11 +237,7 @@ impl Site {
     /// # Errors
     /// Not before `deadline`.
     pub fn wait_parked(&self, deadline: Instant) -> Result<()> {
-        let parked = |node: &D7yNode| {
-            let samples = Samples::of(node.peer.service.address());
-            samples.is_ok_and(|samples| samples.sum("d7y_peer_parked_descriptors", &[]) > 0.0)
-        };
-        while !self.nodes.iter().all(parked) {
+        while !self.nodes.iter().all(|node| node.peer.holds_descriptor()) {
             if Instant::now() >= deadline {
                 bail!("a peer does not hold the FUSE descriptor");
             }

@@ -18,6 +18,19 @@ pub struct Stocked {
     pub files: Files,
 }
 
+impl Stocked {
+    /// Makes an image and pushes it. Only the registry keeps a copy.
+    ///
+    /// # Errors
+    /// The disk's or skopeo's.
+    pub fn push(lab: &Lab, registry: &Registry, name: &str, script: &str, files: Files) -> Result<Self> {
+        let image = Data::make(lab, &format!("{name}-{}", files.series), script, files)?.image;
+        let reference = registry.push(&image.layout, &image.tag, "app")?.parse()?;
+        Data::remove(lab, &image.tag)?;
+        Ok(Self { wanted: Wanted { reference, snapshotter: Snapshotter::D7y }, files })
+    }
+}
+
 /// How many images there are, and how large.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
@@ -57,12 +70,12 @@ pub struct Stock {
 }
 
 /// Four of them are a MiB.
-const FILE_BYTES: usize = 256 << 10;
+pub const FILE_BYTES: usize = 256 << 10;
 
 const PREHEATED_FILES: u32 = 16;
 
 /// Says a word, reads nothing, stays longer than any run.
-const STAY: &str = "echo up; exec sleep 86400";
+pub const STAY: &str = "echo up; exec sleep 86400";
 
 impl Stock {
     /// Makes and pushes all of them.
@@ -73,11 +86,7 @@ impl Stock {
         let mut series = 0;
         let mut make = |name: &str, script: &str, count: u32, bytes: usize| {
             series += 1;
-            let tag = format!("{name}-{series}");
-            let files = Files { count, bytes, series };
-            let image = Data::make(lab, &tag, script, files)?.image;
-            let reference = registry.push(&image.layout, &image.tag, "app")?.parse()?;
-            anyhow::Ok(Stocked { wanted: Wanted { reference, snapshotter: Snapshotter::D7y }, files })
+            Stocked::push(lab, registry, name, script, Files { count, bytes, series })
         };
         let mut several = |name: &str, images: u32, files: u32, bytes: usize| {
             (0..images).map(|_| make(name, walk::SCRIPT, files, bytes)).collect::<Result<Vec<_>>>()

@@ -53,7 +53,7 @@ impl Walker {
             attempt += 1;
             match Api.start(&self.node, &image.wanted, &container) {
                 Ok(started) => {
-                    self.walk(image, started);
+                    walk(image, started, &self.log, &mut self.dice);
                     self.log.walked();
                     next += 1;
                 }
@@ -66,28 +66,29 @@ impl Walker {
             remove(&self.node, image, &container);
         }
     }
+}
 
-    fn walk(&mut self, image: &Stocked, started: Started) {
-        let readers: Vec<_> = (0..READERS)
-            .map(|_| {
-                let dice = Dice::new(u64::from(self.dice.below(u32::MAX)));
-                let (root, log) = (started.rootfs.clone(), self.log.clone());
-                let reader = Reader { root, files: image.files, log, dice, rest: REST };
-                std::thread::spawn(move || reader.all())
-            })
-            .collect();
-        if let Err(error) = hear(&started, image.files) {
-            self.log.violation(
-                ViolationKind::FailedRead,
-                format!("{} in {}: {error:#}", started.id, image.wanted.reference),
-            );
-        }
-        // A reader that panicked is no reader that failed.
-        readers
-            .into_iter()
-            .for_each(|reader| reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        started.end();
+/// Verifies what a container and the readers beside it read, then ends the container.
+pub fn walk(image: &Stocked, started: Started, log: &Arc<Log>, dice: &mut Dice) {
+    let readers: Vec<_> = (0..READERS)
+        .map(|_| {
+            let dice = Dice::new(u64::from(dice.below(u32::MAX)));
+            let (root, log) = (started.rootfs.clone(), log.clone());
+            let reader = Reader { root, files: image.files, log, dice, rest: REST };
+            std::thread::spawn(move || reader.all())
+        })
+        .collect();
+    if let Err(error) = hear(&started, image.files) {
+        log.violation(
+            ViolationKind::FailedRead,
+            format!("{} in {}: {error:#}", started.id, image.wanted.reference),
+        );
     }
+    // A reader that panicked is no reader that failed.
+    readers
+        .into_iter()
+        .for_each(|reader| reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+    started.end();
 }
 
 /// Compares what the container says of each file with what the file holds.
@@ -103,12 +104,19 @@ fn hear(started: &Started, files: Files) -> Result<()> {
 /// Removes a container and its image, however far its start came: what cannot be removed now, because something is dead,
 /// stays until the lab ends.
 pub fn remove(node: &Node, image: &Stocked, container: &str) {
-    let reference = image.wanted.reference.to_string();
-    let rest: [&[&str]; 4] = [
+    remove_container(node, container);
+    remove_image(node, image);
+}
+
+pub fn remove_image(node: &Node, image: &Stocked) {
+    let _ = run(&mut ctr(node, &["images", "rm", &image.wanted.reference.to_string()]));
+}
+
+pub fn remove_container(node: &Node, container: &str) {
+    let rest: [&[&str]; 3] = [
         &["tasks", "rm", "--force", container],
         &["containers", "rm", container],
         &["snapshots", "--snapshotter", "d7y", "rm", container],
-        &["images", "rm", &reference],
     ];
     for words in rest {
         let _ = run(&mut ctr(node, words));

@@ -83,21 +83,12 @@ impl Cluster {
         let found = match &manager {
             Some(manager) => Found::Through { manager: manager.grpc() },
             None => Found::Listed {
-                scheduler: server,
+                schedulers: vec![server],
                 seed: SocketAddr::new(seed.address.into(), config::TRANSFER_PORT),
             },
         };
         let shared = config::Shared { registry: registry.host().to_owned(), found };
-        let health = SocketAddr::new(host.address.into(), config::SCHEDULER_STATUS_PORT);
-        let scheduler = Plan {
-            name: "scheduler".into(),
-            program: "d7y-scheduler",
-            config: config::scheduler(server, health, manager.as_ref().map(Manager::grpc)),
-            arguments: Vec::new(),
-            host,
-            health,
-        };
-        let scheduler = Service::start(lab, scheduler)?;
+        let scheduler = start_scheduler(lab, host, manager.as_ref())?;
         manager.as_ref().map_or(Ok(()), |manager| manager.wait_for(Member::Scheduler))?;
         let seed = Peer::start(lab, seed, &shared, PeerRole::Seed, &[])?;
         manager.as_ref().map_or(Ok(()), |manager| manager.wait_for(Member::Seed))?;
@@ -132,22 +123,17 @@ impl Cluster {
     /// # Errors
     /// One of its daemons does not come up.
     pub fn node(&self, lab: &Lab, name: &str, link: Link, extra: &Extra) -> Result<D7yNode> {
-        let host = self.member(lab, name, link)?;
-        let peer = Peer::start(lab, host.clone(), &self.shared, PeerRole::Node, &extra.peer)?;
-        let dir = config::Snapshotter { dir: &host.dir, address: host.address };
-        let snapshotter = Plan {
-            name: format!("{name}-snapshotter"),
-            program: "d7y-snapshotter",
-            config: dir.text(),
-            arguments: extra.snapshotter.clone(),
-            host: host.clone(),
-            health: SocketAddr::new(host.address.into(), config::SNAPSHOTTER_STATUS_PORT),
-        };
-        let snapshotter = Service::start(lab, snapshotter)?;
-        let d7y = D7y { containerd: &extra.containerd, snapshotter: &dir, registry: &self.shared.registry };
-        let node = Node::start(lab, host.clone(), Some(&d7y))?;
-        Ok(D7yNode { node, peer, snapshotter })
+        D7yNode::start(lab, self.member(lab, name, link)?, &self.shared, extra)
     }
+}
+
+/// Starts a scheduler that is named after its host.
+pub(crate) fn start_scheduler(lab: &Lab, host: Host, manager: Option<&Manager>) -> Result<Service> {
+    let at = |port| SocketAddr::new(host.address.into(), port);
+    let (server, health) = (at(config::SCHEDULER_PORT), at(config::SCHEDULER_STATUS_PORT));
+    let config = config::scheduler(&host.name, server, health, manager.map(Manager::grpc));
+    let name = host.name.clone();
+    Service::start(lab, Plan { name, program: "d7y-scheduler", config, arguments: Vec::new(), host, health })
 }
 
 /// A node with all that d7y needs.
@@ -161,6 +147,23 @@ pub struct D7yNode {
 pub const MIRROR: &str = "mirror.listen=127.0.0.1:4001";
 
 impl D7yNode {
+    pub(super) fn start(lab: &Lab, host: Host, shared: &config::Shared, extra: &Extra) -> Result<Self> {
+        let peer = Peer::start(lab, host.clone(), shared, PeerRole::Node, &extra.peer)?;
+        let dir = config::Snapshotter { dir: &host.dir, address: host.address };
+        let snapshotter = Plan {
+            name: format!("{}-snapshotter", host.name),
+            program: "d7y-snapshotter",
+            config: dir.text(),
+            arguments: extra.snapshotter.clone(),
+            host: host.clone(),
+            health: SocketAddr::new(host.address.into(), config::SNAPSHOTTER_STATUS_PORT),
+        };
+        let snapshotter = Service::start(lab, snapshotter)?;
+        let d7y = D7y { containerd: &extra.containerd, snapshotter: &dir, registry: &shared.registry };
+        let node = Node::start(lab, host.clone(), Some(&d7y))?;
+        Ok(Self { node, peer, snapshotter })
+    }
+
     /// Has containerd pull an image for its own snapshotter, through the peer's mirror as `d7y mirror config` tells it.
     ///
     /// # Errors
@@ -233,7 +236,7 @@ impl Received {
 }
 
 impl Peer {
-    fn start(
+    pub(super) fn start(
         lab: &Lab,
         host: Host,
         shared: &config::Shared,
@@ -268,6 +271,12 @@ impl Peer {
         };
         let waited = self.service.daemon.wait_ready(CONNECTED, connected);
         waited.with_context(|| format!("{} has no session with the scheduler", self.host.name))
+    }
+
+    /// Whether it holds the snapshotter's FUSE descriptor, so that mounts survive the snapshotter.
+    pub fn holds_descriptor(&self) -> bool {
+        let samples = Samples::of(self.service.address());
+        samples.is_ok_and(|samples| samples.sum("d7y_peer_parked_descriptors", &[]) > 0.0)
     }
 
     pub fn address(&self) -> IpAddr {
@@ -315,7 +324,9 @@ impl Peer {
         Ok(if total > 0.0 { present / total } else { 0.0 })
     }
 
-    fn status(&self) -> Result<d7y_proto::local::Status> {
+    /// # Errors
+    /// The peer does not answer.
+    pub fn status(&self) -> Result<d7y_proto::local::Status> {
         let ask = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {

@@ -118,30 +118,37 @@ pub struct Shared {
 }
 
 /// How peers know where scheduler and seed are.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Found {
     /// Their configuration says it.
     Listed {
-        scheduler: SocketAddr,
+        schedulers: Vec<SocketAddr>,
         /// The seed peer's piece protocol.
         seed: SocketAddr,
     },
     /// The manager says it; the configuration names nobody else.
     Through { manager: SocketAddr },
+    /// There is neither. Peers learn of each other from the transfer addresses of these members.
+    Gossip { members: Vec<SocketAddr> },
 }
 
 impl Found {
-    fn text(self, role: PeerRole) -> String {
+    fn text(&self, role: PeerRole) -> String {
         match (self, role) {
-            (Self::Listed { scheduler, .. }, PeerRole::Seed) => {
-                format!("scheduler:\n  address: {scheduler}\n")
+            (Self::Listed { schedulers, .. }, PeerRole::Seed) => {
+                format!("scheduler:\n  address: {}\n", with_commas(schedulers))
             }
-            (Self::Listed { scheduler, seed }, PeerRole::Node) => {
-                format!("scheduler:\n  address: {scheduler}\nseeds: [\"{seed}\"]\n")
+            (Self::Listed { schedulers, seed }, PeerRole::Node) => {
+                format!("scheduler:\n  address: {}\nseeds: [\"{seed}\"]\n", with_commas(schedulers))
             }
-            (Self::Through { manager }, _) => in_cluster_of(manager),
+            (Self::Through { manager }, _) => in_cluster_of(*manager),
+            (Self::Gossip { members }, _) => format!("gossip:\n  join: [{}]\n", with_commas(members)),
         }
     }
+}
+
+fn with_commas(addresses: &[SocketAddr]) -> String {
+    addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 
 fn in_cluster_of(manager: SocketAddr) -> String {
@@ -181,9 +188,9 @@ origin:
 }
 
 /// With a manager, for a scheduler that lets itself be found.
-pub fn scheduler(server: SocketAddr, status: SocketAddr, manager: Option<SocketAddr>) -> String {
+pub fn scheduler(name: &str, server: SocketAddr, status: SocketAddr, manager: Option<SocketAddr>) -> String {
     let found = manager.map(in_cluster_of).unwrap_or_default();
-    format!("name: scheduler\nserver:\n  listen: {server}\nmetrics:\n  listen: {status}\n{found}")
+    format!("name: {name}\nserver:\n  listen: {server}\nmetrics:\n  listen: {status}\n{found}")
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

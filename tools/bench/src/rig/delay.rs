@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
+use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -21,11 +22,27 @@ use super::host::{Host, ip};
 const DEVICE: &str = "delay0";
 const PACKET_BYTES: usize = 1500;
 
-/// Delays until the machine is removed.
+/// Delays the connections to all other machines, until the machine is removed.
 ///
 /// # Errors
 /// The kernel has no TUN devices or no policy routing.
 pub fn add_round_trip(host: &Host, delay: Duration) -> Result<()> {
+    let [one, two, three, _] = host.address.octets();
+    prepare(host, delay)?;
+    route(host, &format!("{one}.{two}.{three}.0/24"))
+}
+
+/// Applies the delay that [`prepare`] has set to the connections that the machine opens to one address.
+pub(super) fn apply_to(host: &Host, address: Ipv4Addr) -> Result<()> {
+    route(host, &address.to_string())
+}
+
+fn route(host: &Host, to: &str) -> Result<()> {
+    ip(&format!("-n {} route add {to} dev {DEVICE} src {} table 100", host.namespace, host.address))
+}
+
+/// Creates the device and its thread. No packet is routed through them yet.
+pub(super) fn prepare(host: &Host, delay: Duration) -> Result<()> {
     let device = host.inside(|| {
         let device = Tun::create_named(Interface::new(DEVICE)?).context("failed to create a TUN device")?;
         device.set_nonblocking(true)?;
@@ -37,10 +54,8 @@ pub fn add_round_trip(host: &Host, delay: Duration) -> Result<()> {
         }
         Ok(device)
     })?;
-    let [one, two, three, _] = host.address.octets();
     for command in [
         format!("link set {DEVICE} up txqueuelen 10000"),
-        format!("route add {one}.{two}.{three}.0/24 dev {DEVICE} src {} table 100", host.address),
         format!("rule add priority 10 ipproto tcp sport {TRANSFER_PORT} lookup main"),
         "rule add priority 20 iif lo lookup 100".to_owned(),
     ] {

@@ -47,6 +47,14 @@ impl Host {
         self.connect(bridge)
     }
 
+    /// Removes the link, the namespace and the files of a machine whose processes have ended.
+    pub(super) fn remove(&self) -> Result<()> {
+        ip(&format!("link del {}", self.port))?;
+        ip(&format!("netns del {}", self.namespace))?;
+        super::leftovers::unmount_below(&self.dir);
+        std::fs::remove_dir_all(&self.dir).with_context(|| format!("failed to remove {}", self.dir.display()))
+    }
+
     /// Both ends of the link are there, and nothing else yet.
     pub(super) fn connect(&self, bridge: &str) -> Result<()> {
         let Self { namespace, port, address, .. } = self;

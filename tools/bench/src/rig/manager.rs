@@ -117,6 +117,14 @@ impl Manager {
     /// # Errors
     /// The member does not come.
     pub fn wait_for(&self, member: Member) -> Result<()> {
+        self.wait_for_all(member, 1)
+    }
+
+    /// As [`Manager::wait_for`], for this number of members.
+    ///
+    /// # Errors
+    /// Fewer members come.
+    pub fn wait_for_all(&self, member: Member, count: usize) -> Result<()> {
         let path = match member {
             Member::Scheduler => "/api/v1/schedulers",
             Member::Seed => "/api/v1/seed-peers",
@@ -128,7 +136,8 @@ impl Manager {
             let rows = answer.and_then(|text| Ok(serde_json::from_str::<Value>(&text)?));
             last = format!("{rows:?}");
             rows.is_ok_and(|rows| {
-                rows.as_array().is_some_and(|rows| rows.iter().any(|row| row["state"] == "active"))
+                rows.as_array()
+                    .is_some_and(|rows| rows.iter().filter(|row| row["state"] == "active").count() >= count)
             })
         };
         let waited = self.service.daemon.wait_ready(SOON, here);

@@ -31,5 +31,7 @@ pub mod nydusd;
 pub mod places;
 pub mod registry;
 pub mod service;
+pub mod swarm;
 pub mod usage;
 pub mod weather;
+pub mod zones;

@@ -76,6 +76,17 @@ impl Data {
         Ok(Self { image, files })
     }
 
+    /// Removes what [`Data::make`] has written for this tag.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn remove(lab: &Lab, tag: &str) -> Result<()> {
+        for dir in [format!("trees/{tag}-base"), format!("trees/{tag}-data"), format!("images/{tag}")] {
+            fs::remove_dir_all(lab.dir().join(dir))?;
+        }
+        Ok(())
+    }
+
     pub fn files(&self) -> Files {
         self.files
     }
