@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cold_start, doors, fast, files, flood, idle, image, manager, miss, models, pull, sick, spread, warm,
-    warm_start,
+    cold_start, doors, fast, files, flood, idle, image, manager, miss, models, pull, scheduler, sick, spread,
+    warm, warm_start,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::{chaos, demo, matrix, upgrade};
@@ -28,6 +28,7 @@ enum Command {
     Miss(miss::Options),
     Models(models::Options),
     Pull(pull::Options),
+    Scheduler(scheduler::Options),
     Sick(sick::Options),
     Soak(chaos::soak::Options),
     Spread(spread::Options),
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
             rate,
             seed_rate,
             rounds: 0,
+            congestion: None,
         }),
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
@@ -60,6 +62,7 @@ fn main() -> ExitCode {
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
         Command::Pull(options) => pull::run(&options),
+        Command::Scheduler(options) => scheduler::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),
         Command::Spread(options) => spread::run(&options),

@@ -86,7 +86,7 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
 }
 
 /// New bytes at the origin: where they lie, and their URL.
-pub(super) fn publish(lab: &Lab, cluster: &Cluster, name: &str, bytes: u64) -> Result<(PathBuf, String)> {
+fn publish(lab: &Lab, cluster: &Cluster, name: &str, bytes: u64) -> Result<(PathBuf, String)> {
     let path = lab.dir().join(name);
     let mut random = File::open("/dev/urandom")?.take(bytes);
     std::io::copy(&mut random, &mut File::create(&path)?)?;

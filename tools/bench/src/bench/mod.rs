@@ -12,6 +12,7 @@ pub mod manager;
 pub mod miss;
 pub mod models;
 pub mod pull;
+pub mod scheduler;
 pub mod sick;
 pub mod spread;
 pub mod warm;

@@ -40,6 +40,9 @@ pub struct Options {
     /// Of the comparison with a local file, once all is on the node
     #[arg(long, default_value_t = 5)]
     pub rounds: u32,
+    /// TCP congestion control of the peers' hosts, such as cubic or bbr. Default: this machine's
+    #[arg(long, value_name = "NAME")]
+    pub congestion: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -90,7 +93,10 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let cluster = step("a cluster", || Cluster::start(lab, link(options.seed_rate)))?;
     let nodes = (1..=options.nodes)
         .map(|number| cluster.peer(lab, &format!("node{number}"), link(options.rate)))
-        .collect::<Result<_>>()?;
+        .collect::<Result<Vec<_>>>()?;
+    if let Some(name) = &options.congestion {
+        nodes.iter().chain([&cluster.seed]).try_for_each(|peer| peer.host.use_congestion_control(name))?;
+    }
     let (site, mut runs) = (Site { lab, options, cluster, nodes }, Vec::new());
     let mut table =
         Table::new(&["run", "first tensor s", "all s", "least s", "all / least", "copies from the origin"]);

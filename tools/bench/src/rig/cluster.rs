@@ -88,7 +88,7 @@ impl Cluster {
             },
         };
         let shared = config::Shared { registry: registry.host().to_owned(), found };
-        let scheduler = start_scheduler(lab, host, manager.as_ref())?;
+        let scheduler = start_scheduler(lab, host, manager.as_ref(), &[])?;
         manager.as_ref().map_or(Ok(()), |manager| manager.wait_for(Member::Scheduler))?;
         let seed = Peer::start(lab, seed, &shared, PeerRole::Seed, &[])?;
         manager.as_ref().map_or(Ok(()), |manager| manager.wait_for(Member::Seed))?;
@@ -128,12 +128,20 @@ impl Cluster {
 }
 
 /// Starts a scheduler that is named after its host.
-pub(crate) fn start_scheduler(lab: &Lab, host: Host, manager: Option<&Manager>) -> Result<Service> {
+pub(crate) fn start_scheduler(
+    lab: &Lab,
+    host: Host,
+    manager: Option<&Manager>,
+    arguments: &[String],
+) -> Result<Service> {
     let at = |port| SocketAddr::new(host.address.into(), port);
     let (server, health) = (at(config::SCHEDULER_PORT), at(config::SCHEDULER_STATUS_PORT));
     let config = config::scheduler(&host.name, server, health, manager.map(Manager::grpc));
     let name = host.name.clone();
-    Service::start(lab, Plan { name, program: "d7y-scheduler", config, arguments: Vec::new(), host, health })
+    Service::start(
+        lab,
+        Plan { name, program: "d7y-scheduler", config, arguments: arguments.to_vec(), host, health },
+    )
 }
 
 /// A node with all that d7y needs.
@@ -324,9 +332,7 @@ impl Peer {
         Ok(if total > 0.0 { present / total } else { 0.0 })
     }
 
-    /// # Errors
-    /// The peer does not answer.
-    pub fn status(&self) -> Result<d7y_proto::local::Status> {
+    fn status(&self) -> Result<d7y_proto::local::Status> {
         let ask = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {

@@ -103,6 +103,7 @@ pub const TRANSFER_PORT: u16 = 4000;
 pub const PEER_METRICS_PORT: u16 = 4002;
 pub const PEER_HEALTH_PORT: u16 = 4003;
 pub const SNAPSHOTTER_STATUS_PORT: u16 = 4004;
+pub const GOSSIP_PORT: u16 = 4007;
 pub const SCHEDULER_PORT: u16 = 8002;
 pub const SCHEDULER_STATUS_PORT: u16 = 8000;
 pub const MANAGER_REST_PORT: u16 = 8080;
@@ -128,7 +129,7 @@ pub enum Found {
     },
     /// The manager says it; the configuration names nobody else.
     Through { manager: SocketAddr },
-    /// There is neither. Peers learn of each other from the transfer addresses of these members.
+    /// There is neither. Peers learn of each other from the gossip addresses of these members.
     Gossip { members: Vec<SocketAddr> },
 }
 
@@ -142,7 +143,9 @@ impl Found {
                 format!("scheduler:\n  address: {}\nseeds: [\"{seed}\"]\n", with_commas(schedulers))
             }
             (Self::Through { manager }, _) => in_cluster_of(*manager),
-            (Self::Gossip { members }, _) => format!("gossip:\n  join: [{}]\n", with_commas(members)),
+            (Self::Gossip { members }, _) => {
+                format!("gossip:\n  join: [{}]\n  layerTrust: members\n", with_commas(members))
+            }
         }
     }
 }
@@ -219,12 +222,13 @@ impl Peer<'_> {
     pub fn text(&self, shared: &Shared) -> String {
         let Self { name, dir, address, role } = self;
         let Shared { registry, found } = shared;
-        let (dir, found) = (dir.display(), found.text(*role));
-        // Beside the cluster's secret; no node has it.
+        // The seeds' key lies beside the cluster's secret. Nodes have it only where there are no seeds.
         let (role, key) = match role {
             PeerRole::Seed => ("seed", "../index.key"),
+            PeerRole::Node if matches!(found, Found::Gossip { .. }) => ("node", "../index.key"),
             PeerRole::Node => ("node", "index.key"),
         };
+        let (dir, found) = (dir.display(), found.text(self.role));
         format!(
             r#"peerId: {name}
 role: {role}

@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -12,9 +13,13 @@ use super::config::{self, Found, PeerRole};
 use super::host::{Host, Link};
 use super::lab::Lab;
 use super::manager::{Manager, Member};
+use super::metrics::Samples;
 use super::registry::Registry;
 use super::service::Service;
 use super::zones::Zones;
+
+/// The time that gossip may take to tell every peer of every other.
+const FORMED: Duration = Duration::from_secs(60);
 
 /// The mode of a cluster, and its network.
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
@@ -75,6 +80,8 @@ pub struct Layout<'a> {
     pub link: Link,
     /// More of the seed's command line.
     pub seed_arguments: &'a [String],
+    /// More of each scheduler's command line.
+    pub scheduler_arguments: &'a [String],
     /// Prepares a host for [`Swarm::add_scheduler`]. Without a manager, peers list its address from the start.
     pub has_spare_scheduler: bool,
 }
@@ -89,6 +96,7 @@ pub struct Swarm {
     shape: Shape,
     link: Link,
     shared: config::Shared,
+    scheduler_arguments: Vec<String>,
     spare: Option<Host>,
     /// The number of nodes that have ever joined.
     joined: usize,
@@ -110,6 +118,7 @@ impl Swarm {
             schedulers: Vec::new(),
             seed: None,
             shape,
+            scheduler_arguments: layout.scheduler_arguments.to_vec(),
             spare: None,
             joined: 0,
         };
@@ -138,6 +147,19 @@ impl Swarm {
         D7yNode::start(lab, host, &self.shared, &extra)
     }
 
+    /// Waits until each node has a scheduler and, with gossip, knows all nodes.
+    ///
+    /// # Errors
+    /// One of them does not.
+    pub fn wait_formed(&self, nodes: &[Peer]) -> Result<()> {
+        for Peer { service, .. } in nodes.iter().filter(|_| self.shape.gossip) {
+            let knows_all =
+                |samples: Samples| samples.sum("d7y_peer_gossip_members", &[]) >= nodes.len() as f64;
+            service.daemon.wait_ready(FORMED, || Samples::of(service.address()).is_ok_and(knows_all))?;
+        }
+        nodes.iter().try_for_each(Peer::wait_connected)
+    }
+
     /// Removes the host of a node whose daemons have ended.
     ///
     /// # Errors
@@ -153,7 +175,7 @@ impl Swarm {
     /// There is none, or it does not come up.
     pub fn add_scheduler(&mut self, lab: &Lab) -> Result<()> {
         let host = self.spare.take().context("the cluster has no spare scheduler")?;
-        self.schedulers.push(start_scheduler(lab, host, self.manager.as_ref())?);
+        self.schedulers.push(start_scheduler(lab, host, self.manager.as_ref(), &self.scheduler_arguments)?);
         Ok(())
     }
 
@@ -171,7 +193,12 @@ impl Swarm {
         };
         self.spare = hosts.pop_if(|_| layout.has_spare_scheduler);
         for host in hosts {
-            self.schedulers.push(start_scheduler(lab, host, self.manager.as_ref())?);
+            self.schedulers.push(start_scheduler(
+                lab,
+                host,
+                self.manager.as_ref(),
+                &self.scheduler_arguments,
+            )?);
         }
         let count = self.schedulers.len();
         self.manager.as_ref().map_or(Ok(()), |manager| manager.wait_for_all(Member::Scheduler, count))?;
@@ -188,7 +215,7 @@ impl Swarm {
         if let Found::Gossip { members } = &mut self.shared.found
             && members.is_empty()
         {
-            members.push(at(&host, config::TRANSFER_PORT));
+            members.push(at(&host, config::GOSSIP_PORT));
         }
         Ok((host, label))
     }

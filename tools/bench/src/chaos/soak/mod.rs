@@ -134,8 +134,16 @@ struct Soak<'a> {
 impl<'a> Soak<'a> {
     fn start(lab: &'a Lab, shape: &Shape, pace: Duration, dice: Dice) -> Result<Self> {
         let seed_arguments = &[SEED_LIMIT.to_owned()];
-        let swarm =
-            Swarm::start(lab, &Layout { shape, link: LINK, seed_arguments, has_spare_scheduler: false })?;
+        let swarm = Swarm::start(
+            lab,
+            &Layout {
+                shape,
+                link: LINK,
+                seed_arguments,
+                scheduler_arguments: &[],
+                has_spare_scheduler: false,
+            },
+        )?;
         let resident = Stocked::push(lab, &swarm.registry, "resident", STAY, files(0))?;
         let (catalog, log, lasting, visitors) = Default::default();
         let mut soak = Self { lab, swarm, catalog, resident, log, dice, pace, lasting, visitors, joined: 0 };
@@ -159,7 +167,7 @@ impl<'a> Soak<'a> {
             let member = self.join()?;
             self.visitors.push_back(member);
         }
-        self.kill(is_warming_up)
+        self.kill(number, is_warming_up)
     }
 
     fn publish(&self, step: u32) -> Result<()> {
@@ -197,7 +205,8 @@ impl<'a> Soak<'a> {
         self.swarm.remove(host)
     }
 
-    fn kill(&mut self, is_warming_up: bool) -> Result<String> {
+    /// The daemons that may be killed take turns.
+    fn kill(&mut self, step: u32, is_warming_up: bool) -> Result<String> {
         let D7yNode { peer, snapshotter, .. } = &mut self.lasting[STEADY_NODES].daemons;
         // Without systemd, a mount survives only while one of the two daemons holds its descriptor.
         peer.service.daemon.wait_ready(SOON, || peer.holds_descriptor())?;
@@ -208,8 +217,7 @@ impl<'a> Soak<'a> {
             victims.extend(manager.iter_mut().map(|manager| &mut manager.service));
             victims.extend(seed.iter_mut().map(|seed| &mut seed.service));
         }
-        self.dice.shuffle(&mut victims);
-        let victim = victims.swap_remove(0);
+        let victim = victims.swap_remove(step as usize % victims.len());
         let daemon = victim.daemon.clone();
         ensure!(daemon.ended().is_none(), "{} ended by itself:\n{}", daemon.name(), daemon.log_tail());
         daemon.kill()?;

@@ -1,0 +1,207 @@
+//! One cluster of `bench spread`, and the measurement of a rollout in it.
+
+use std::fmt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+use super::content::{self, Content, Form, Kind};
+use super::report::{Run, Sample};
+use crate::bench::files::{get, same};
+use crate::rig::client::Reference;
+use crate::rig::cluster::Peer;
+use crate::rig::command::run as succeed;
+use crate::rig::host::Link;
+use crate::rig::image::Image;
+use crate::rig::jobs::Jobs;
+use crate::rig::lab::Lab;
+use crate::rig::service::Service;
+use crate::rig::swarm::{Layout, Shape, Swarm};
+use crate::rig::usage::Ticks;
+
+/// A rollout fails after this multiple of its least time, plus `TIMEOUT`.
+const TIMEOUT_FACTOR: u32 = 10;
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A scheduler places no preheat in its first nine seconds.
+const SCHEDULER_SETTLED: Duration = Duration::from_secs(10);
+/// With the default of 45 s, a rollout would be over before a new scheduler takes any task.
+const JOIN_DELAY: &str = "--set=joinDelay=2s";
+/// The share of the least time after which the schedulers change.
+const MIDWAY: f64 = 0.4;
+const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Midway {
+    /// Kill the scheduler that sends the most, which is the one that owns the task
+    Kill,
+    /// Start one more scheduler. The task moves to it only if it wins the rendezvous hash
+    Add,
+    /// Do both
+    Replace,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub shape: Shape,
+    pub midway: Option<Midway>,
+    pub nodes: u8,
+    /// In Mbit/s.
+    pub rate: u32,
+    pub settle: Duration,
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let change = match self.midway {
+            None => "",
+            Some(Midway::Kill) => ", one killed",
+            Some(Midway::Add) => ", one added",
+            Some(Midway::Replace) => ", one replaced",
+        };
+        write!(f, "{}{change}", self.shape)
+    }
+}
+
+pub struct Site<'a> {
+    lab: &'a Lab,
+    plan: &'a Plan,
+    swarm: Swarm,
+    nodes: Vec<Peer>,
+}
+
+impl<'a> Site<'a> {
+    pub fn start(lab: &'a Lab, plan: &'a Plan) -> Result<Self> {
+        let has_spare_scheduler = matches!(plan.midway, Some(Midway::Add | Midway::Replace));
+        let has_several = has_spare_scheduler || plan.shape.schedulers > 1;
+        let scheduler_arguments = has_several.then(|| JOIN_DELAY.to_owned());
+        let layout = Layout {
+            shape: &plan.shape,
+            link: Link(Some(plan.rate)),
+            seed_arguments: &[],
+            scheduler_arguments: scheduler_arguments.as_slice(),
+            has_spare_scheduler,
+        };
+        let (mut swarm, started) = (Swarm::start(lab, &layout)?, Instant::now());
+        let nodes = (1..=plan.nodes).map(|number| swarm.peer(lab, &format!("node{number}")));
+        let nodes = nodes.collect::<Result<Vec<_>>>()?;
+        swarm.wait_formed(&nodes)?;
+        let settling = swarm.manager.as_ref().map(|_| SCHEDULER_SETTLED.saturating_sub(started.elapsed()));
+        std::thread::sleep(plan.settle.max(settling.unwrap_or_default()));
+        Ok(Self { lab, plan, swarm, nodes })
+    }
+
+    pub fn spread(&mut self, content: &Content) -> Result<Run> {
+        let origin_before = self.swarm.registry.counter.total().body_bytes;
+        let mut run = match &content.form {
+            Form::Image(image) => self.spread_image(content, image),
+            Form::File(path) => self.spread_file(content, path),
+        }?;
+        run.origin_bytes = self.swarm.registry.counter.total().body_bytes - origin_before;
+        Ok(run)
+    }
+
+    fn spread_image(&mut self, content: &Content, image: &Image) -> Result<Run> {
+        let reference: Reference = self.swarm.registry.push(&image.layout, &image.tag, "spread")?.parse()?;
+        let least = self.least(content);
+        let deadline = Instant::now() + TIMEOUT + least * TIMEOUT_FACTOR;
+        if content.kind == Kind::SeededImage {
+            let seed = self.swarm.seed.as_ref().context("the cluster has no seed")?;
+            seed.host.limit(Link(None))?;
+            // The seed has the whole layer once it has built the index.
+            content::open(seed, image, &reference, deadline)?;
+            seed.host.limit(seed.host.link)?;
+        }
+        let jobs = self.swarm.manager.as_ref().map(Jobs::of);
+        let order = || jobs.as_ref().map_or(Ok(()), |jobs| jobs.preheat(&reference, deadline));
+        let fetch = |node: &Peer| {
+            let began = Instant::now();
+            if jobs.is_none() {
+                content::open(node, image, &reference, deadline)?;
+            }
+            // Polling costs CPU time, and no node can be complete yet.
+            std::thread::sleep(least.mul_f64(0.9).saturating_sub(began.elapsed()));
+            content::wait_complete(node, image, deadline)
+        };
+        self.measure(content, order, fetch)
+    }
+
+    fn spread_file(&mut self, content: &Content, path: &Path) -> Result<Run> {
+        let (lab, url) = (self.lab, self.swarm.registry.put(path, "files")?);
+        let run = self.measure(content, || Ok(()), |node| succeed(&mut get(lab, node, &url)?.0))?;
+        self.nodes.iter().try_for_each(|node| same(path, &get(lab, node, &url)?.1))?;
+        Ok(run)
+    }
+
+    /// Runs `order` once and `fetch` for each node, all at the same time.
+    fn measure(
+        &mut self,
+        content: &Content,
+        order: impl FnOnce() -> Result<()> + Send,
+        fetch: impl Fn(&Peer) -> Result<()> + Sync,
+    ) -> Result<Run> {
+        let least = self.least(content);
+        let Self { lab, plan, swarm, nodes } = self;
+        nix::unistd::sync();
+        let (entered, received, sent) =
+            (swarm.zones.entered()?, received_by(nodes)?, sent_by(&swarm.schedulers)?);
+        let (ticks, began, mut midway) = (Ticks::now()?, Instant::now(), plan.midway);
+        let timed = &|node: &Peer| fetch(node).map(|()| began.elapsed().as_secs_f64());
+        let mut samples = Vec::new();
+        let (node_seconds, cpu_busy) = std::thread::scope(|scope| {
+            let ordered = scope.spawn(order);
+            let fetches: Vec<_> = nodes.iter().map(|node| scope.spawn(move || timed(node))).collect();
+            while !fetches.iter().all(|fetch| fetch.is_finished()) {
+                std::thread::sleep(SAMPLE_EVERY);
+                let received = since(received_by(nodes)?, &received);
+                samples.push(Sample { seconds: began.elapsed().as_secs_f64(), received });
+                if let Some(change) = midway.take_if(|_| began.elapsed() >= least.mul_f64(MIDWAY)) {
+                    change.apply(lab, swarm, &sent)?;
+                }
+            }
+            let cpu_busy = Ticks::now()?.busy_since(ticks);
+            ordered.join().expect("it does not panic")?;
+            let seconds = fetches.into_iter().map(|fetch| fetch.join().expect("it does not panic"));
+            anyhow::Ok((seconds.collect::<Result<_>>()?, cpu_busy))
+        })?;
+        Ok(Run {
+            cluster: plan.to_string(),
+            content: content.kind,
+            bytes: content.bytes,
+            least_seconds: least.as_secs_f64(),
+            node_seconds,
+            origin_bytes: 0,
+            entered_zone_bytes: since(swarm.zones.entered()?, &entered),
+            cpu_busy,
+            samples,
+        })
+    }
+
+    /// The time that the content's bytes take on one link.
+    fn least(&self, content: &Content) -> Duration {
+        Duration::from_secs_f64(content.bytes as f64 * 8.0 / (f64::from(self.plan.rate) * 1e6))
+    }
+}
+
+impl Midway {
+    fn apply(self, lab: &Lab, swarm: &mut Swarm, sent_before: &[u64]) -> Result<()> {
+        if self != Self::Add {
+            let sent = since(sent_by(&swarm.schedulers)?, sent_before);
+            let owner = swarm.schedulers.iter().zip(sent).max_by_key(|(_, sent)| *sent);
+            owner.context("the cluster has no scheduler")?.0.daemon.kill()?;
+        }
+        if self == Self::Kill { Ok(()) } else { swarm.add_scheduler(lab) }
+    }
+}
+
+fn received_by(nodes: &[Peer]) -> Result<Vec<u64>> {
+    nodes.iter().map(|node| node.host.received_bytes()).collect()
+}
+
+fn sent_by(schedulers: &[Service]) -> Result<Vec<u64>> {
+    schedulers.iter().map(|scheduler| scheduler.host().sent_bytes()).collect()
+}
+
+fn since(now: Vec<u64>, before: &[u64]) -> Vec<u64> {
+    now.into_iter().zip(before).map(|(now, before)| now - before).collect()
+}
