@@ -38,6 +38,7 @@ const CONNECTING: usize = 32;
 const OTHER_DESCRIPTORS: u64 = 100;
 /// The time that the sessions get beyond their scripts.
 const TIMEOUT: Duration = Duration::from_secs(120);
+const OVERLOADED: &str = "a session ended; if this program's own thread was overloaded, use a release build, fewer --layers or more --seconds";
 
 /// Measure one scheduler's decisions per second of CPU time, and its memory, with thousands of real sessions
 #[derive(clap::Args, Debug)]
@@ -123,7 +124,7 @@ async fn measure(scheduler: &Service, identity: &Identity, options: &Options) ->
     start.send_replace(Some(began));
     for _ in 0..=options.sessions {
         let outcome = tokio::select! {
-            Some(ended) = running.join_next() => match ended?? {},
+            Some(ended) = running.join_next() => match ended?.context(OVERLOADED)? {},
             outcome = tokio::time::timeout_at(began + 2 * length + TIMEOUT, outcomes.recv()) => outcome,
         };
         let outcome: Outcome = outcome.ok().flatten().context("a session got no assignment for a layer")?;
@@ -150,11 +151,12 @@ async fn measure(scheduler: &Service, identity: &Identity, options: &Options) ->
 fn table(run: &Run) -> Table {
     let mut table = Table::new(&["figure", "measured", "target"]);
     let verdict = |target: f64, is_met| format!("{target}: {}", if is_met { "met" } else { "missed" });
-    let rate = run.assignments as f64 / run.cpu_seconds;
+    let [decided, delivered] = [run.decisions, run.assignments as f64].map(|count| count / run.cpu_seconds);
+    let of_rate = |rate| verdict(TARGET_PER_SECOND, rate >= TARGET_PER_SECOND);
     for (figure, measured, target) in [
-        ("assignments delivered per CPU second", rate, verdict(TARGET_PER_SECOND, rate >= TARGET_PER_SECOND)),
+        ("assignments delivered per CPU second", delivered, of_rate(delivered)),
+        ("decisions per CPU second, sent or not", decided, of_rate(decided)),
         ("peak memory, MiB", run.peak_mib, verdict(TARGET_MIB, run.peak_mib <= TARGET_MIB)),
-        ("decisions per CPU second, sent or not", run.decisions / run.cpu_seconds, String::new()),
         ("assignments delivered", run.assignments as f64, String::new()),
         ("messages from peers", run.messages, String::new()),
         ("rollout, s", run.seconds, String::new()),
