@@ -40,7 +40,7 @@ pub struct Shape {
     /// Run no manager, and list the schedulers and the seed in each peer's configuration
     #[arg(long)]
     pub no_manager: bool,
-    /// TCP congestion control of the peers' hosts, such as cubic or bbr
+    /// TCP congestion control of the registry and the peers, such as cubic or bbr
     #[arg(long, default_value = "cubic", value_name = "NAME")]
     pub congestion: String,
 }
@@ -107,6 +107,11 @@ impl Swarm {
     /// One of the daemons does not come up.
     pub fn start(lab: &Lab, layout: &Layout<'_>) -> Result<Self> {
         let (shape, registry) = (layout.shape.clone(), Registry::start(lab)?);
+        let congestion = &shape.congestion;
+        registry
+            .machine
+            .use_congestion_control(congestion)
+            .with_context(|| format!("the kernel has no congestion control named {congestion}"))?;
         let manager = shape.has_manager().then(|| Manager::start(lab, registry.host())).transpose()?;
         let found = Found::Gossip { members: Vec::new() };
         let mut swarm = Self {
@@ -223,9 +228,7 @@ impl Swarm {
     /// Returns a new host, and the arguments that tell its peer the zone.
     fn host(&mut self, lab: &Lab, name: &str, zone: usize) -> Result<(Host, Vec<String>)> {
         let host = lab.host(name, self.link)?;
-        let congestion = &self.shape.congestion;
-        host.use_congestion_control(congestion)
-            .with_context(|| format!("the kernel has no congestion control named {congestion}"))?;
+        host.use_congestion_control(&self.shape.congestion)?;
         self.zones.place(&host, zone)?;
         let is_labelled = self.shape.zones > 1 && !self.shape.no_labels;
         let label = is_labelled.then(|| format!("--set=topology.zone=zone{}", zone + 1));

@@ -62,7 +62,8 @@ impl Content {
         }
         make_dir(&path)?;
         (0..mib).try_for_each(|file| write_random(&path.join(format!("{file:04}")), 1 << 20))?;
-        let image = image::assemble(lab, &name, &["true"], &[image::Content::Tree(&path)])?;
+        // A blob that is longer than its content would make the least time too long, because nodes do not receive the blob.
+        let image = image::assemble(lab, &name, &["true"], &[image::Content::StoredTree(&path)])?;
         Ok(Self { kind, bytes: image.blob_bytes(), form: Form::Image(image) })
     }
 }

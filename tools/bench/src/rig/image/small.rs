@@ -27,6 +27,8 @@ const APPLETS: [&str; 10] =
 pub enum Content<'a> {
     /// A directory as overlayfs's upper directory has it; it is changed.
     Tree(&'a Path),
+    /// As `Tree`, with stored gzip blocks. The fast level would make random bytes 5% longer.
+    StoredTree(&'a Path),
     /// A tar stream as it is, also a broken one.
     Tar(&'a [u8]),
     /// So many empty files, of names that no other layer has.
@@ -42,6 +44,7 @@ pub fn assemble(lab: &Lab, tag: &str, command: &[&str], layers: &[Content<'_>]) 
     let mut layout = Layout::create(&dir)?;
     let blobs = layers.iter().map(|layer| match *layer {
         Content::Tree(tree) => pack(tree, &layout, Compression::fast()),
+        Content::StoredTree(tree) => pack(tree, &layout, Compression::none()),
         Content::Tar(mut bytes) => compress(&mut bytes, &layout, Compression::fast()),
         Content::Files { layer, count } => {
             let headers = (0..count).flat_map(|file| header_of_empty(&format!("file-{layer}-{file}")));
