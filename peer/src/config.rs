@@ -1,14 +1,18 @@
 mod erofs_cache;
+mod gossip;
 mod local;
 mod member;
 mod mirror;
 mod proxy;
+mod rates;
 mod s3;
 
 pub use erofs_cache::ErofsCacheConfig;
+pub use gossip::{GossipConfig, LayerTrust};
 pub use local::LocalConfig;
 pub use mirror::{MirrorConfig, OfflineConfig};
 pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
+pub use rates::RatesConfig;
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -69,6 +73,7 @@ pub struct Config {
     /// The manager that knows where the cluster's scheduler and seed peers are; what is set under `scheduler` and `seeds`
     /// comes first.
     pub manager: ManagerConfig,
+    pub gossip: GossipConfig,
     /// Work without a scheduler, with the peers listed under `seeds`.
     pub standalone: bool,
     /// Seed peers to use when no scheduler answers, as the host:port of their `transfer.listen`.
@@ -100,28 +105,6 @@ pub struct SheddingConfig {
 impl Default for SheddingConfig {
     fn default() -> Self {
         Self { delay: HumanDuration::from_secs(0) }
-    }
-}
-
-/// Most bytes per second of this peer, over all layers and files: 0 for no limit, else at least 1MiB. They act as a slower link does, on the reads of
-/// containers too.
-#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct RatesConfig {
-    /// Maximum upload rate to other peers, in bytes per second; 0 for no limit.
-    pub upload: ByteSize,
-    /// Maximum upload rate of one file or layer to all peers together, in bytes per second; 0 for no limit.
-    pub task_upload: ByteSize,
-    /// Maximum download rate from other peers, in bytes per second; 0 for no limit.
-    pub download: ByteSize,
-    /// Maximum download rate from origins, in bytes per second; 0 for no limit. Requests that the proxy only forwards are not counted.
-    pub back_to_source: ByteSize,
-}
-
-impl Default for RatesConfig {
-    fn default() -> Self {
-        let none = ByteSize::bytes(0);
-        Self { upload: none, task_upload: none, download: none, back_to_source: none }
     }
 }
 
@@ -399,6 +382,7 @@ impl Validate for Config {
         if self.standalone && self.manager.is_set() {
             faults.push(Fault::new("standalone", "a standalone peer has no manager; remove manager.address"));
         }
+        faults.extend(self.gossip_faults());
         faults.extend(self.log.validate().into_iter().map(|fault| fault.within("log")));
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
         faults.extend(origin_faults(&self.origin.faults()));
@@ -464,22 +448,6 @@ impl Validate for AccessConfig {
     fn validate(&self) -> Vec<Fault> {
         let fits = (1..=100 * 366 * 24 * 3600).contains(&self.proof_lifetime.get().as_secs());
         Vec::from_iter((!fits).then(|| Fault::new("proofLifetime", "must be between 1s and 100years")))
-    }
-}
-
-impl Validate for RatesConfig {
-    fn validate(&self) -> Vec<Fault> {
-        let rates = [
-            ("upload", self.upload),
-            ("taskUpload", self.task_upload),
-            ("download", self.download),
-            ("backToSource", self.back_to_source),
-        ];
-        let low = rates.into_iter().filter(|(_, rate)| (1..1 << 20).contains(&rate.as_u64()));
-        low.map(|(key, _)| {
-            Fault::new(key, "must be at least 1MiB, or 0 for no limit; a slower peer would appear to hang")
-        })
-        .collect()
     }
 }
 

@@ -23,7 +23,7 @@ mod services;
 mod start;
 
 pub use cluster::report::doctor_file;
-pub use config::{Config, FileTrust, PrivateContent, ProxyRule, Role};
+pub use config::{Config, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role};
 pub use daemon::{DAEMON, described_metrics};
 pub use front::status;
 pub use program::main;

@@ -23,6 +23,8 @@ use crate::care::scrub::Scrubber;
 use crate::care::{erofs_cache, load, written};
 use crate::cluster::Observed;
 use crate::cluster::control::Control;
+use crate::cluster::gossip::Gossip;
+use crate::cluster::gossip::metrics::GossipMetrics;
 use crate::config::{Config, FileTrust, IndexTrustConfig, Role, origin_faults};
 use crate::daemon::DAEMON;
 use crate::front::doors::Listeners;
@@ -61,10 +63,13 @@ pub struct Running {
     pub proxy: Option<SocketAddr>,
     pub hub: Option<SocketAddr>,
     pub s3: Option<SocketAddr>,
+    /// The address at which other members reach this peer by gossip.
+    pub gossip: Option<SocketAddr>,
     /// The key that this peer signs its indexes with, in hex: what others put under indexTrust.publicKeys.
     pub public_key: String,
     reloadable: Reloadable,
     discovered: Option<watch::Receiver<Discovered>>,
+    known: watch::Receiver<Discovered>,
     seeds: Arc<SeedBook>,
 }
 
@@ -72,6 +77,11 @@ impl Running {
     /// True when every seed has told its id. Until then this peer may ask a different seed first than its neighbours do.
     pub fn knows_seeds(&self) -> bool {
         self.seeds.are_known()
+    }
+
+    /// The schedulers that the manager or gossip has named, as host:port.
+    pub fn schedulers(&self) -> Vec<String> {
+        self.known.borrow().schedulers.clone()
     }
 
     /// Takes over the reloadable keys whenever the configuration is read again.
@@ -99,11 +109,11 @@ pub fn start(config: Config, tasks: Tasks) -> Starting<'static, Running> {
 
 async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running> {
     d7y_chassis::raise_descriptor_limit();
-    let Sockets { transfer, local, users, observability, doors } = bind(&config).await?;
+    let Sockets { transfer, local, users, observability, doors, gossip } = bind(&config).await?;
     let addresses = observability.iter().map(|listener| listener.local_addr()).collect::<Result<_, _>>()?;
     let identity = identity(&config)?;
     let peer_id = identity.name().clone();
-    let (registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
+    let (mut registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
     let (health, store) = (Health::new(), open_store(&config, identity.clone()).await?);
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
@@ -127,7 +137,6 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         tasks: tasks.clone(),
     });
     let reloadable = Reloadable::new(&services, &config);
-    let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
     let running = Running {
         transfer: address,
         observability: addresses,
@@ -135,9 +144,11 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         proxy: doors.bound(config.proxy.listen),
         hub: doors.bound(config.hub.listen),
         s3: doors.bound(config.s3.listen),
+        gossip: gossip.as_ref().map(Gossip::address),
         public_key,
         reloadable,
         discovered: control.discovered(),
+        known: control.known(),
         seeds: control.seeds.clone(),
     };
     let doors = doors.open(&config, &services)?;
@@ -149,16 +160,11 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     store.raise_format().map_err(store_obstacle)?;
 
     supervise(&tasks, "fetch loop", fetch_loop);
-    let orders = control.begin(&tasks, Observed::new(&config, &services, &health));
+    let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
+    let orders = control.begin(&tasks, Observed::new(&config, &services, &health), gossip).await;
     let preheater = Arc::new(Preheater::new(config.role, &services));
     supervise(&tasks, "preheater", preheater.run(orders));
-    supervise(&tasks, "inventory", services.engine.clone().keep_inventory());
-    supervise(&tasks, "proofs", services.engine.clone().keep_proofs());
-    supervise(&tasks, "dedup", crate::care::dedup::run(services.clone()));
-    supervise(&tasks, "scrub", Scrubber::new(services.clone(), scrub).run());
-    supervise(&tasks, "load", load::watch(services.clone(), shedding));
-    supervise(&tasks, "written", written::watch(services.clone()));
-    supervise(&tasks, "erofs cache", erofs_cache::keep(services.clone(), config.erofs_cache.clone()));
+    start_maintenance(&tasks, &config, &services, &running.reloadable);
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, uploads(&peer_id, &services, &spans), config.transfer.kernel_tls);
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
@@ -172,6 +178,17 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     Ok(running)
 }
 
+fn start_maintenance(tasks: &Tasks, config: &Config, services: &Arc<Services>, reloadable: &Reloadable) {
+    let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
+    supervise(tasks, "inventory", services.engine.clone().keep_inventory());
+    supervise(tasks, "proofs", services.engine.clone().keep_proofs());
+    supervise(tasks, "dedup", crate::care::dedup::run(services.clone()));
+    supervise(tasks, "scrub", Scrubber::new(services.clone(), scrub).run());
+    supervise(tasks, "load", load::watch(services.clone(), shedding));
+    supervise(tasks, "written", written::watch(services.clone()));
+    supervise(tasks, "erofs cache", erofs_cache::keep(services.clone(), config.erofs_cache.clone()));
+}
+
 /// The steps of [`start`] that can fail, without writing: the peer's part of `--check-config`.
 pub fn preflight(config: &Config, checks: &mut Preflight<'_>) {
     checks.socket(&config.local.socket, "local.socket");
@@ -179,6 +196,10 @@ pub fn preflight(config: &Config, checks: &mut Preflight<'_>) {
         checks.socket(&config.local.user_socket, "local.userSocket");
     }
     checks.address(config.transfer.listen, "transfer.listen");
+    if config.gossip.is_enabled() {
+        checks.address(config.gossip.listen, "gossip.listen");
+    }
+    checks.require(config.check_layer_trust());
     for address in &config.observability.listen {
         checks.address(*address, "observability.listen");
     }
@@ -243,6 +264,7 @@ struct Sockets {
     users: Option<UnixListener>,
     observability: Vec<TcpListener>,
     doors: Listeners,
+    gossip: Option<Gossip>,
 }
 
 async fn bind(config: &Config) -> anyhow::Result<Sockets> {
@@ -255,7 +277,8 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
         observability.push(listen::bind(*address, "observability.listen").await?);
     }
     let doors = Listeners::bind(config).await?;
-    Ok(Sockets { transfer, local, users, observability, doors })
+    let gossip = Gossip::bind(config).await?;
+    Ok(Sockets { transfer, local, users, observability, doors, gossip })
 }
 
 fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads: Uploads, kernel_tls: bool) {

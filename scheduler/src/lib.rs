@@ -11,6 +11,7 @@
 
 mod config;
 mod convert;
+mod embedded;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grant;
@@ -47,6 +48,7 @@ use tokio::time::MissedTickBehavior;
 use tonic::transport::Server;
 
 pub use config::{Config, HeartbeatConfig, ListenConfig};
+pub use embedded::run_embedded;
 use hub::Hub;
 pub use metrics::described as described_metrics;
 use placement::Placements;
@@ -113,11 +115,7 @@ async fn run_with(
     // A gate of its own: a peer that does not answer holds up no preheat.
     let observations =
         Gated::new(ObservationServer::new(observation::Observations::new(hub.clone())), OBSERVATIONS);
-    let serving = Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
-        .http2_keepalive_interval(Some(config.heartbeat.interval.get()))
-        .http2_keepalive_timeout(Some(config.heartbeat.interval.get()))
+    let serving = server_builder(&config)
         .add_service(allowance.count(service, Long::Sessions))
         .add_service(allowance.count(placements, of_manager))
         .add_service(allowance.count(observations, of_manager))
@@ -143,6 +141,14 @@ async fn run_with(
     });
     tracing::info!(server = %server_address, metrics = %metrics_address, "listening");
     Ok(Addresses { server: server_address, metrics: metrics_address })
+}
+
+fn server_builder(config: &Config) -> Server {
+    Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
+        .http2_keepalive_interval(Some(config.heartbeat.interval.get()))
+        .http2_keepalive_timeout(Some(config.heartbeat.interval.get()))
 }
 
 /// Takes budgets and switch over whenever the configuration is read again.

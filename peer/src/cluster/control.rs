@@ -11,6 +11,8 @@ use d7y_proto::manager::{Kind, Register};
 use d7y_proto::scheduler::{self, Announce};
 use tokio::sync::{Notify, mpsc, watch};
 
+use crate::cluster::gossip::Gossip;
+use crate::cluster::gossip::metrics::GossipMetrics;
 use crate::cluster::report::Observed;
 use crate::cluster::session::{Order, Session};
 use crate::config::{Config, Role};
@@ -33,12 +35,13 @@ pub struct Control {
     scheduler: String,
     discovered: watch::Receiver<Discovered>,
     ask_manager: Arc<Notify>,
+    /// The manager or gossip keeps it up to date.
+    known: watch::Sender<Discovered>,
     manager: Option<Manager>,
 }
 
 struct Manager {
     asking: Asking,
-    known: watch::Sender<Discovered>,
     /// A seed lets itself be found.
     member: Option<(ManagerConfig, Register)>,
 }
@@ -56,7 +59,6 @@ impl Control {
         let announce = announce(config, peer_id, transfer);
         let manager = config.manager.is_set().then(|| Manager {
             asking: Asking { again: ask_manager.clone(), ..config.asking(identity) },
-            known,
             member: (config.role == Role::Seed)
                 .then(|| (config.manager.clone(), register(config, &announce))),
         });
@@ -77,6 +79,7 @@ impl Control {
             scheduler,
             discovered,
             ask_manager,
+            known,
             manager,
         };
         (cluster, this)
@@ -84,15 +87,29 @@ impl Control {
 
     /// A subscription to the manager's answers; nothing without a manager.
     pub fn discovered(&self) -> Option<watch::Receiver<Discovered>> {
-        self.manager.as_ref().map(|manager| manager.known.subscribe())
+        self.manager.as_ref().map(|_| self.known.subscribe())
+    }
+
+    /// A subscription to the schedulers that the manager or gossip has named.
+    pub fn known(&self) -> watch::Receiver<Discovered> {
+        self.known.subscribe()
     }
 
     /// From now on scheduler and manager are spoken with; returns what they order.
-    pub fn begin(self, tasks: &Tasks, observed: Observed) -> mpsc::Receiver<Order> {
+    pub async fn begin(
+        self,
+        tasks: &Tasks,
+        observed: Observed,
+        gossip: Option<(Gossip, GossipMetrics)>,
+    ) -> mpsc::Receiver<Order> {
         // There is a scheduler, or somebody who knows one.
-        let is_scheduled = self.manager.is_some() || !self.scheduler.is_empty();
-        if let Some(Manager { asking, known, member }) = self.manager {
-            supervise(tasks, "discovery", d7y_manager_client::discover(asking, known));
+        let is_scheduled = self.manager.is_some() || gossip.is_some() || !self.scheduler.is_empty();
+        if let Some((gossip, metrics)) = gossip {
+            // Gossip always names a scheduler within seconds. Until then, openings must wait for it and not read the origin.
+            observed.services.engine.feed(Event::Session(SessionState::Begun)).await;
+            gossip.start(tasks, &self.identity, self.known, metrics);
+        } else if let Some(Manager { asking, member }) = self.manager {
+            supervise(tasks, "discovery", d7y_manager_client::discover(asking, self.known));
             if let Some((config, register)) = member {
                 let member = Member { register, crowd: () };
                 supervise_until_closing(

@@ -5,6 +5,7 @@ mod context;
 pub mod control;
 mod link;
 mod plan;
+pub mod gossip;
 pub mod report;
 mod roster;
 mod router;

@@ -26,10 +26,8 @@ impl Config {
 
     /// The identity that this peer shows to others: under `name`, unless its certificate has another.
     pub fn identity(&self, name: &str) -> Result<Identity, IdentityError> {
-        let components: &[_] = match self.role {
-            Role::Node => &[Component::Peer],
-            Role::Seed => &[Component::Peer, Component::Seed],
-        };
+        let mut components = vec![Component::Peer];
+        components.extend((self.role == Role::Seed).then_some(Component::Seed));
         let (mut cluster, store) = (self.cluster.clone(), &self.store.directory);
         if cluster.state_file.as_os_str().is_empty() {
             // Not in a cache that may be deleted: after a change of the secret only this file has the new authority.
@@ -38,7 +36,14 @@ impl Config {
         }
         let newer_files = NEWER_FILES.map(|name| store.join(name)).into();
         let history = History { directories: vec![store.clone()], newer_files };
-        Identity::open_daemon(&cluster, name, components, self.transfer.listen.ip(), history)
+        match self.gossip.is_enabled() {
+            true => {
+                let listens = [self.transfer.listen.ip(), self.gossip.listen.ip()];
+                let widest = listens.into_iter().find(|ip| !ip.is_loopback()).unwrap_or(listens[0]);
+                Identity::open_for_gossip(&cluster, name, &components, widest, history)
+            }
+            false => Identity::open_daemon(&cluster, name, &components, self.transfer.listen.ip(), history),
+        }
     }
 
     /// The question for this peer's cluster. A seed is of the one that it has registered in, whatever its address.

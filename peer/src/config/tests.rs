@@ -161,3 +161,42 @@ fn without_a_limit_the_store_takes_half_of_its_disk_and_100_gib_at_most() {
         assert_eq!(store.limit_on(disk_gib << 30), expected_gib << 30, "{limit} GiB on {disk_gib}");
     }
 }
+
+#[test]
+fn gossip_rejects_other_modes_and_needs_a_layer_trust() {
+    let gossip = json!({"join": ["peers.example:4007", "[::1]:4007"], "layerTrust": "members"});
+    for (section, others, expected) in [
+        (json!({}), json!({"role": "seed", "seeds": ["a:1"]}), ""),
+        (json!({}), json!({"scheduler": {"address": "scheduler:8002"}}), "gossip.join"),
+        (json!({}), json!({"manager": {"address": "manager:65003"}}), "gossip.join"),
+        (json!({}), json!({"standalone": true}), "gossip.join"),
+        (json!({"join": ["peers.example", "a:0"]}), json!({}), "gossip.join gossip.join"),
+        (json!({"layerTrust": null}), json!({}), "gossip.layerTrust"),
+        (json!({"advertise": "0.0.0.0:4007"}), json!({}), "gossip.advertise"),
+        (json!({"advertise": "10.0.0.1:0"}), json!({}), "gossip.advertise"),
+    ] {
+        let config = with(json!({"gossip": with(gossip.clone(), &section)}), &others);
+        assert_eq!(faults(&config), expected, "{config}");
+    }
+}
+
+#[test]
+fn gossip_layer_trust_must_match_the_signing_key_on_the_host() {
+    let key = tempfile::NamedTempFile::new().unwrap();
+    for (trust, role, has_key, is_valid) in [
+        ("members", "node", true, true),
+        ("members", "node", false, false),
+        ("listed", "node", false, true),
+        ("listed", "node", true, false),
+        ("listed", "seed", true, true),
+    ] {
+        let file = if has_key { key.path().to_owned() } else { key.path().with_extension("missing") };
+        let config = json!({
+            "role": role,
+            "gossip": {"join": ["a:1"], "layerTrust": trust},
+            "indexTrust": {"signingKeyFile": file},
+        });
+        let checked = serde_json::from_value::<Config>(config.clone()).unwrap().check_layer_trust();
+        assert_eq!(checked.is_ok(), is_valid, "{config}");
+    }
+}

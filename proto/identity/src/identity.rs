@@ -22,6 +22,7 @@ use crate::history::History;
 use crate::join::{self, Registrar};
 use crate::keys::{DOOR, IdentityError, Keys, Proof};
 use crate::membership::Membership;
+use crate::secret::ClusterSecret;
 use crate::socket::Socket;
 use crate::standing::{Revocable, Standing};
 use crate::stream::{Stream, explained, revoked};
@@ -139,6 +140,22 @@ impl Identity {
         Self::open_with(config, name, components, listens, Some(history))
     }
 
+    /// Like [`Self::open_daemon`], for a peer that may also run a scheduler. Only a host with the cluster secret may do that: it can
+    /// already make any certificate, and it has the key for gossip. There is no fallback to plaintext, which exists only for upgrades.
+    pub fn open_for_gossip(
+        config: &ClusterConfig,
+        name: &str,
+        components: &[Component],
+        listens: IpAddr,
+        history: History,
+    ) -> Result<Self, IdentityError> {
+        if Proof::read(config)?.is_some_and(|proof| proof.secrets().is_empty()) {
+            return Err(IdentityError::GossipNeedsSecret);
+        }
+        let config = ClusterConfig { is_explicit: true, ..config.clone() };
+        Self::open_daemon(&config, name, &[components, &[Component::Scheduler]].concat(), listens, history)
+    }
+
     fn open_with(
         config: &ClusterConfig,
         name: &str,
@@ -224,6 +241,12 @@ impl Identity {
             Some(Proof::ClusterFile(file)) => file.index_keys.clone(),
             Some(Proof::Files(_)) | None => Vec::new(),
         }
+    }
+
+    /// The keys that authenticate gossip, one for each cluster secret and in their order. They change when the secret's file does.
+    pub fn gossip_keys(&self) -> Vec<[u8; 32]> {
+        let keys = self.0.keys.read();
+        keys.iter().flat_map(|keys| keys.proof.secrets()).map(ClusterSecret::gossip_key).collect()
     }
 
     /// Takes over a changed secret, for as long as it is polled. Connections that there are go on.

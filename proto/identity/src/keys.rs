@@ -64,6 +64,11 @@ pub enum IdentityError {
         "issuing certificates requires the cluster secret, which this host does not have (cluster.secretFile)"
     )]
     NoAuthority,
+    #[error(
+        "gossip.join requires the cluster secret, but this host has a join token's key or your own certificate; copy cluster.secret \
+         from the host where `d7y cluster init` ran, or use a scheduler"
+    )]
+    GossipNeedsSecret,
     #[error("cannot make a certificate")]
     Certificate(#[source] io::Error),
 }
@@ -89,6 +94,14 @@ impl Proof {
                 Ok(Some(Self::Files([read(files[0])?, read(files[1])?, read(files[2])?])))
             }
             _ => Err(IdentityError::Incomplete),
+        }
+    }
+
+    /// Empty unless the host has the cluster secret itself.
+    pub fn secrets(&self) -> &[ClusterSecret] {
+        match self {
+            Self::ClusterFile(file) => &file.secrets,
+            Self::Files(_) => &[],
         }
     }
 

@@ -13,6 +13,7 @@ use crate::host_key::{HostKey, PublicKey, SecretError, bytes};
 
 /// What the authority's key is derived for: another use of the same secret takes another text.
 const AUTHORITY: &[u8] = b"d7y cluster authority 1";
+const GOSSIP: &[u8] = b"d7y gossip 1";
 /// The end of 9999, after which X.509 has no dates.
 const LAST_DATE: Duration = Duration::from_secs(253_402_300_799);
 
@@ -42,8 +43,16 @@ impl ClusterSecret {
 
     /// The same key on each host, from the secret and nothing else.
     fn key(&self) -> HostKey {
-        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), AUTHORITY);
-        HostKey(key.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+        HostKey(self.derive(AUTHORITY))
+    }
+
+    pub(crate) fn gossip_key(&self) -> [u8; 32] {
+        self.derive(GOSSIP)
+    }
+
+    fn derive(&self, purpose: &[u8]) -> [u8; 32] {
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), purpose);
+        key.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// The authority's public key.

@@ -4,6 +4,7 @@
 mod fixture;
 
 mod foreign;
+mod gossip;
 mod layer;
 #[cfg(test)]
 mod mutations;

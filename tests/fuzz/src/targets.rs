@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use crate::fixture::sha256;
 use crate::foreign;
+use crate::gossip;
 use crate::layer::{self, Names};
 use crate::seeds::{self, Seeds};
 
@@ -38,6 +39,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "layer-file", seeds: foreign::layer_file_seeds, run: foreign::layer_file },
     Target { name: "recipe", seeds: foreign::recipe_seeds, run: foreign::recipe },
     Target { name: "transfer", seeds: seeds::transfer, run: transfer },
+    Target { name: "gossip", seeds: gossip::seeds, run: gossip::run },
     Target { name: "local", seeds: seeds::local, run: local },
     Target { name: "challenge", seeds: seeds::challenge, run: d7y_origin::fuzzing::challenge },
     Target { name: "docker-config", seeds: seeds::docker_config, run: d7y_origin::fuzzing::docker_config },

@@ -128,3 +128,18 @@ async fn a_spiffe_id_says_what_and_who_its_holder_is() {
     }
     assert!(meet(&seed, &host(&[1], false), Component::Scheduler).await.is_err(), "another authority");
 }
+
+#[test]
+fn gossip_needs_the_cluster_secret_or_explicit_plaintext() {
+    let open = |host: &Host, plaintext| {
+        let secret_file = host.directory.path().join("cluster.secret");
+        let config = ClusterConfig { secret_file, plaintext, ..ClusterConfig::default() };
+        Identity::open_for_gossip(&config, "peer", &[Component::Peer], ANYWHERE, History::default())
+    };
+    let keys = |secrets| open(&host(secrets, false), false).unwrap().gossip_keys();
+    assert_eq!(keys(&[2, 1]), [keys(&[2])[0], keys(&[1])[0]]);
+    assert_ne!(keys(&[2]), keys(&[1]));
+    assert!(matches!(open(&joined(1).0, false), Err(IdentityError::GossipNeedsSecret)));
+    assert!(matches!(open(&host(&[], false), false), Err(IdentityError::Missing(_))));
+    assert!(open(&host(&[], false), true).unwrap().is_open());
+}

@@ -1,0 +1,83 @@
+//! Resolves the names in `gossip.join`, and finds this host's own address.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+use tokio::net::lookup_host;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// The first and the longest pause between two lookups of a name. Its records change most while a cluster starts.
+const LOOKUP_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+/// The longest delay of the peer's start by DNS.
+const START_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Keeps the sorted addresses of all names in `contacts`. A name whose lookup fails keeps its last addresses.
+pub async fn follow(join: Vec<String>, contacts: watch::Sender<Vec<SocketAddr>>) {
+    let by_name = parking_lot::Mutex::new(vec![Vec::new(); join.len()]);
+    let publish = |position: usize, addresses| {
+        let mut by_name = by_name.lock();
+        by_name[position] = addresses;
+        let mut all: Vec<SocketAddr> = by_name.concat();
+        all.sort_unstable();
+        all.dedup();
+        contacts.send_replace(all);
+    };
+    // Each name has its own loop, so that a slow lookup does not delay the others.
+    let publish = &publish;
+    let lookups = join.iter().enumerate();
+    join_all(lookups.map(|(position, name)| follow_name(name, move |found| publish(position, found)))).await;
+}
+
+async fn follow_name(name: &str, publish: impl Fn(Vec<SocketAddr>)) {
+    let (mut pause, mut was_failing) = (LOOKUP_PAUSES.0, false);
+    loop {
+        let found = resolve(name).await;
+        let is_failing = found.is_err();
+        match found {
+            Ok(addresses) => publish(addresses),
+            Err(_) if was_failing => {}
+            Err(error) => tracing::warn!(name, %error, "failed to resolve a name in gossip.join; retrying"),
+        }
+        was_failing = is_failing;
+        sleep(pause).await;
+        pause = (pause * 3 / 2).min(LOOKUP_PAUSES.1);
+    }
+}
+
+async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(lookup_host(name).await?.collect())
+}
+
+/// Returns this host's address on the route to a contact, or else that of its first network interface. `wildcard` selects IPv4 or IPv6.
+///
+/// It avoids loopback addresses, because many hosts resolve their own name to one.
+pub async fn own_ip(join: &[String], wildcard: IpAddr) -> Option<IpAddr> {
+    let lookups = join_all(join.iter().map(|name| timeout(START_LOOKUP_TIMEOUT, resolve(name)))).await;
+    let source_towards = |contact: SocketAddr| {
+        // Connecting a UDP socket only looks up the route.
+        let socket = UdpSocket::bind((wildcard, 0)).ok()?;
+        socket.connect(contact).and_then(|()| socket.local_addr()).ok().map(|own| own.ip().to_canonical())
+    };
+    let routed: Vec<_> =
+        lookups.into_iter().flatten().flatten().flatten().filter_map(source_towards).collect();
+    let interfaces = getifaddrs().into_iter().flatten().filter_map(|interface| ip_of(&interface, wildcard));
+    let candidates: Vec<_> = routed.into_iter().chain(interfaces).collect();
+    candidates.iter().find(|ip| !ip.is_loopback()).or(candidates.first()).copied()
+}
+
+fn ip_of(interface: &InterfaceAddress, wildcard: IpAddr) -> Option<IpAddr> {
+    let address = interface.address.filter(|_| interface.flags.contains(InterfaceFlags::IFF_RUNNING))?;
+    match wildcard {
+        IpAddr::V4(_) => {
+            Some(address.as_sockaddr_in()?.ip()).filter(|ip| !ip.is_link_local()).map(IpAddr::V4)
+        }
+        IpAddr::V6(_) => {
+            Some(address.as_sockaddr_in6()?.ip()).filter(|ip| !ip.is_unicast_link_local()).map(IpAddr::V6)
+        }
+    }
+}
