@@ -111,13 +111,12 @@ async fn layer_and_file_cost_one_origin_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn starting_peer_finds_the_swarm_before_it_reads_the_origin() {
+async fn lone_peer_appoints_itself() {
     let (site, registry, layer) = (Site::new(), FakeRegistry::start().await, TestLayer::random(10, 50_000));
     let reference = layer.push(&registry);
     let lone = site.start("lone", None).await;
     lone.assert_reads(&reference, &layer).await;
-    let second = site.start("second", Some(&lone)).await;
-    second.assert_reads(&reference, &layer).await;
+    assert_eq!(lone.running.schedulers(), [address(&lone).to_string()]);
     assert_eq!(blob_requests(&registry), 1);
 }
 

@@ -23,7 +23,7 @@ pub struct GossipConfig {
     pub advertise: Option<SocketAddr>,
     /// Which peers are trusted for the content of image layers. Required with `join`. With `members`, every node holds the cluster's
     /// `index.key`: the registry is read once, but one compromised node can make all nodes run any content. With `listed`, only seeds may
-    /// hold it: without a seed, every node downloads each layer from the registry before it starts a container.
+    /// hold it: without a seed, every node downloads and indexes each layer in full before it starts a container.
     pub layer_trust: Option<LayerTrust>,
 }
 
