@@ -14,6 +14,15 @@ image:
 # `mirror` runs only the peer, in a pod, and containerd pulls whole images through it.
 mode: host
 
+# The smallest installation: only the nodes, which find each other and schedule among themselves (docs/explanation/modes.md).
+# There is no manager, scheduler or seed, and so no console, preheat or warm-up. Every node holds the cluster's secret.
+# Neither value can change in an upgrade.
+gossip:
+  enabled: false
+  # Required. `members`: the registry is read once and pods start lazily, but one compromised node can make all nodes run any content.
+  # `listed`: nodes do not trust each other's layers, so each node downloads them in full.
+  layerTrust: ""
+
 # A Secret with cluster.secret, index.key, secrets.key and root-password. If empty, a Job generates the Secret `d7y` once.
 existingSecret: ""
 

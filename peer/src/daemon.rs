@@ -4,6 +4,8 @@ use d7y_chassis::spans::SpanCounts;
 use d7y_identity::Identity;
 use d7y_peer_engine::metrics::Metrics;
 
+use crate::cluster::gossip::metrics::GossipMetrics;
+
 /// The daemon as its command line, logs and metrics name it.
 pub const DAEMON: Daemon = Daemon {
     name: DaemonName::new("d7y-peer"),
@@ -22,6 +24,7 @@ pub const DAEMON: Daemon = Daemon {
 pub fn described_metrics() -> Vec<Described> {
     let mut registry = registry(DAEMON.name, DAEMON.version);
     Metrics::register(&mut registry);
+    GossipMetrics::register(&mut registry);
     SpanCounts::register(&mut registry);
     Identity::unencrypted("").register(&mut registry);
     registry.described().to_vec()

@@ -41,6 +41,11 @@ mod nightly {
     }
 
     #[test]
+    fn gossip_runs_without_a_control_plane() {
+        run("gossip.sh", &[("NODES", "n1 n2")]);
+    }
+
+    #[test]
     fn examples_of_endpoints_and_preheat_hook() {
         run("examples.sh", &[("NODES", "n1")]);
     }

@@ -9,6 +9,8 @@ const EVERYTHING: &str = "networkPolicy.enabled=true,networkPolicy.nodeCIDRs={10
     manager.database.existingSecret=database,manager.tlsSecret=tls,warmUp.images={registry.example/app:1},\
     node.endpoints.hub=true,image.pullSecrets={pull},existingSecret=own";
 
+const GOSSIP: &str = "gossip.enabled=true,gossip.layerTrust=members";
+
 /// Returns Helm's output, or its errors.
 fn helm(program: &Path, command: &str, values: &str) -> Result<String, String> {
     let mut helm = Command::new(program);
@@ -24,7 +26,7 @@ fn helm(program: &Path, command: &str, values: &str) -> Result<String, String> {
 #[test]
 fn chart_passes_lint_and_renders_deterministically() {
     let Some(program) = crate::tool("helm") else { return };
-    for values in ["", "mode=mirror", "persistence.enabled=false", EVERYTHING] {
+    for values in ["", "mode=mirror", "persistence.enabled=false", EVERYTHING, GOSSIP] {
         helm(&program, "lint --strict", values).unwrap();
         let rendered = helm(&program, "template d7y", values).unwrap();
         assert_eq!(rendered, helm(&program, "template d7y", values).unwrap());
@@ -37,7 +39,13 @@ fn values_select_what_is_rendered() {
     let Some(program) = crate::tool("helm") else { return };
     let optional =
         ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
-    let table: [(&str, &[&str], &[&str]); 6] = [
+    let table: [(&str, &[&str], &[&str]); 8] = [
+        (GOSSIP, &["--gossip-secrets=", "key: index.key"], &["StatefulSet", "Deployment", "d7y-manager"]),
+        (
+            "gossip.enabled=true,gossip.layerTrust=listed,mode=mirror",
+            &["d7y-gossip.d7y.svc:4007"],
+            &["key: index.key", "d7y-manager"],
+        ),
         ("", &["kind: PodDisruptionBudget", "volumeClaimTemplates", "type: Recreate", "hostPID"], &optional),
         (EVERYTHING, &optional, &["type: Recreate", "claimName", "\"configmaps\",\"secrets\""]),
         ("mode=mirror", &["--mirror=", "hostPath"], &["privileged", "hostPID", "pre-delete"]),
@@ -82,6 +90,8 @@ fn bad_values_fail_with_their_key() {
     let Some(program) = crate::tool("helm") else { return };
     for (values, key) in [
         ("mode=pods", "/mode"),
+        ("gossip.enabled=true", "gossip.layerTrust"),
+        ("gossip.enabled=true,gossip.layerTrust=listed,warmUp.images={a:1}", "warmUp.images"),
         ("seeds.replicas=2", "'seeds'"),
         ("seed.replicas=0", "/seed/replicas"),
         ("scheduler.replicas=9", "/scheduler/replicas"),

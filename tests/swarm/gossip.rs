@@ -121,6 +121,17 @@ async fn lone_peer_appoints_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn starting_peer_finds_the_swarm_before_it_reads_the_origin() {
+    let (site, registry, layer) = (Site::new(), FakeRegistry::start().await, TestLayer::random(10, 50_000));
+    let reference = layer.push(&registry);
+    let lone = site.start("lone", None).await;
+    lone.assert_reads(&reference, &layer).await;
+    let second = site.start("second", Some(&lone)).await;
+    second.assert_reads(&reference, &layer).await;
+    assert_eq!(blob_requests(&registry), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn killing_a_member_that_schedules_fails_no_read() {
     let (site, registry) = (Site::new(), FakeRegistry::start().await);
     let mut nodes = site.start_nodes(5).await;

@@ -9,6 +9,7 @@ mod disk;
 mod doors;
 mod drain;
 mod files;
+mod gossip;
 mod handover;
 mod joined;
 mod kernel_tls;

@@ -42,6 +42,14 @@ store: {limit: 10GiB, keepFreePercent: 20}
   {{- /* The manager may see a node under a translated address. */}}
   {{- $_ := set $own "transfer" (dict "advertise" "@NODE_IP@:4000") }}
 {{- end }}
+{{- if .Values.gossip.enabled }}
+  {{- $_ := set $own "gossip" (dict "layerTrust" .Values.gossip.layerTrust) }}
+  {{- if eq .Values.mode "mirror" }}
+    {{- $_ = unset $own "manager" }}
+    {{- $_ = set $own.gossip "join" (list (printf "d7y-gossip.%s.svc:4007" .Release.Namespace)) }}
+    {{- $_ = set $own "indexTrust" (dict "signingKeyFile" "/etc/d7y-secrets/index.key") }}
+  {{- end }}
+{{- end }}
 {{- mergeOverwrite $own (deepCopy .Values.node.peer) | toJson }}
 {{- end }}
 

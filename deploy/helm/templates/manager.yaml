@@ -1,3 +1,4 @@
+{{- if not .Values.gossip.enabled }}
 {{- $manager := .Values.manager }}
 {{- $database := $manager.database }}
 {{- $hasVolume := and (not $database.existingSecret) (include "d7y.persistent" .) }}
@@ -52,4 +53,5 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 spec:
   {{- include "d7y.claim" (list . $manager.volumeSize) | nindent 2 }}
+{{- end }}
 {{- end }}

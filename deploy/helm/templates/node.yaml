@@ -1,6 +1,8 @@
 {{- $node := .Values.node }}
 {{- $isMirror := eq .Values.mode "mirror" }}
 {{- $hasEndpoints := has true (values $node.endpoints) }}
+{{- $gossip := .Values.gossip }}
+{{- $credential := ternary "{name: secrets, mountPath: /etc/d7y-secrets, readOnly: true}" "{name: token, mountPath: /var/run/secrets/d7y, readOnly: true}" $gossip.enabled }}
 {{- $agentProbe := "host: 127.0.0.1, port: 4005" }}
 {{- define "d7y.agent" -}}
 name: agent
@@ -18,6 +20,9 @@ kind: DaemonSet
 metadata:
   {{- include "d7y.metadata" (list . "d7y-node" "node") | nindent 2 }}
     d7y.io/mode: {{ .Values.mode }}
+    {{- if $gossip.enabled }}
+    d7y.io/gossip: {{ $gossip.layerTrust }}
+    {{- end }}
 spec:
   updateStrategy:
     type: RollingUpdate
@@ -59,6 +64,9 @@ spec:
             - d7y
             - node
             - --check-interval={{ $node.checkInterval }}
+            {{- if $gossip.enabled }}
+            - --gossip-secrets=/etc/d7y-secrets
+            {{- end }}
             - --mirror=/run/d7y/cluster.secret
             {{- if .Values.mirror.certsDirectory }}
             - --mirror-etc=/host
@@ -76,7 +84,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: token, mountPath: /var/run/secrets/d7y, readOnly: true}
+            - {{ $credential }}
             - {name: run, mountPath: /run/d7y}
             {{- if .Values.mirror.certsDirectory }}
             - {name: certs, mountPath: /host/containerd/certs.d}
@@ -100,6 +108,9 @@ spec:
           {{- include "d7y.restrictedContainer" . | nindent 10 }}
           volumeMounts:
             - {name: config, mountPath: /etc/d7y, readOnly: true}
+            {{- if $gossip.enabled }}
+            - {{ $credential }}
+            {{- end }}
             - {name: data, mountPath: /var/lib/d7y}
             - {name: run, mountPath: /run/d7y}
       {{- else }}
@@ -114,6 +125,9 @@ spec:
             - --revision=$(REVISION)
             - --parallel={{ $node.parallel }}
             - --check-interval={{ $node.checkInterval }}
+            {{- if $gossip.enabled }}
+            - --gossip-secrets=/etc/d7y-secrets
+            {{- end }}
             - --startup-taint={{ .Values.warmUp.taint }}
             - --warm-up-timeout={{ .Values.warmUp.timeout }}
             - --peer-config
@@ -131,16 +145,27 @@ spec:
           {{- include "d7y.readiness" $agentProbe | nindent 10 }}
           securityContext: {privileged: true, runAsUser: 0, runAsGroup: 0, readOnlyRootFilesystem: true}
           volumeMounts:
-            - {name: token, mountPath: /var/run/secrets/d7y, readOnly: true}
+            - {{ $credential }}
             {{- if $node.configSecret }}
             - {name: config, mountPath: /etc/d7y, readOnly: true}
             {{- end }}
       {{- end }}
       volumes:
+        {{- if $gossip.enabled }}
+        - name: secrets
+          secret:
+            secretName: {{ include "d7y.secret" . }}
+            items:
+              - {key: cluster.secret, path: cluster.secret}
+              {{- if eq $gossip.layerTrust "members" }}
+              - {key: index.key, path: index.key}
+              {{- end }}
+        {{- else }}
         - name: token
           projected:
             sources:
               - serviceAccountToken: {audience: d7y, expirationSeconds: 3600, path: token}
+        {{- end }}
         {{- if $isMirror }}
         - {name: config, configMap: {name: d7y-config, items: [{key: peer.yaml, path: peer.yaml}]}}
         - {name: data, emptyDir: {}}

@@ -1,3 +1,4 @@
+{{- if not .Values.gossip.enabled }}
 {{- $policy := .Values.networkPolicy }}
 {{- $own := list (dict "podSelector" (dict "matchLabels" (dict "app.kubernetes.io/name" "d7y"))) }}
 {{- range $name, $port := dict "manager" "grpc" "scheduler" "grpc" "seed" "pieces" }}
@@ -41,5 +42,6 @@ spec:
     - ports: [{port: https}]
       from: {{ concat $own $policy.consoleFrom | toJson }}
     {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,11 +1,13 @@
 {{- $isHost := eq .Values.mode "host" }}
-{{- range list "manager" "scheduler" "seed" "node" }}
+{{- $gossip := .Values.gossip.enabled }}
+{{- range ternary (list "node") (list "manager" "scheduler" "seed" "node") $gossip }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "d7y.metadata" (list $ (print "d7y-" .) .) | nindent 2 }}
 {{- end }}
+{{- if not $gossip }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -19,6 +21,7 @@ kind: ClusterRoleBinding
 metadata: {name: d7y-manager}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: d7y-manager}
 subjects: [{kind: ServiceAccount, name: d7y-manager, namespace: {{ .Release.Namespace }}}]
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -26,7 +29,7 @@ metadata:
   {{- include "d7y.metadata" (list . "d7y-node" "node") | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [d7y-cluster], verbs: [get, list, watch]}
-  - {apiGroups: [""], resources: [services], resourceNames: [d7y-manager], verbs: [get]}
+  - {apiGroups: [""], resources: [services], resourceNames: [{{ ternary "d7y-gossip" "d7y-manager" $gossip }}], verbs: [get]}
   {{- if $isHost }}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, create, patch, delete]}
   {{- end }}

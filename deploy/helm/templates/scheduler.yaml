@@ -1,3 +1,4 @@
+{{- if not .Values.gossip.enabled }}
 {{- $pod := dict "root" . "name" "scheduler" "secrets" (list "cluster.secret") "data" (dict "emptyDir" dict) }}
 {{- $_ := set $pod "command" (list "d7y-scheduler" "--set" "advertise=$(POD_IP):8002") }}
 {{- $_ = set $pod "ports" (dict "grpc" 8002 "metrics" 8000) }}
@@ -18,3 +19,4 @@ spec:
       {{- include "d7y.selector" "scheduler" | nindent 6 }}
   template:
     {{- include "d7y.daemon" $pod | nindent 4 }}
+{{- end }}

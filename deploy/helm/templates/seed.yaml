@@ -1,3 +1,4 @@
+{{- if not .Values.gossip.enabled }}
 {{- $isPersistent := include "d7y.persistent" . }}
 {{- $pod := dict "root" . "name" "seed" "secrets" (list "cluster.secret" "index.key") }}
 {{- $_ := set $pod "command" (list "d7y-peer" "--set" "transfer.advertise=$(POD_IP):4000") }}
@@ -27,3 +28,4 @@ spec:
       spec:
         {{- include "d7y.claim" (list . .Values.seed.volumeSize) | nindent 8 }}
   {{- end }}
+{{- end }}

@@ -61,6 +61,15 @@ The daemons' keys and types are read from the tables of the configuration refere
   {{- if and (gt (int .manager.replicas) 1) (not .manager.database.existingSecret) }}
     {{- fail "manager.replicas can exceed 1 only with manager.database.existingSecret, because replicas cannot share SQLite" }}
   {{- end }}
+  {{- if and .gossip.enabled (not .gossip.layerTrust) }}
+    {{- fail "gossip.layerTrust is required with gossip.enabled; set members or listed (see docs/explanation/modes.md)" }}
+  {{- end }}
+  {{- if and .gossip.enabled .warmUp.images }}
+    {{- fail "warmUp.images needs the manager, and so cannot be combined with gossip.enabled" }}
+  {{- end }}
+  {{- if and (not .gossip.enabled) (dig "gossip" "join" list .node.peer) }}
+    {{- fail "node.peer.gossip.join needs gossip.enabled" }}
+  {{- end }}
   {{- if and (eq .mode "mirror") .node.configSecret }}
     {{- fail "node.configSecret works only in host mode; use mirror.extraEnv" }}
   {{- end }}
@@ -77,6 +86,9 @@ The daemons' keys and types are read from the tables of the configuration refere
 {{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "d7y-node" }}
   {{- if ne (dig "metadata" "labels" "d7y.io/mode" "" .) $.Values.mode }}
     {{- fail "mode cannot change in an upgrade; run helm uninstall first" }}
+  {{- end }}
+  {{- if ne (dig "metadata" "labels" "d7y.io/gossip" "" .) (ternary $.Values.gossip.layerTrust "" $.Values.gossip.enabled) }}
+    {{- fail "gossip.enabled and gossip.layerTrust cannot change in an upgrade; run helm uninstall first" }}
   {{- end }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "d7y-seed" }}

@@ -33,6 +33,7 @@ pub async fn run(
             name: identity.name().to_string(),
             // A lone peer has no other peer to wait for.
             settle: if is_alone { Duration::ZERO } else { SCHEDULER_SETTLE }.into(),
+            join_delay: HANDOVER.into(),
             ..d7y_scheduler::Config::default()
         };
         let replaced = async {

@@ -57,6 +57,9 @@ fn no_scheduler(settings: &Settings, running: Option<&StatusView>) -> Check {
             "no scheduler found yet, so downloads use the seeds or the registry",
             match settings.peer.manager.is_set() {
                 true => Mend::run("d7y doctor  # again, once a scheduler has registered with the manager"),
+                false if settings.peer.gossip.is_enabled() => {
+                    Mend::run("journalctl -u d7y-peer | grep -E 'gossip|scheduler'")
+                }
                 false => settings.set_peer("scheduler.address: HOST:8002"),
             },
         ),

@@ -15,6 +15,7 @@ pub const UNINSTALL_FAILED: &str = "UninstallFailed";
 /// The ConfigMap with the cluster's public keys and the request to uninstall.
 const CONFIG_MAP: &str = "d7y-cluster";
 const MANAGER_SERVICE: &str = "d7y-manager";
+const GOSSIP_SERVICE: &str = "d7y-gossip";
 /// The pause between two watches, so that a failing one is not repeated at full speed.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 
@@ -58,10 +59,19 @@ impl Release {
 
     /// The manager's gRPC address. It is the Service's IP address, because hosts cannot resolve the names of Services.
     pub async fn manager(&self) -> Result<String> {
-        let service = self.client.get(&format!("{}/{MANAGER_SERVICE}", self.collection("services"))).await?;
+        self.service_address(MANAGER_SERVICE, crate::cluster::MANAGER_PORT).await
+    }
+
+    /// An address that leads to a random member of a cluster that uses gossip.
+    pub async fn gossip(&self) -> Result<String> {
+        self.service_address(GOSSIP_SERVICE, d7y_peer::GossipConfig::PORT).await
+    }
+
+    async fn service_address(&self, name: &str, port: u16) -> Result<String> {
+        let service = self.client.get(&format!("{}/{name}", self.collection("services"))).await?;
         let ip = service["spec"]["clusterIP"].as_str().and_then(|ip| ip.parse().ok());
-        let ip = ip.with_context(|| format!("the Service {MANAGER_SERVICE} has no cluster IP"))?;
-        Ok(std::net::SocketAddr::new(ip, crate::cluster::MANAGER_PORT).to_string())
+        let ip = ip.with_context(|| format!("the Service {name} has no cluster IP"))?;
+        Ok(std::net::SocketAddr::new(ip, port).to_string())
     }
 
     /// Publishes the keys by which nodes recognise the manager, and withdraws an earlier release's request to uninstall.

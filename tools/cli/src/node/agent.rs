@@ -112,7 +112,7 @@ impl<'a> Agent<'a> {
         loop {
             sleep(interval).await;
             // After a failed upgrade, the earlier version still runs with its key.
-            if membership::read(&host::key_file()).is_some_and(|file| file.host.is_some())
+            if membership::read(&host::key_file()).is_some_and(|file| self.membership.is_own(&file))
                 && let Err(error) = self.renew_key().await
             {
                 eprintln!("d7y: cannot confirm this node's membership: {error:#}");
@@ -135,12 +135,13 @@ impl<'a> Agent<'a> {
             return Ok(Report::unsupported("This host does not run systemd. Use the chart's mirror mode."));
         }
         let key = membership::read(&host::key_file());
-        if key.as_ref().is_some_and(|file| !file.secrets.is_empty()) {
+        if key.as_ref().is_some_and(|file| !file.secrets.is_empty() && !self.membership.is_own(file)) {
             let message =
                 "d7y was installed on this host with a cluster's secret. Run `d7y uninstall` on it first.";
             return Ok(Report::unsupported(message));
         }
-        let (node, manager) = (self.status.node().await?, self.release.manager().await?);
+        let (node, cluster) = (self.status.node().await?, self.membership.setup_arguments().await?);
+        let index_key = self.membership.index_key()?;
         // `d7y-uninstall.service` of an earlier release may delete the key and the staged files until `d7y setup` cancels it.
         let is_key_gone = || key.is_some() && !host::key_file().exists();
         let (staging, [peer, snapshotter]) = match self.stage().await {
@@ -148,9 +149,8 @@ impl<'a> Agent<'a> {
             Err(_) if is_key_gone() => bail!("{REMOVED_MEANWHILE}"),
             Err(error) => return Ok(Report::failed(&error)),
         };
-        let name = node["metadata"]["name"].as_str().unwrap_or_default();
-        let configs = ["--peer-config", &peer, "--snapshotter-config", &snapshotter];
-        let setup = [&["setup", "node", "--manager", &manager, "--name", name][..], &configs].concat();
+        let mut setup = vec!["setup", "node", "--peer-config", &peer, "--snapshotter-config", &snapshotter];
+        setup.extend(cluster.iter().map(String::as_str));
         let plan = staging.run(&[&setup[..], &["--dry-run"]].concat()).await;
         let is_removed = || is_key_gone() || !staging.exists();
         ensure!(!is_removed(), "{REMOVED_MEANWHILE}");
@@ -174,7 +174,7 @@ impl<'a> Agent<'a> {
         }
         let report = match is_removed() {
             true => None,
-            false => Some(match new_key.as_deref().map_or(Ok(()), host::write_key) {
+            false => Some(match write_keys(new_key.as_deref(), index_key.as_deref()) {
                 Ok(()) => staging.run(&setup).await,
                 Err(error) => Report::failed(&error),
             }),
@@ -187,7 +187,7 @@ impl<'a> Agent<'a> {
         // Without a change, only the host's checks can have failed, as they may while it boots.
         ensure!(is_changing || !report.has_failed(), "{}", report.message());
         if report.is_rolled_back() && key.is_none() {
-            host::remove_key();
+            host::remove_keys(index_key.is_some());
         }
         self.persist(|| finish_turn(&leases, &report)).await;
         Ok(report)
@@ -195,7 +195,7 @@ impl<'a> Agent<'a> {
 
     async fn uninstall(&self) -> Result<()> {
         // `d7y setup` has refused such a host, or was never run on it.
-        if membership::read(&host::key_file()).is_none_or(|file| file.host.is_none()) {
+        if membership::read(&host::key_file()).is_none_or(|file| !self.membership.is_own(&file)) {
             let node = self.status.node().await?;
             Leases::new(self.release, &node, UNINSTALL).release().await?;
             return self.status.clear().await;
@@ -220,7 +220,8 @@ impl<'a> Agent<'a> {
         let limit = self.options.warm_up_timeout;
         let warm = async {
             let state = outcome.wait_for(Option::is_some).await.map_or(None, |state| *state);
-            state != Some(State::Ready) || host::warm_up(limit).await
+            // The manager keeps the list of warm-up images.
+            state != Some(State::Ready) || self.membership.uses_gossip() || host::warm_up(limit).await
         };
         let is_warm = timeout(limit, warm).await.unwrap_or(false);
         let taint = &self.options.startup_taint;
@@ -287,6 +288,11 @@ impl<'a> Agent<'a> {
             sleep(backoff.next_delay()).await;
         }
     }
+}
+
+fn write_keys(key: Option<&str>, index_key: Option<&str>) -> Result<()> {
+    key.map_or(Ok(()), host::write_key)?;
+    index_key.map_or(Ok(()), host::write_index_key)
 }
 
 async fn finish_turn(leases: &Leases<'_>, report: &Report) -> Result<()> {

@@ -14,6 +14,7 @@ use tokio::process::Command;
 /// The host's file system, as a pod with `hostPID` sees it.
 const ROOT: &str = "/proc/1/root";
 const KEY_FILE: &str = "/etc/d7y/cluster.secret";
+const INDEX_KEY_FILE: &str = "/etc/d7y/index.key";
 /// Holds the new programs and their configuration while `d7y setup` installs them. `/run` and `/tmp` may forbid execution.
 const STAGING: &str = "/var/lib/d7y/staging";
 const PROGRAMS: [&str; 3] = ["d7y", "d7y-peer", "d7y-snapshotter"];
@@ -141,15 +142,26 @@ pub fn key_file() -> PathBuf {
 }
 
 pub fn write_key(text: &str) -> Result<()> {
-    let file = key_file();
+    write_secret(KEY_FILE, text)
+}
+
+pub fn write_index_key(text: &str) -> Result<()> {
+    write_secret(INDEX_KEY_FILE, text)
+}
+
+fn write_secret(path: &str, text: &str) -> Result<()> {
+    let file = on_host(path);
     let written = file.parent().map_or(Ok(()), fs::create_dir_all);
     written
         .and_then(|()| durable::replace(&file, text.as_bytes(), Readers::None))
-        .with_context(|| format!("cannot write {KEY_FILE}"))
+        .with_context(|| format!("cannot write {path}"))
 }
 
-/// Removes the key of a host on which the first installation has failed.
-pub fn remove_key() {
+/// Removes the keys of a host on which the first installation has failed.
+pub fn remove_keys(with_index_key: bool) {
+    if with_index_key {
+        let _ = fs::remove_file(on_host(INDEX_KEY_FILE));
+    }
     let file = key_file();
     let _ = fs::remove_file(&file);
     let _ = file.parent().map(fs::remove_dir);

@@ -1,4 +1,5 @@
-//! Joins the cluster with the pod's service account token.
+//! Joins the cluster with the pod's service account token. A cluster that uses gossip has no manager to join, so its nodes get
+//! the release's secret instead.
 
 use std::path::Path;
 
@@ -12,20 +13,57 @@ pub struct Membership<'a> {
     release: &'a Release,
     node: &'a str,
     token_file: &'a Path,
+    /// The mounted Secret, if the cluster uses gossip.
+    gossip_secrets: Option<&'a Path>,
 }
 
 impl<'a> Membership<'a> {
-    pub fn new(release: &'a Release, node: &'a str, token_file: &'a Path) -> Self {
-        Self { release, node, token_file }
+    pub fn new(
+        release: &'a Release,
+        node: &'a str,
+        token_file: &'a Path,
+        gossip_secrets: Option<&'a Path>,
+    ) -> Self {
+        Self { release, node, token_file, gossip_secrets }
+    }
+
+    pub fn uses_gossip(&self) -> bool {
+        self.gossip_secrets.is_some()
+    }
+
+    /// The arguments that tell `d7y setup node` where the cluster is.
+    pub async fn setup_arguments(&self) -> Result<Vec<String>> {
+        Ok(match self.uses_gossip() {
+            true => vec!["--gossip".into(), self.release.gossip().await?],
+            false => {
+                vec!["--manager".into(), self.release.manager().await?, "--name".into(), self.node.into()]
+            }
+        })
+    }
+
+    /// Returns true if an agent may have written this file. Any other secret belongs to an installation by hand.
+    pub fn is_own(&self, file: &ClusterFile) -> bool {
+        let released = self.gossip_secrets.and_then(|directory| read(&directory.join("cluster.secret")));
+        let mut secrets = released.iter().flat_map(|released| &released.secrets);
+        file.host.is_some() || secrets.any(|secret| file.secrets.contains(secret))
+    }
+
+    /// The key that signs layer indexes, if the release gives it to nodes.
+    pub fn index_key(&self) -> Result<Option<String>> {
+        let file = self.gossip_secrets.map(|directory| directory.join("index.key"));
+        file.filter(|file| file.exists()).map(|file| read_text(&file)).transpose()
     }
 
     /// Makes sure that the manager knows this node. Returns the new content of `key_file` if the node needs a new key.
     ///
     /// The present key is tried first. So a manager that has lost its database learns it again, and the peer notices nothing.
     pub async fn confirm(&self, key_file: &Path) -> Result<Option<String>> {
+        if let Some(directory) = self.gossip_secrets {
+            let secret = read_text(&directory.join("cluster.secret"))?;
+            return Ok(Some(secret).filter(|secret| read_text(key_file).ok().as_ref() != Some(secret)));
+        }
         let (manager, authorities) = (self.release.manager().await?, self.release.authorities().await?);
-        let token = std::fs::read_to_string(self.token_file);
-        let token = token.with_context(|| format!("cannot read {}", self.token_file.display()))?;
+        let token = read_text(self.token_file)?;
         let join = |key| join_as_node(&manager, &authorities, token.trim(), self.node, key);
         // A key from a cloned disk has another name, and one from an earlier cluster has another issuer.
         let present = read(key_file).and_then(|file| file.host).filter(|host| {
@@ -48,4 +86,8 @@ impl<'a> Membership<'a> {
 /// Returns `None` for a missing or damaged file.
 pub fn read(key_file: &Path) -> Option<ClusterFile> {
     ClusterFile::parse(&std::fs::read_to_string(key_file).ok()?).ok()
+}
+
+fn read_text(file: &Path) -> Result<String> {
+    std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }

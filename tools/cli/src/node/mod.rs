@@ -32,6 +32,9 @@ pub struct Args {
     /// File with this pod's service account token for the audience d7y
     #[arg(long, value_name = "PATH", default_value = "/var/run/secrets/d7y/token")]
     token_file: PathBuf,
+    /// Use gossip instead of a manager, with cluster.secret and, if it exists, index.key from this directory
+    #[arg(long, value_name = "PATH")]
+    gossip_secrets: Option<PathBuf>,
     /// Time between two checks of the node's health and membership
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     check_interval: Duration,
@@ -51,7 +54,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<ExitCode> {
     ensure!(d7y_kubernetes::is_node_name(&args.node), "{:?} is not the name of a Node", args.node);
     let release = args.release.open()?;
-    let membership = Membership::new(&release, &args.node, &args.token_file);
+    let membership = Membership::new(&release, &args.node, &args.token_file, args.gossip_secrets.as_deref());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let (tasks, health) = (Tasks::new(Shutdown::new(ShutdownConfig::default())), Health::new());

@@ -77,7 +77,7 @@ fn set_up(args: &Args, report: &mut Report) -> Result<()> {
 /// Runs `d7y doctor`, and reports only its warnings and failures.
 fn check(request: &Request<'_>, plan: &Plan, report: &mut Report) -> Result<()> {
     let deadline = Instant::now() + REGISTRATION_DEADLINE;
-    let is_starting = report.changed && request.has(Role::Scheduler);
+    let is_starting = report.changed && (request.has(Role::Scheduler) || plan.peer.gossip.is_enabled());
     let problems = loop {
         let problems = doctor::problems(plan.switch.as_ref().map(|switch| &switch.layout))?;
         let is_early =

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use d7y_peer::GossipConfig;
 use d7y_types::is_address;
 
 use crate::cluster::{MANAGER_PORT, address};
@@ -17,11 +18,12 @@ const EXAMPLES: &str = "Examples:
   d7y setup                                                  # everything on one host
   d7y setup manager scheduler seed --manager first.example   # the first host of a cluster
   d7y setup node --manager first.example --token TOKEN       # each node
+  d7y setup node --gossip first.example --layer-trust members   # each node of a cluster without a scheduler
 
 Exit codes: 0 ready, 1 failed, 2 wrong usage, 7 unsupported host (nothing was changed).";
 
 #[derive(clap::Args, Debug)]
-#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("first").args(["manager", "scheduler"]))]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("first").args(["manager", "scheduler", "gossip"]))]
 pub struct Args {
     /// Roles of this host [default: its current roles; on a new host, manager, scheduler and node]
     #[arg(value_name = "ROLE", value_enum, requires = "first")]
@@ -41,6 +43,12 @@ pub struct Args {
     /// A seed's host, in a cluster without a manager; may be repeated
     #[arg(long, value_name = "HOST[:PORT]", conflicts_with = "manager", requires = "scheduler")]
     seed: Vec<String>,
+    /// A member of a cluster that uses gossip instead of a manager and a scheduler; may be repeated
+    #[arg(long, value_name = "HOST[:PORT]", requires = "roles")]
+    gossip: Vec<String>,
+    /// Peers that may sign image layers in a gossip cluster: all `members`, or only `listed` seeds
+    #[arg(long, value_name = "PEERS", value_parser = ["members", "listed"], conflicts_with_all = ["manager", "scheduler"], requires = "gossip")]
+    pub(super) layer_trust: Option<String>,
     /// YAML settings for the peer; they replace all settings in peer.yaml that setup did not generate
     #[arg(long, value_name = "FILE")]
     pub(super) peer_config: Option<PathBuf>,
@@ -75,6 +83,7 @@ pub struct Request<'a> {
     pub manager: Option<String>,
     pub scheduler: Option<String>,
     pub seeds: Vec<String>,
+    pub gossip: Vec<String>,
 }
 
 impl<'a> Request<'a> {
@@ -85,7 +94,16 @@ impl<'a> Request<'a> {
             manager: args.manager.as_deref().map(|manager| address(manager, MANAGER_PORT)).transpose()?,
             scheduler: args.scheduler.as_deref().map(|first| address(first, SCHEDULER_PORT)).transpose()?,
             seeds: args.seed.iter().map(|seed| address(seed, PEER_PORT)).collect::<Result<_>>()?,
+            gossip: args
+                .gossip
+                .iter()
+                .map(|member| address(member, GossipConfig::PORT))
+                .collect::<Result<_>>()?,
         };
+        ensure!(
+            request.gossip.is_empty() || !(request.has(Role::Manager) || request.has(Role::Scheduler)),
+            "a cluster that uses --gossip has only nodes and seeds"
+        );
         if request.roles.is_empty() {
             request.roles = current_roles(root);
         }

@@ -47,7 +47,7 @@ impl File {
             // Without this key, a copy of the file would start in plaintext on a host that has no secret.
             _ => json!({"cluster": {"plaintext": false}}),
         });
-        if daemon == "d7y-peer" && request.first_host().is_some() {
+        if daemon == "d7y-peer" && (request.first_host().is_some() || !request.gossip.is_empty()) {
             let (was_seed, is_seed) = (value["role"] == "seed", request.has(Role::Seed));
             let path = path(daemon);
             ensure!(
@@ -114,12 +114,21 @@ fn locate(value: &mut Value, request: &Request<'_>, daemon: &str) {
     let (address, mut dependent) = match (daemon, &request.manager, &request.scheduler) {
         ("d7y-peer", Some(manager), _) => (
             json!({"manager": {"address": manager}}),
-            json!({"standalone": null, "scheduler": {"address": null}}),
+            json!({"standalone": null, "gossip": null, "scheduler": {"address": null}}),
         ),
         ("d7y-peer", None, Some(scheduler)) => (
             json!({"scheduler": {"address": scheduler}}),
-            json!({"standalone": null, "manager": {"address": null}}),
+            json!({"standalone": null, "gossip": null, "manager": {"address": null}}),
         ),
+        ("d7y-peer", None, None) if !request.gossip.is_empty() => {
+            let mut gossip = json!({"join": request.gossip});
+            if let Some(trust) = &request.args.layer_trust {
+                gossip["layerTrust"] = trust.as_str().into();
+            }
+            let others =
+                json!({"standalone": null, "manager": {"address": null}, "scheduler": {"address": null}});
+            (json!({"gossip": gossip}), others)
+        }
         ("d7y-scheduler", Some(manager), _) => (json!({"manager": {"address": manager}}), json!({})),
         ("d7y-scheduler", None, Some(_)) => (json!({}), json!({})),
         _ => return,

@@ -130,6 +130,24 @@ fn only_services_whose_files_change_are_restarted() {
     assert_ne!(plan_fingerprint(&host), before);
 }
 
+#[test]
+fn gossip_replaces_the_manager_and_is_replaced_by_it() {
+    let (host, journal) = (Host::new(), &mut Journal::default());
+    host.set_up(NODE, journal);
+    assert!(host.error("node --gossip a.example").contains("gossip.layerTrust"));
+    assert!(host.error("scheduler --gossip a.example").contains("only nodes and seeds"));
+    assert!(host.args("node --gossip a.example --manager m.example").is_err());
+    assert_eq!(
+        host.set_up("node --gossip a.example --gossip b:1 --layer-trust listed", journal),
+        ["d7y-peer"]
+    );
+    let settings = host.settings("peer");
+    assert_eq!(settings["gossip"], json!({"join": ["a.example:4007", "b:1"], "layerTrust": "listed"}));
+    assert_eq!(settings.get("manager"), None);
+    host.set_up(NODE, journal);
+    assert_eq!(host.settings("peer").get("gossip"), None);
+}
+
 fn plan_fingerprint(host: &Host) -> String {
     host.plan_from(NODE, "staging").unwrap().fingerprint("d7y-peer").unwrap()
 }

@@ -1,4 +1,5 @@
-//! Which crate may use which. Packages depend only downwards; daemons never depend on each other.
+//! Which crate may use which. Packages depend only downwards; daemons never depend on each other, except that the peer
+//! embeds the scheduler for clusters that use gossip.
 
 use super::sources::Tree;
 
@@ -14,6 +15,7 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/kubernetes", &["chassis", "identity"]),
     ("snapshotter/fuse", &["types"]),
     ("peer/core", &["types"]),
+    ("peer/gossip", &["types"]),
     ("peer/transfer", &["chassis", "identity", "types"]),
     ("peer/origin", &["types"]),
     ("proto/local-client", &["proto", "types"]),
@@ -43,6 +45,7 @@ const USES: &[(&str, &[&str])] = &[
             "chassis",
             "engine",
             "fuse",
+            "gossip",
             "identity",
             "image",
             "manager-client",
@@ -50,6 +53,7 @@ const USES: &[(&str, &[&str])] = &[
             "peer-client",
             "peer-core",
             "proto",
+            "scheduler",
             "store",
             "transfer",
             "types",
@@ -89,6 +93,7 @@ const USES: &[(&str, &[&str])] = &[
         &[
             "chassis",
             "fuse",
+            "gossip",
             "image",
             "manager",
             "origin",
