@@ -387,6 +387,7 @@ impl Hub {
                     state.tell_quarantine(&peer, [&first, &second]);
                     continue;
                 }
+                Action::Measure { .. } => continue,
                 Action::Refuse { to, reason } => {
                     state.refuse(&to, reason);
                     self.metrics.refusals.inc();

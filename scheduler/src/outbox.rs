@@ -209,6 +209,7 @@ mod tests {
             index,
             lease,
             former: None,
+            zoning: None,
         })
     }
 

@@ -4,6 +4,7 @@
 //! The parts of the core:
 //!
 //! - [`Planner`]: the holder that gives a piece which is wanted now.
+//! - `import`: the pieces that this peer fetches from other zones for its own.
 //! - `links`: the peers that it keeps connections to, and those that it leaves alone.
 //! - `directory`, [`Seeds`]: the parents of a task and the reader of its origin, with a scheduler and without.
 //! - [`Opening`]: the way to a table that is not here.
@@ -30,6 +31,7 @@ mod directory;
 mod event;
 mod handover;
 mod hedge;
+mod import;
 mod links;
 mod opening;
 mod owed;
@@ -60,7 +62,7 @@ pub use handover::{Intake, Offer};
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;
 pub use peer::Core;
-pub use plan::{Lease, Parent, Plan};
+pub use plan::{Lease, Parent, Plan, Zoning};
 pub use planner::supplied::{SpanAction, SpanRead};
 pub use planner::{ParentId, Planner, Request};
 pub use policy::{Limits, Policy};

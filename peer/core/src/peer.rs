@@ -21,7 +21,7 @@ use crate::back_to_source::BackToSource;
 use crate::directory::{Directory, Inquiry};
 use crate::event::{Event, Layout, Stock, TaskEvent};
 use crate::links::Links;
-use crate::plan::{Parent, Plan};
+use crate::plan::{Parent, Plan, Zoning};
 use crate::planner::{ParentId, Planner};
 use crate::policy::{Limits, Policy, STOCK_EVERY};
 use crate::readers::{ReaderId, Readers, Since};
@@ -66,6 +66,8 @@ struct Task {
     last_piece: Moment,
     /// The scheduler's last choice, which outlasts its session. Nothing until something of the task is wanted.
     named: Option<Vec<Parent>>,
+    /// It came with that choice.
+    zoning: Option<Box<Zoning>>,
     /// Those, and the seeds.
     parents: Vec<Parent>,
     /// Links whose parents tell what they hold.
@@ -158,6 +160,16 @@ impl Core {
         self.planner.is_present(task, piece)
     }
 
+    /// This peer's zone, by the scheduler's last assignment of a task.
+    pub fn zone(&self, task: TaskId) -> Option<Arc<str>> {
+        Some(self.directory.assigned(task)?.zoning.as_ref()?.zone.clone())
+    }
+
+    /// True when pieces of a task that come over this link have crossed zones.
+    pub fn is_far(&self, task: TaskId, link: ParentId) -> bool {
+        self.planner.is_far(task, link)
+    }
+
     /// The reason why the origin did not help, at that moment or later, or for as long as it is left alone for it.
     pub fn origin_failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
         self.cases.failure(task, since)
@@ -227,7 +239,7 @@ impl Core {
     }
 
     fn assigned(&mut self, id: TaskId, plan: Plan) {
-        let named = plan.ask.clone();
+        let (named, zoning) = (plan.ask.clone(), plan.zoning.clone());
         let is_new = self.directory.assigned(id) != Some(&plan);
         if self.directory.assigned(id).is_some_and(|before| before.lease != plan.lease) {
             self.cases.ask_anew(id, self.now);
@@ -237,8 +249,8 @@ impl Core {
         if !self.directory.assign(id, plan) {
             return;
         }
-        if let Some(known) = self.tasks.get_mut(&id).and_then(|task| task.named.as_mut()) {
-            *known = named;
+        if let Some(task) = self.tasks.get_mut(&id).filter(|task| task.named.is_some()) {
+            (task.named, task.zoning) = (Some(named), zoning);
             self.name_parents(id);
         }
         if is_new {

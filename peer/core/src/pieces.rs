@@ -4,6 +4,7 @@ use std::ops::Range;
 use d7y_types::{Lane, Moment, Role};
 
 use crate::bulk::Bulk;
+use crate::import::Zone;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS,
     ORDINARY_FRAME_BYTES, READ_AHEAD_FIRST, READ_AHEAD_MOST, SEQUENTIAL_GAP,
@@ -31,11 +32,13 @@ pub(crate) struct Pieces {
     pub pieces: Vec<PieceState>,
     missing: u32,
     pub holders: HashMap<ParentId, Bits>,
-    /// The number of parents that hold each piece, counting nodes only: seeds hold all.
+    /// The number of parents that hold each piece, counting only nodes in this peer's zone: seeds hold all.
     copies: Vec<u16>,
-    /// Those of the holders that are nodes.
+    /// Those of the holders that are such nodes.
     nodes: BTreeSet<ParentId>,
     pub turn: Turn,
+    /// Present while the scheduler assigns parents by zone.
+    pub zone: Option<Box<Zone>>,
     /// Since when a seed may have been asked for what nobody waits for.
     pub planned_since: Option<Moment>,
     /// Parents that the scheduler names now; others are for readers. Nothing when nobody has named any.
@@ -131,6 +134,7 @@ impl Pieces {
             copies: vec![0; pieces.len()],
             nodes: BTreeSet::new(),
             turn: Turn::default(),
+            zone: None,
             planned_since: None,
             named: None,
             broken: HashMap::new(),
@@ -160,11 +164,21 @@ impl Pieces {
             self.broken.iter().filter(|((by, _), times)| *by == parent && **times >= BROKEN_PROMISES);
         doubted.for_each(|((_, piece), _)| bits.clear(*piece));
         self.forget_copies(parent);
-        if role == Role::Node {
+        if role == Role::Node && !self.is_far(parent) {
             self.nodes.insert(parent);
             bits.iter().for_each(|piece| self.copies[piece as usize] += 1);
         }
         self.holders.insert(parent, bits);
+    }
+
+    /// True for a parent in another zone.
+    pub fn is_far(&self, parent: ParentId) -> bool {
+        self.zone.as_ref().is_some_and(|zone| !zone.is_near(parent))
+    }
+
+    /// The number of nodes in this peer's zone that hold a piece, among its parents.
+    pub fn copies(&self, piece: u32) -> usize {
+        self.copies[piece as usize].into()
     }
 
     fn forget_copies(&mut self, parent: ParentId) {
@@ -198,6 +212,7 @@ impl Pieces {
         self.forget_copies(parent);
         self.holders.remove(&parent);
         self.cursors.remove(&parent);
+        self.zone.iter_mut().for_each(|zone| zone.forget(parent));
         self.broken.retain(|(by, _), _| *by != parent);
         self.denied.remove(&parent);
     }

@@ -25,6 +25,22 @@ pub struct Plan {
     pub outranked_by: usize,
     /// A seed that is not among them: a second opinion, when they say that the origin refuses or is wrong.
     pub spare: Option<Parent>,
+    /// Present when the scheduler knows several zones, and this peer's among them.
+    pub zoning: Option<Box<Zoning>>,
+}
+
+/// This peer's zone, and its part in bringing a task there. Peers are named by their addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Zoning {
+    pub zone: Arc<str>,
+    /// The parents and seeds that are in this zone. All others are far.
+    pub near: Vec<Arc<str>>,
+    /// The peers that each fetch one share of the pieces from other zones. Empty unless this peer is one of them.
+    pub importers: Vec<Arc<str>>,
+    /// This peer's index in `importers`.
+    pub place: u32,
+    /// The far parents from which it fetches its share. Other far parents are a reserve.
+    pub sources: Vec<Arc<str>>,
 }
 
 /// A holder of an origin lease.

@@ -9,7 +9,7 @@ use crate::hedge::Hedge;
 use crate::owed::Owed;
 use crate::parent::{Parent, Window, guess};
 use crate::pieces::{PieceState, Pieces};
-use crate::policy::{BEHIND_RELAYS, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
+use crate::policy::{BEHIND_RELAYS, FAR_COST, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
 use crate::tasks::{TaskNumber, Tasks};
 use crate::turn::Turn;
 use crate::{Bits, plan};
@@ -233,7 +233,7 @@ impl Planner {
             if flight.lane >= Lane::Preheat {
                 self.flight_time = (self.flight_time * 7 + now.since(flight.since)) / 8;
             }
-            if parent.role == Role::Node {
+            if parent.role == Role::Node && !state.is_far(flight.parent) {
                 let counts = now.since(flight.since).max(BEHIND_RELAYS / 10);
                 let busy_until = self.busy_until.max(now - BEHIND_RELAYS * 2) + counts;
                 self.busy_until = busy_until.min(now);
@@ -449,7 +449,8 @@ fn choose(
     for (id, bits) in &state.holders {
         let Some(parent) = parents.get(id).filter(|_| bits.get(piece)) else { continue };
         let is_left = lane < Lane::Preheat && parent.has_stalled(now);
-        let cost = (is_left, parent.cost(lane, bytes, guess));
+        let distance = if state.is_far(*id) { FAR_COST[lane as usize] } else { 1.0 };
+        let cost = (is_left, parent.cost(lane, bytes, guess) * distance);
         if best.is_none_or(|(least, at, _)| (cost, *id) < (least, at)) {
             best = Some((cost, *id, parent.has_room(lane, bytes, window)));
         }
@@ -472,6 +473,7 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
 mod stalled;
 pub(crate) mod supplied;
 mod trade;
+mod zones;
 
 #[cfg(test)]
 mod tests;

@@ -304,6 +304,16 @@ pub(crate) const SLOW: Duration = Duration::from_millis(250);
 /// The endgame: with at most this many pieces in flight and none left to request, another parent is asked for the slow ones.
 pub(crate) const LAST: usize = 64;
 
+/// A parent in another zone is asked for a piece that this zone has only when that is this many times as fast, by lane.
+pub(crate) const FAR_COST: [f64; Lane::COUNT] = [8.0, 64.0, 1024.0, 1024.0];
+/// The least interval between an importer's checks that the other importers and its sources make progress.
+pub(crate) const IMPORT_CHECKS: Duration = Duration::from_millis(500);
+/// An importer lags when it fetches this many times less than it could have, and than the fastest importer.
+pub(crate) const IMPORT_LAG: u32 = 4;
+/// The reader of an origin collects followers from other zones for this long, and then lines them up one zone per step.
+pub(crate) const LINE_GATHERS: Duration = Duration::from_millis(150);
+pub(crate) const LINE_STEP: Duration = Duration::from_millis(10);
+
 /// A download's pieces are fetched up to this many ahead of the first that it lacks: several for each of [`RELAYS`], so that one who
 /// is a little late is not stood in for.
 pub(crate) const STREAM_WINDOW: u32 = 128;

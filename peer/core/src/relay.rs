@@ -4,8 +4,13 @@
 //! as often as there are nodes, and leave no room for what comes from the origin. So each is sent to the one who came before it: for all
 //! of a file, and of a layer for its pieces alone, because a container waits for the index.
 
+mod zones;
+
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_types::Moment;
 
 use crate::policy::{LONGEST_LINE, MOST_IN_LINE, RELAYED_FROM_BYTES};
 
@@ -24,11 +29,30 @@ pub struct Relay {
     last: Option<(Arc<str>, u32)>,
     /// By their addresses.
     known: HashSet<Arc<str>>,
+    zoned: zones::Lines,
 }
 
 impl Relay {
+    /// Notes that this peer reads the origin, and its zone if it has one. Other peers serve every follower that has a zone.
+    pub fn reads_in(&mut self, zone: Option<Arc<str>>) {
+        self.zoned.reads_in(zone);
+    }
+
+    /// Notes a follower's zone. Returns the time to wait before [`Self::of_file`] or [`Self::of_layer`], so that the line is sorted by zone.
+    ///
+    /// Call it only once this peer has begun to read the origin or to follow a parent: followers often arrive before that is decided.
+    pub fn join(&mut self, address: &str, zone: &str, bytes: Option<u64>, now: Moment) -> Duration {
+        match bytes.is_some_and(|bytes| bytes >= RELAYED_FROM_BYTES) {
+            true => self.zoned.join(address, zone, now),
+            false => Duration::ZERO,
+        }
+    }
+
     /// The peer to which this one is sent for a file; nothing when it is served here.
     pub fn of_file(&mut self, asker: Newcomer<'_>, file_bytes: Option<u64>) -> Option<Arc<str>> {
+        if self.zoned.has(asker.address) {
+            return self.zoned.line_up(asker.address, asker.has, LONGEST_LINE);
+        }
         let is_first = self.known.len().is_multiple_of(LONGEST_LINE);
         self.line_up(asker, file_bytes).filter(|_| !is_first)
     }
@@ -36,6 +60,9 @@ impl Relay {
     /// The peer that gives this one a layer's pieces before there is an index; nothing for the first, which has them from the reader.
     /// The line may be as long as it likes: when the index comes, all of them have all that there are.
     pub fn of_layer(&mut self, asker: &str, layer_bytes: u64) -> Option<Arc<str>> {
+        if self.zoned.has(asker) {
+            return self.zoned.line_up(asker, 0, MOST_IN_LINE);
+        }
         self.line_up(Newcomer { address: asker, has: 0 }, Some(layer_bytes))
     }
 

@@ -23,6 +23,8 @@ pub const RELAYS: usize = MAX_PARENTS - 1;
 /// Followers of a partial node from which on others of its kind are preferred: evenly spread they have one less than it has
 /// parents, and who has none sends nothing.
 const FOLLOWERS: u32 = MAX_PARENTS as u32 - 1;
+/// Places for nodes in the asker's rack. The others connect the racks, so that every piece reaches each of them early.
+const RACK_LINKS: usize = 6;
 /// Places for holders in quarantine: more than one, since one of them may be there wrongly.
 const SUSPECT_LINKS: usize = 2;
 /// Draws per free place; more than these, and most holders are links already.
@@ -35,15 +37,40 @@ const BYTES_PER_LINK: u64 = 8 << 20;
 pub(crate) struct Link {
     pub slot: Slot,
     pub class: Class,
+    pub reach: Reach,
 }
 
+impl Link {
+    fn near(slot: Slot, class: Class) -> Self {
+        Self { slot, class, reach: Reach::Near }
+    }
+}
+
+/// The purpose of a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Within the asker's zone, or in a cluster without zones.
+    Near,
+    /// To another zone, for an importer's share.
+    Source,
+    /// To another zone, for pieces that do not come otherwise.
+    Reserve,
+}
+
+#[derive(Clone, Copy)]
 pub(crate) struct Choice<'a> {
     pub holders: &'a Holders,
     pub suspects: &'a Holders,
+    /// The holders in the asker's rack.
+    pub rack: Option<&'a Holders>,
+    /// Holders that become parents whatever their load.
+    pub pinned: &'a [Slot],
     pub peers: &'a Peers,
     pub asker: Slot,
     /// Which of the relays the asker is.
     pub relay: Option<usize>,
+    /// The number of links, at most [`MAX_PARENTS`].
+    pub most: usize,
     /// From [`draw_seed`].
     pub draws: u64,
 }
@@ -58,12 +85,15 @@ impl Choice<'_> {
     pub fn links(mut self, before: &[Link]) -> Vec<Link> {
         let current = before.iter().filter_map(|link| self.link(link.slot));
         let current = current.filter(|link| !self.has_followers(link, FOLLOWERS + 1));
-        let mut links: Vec<_> = current.collect();
-        let full_without_source = links.len() == MAX_PARENTS && !links.iter().any(|l| l.class.is_complete());
+        let mut links: Vec<_> = self.pinned.iter().filter_map(|slot| self.link(*slot)).collect();
+        links.extend(current.filter(|link| !self.pinned.contains(&link.slot)));
+        links.truncate(self.most);
+        let full_without_source = links.len() == self.most && !links.iter().any(|l| l.class.is_complete());
         if full_without_source && self.holders.any_complete() {
             links.pop();
         }
         self.fill(&mut links, Class::CompleteSeed, 1);
+        self.fill_from_rack(&mut links);
         self.fill(&mut links, Class::CompleteNode, COMPLETE_NODE_LINKS);
         for class in [Class::PartialNode, Class::CompleteNode, Class::CompleteSeed, Class::PartialSeed] {
             self.fill(&mut links, class, MAX_PARENTS);
@@ -80,8 +110,8 @@ impl Choice<'_> {
         }
         let classes = [Class::CompleteSeed, Class::CompleteNode, Class::PartialSeed, Class::PartialNode];
         let needed = classes.into_iter().filter(|class| class.is_complete() || links.is_empty());
-        let all = needed
-            .flat_map(|class| self.suspects.of(class).iter().map(move |slot| Link { slot: *slot, class }));
+        let all =
+            needed.flat_map(|class| self.suspects.of(class).iter().map(move |slot| Link::near(*slot, class)));
         let last: Vec<_> = all.filter(|link| link.slot != self.asker).take(SUSPECT_LINKS).collect();
         links.truncate(MAX_PARENTS - last.len());
         links.extend(last);
@@ -109,20 +139,20 @@ impl Choice<'_> {
 
     fn link(&self, slot: Slot) -> Option<Link> {
         let class = self.holders.class(slot).filter(|class| *class != Class::Ingesting)?;
-        (slot != self.asker).then_some(Link { slot, class })
+        (slot != self.asker).then_some(Link::near(slot, class))
     }
 
     /// Adds holders of a class until it has `quota` links or all links are taken.
     fn fill(&mut self, links: &mut Vec<Link>, class: Class, quota: usize) {
         let members = self.holders.of(class);
         let have = links.iter().filter(|link| link.class == class).count();
-        let want = quota.saturating_sub(have).min(MAX_PARENTS - links.len());
+        let want = quota.saturating_sub(have).min(self.most - links.len());
         if want == 0 || members.len() <= have {
             return;
         }
         if members.len() <= have + want + 1 {
             let rest = members.iter().filter(|slot| self.is_new(links, **slot));
-            let rest = rest.map(|slot| Link { slot: *slot, class });
+            let rest = rest.map(|slot| Link::near(*slot, class));
             let rest: Vec<_> = rest.filter(|link| !self.has_followers(link, FOLLOWERS)).take(want).collect();
             links.extend(rest);
             return;
@@ -135,9 +165,35 @@ impl Choice<'_> {
             let (first, second) = (self.draw(members), self.draw(members));
             let candidates = [first, second].into_iter().filter(|slot| self.is_new(links, *slot));
             let best = candidates.min_by_key(|slot| self.peers.get(*slot).map_or(u64::MAX, load));
-            let best = best.map(|slot| Link { slot, class });
+            let best = best.map(|slot| Link::near(slot, class));
             let takes_any = class == Class::PartialNode && attempt >= want * DRAWS_PER_LINK / 2;
             links.extend(best.filter(|link| takes_any || !self.has_followers(link, FOLLOWERS)));
+        }
+    }
+
+    /// Adds nodes of the asker's rack until it has [`RACK_LINKS`] of them. They take the places of partial nodes in other racks,
+    /// because the first openers of a rack get their parents before its other nodes hold anything.
+    fn fill_from_rack(&mut self, links: &mut Vec<Link>) {
+        let Some(rack) = self.rack else { return };
+        let is_mate = |link: &Link| rack.class(link.slot).is_some();
+        let mut free = RACK_LINKS.saturating_sub(links.iter().filter(|link| is_mate(link)).count());
+        for class in [Class::CompleteNode, Class::PartialNode] {
+            let members = rack.of(class);
+            for _ in 0..(free * 2).min(members.len() * 2) {
+                let link = Link::near(self.draw(members), class);
+                if free == 0 || !self.is_new(links, link.slot) || self.has_followers(&link, FOLLOWERS) {
+                    continue;
+                }
+                let is_spare = |link: &Link| {
+                    link.class == Class::PartialNode && !is_mate(link) && !self.pinned.contains(&link.slot)
+                };
+                match links.iter().rposition(is_spare) {
+                    _ if links.len() < self.most => links.push(link),
+                    Some(index) => links[index] = link,
+                    None => return,
+                }
+                free -= 1;
+            }
         }
     }
 

@@ -55,6 +55,18 @@ pub enum Event {
     PeerGone {
         peer: PeerId,
     },
+    /// A peer's topology labels, after its announcement and whenever they change. A peer that never sends them is not probed, and gets
+    /// no [`Zoning`]. A label that is empty or longer than [`crate::MAX_LABEL_BYTES`] counts as missing.
+    Located {
+        peer: PeerId,
+        zone: Option<Arc<str>>,
+        rack: Option<Arc<str>>,
+    },
+    /// The answer to [`Action::Measure`]: the shortest of several round trips to each target that was reached.
+    Measured {
+        peer: PeerId,
+        round_trips: Vec<(PeerId, Duration)>,
+    },
     /// Bytes that a peer has sent to others since its start; said with every heartbeat.
     Uploaded {
         peer: PeerId,
@@ -107,6 +119,8 @@ pub enum Action {
     Assign { to: PeerId, assignment: Assignment },
     /// `body` is empty when the cluster knows no trace.
     SendTrace { to: PeerId, image: Sha256Digest, body: Arc<[u8]> },
+    /// Asks a peer without a zone label for its round trips to at most [`crate::MAX_PROBE_TARGETS`] others.
+    Measure { to: PeerId, targets: Vec<Arc<PeerInfo>> },
     /// For the log: a quarantine has begun.
     Quarantined { peer: PeerId, reporters: [PeerId; 2], lasts: Duration },
     /// The event was not accepted.
@@ -122,6 +136,22 @@ pub struct Assignment {
     pub lease: Lease,
     /// The peer that has handed the lease over, and reads no more.
     pub former: Option<Arc<PeerInfo>>,
+    /// Present when the cluster has several zones and the receiver is in one of them.
+    pub zoning: Option<Zoning>,
+}
+
+/// The receiver's zone, and its part in bringing the task there. Peers are named by their addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Zoning {
+    pub zone: Arc<str>,
+    /// The parents, the lease holder and the seeds that are in this zone. All other peers are far.
+    pub near: Vec<String>,
+    /// The peers that each fetch one share of the pieces from other zones. Empty unless the receiver is one of them.
+    pub importers: Vec<String>,
+    /// The receiver's index in `importers`.
+    pub place: u32,
+    /// The far parents from which it fetches its share. Other far parents are a reserve.
+    pub sources: Vec<String>,
 }
 
 /// Whether anyone has the layer's index.

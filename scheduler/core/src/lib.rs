@@ -12,6 +12,7 @@
 //!   there is one ([`sickness`]).
 //! - A peer that two hosts have caught lying is in *quarantine* for a while: it gets no lease, and is a parent only where nobody else has the task
 //!   whole ([`quarantine`]).
+//! - In a cluster with several *zones* ([`topology`]), parents come from the opener's own zone, and a few nodes import the task ([`zoned`]).
 //! - The answer to an opened task is immediate. Later changes go to all openers at the next tick.
 //! - The cluster's *budget* at an origin host is shared in turns, by [`Budgets`] beside the [`Scheduler`].
 
@@ -25,13 +26,20 @@ mod preheat;
 mod quarantine;
 mod scheduler;
 mod sickness;
+mod slot;
 mod task;
+mod topology;
 mod traces;
+mod zoned;
 
 pub use budgets::{BudgetUse, Budgets, Granted};
-pub use event::{Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Refusal};
+pub use event::{
+    Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Refusal, Zoning,
+};
 pub use preheat::PreheatScope;
 pub use scheduler::{Scheduler, Settings, Stats};
+pub use topology::ZoneSummary;
+pub use zoned::IMPORTERS;
 
 use std::time::Duration;
 
@@ -47,6 +55,16 @@ pub const MAX_TASKS_PER_PEER: usize = 1 << 16;
 pub const MAX_OPEN_PER_PEER: usize = 4096;
 /// Openers looked at in one tick, so that a tick stays within a few milliseconds; the rest follow in the next.
 pub const MAX_PUSHES_PER_TICK: usize = 4096;
+/// Zones of a cluster, labelled or measured. Peers of further zones stay unplaced.
+pub const MAX_ZONES: usize = 256;
+/// A zone or rack label, in bytes: the limit of a Kubernetes label's value.
+pub const MAX_LABEL_BYTES: usize = 63;
+/// Peers that one round of probes measures.
+pub const MAX_PROBE_TARGETS: usize = 8;
+/// Rounds of probes in one session. They find a peer's zone among the 24 largest.
+pub const PROBE_ROUNDS: usize = 4;
+/// Rounds of probes that begin in one tick. It limits the load on the first targets when a large cluster starts.
+pub const MAX_PROBES_PER_TICK: usize = 64;
 /// Failures remembered per task; with more than these, the oldest may try again early.
 pub const MAX_FAILED_PER_TASK: usize = 64;
 /// How long a lease holder may take to say that it ingests before the lease moves on.

@@ -8,13 +8,8 @@ use crate::MAX_PEERS;
 use crate::event::PeerInfo;
 use crate::quarantine::{Claim, Quarantine, answers_for};
 use crate::sickness::Sickness;
-
-/// A connected peer's place; never names another peer, because the generation grows with every reuse.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Slot {
-    index: u32,
-    generation: u32,
-}
+pub(crate) use crate::slot::Slot;
+use crate::topology::Topology;
 
 #[derive(Debug)]
 pub(crate) struct Peer {
@@ -44,6 +39,7 @@ pub(crate) struct Peers {
     pub quarantine: Quarantine,
     /// The connected peers that it holds.
     pub quarantined: BTreeSet<Slot>,
+    pub topology: Topology,
 }
 
 #[derive(Debug)]
@@ -93,6 +89,7 @@ impl Peers {
         place.generation = place.generation.wrapping_add(1);
         self.free.push(slot.index);
         self.seeds.remove(&slot);
+        self.topology.remove(slot);
         self.quarantined.remove(&slot);
         self.by_id.remove(&peer.info.id);
         Some(peer)

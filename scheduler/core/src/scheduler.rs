@@ -1,14 +1,14 @@
+mod assign;
 mod complaints;
+mod zones;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use d7y_types::{PeerId, Role, Sha256Digest};
 
-use crate::choice::{self, Choice, MAX_PARENTS};
-use crate::event::{Action, Assignment, Event, Grievance, HoldState, Lease, PeerInfo, Refusal};
+use crate::event::{Action, Event, Grievance, HoldState, PeerInfo, Refusal};
 use crate::handover::Offer;
-use crate::holders::Class;
 use crate::peers::{Peers, Slot};
 use crate::preheat::{self, PreheatScope};
 use crate::quarantine::Claim;
@@ -38,6 +38,8 @@ pub struct Scheduler {
     next_turn: u64,
     open_tasks: usize,
     decisions: u64,
+    /// Whether the topology had several zones when tasks last followed it.
+    has_zones: bool,
 }
 
 /// What there is now, for metrics.
@@ -77,6 +79,7 @@ impl Scheduler {
             next_turn: 0,
             open_tasks: 0,
             decisions: 0,
+            has_zones: false,
         }
     }
 
@@ -86,6 +89,8 @@ impl Scheduler {
         match event {
             Event::PeerAnnounced(info) => return self.announce(info),
             Event::PeerGone { peer } => self.leave(&peer),
+            Event::Located { peer, zone, rack } => self.locate(&peer, zone.as_deref(), rack.as_deref(), now),
+            Event::Measured { peer, round_trips } => self.measured(&peer, &round_trips, now),
             Event::Uploaded { peer, bytes_total } => {
                 if let Some(peer) = self.peers.find(&peer).and_then(|slot| self.peers.get_mut(slot)) {
                     let before = std::mem::replace(&mut peer.uploaded_bytes, bytes_total);
@@ -178,6 +183,7 @@ impl Scheduler {
             let told = task.forget(slot) || peer.leases.contains(id);
             self.settle_task(*id, told);
         }
+        self.follow_topology();
     }
 
     fn open(&mut self, peer: PeerId, id: Sha256Digest, now: Duration) -> Vec<Action> {
@@ -195,6 +201,7 @@ impl Scheduler {
         let turn = self.next_turn;
         self.open_tasks += usize::from(task.openers.is_empty());
         task.open(slot, turn);
+        task.note_part(slot, Some(self.peers.topology.location(slot)));
         if self.renew_lease(id, now) {
             self.mark_changed(id);
         }
@@ -255,21 +262,10 @@ impl Scheduler {
         self.decide(from, id).into_iter().collect()
     }
 
-    /// A peer that has just come by the table begins to fetch: it hears of the others that do, and the first ones of it.
-    fn answer_partial(&mut self, slot: Slot, id: Sha256Digest) -> Vec<Action> {
-        let Some(task) = self.tasks.get(&id) else { return Vec::new() };
-        let others = task.holders.of(Class::PartialNode);
-        let mut told = vec![slot];
-        if others.len() <= MAX_PARENTS {
-            told.extend(others.iter().filter(|other| **other != slot));
-        }
-        told.retain(|slot| task.openers.contains_key(slot));
-        told.into_iter().filter_map(|slot| self.decide(slot, id)).collect()
-    }
-
     fn tick(&mut self, now: Duration) -> Vec<Action> {
         self.end_quarantines(now);
         let mut actions = self.judge_claims(now);
+        actions.extend(self.due_probes(now));
         while let Some((_, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now) {
             self.deadlines.pop_first();
             let moved = self.renew_lease(id, now);
@@ -347,68 +343,16 @@ impl Scheduler {
         true
     }
 
-    /// Chooses an opener's parents; the assignment if it differs from what the opener was told last.
-    fn decide(&mut self, slot: Slot, id: Sha256Digest) -> Option<Action> {
-        self.decisions += 1;
-        let asker = self.peers.get(slot)?;
-        let task = self.tasks.get_mut(&id)?;
-        let told = task.state();
-        let lease = match told.holder {
-            Some(holder) if holder == slot => Lease::Yourself(asker.info.clone()),
-            Some(holder) => Lease::Peer(self.peers.get(holder)?.info.clone()),
-            None if told.complete => Lease::Unneeded,
-            None => Lease::Nobody,
-        };
-        let opener = task.openers.get_mut(&slot)?;
-        let draws = choice::draw_seed(asker.name_hash, &id).wrapping_add(opener.rounds);
-        opener.rounds += 1;
-        let relay = task.relays.iter().position(|relay| *relay == slot);
-        let choice = Choice {
-            holders: &task.holders,
-            suspects: &task.suspects,
-            peers: &self.peers,
-            asker: slot,
-            relay,
-            draws,
-        };
-        let links = choice.links(&opener.links);
-        if opener.links == links && opener.told == Some(told) {
-            return None;
-        }
-        let to = asker.info.id.clone();
-        opener.told = Some(told);
-        let before = std::mem::replace(&mut opener.links, links.clone());
-        for link in before {
-            self.count_link(link.slot, |links| links.saturating_sub(1));
-        }
-        for link in &links {
-            self.count_link(link.slot, |links| links.saturating_add(1));
-        }
-        let parents = links.iter().filter_map(|link| Some(self.peers.get(link.slot)?.info.clone()));
-        let former = told.former.and_then(|slot| Some(self.peers.get(slot)?.info.clone()));
-        let assignment =
-            Assignment { task: id, parents: parents.collect(), index: told.index, lease, former };
-        Some(Action::Assign { to, assignment })
-    }
-
-    /// True when it was a relay: another one takes its place.
+    /// True when it was a relay or an importer: another one takes its place.
     fn drop_opener(&mut self, slot: Slot, id: &Sha256Digest) -> bool {
         let Some(task) = self.tasks.get_mut(id) else { return false };
         let Some(opener) = task.openers.remove(&slot) else { return false };
         let relays = task.relays.len();
         task.relays.retain(|relay| *relay != slot);
-        let was_relay = task.relays.len() < relays;
+        let was_relay = task.note_part(slot, None) || task.relays.len() < relays;
         self.open_tasks -= usize::from(task.openers.is_empty());
-        for link in opener.links {
-            self.count_link(link.slot, |links| links.saturating_sub(1));
-        }
+        self.count_links(&opener.links, |links| links.saturating_sub(1));
         was_relay
-    }
-
-    fn count_link(&mut self, slot: Slot, change: impl Fn(u32) -> u32) {
-        if let Some(peer) = self.peers.get_mut(slot) {
-            peer.links = change(peer.links);
-        }
     }
 }
 

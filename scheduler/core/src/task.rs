@@ -11,6 +11,8 @@ use crate::event::{HoldState, IndexState, PeerInfo};
 use crate::handover::{Handover, Heir, Offer};
 use crate::holders::{Class, Holders};
 use crate::peers::{Peer, Peers, Slot};
+use crate::topology::{Location, ZoneId};
+use crate::zoned::{Part, Zoned};
 use crate::{FAILURE_MEMORY, LEASE_CLAIM, MAX_FAILED_PER_TASK, MAX_FORMER_HOLDERS, PASSED_OVER_FIRST};
 
 /// A peer that wants the task, and what it was told last.
@@ -22,6 +24,16 @@ pub(crate) struct Opener {
     /// How often its parents have been chosen.
     pub rounds: u64,
     pub told: Option<Told>,
+    pub seat: Option<Box<Seat>>,
+}
+
+/// An opener's part in its zone.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Seat {
+    pub zone: ZoneId,
+    /// Empty unless the opener is one of them.
+    pub importers: Vec<Slot>,
+    pub place: Option<usize>,
 }
 
 /// The part of an assignment that is the same for all openers.
@@ -72,6 +84,8 @@ pub(crate) struct Task {
     pub relays: Vec<Slot>,
     /// Peers that openers may have been given, and are given no more, oldest first: a liar is not to leave before it is reported.
     pub former_holders: VecDeque<Arc<PeerInfo>>,
+    /// Holders and openers by zone, from the first assignment in a cluster with zones.
+    pub zoned: Option<Box<Zoned>>,
     grant: Option<Grant>,
     handover: Option<Handover>,
     /// The last one of each peer, oldest first.
@@ -163,6 +177,7 @@ impl Task {
         self.aside.extend(self.class(about).map(|class| (about, class)));
         self.holders.set(about, None);
         self.suspects.set(about, None);
+        self.note_part(about, None);
         self.fail(about, now, FAILURE_MEMORY);
         other.into_iter().chain([by]).collect()
     }
@@ -173,7 +188,29 @@ impl Task {
         self.complaints.retain(|complaint| complaint.by != slot);
         self.aside.retain(|(aside, _)| *aside != slot);
         self.failed.retain(|failure| failure.slot != slot);
-        self.holders.set(slot, None) | self.suspects.set(slot, None)
+        self.holders.set(slot, None) | self.suspects.set(slot, None) | self.note_part(slot, None)
+    }
+
+    /// Builds [`Self::zoned`] unless it exists.
+    pub fn sort_by_zone(&mut self, peers: &Peers) {
+        if self.zoned.is_some() {
+            return;
+        }
+        self.zoned = Some(Box::default());
+        let mut slots: Vec<Slot> = self.holders.iter().map(|(slot, _)| slot).collect();
+        slots.sort_unstable();
+        slots.extend(self.openers.keys());
+        for slot in slots {
+            self.note_part(slot, Some(peers.topology.location(slot)));
+        }
+    }
+
+    /// Updates [`Self::zoned`] after a change of a peer. Without a location the last one stays. True when a zone's relays or
+    /// importers have changed.
+    pub fn note_part(&mut self, slot: Slot, location: Option<Location>) -> bool {
+        let Some(zoned) = &mut self.zoned else { return false };
+        let part = Part { class: self.holders.class(slot), is_open: self.openers.contains_key(&slot) };
+        location.or_else(|| zoned.location(slot)).is_some_and(|location| zoned.set(slot, location, part))
     }
 
     pub fn state(&self) -> Told {
@@ -208,7 +245,11 @@ impl Task {
     /// True when something changed.
     fn place(&mut self, slot: Slot, class: Option<Class>, peers: &Peers) -> bool {
         let (trusted, suspect) = if peers.is_quarantined(slot) { (None, class) } else { (class, None) };
-        self.holders.set(slot, trusted) | self.suspects.set(slot, suspect)
+        let has_changed = self.holders.set(slot, trusted) | self.suspects.set(slot, suspect);
+        if has_changed && self.zoned.is_some() {
+            self.note_part(slot, Some(peers.topology.location(slot)));
+        }
+        has_changed
     }
 
     /// A peer in quarantine reads for nobody but itself.

@@ -1,12 +1,81 @@
-//! `cargo run --release -p d7y-sim --example distribute -- NODES...`: how long 100 MiB take to that many nodes, by what the links
-//! allow at best.
+//! `cargo run --release -p d7y-sim --example distribute -- [OPTION]... NODES...`: the simulated time that 100 MiB take to reach that
+//! many nodes over 1 Gbit/s links.
 
-use d7y_sim::{Settings, run};
+use std::process::ExitCode;
+use std::time::Instant;
 
-fn main() {
-    for nodes in std::env::args().skip(1).filter_map(|nodes| nodes.parse().ok()) {
-        let report = run(&Settings::gigabit(nodes));
-        let copies = report.seed_bytes as f64 / report.task_bytes as f64;
-        println!("{nodes} nodes: {:.2} of the bound, the seed sent {copies:.2} copies", report.ratio());
+use d7y_sim::{Incident, Labels, Reading, Settings, run};
+
+const USAGE: &str = "usage: distribute [OPTION]... NODES...
+  --zones N         Zones, with round trips between them 1 ms longer (default 1)
+  --racks N         Racks per zone (default 1)
+  --labels WHICH    all, none, half, upgrading (a quarter of the peers lack zone support) or unsupported (default)
+  --seeds N         Seeds (default 1); 0 implies --cold
+  --schedulers N    Schedulers (default 1)
+  --on-peers        Run the schedulers on nodes
+  --cold            Start with the content at the origin only
+  --origin-mbit N   Rate of the origin in Mbit/s (default 1000)
+  --download        Fetch a file in order, instead of preheating a layer
+  --reads N         Pieces that a container on each node reads first (default 0)
+  --pieces N        Pieces of 128 KiB (default 800)
+  --incident LINE   For example '300 ms scheduler dies', '300 ms scheduler joins' or '300 ms node-1 stops'";
+
+fn main() -> ExitCode {
+    let Some((settings, sizes)) = parse(std::env::args().skip(1)) else {
+        eprintln!("{USAGE}");
+        return ExitCode::from(2);
+    };
+    for nodes in sizes {
+        let (began, report) = (Instant::now(), run(&Settings { nodes, ..settings.clone() }));
+        let copies = |bytes: u64| bytes as f64 / report.task_bytes as f64;
+        print!("{nodes} nodes: {:.3} of the bound ({:.0?})", report.ratio(), report.makespan);
+        print!("; copies: seeds {:.2}, origin {:.2}", copies(report.seed_bytes), copies(report.origin_bytes));
+        if settings.sites.zones > 1 {
+            let per_zone = copies(report.cross_zone_bytes) / (settings.sites.zones - 1) as f64;
+            print!(", {per_zone:.2} into each other zone; {} zones known", report.zones);
+        }
+        if settings.sites.racks > 1 {
+            print!("; {:.0} % crossed racks", copies(report.cross_rack_bytes) * 100.0 / nodes as f64);
+        }
+        println!("; simulated in {:.1?}", began.elapsed());
+    }
+    ExitCode::SUCCESS
+}
+
+fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<usize>)> {
+    let (mut settings, mut sizes) = (Settings { streams_ahead: true, ..Settings::gigabit(0) }, Vec::new());
+    let positive = |text: String| text.parse::<usize>().ok().filter(|number| *number > 0);
+    while let Some(argument) = arguments.next() {
+        match argument.as_str() {
+            "--zones" => settings.sites.zones = positive(arguments.next()?)?,
+            "--racks" => settings.sites.racks = positive(arguments.next()?)?,
+            "--labels" => settings.sites.labels = labels(&arguments.next()?)?,
+            "--seeds" => settings.seeds = arguments.next()?.parse().ok()?,
+            "--schedulers" => settings.schedulers = positive(arguments.next()?)?,
+            "--on-peers" => settings.schedulers_on_peers = true,
+            "--cold" => settings.is_seeded = false,
+            "--origin-mbit" => settings.origin_rate = positive(arguments.next()?)? as f64 * 125e3,
+            "--download" => settings.reading = Reading::Download,
+            "--reads" => settings.reads = arguments.next()?.parse().ok()?,
+            "--pieces" => settings.pieces = positive(arguments.next()?)?.try_into().ok()?,
+            "--incident" => settings.incidents.push(arguments.next()?.parse::<Incident>().ok()?),
+            _ => sizes.push(positive(argument)?),
+        }
+    }
+    settings.is_seeded &= settings.seeds > 0;
+    if settings.reading == Reading::Download {
+        settings.reads = settings.pieces;
+    }
+    (!sizes.is_empty()).then_some((settings, sizes))
+}
+
+fn labels(word: &str) -> Option<Labels> {
+    match word {
+        "all" => Some(Labels::All),
+        "none" => Some(Labels::None),
+        "half" => Some(Labels::Half),
+        "upgrading" => Some(Labels::Upgrading),
+        "unsupported" => Some(Labels::Unsupported),
+        _ => None,
     }
 }

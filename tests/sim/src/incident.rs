@@ -48,8 +48,16 @@ const WORDS: [(Condition, &str); 11] = [
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum What {
+    /// All schedulers restart.
     SchedulerRestarts,
-    Becomes { peer: String, condition: Condition },
+    /// The task's scheduler dies, and with it the node that it runs on.
+    SchedulerDies,
+    /// A scheduler is added that takes the task over.
+    SchedulerJoins,
+    Becomes {
+        peer: String,
+        condition: Condition,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,8 +93,11 @@ impl FromStr for Incident {
         let parse = || {
             let (at, rest) = line.split_once(" ms ")?;
             let at = Duration::from_millis(at.parse().ok()?);
-            if rest == "scheduler restarts" {
-                return Some(Self { at, what: What::SchedulerRestarts });
+            match rest {
+                "scheduler restarts" => return Some(Self { at, what: What::SchedulerRestarts }),
+                "scheduler dies" => return Some(Self { at, what: What::SchedulerDies }),
+                "scheduler joins" => return Some(Self { at, what: What::SchedulerJoins }),
+                _ => {}
             }
             let (peer, word) = rest.split_once(' ')?;
             let (condition, _) = WORDS.iter().find(|(_, known)| *known == word)?;
@@ -101,6 +112,8 @@ impl fmt::Display for Incident {
         write!(out, "{} ms ", self.at.as_millis())?;
         match &self.what {
             What::SchedulerRestarts => out.write_str("scheduler restarts"),
+            What::SchedulerDies => out.write_str("scheduler dies"),
+            What::SchedulerJoins => out.write_str("scheduler joins"),
             What::Becomes { peer, condition } => {
                 let word = WORDS.iter().find(|(known, _)| known == condition).map_or("", |(_, word)| word);
                 write!(out, "{peer} {word}")
@@ -116,7 +129,7 @@ mod tests {
     #[test]
     fn a_script_reads_as_it_is_written() {
         let words = WORDS.iter().map(|(_, word)| format!("500 ms node-7 {word}"));
-        for line in words.chain(["0 ms scheduler restarts".to_owned()]) {
+        for line in words.chain(["restarts", "dies", "joins"].map(|word| format!("0 ms scheduler {word}"))) {
             assert_eq!(line.parse::<Incident>().unwrap().to_string(), line);
         }
         for line in ["dies", "5 ms node-1 sings", "x ms node-1 dies", "5 ms node-1"] {

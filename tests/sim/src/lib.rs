@@ -9,9 +9,11 @@ mod network;
 mod peer;
 pub mod scenario;
 mod settings;
+mod sites;
 mod swarm;
 mod task;
 
 pub use incident::{Condition, Incident, What};
 pub use settings::{Reading, Report, Settings};
+pub use sites::{Labels, Sites};
 pub use swarm::run;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use d7y_peer_core::{Bits, Core, ParentId, Policy, Stock};
+use d7y_peer_core::{Bits, Core, ParentId, Policy, Relay, Stock};
 use d7y_scheduler_core::{HoldState, PeerInfo};
 use d7y_types::{Moment, Role};
 
@@ -17,6 +17,14 @@ pub struct Uplink {
     pub pipe: Pipe,
 }
 
+/// A follower that gets pieces ahead of the table.
+#[derive(Debug)]
+pub struct Feed {
+    pub child: usize,
+    pub pipe: Pipe,
+    pub next: u32,
+}
+
 #[derive(Debug)]
 pub struct Peer {
     pub info: PeerInfo,
@@ -26,6 +34,12 @@ pub struct Peer {
     pub life: u32,
     /// The scheduler knows it.
     pub in_session: bool,
+    /// The number of schedulers that it has announced itself to.
+    pub sessions: usize,
+    /// The schedulers that hear what it holds, the task's owner first.
+    pub route: Vec<usize>,
+    /// Round trips that it was asked to measure.
+    pub probes: usize,
     /// What has come while it stood still.
     pub held_back: Vec<Task>,
     /// The table and the pieces on its disk.
@@ -56,6 +70,11 @@ pub struct Process {
     /// Pieces that followers have not heard of.
     pub haves: Vec<u32>,
     pub opening: Option<Opening>,
+    /// The number of pieces that have come ahead of the table.
+    pub staged: u32,
+    pub is_in_line: bool,
+    pub relay: Box<Relay>,
+    pub feeds: Vec<Feed>,
     /// Its container has waited for a piece since then.
     pub reads_since: Option<Moment>,
     /// A preheat has waited for all since then.
@@ -101,6 +120,10 @@ impl Process {
             followers: Vec::new(),
             haves: Vec::new(),
             opening: None,
+            staged: 0,
+            is_in_line: false,
+            relay: Box::default(),
+            feeds: Vec::new(),
             reads_since: None,
             awaited_since: None,
             origin_bytes: 0,
@@ -120,6 +143,9 @@ impl Peer {
             condition_since: Moment::START,
             life: 0,
             in_session: false,
+            sessions: 0,
+            route: Vec::new(),
+            probes: 0,
             held_back: Vec::new(),
             has_table: is_whole,
             piece_count: pieces.count(),

@@ -3,11 +3,18 @@ use std::time::Duration;
 use d7y_types::Role;
 
 use crate::incident::Incident;
+use crate::sites::Sites;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub nodes: usize,
     pub seeds: usize,
+    pub schedulers: usize,
+    /// The schedulers run on the last nodes, and die with them.
+    pub schedulers_on_peers: bool,
+    pub sites: Sites,
+    /// Followers get pieces while the origin is still being read.
+    pub streams_ahead: bool,
     /// The seeds have the task from the beginning; otherwise nobody has it.
     pub is_seeded: bool,
     /// Pieces that a container on each node reads, one after the other, before the node wants all.
@@ -40,6 +47,10 @@ impl Settings {
         Self {
             nodes,
             seeds: 1,
+            schedulers: 1,
+            schedulers_on_peers: false,
+            sites: Sites::FLAT,
+            streams_ahead: false,
             is_seeded: true,
             reads: 0,
             reading: Reading::Container,
@@ -65,7 +76,7 @@ impl Settings {
     /// all, and all that is received is sent by somebody.
     pub(crate) fn bound(&self) -> Duration {
         let (bytes, nodes) = (self.task_bytes() as f64, self.nodes as f64);
-        let seeds = self.seed_rate * self.seeds as f64;
+        let seeds = if self.seeds == 0 { self.node_rate } else { self.seed_rate * self.seeds as f64 };
         let by_all = nodes * bytes / (seeds + nodes * self.node_rate);
         Duration::from_secs_f64((bytes / seeds).max(bytes / self.node_rate).max(by_all))
     }
@@ -83,6 +94,13 @@ pub struct Report {
     /// Of the process that has read the most of it.
     pub most_origin_bytes: u64,
     pub seed_bytes: u64,
+    /// Of pieces that one peer has received from another.
+    pub cross_zone_bytes: u64,
+    pub cross_rack_bytes: u64,
+    /// The zones that the task's scheduler knows at the end.
+    pub zones: usize,
+    /// The most round trips that one peer was asked to measure.
+    pub most_probes: usize,
     pub task_bytes: u64,
     /// The longest time in which nothing came to any node that lacked something, and nothing befell anybody.
     pub standstill: Duration,

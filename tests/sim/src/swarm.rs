@@ -4,8 +4,10 @@ mod actions;
 mod container;
 mod exchange;
 mod incidents;
+mod line;
 mod opening;
 mod origin;
+mod schedulers;
 mod session;
 
 use std::cmp::Reverse;
@@ -14,27 +16,35 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use d7y_peer_core::{Bits, Policy};
-use d7y_scheduler_core::{self as core, PeerInfo, Scheduler, TICK, UPHELD_FOR};
+use d7y_scheduler_core::{self as core, PeerInfo, TICK, UPHELD_FOR};
 use d7y_types::{Moment, PeerId, Role, Sha256Digest};
 
 use crate::incident::{Condition, What};
 use crate::network::{Network, Part};
 use crate::peer::Peer;
 use crate::settings::{Report, Settings};
+use crate::sites::Labels;
 use crate::task::{Load, Task};
+use schedulers::Instance;
 
 /// One way between two hosts.
 const LATENCY: Duration = Duration::from_micros(250);
 /// Then a connection is given up that stands and on which nothing is said.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const TASK: Sha256Digest = Sha256Digest([7; 32]);
+/// Peers without labels are connected for this long before the rollout begins.
+const WARM_UP: Duration = Duration::from_secs(5);
 /// A run that takes longer has come to a stand.
 const LONGEST: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
 enum Happening {
     Tick,
+    /// The warm-up is over.
+    Begin,
     Incident(usize),
+    /// This scheduler is ready.
+    Joined(usize),
     Part(Part),
     /// Something comes to a peer, if it still is in this life.
     To(usize, u32, Task),
@@ -48,6 +58,8 @@ struct Tally {
     origin_bytes: u64,
     most_origin_bytes: u64,
     seed_bytes: u64,
+    cross_zone_bytes: u64,
+    cross_rack_bytes: u64,
     last_progress: Moment,
     standstill: Duration,
     most_queued: usize,
@@ -65,8 +77,9 @@ struct Swarm {
     queue: BinaryHeap<Reverse<(Moment, u64, usize)>>,
     happenings: Vec<Option<Happening>>,
     free: Vec<usize>,
-    scheduler: Scheduler,
-    scheduler_since: Moment,
+    /// The start of the rollout. Incidents and the report count from it.
+    begins: Moment,
+    schedulers: Vec<Instance>,
     peers: Vec<Peer>,
     numbers: HashMap<PeerId, usize>,
     /// Peers that are at work and do not have all.
@@ -89,19 +102,24 @@ pub fn run(settings: &Settings) -> Report {
     }
     // Claims that were denied are judged only now.
     swarm.now += UPHELD_FOR;
-    swarm.tell_scheduler(core::Event::Tick);
+    swarm.tell_schedulers(&core::Event::Tick);
     swarm.report()
 }
 
 impl Swarm {
     fn new(settings: Settings) -> Self {
+        let measures = matches!(settings.sites.labels, Labels::None | Labels::Half);
+        let scheduler = |number: usize| {
+            let host = (settings.seeds + settings.nodes).checked_sub(number + 1);
+            Instance::settled(format!("scheduler-{number}"), host.filter(|_| settings.schedulers_on_peers))
+        };
         let mut swarm = Self {
             now: Moment::START,
             queue: BinaryHeap::new(),
             happenings: Vec::new(),
             free: Vec::new(),
-            scheduler: Scheduler::new(core::Settings { settle: Duration::ZERO }),
-            scheduler_since: Moment::START,
+            begins: Moment::START + if measures { WARM_UP } else { Duration::ZERO },
+            schedulers: (0..settings.schedulers).map(scheduler).collect(),
             peers: Vec::new(),
             numbers: HashMap::new(),
             unfinished: 0,
@@ -112,8 +130,11 @@ impl Swarm {
         };
         (0..swarm.settings.seeds).for_each(|seed| swarm.add(&format!("seed-{seed}"), Role::Seed));
         (0..swarm.settings.nodes).for_each(|node| swarm.add(&format!("node-{node}"), Role::Node));
+        if measures {
+            swarm.at(swarm.begins, Happening::Begin);
+        }
         for number in 0..swarm.settings.incidents.len() {
-            swarm.at(Moment::START + swarm.settings.incidents[number].at, Happening::Incident(number));
+            swarm.at(swarm.begins + swarm.settings.incidents[number].at, Happening::Incident(number));
         }
         let is_late = |peer: &Peer| {
             let absent = What::Becomes { peer: peer.info.id.to_string(), condition: Condition::Absent };
@@ -121,6 +142,7 @@ impl Swarm {
         };
         let there: Vec<usize> = (0..swarm.peers.len()).filter(|at| !is_late(&swarm.peers[*at])).collect();
         there.into_iter().for_each(|peer| swarm.become_well(peer));
+        swarm.count_unfinished();
         swarm.after(TICK, Happening::Tick);
         swarm
     }
@@ -180,9 +202,11 @@ impl Swarm {
         (at, number).hash(&mut self.tally.trace);
         match what {
             Happening::Tick => {
-                self.tell_scheduler(core::Event::Tick);
+                self.tell_schedulers(&core::Event::Tick);
                 self.after(TICK, Happening::Tick);
             }
+            Happening::Begin => (0..self.peers.len()).for_each(|peer| self.begin(peer)),
+            Happening::Joined(number) => self.end_joining(number),
             Happening::Incident(number) => self.befall(number),
             Happening::Part(part) => {
                 let load = self.network.passed(part, at);
@@ -215,6 +239,9 @@ impl Swarm {
             }
             Task::SpreadHaves => self.spread_haves(peer),
             Task::Announce => self.announce(peer),
+            Task::Reroute => self.reroute(peer),
+            Task::Measured(scheduler, event) => self.tell_scheduler(scheduler, *event),
+            Task::LineUp(child) => self.line_up(peer, child),
             Task::Dialled { id, parent, tries } => self.dialled(peer, id, parent, tries),
             Task::Serve { child, id, wish } => self.serve(child, id, wish),
             Task::Receive(load) => self.receive(&load),
@@ -234,7 +261,8 @@ impl Swarm {
 
     fn report(self) -> Report {
         let nodes = self.peers.iter().filter(|peer| peer.info.role == Role::Node);
-        let mut done: Vec<_> = nodes.filter_map(|peer| peer.complete_at).map(Moment::since_start).collect();
+        let mut done: Vec<_> =
+            nodes.filter_map(|peer| peer.complete_at).map(|at| at.since(self.begins)).collect();
         done.sort_unstable();
         Report {
             makespan: done.last().copied().unwrap_or_default(),
@@ -243,6 +271,10 @@ impl Swarm {
             origin_bytes: self.tally.origin_bytes,
             most_origin_bytes: self.tally.most_origin_bytes,
             seed_bytes: self.tally.seed_bytes,
+            cross_zone_bytes: self.tally.cross_zone_bytes,
+            cross_rack_bytes: self.tally.cross_rack_bytes,
+            zones: self.route().first().map_or(0, |owner| self.schedulers[*owner].core.zones().len()),
+            most_probes: self.peers.iter().map(|peer| peer.probes).max().unwrap_or_default(),
             task_bytes: self.settings.task_bytes(),
             standstill: self.tally.standstill,
             most_queued: self.tally.most_queued,

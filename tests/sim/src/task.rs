@@ -13,6 +13,12 @@ pub enum Task {
     SpreadHaves,
     /// A session with the scheduler can be had again.
     Announce,
+    /// The schedulers have changed.
+    Reroute,
+    /// Its probes for this scheduler have ended.
+    Measured(usize, Box<d7y_scheduler_core::Event>),
+    /// This follower is due to be lined up.
+    LineUp(usize),
     /// The end of dialling a parent, after so many tries before.
     Dialled {
         id: ParentId,
@@ -76,8 +82,9 @@ pub struct Asker {
 }
 
 /// A piece on its way from a parent.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub struct Load {
+    pub parent: usize,
     pub child: usize,
     pub id: ParentId,
     pub piece: u32,

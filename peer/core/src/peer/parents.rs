@@ -9,6 +9,7 @@ use super::{Core, SpanTable};
 use crate::action::{Action, Charge, Fault};
 use crate::bits::Bits;
 use crate::event::LinkEvent;
+use crate::import::ZoneLinks;
 use crate::plan::Parent;
 use crate::planner::ParentId;
 use crate::planner::supplied::SpanAction;
@@ -39,6 +40,7 @@ impl Core {
     pub(super) fn seek(&mut self, id: TaskId) {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| task.named.is_none()) else { return };
         task.named = Some(self.directory.assigned(id).map(|plan| plan.ask.clone()).unwrap_or_default());
+        task.zoning = self.directory.assigned(id).and_then(|plan| plan.zoning.clone());
         self.ask_scheduler(id);
         self.name_parents(id);
     }
@@ -239,7 +241,14 @@ impl Core {
                 let new = links.iter().filter(|link| task.bound.insert(**link));
                 self.actions.extend(new.map(|link| Action::Bind(*link, *id)));
             }
-            self.planner.set_parents(*id, &task.parents, links);
+            let is_near = |parent: &&Parent| {
+                task.zoning.as_ref().is_none_or(|zoning| zoning.near.contains(&parent.address))
+            };
+            let near: Vec<Parent> = task.parents.iter().filter(is_near).cloned().collect();
+            let link_at = |address: &str| by_address.get(address).copied();
+            let zoning = task.zoning.as_ref().map(|zoning| ZoneLinks::new(zoning, &links, link_at));
+            self.planner.set_zone(*id, zoning);
+            self.planner.set_parents(*id, &near, links);
             if task.spans == SpanTable::Here
                 && let Some(plan) = self.directory.known(*id, self.now)
             {

@@ -22,6 +22,7 @@ impl Core {
             stock,
             last_piece: self.now,
             named: None,
+            zoning: None,
             parents,
             bound,
             audits: BTreeMap::new(),

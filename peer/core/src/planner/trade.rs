@@ -61,6 +61,7 @@ impl Planner {
         if tasks.is_empty() {
             return;
         }
+        tasks.iter().for_each(|task| self.check_import(*task, now));
         let takes_turns = tasks.iter().any(|task| self.tasks.is_streamed(*task));
         let window = self.window(lane);
         let free = self.parents.iter().filter(|(_, parent)| parent.has_room(lane, 1, window));
@@ -126,7 +127,10 @@ impl Planner {
             let other =
                 self.parents.get(id).filter(|parent| *id != flight.parent && named && !parent.is_overdue());
             other.is_some_and(|parent| {
-                let may_ask = parent.role == Role::Node || state.turn != Turn::Last;
+                let may_ask = match &state.zone {
+                    Some(zone) if !zone.is_near(*id) => zone.imports_from(*id),
+                    _ => parent.role == Role::Node || state.turn != Turn::Last,
+                };
                 may_ask && parent.has_room(flight.wanted, bytes, window)
             })
         };
@@ -143,11 +147,13 @@ impl Planner {
         if !is_named && now.since(self.busy_until) < BEHIND_RELAYS {
             return None;
         }
-        let Parent { role, doubted, .. } = self.parents[&parent];
+        let (Parent { role, doubted, .. }, is_far) = (&self.parents[&parent], state.is_far(parent));
+        let (role, doubted) = (*role, *doubted);
         if doubted {
             return self.next_of_doubted(task, parent, lane, now);
         }
         let piece = match role {
+            _ if is_far => self.next_of_far(task, parent, lane, now)?,
             Role::Node => state.next_of(parent, lane, |_, _| true)?,
             Role::Seed if self.has_turn(task, now) => self.next_of_seed(task, parent, lane, now)?,
             Role::Seed => return None,
@@ -217,7 +223,7 @@ impl Planner {
         is_slow.then(|| state.next_of(seed, lane, Pieces::is_new))?
     }
 
-    fn slow_after(&self) -> Duration {
+    pub(super) fn slow_after(&self) -> Duration {
         (self.flight_time * 8).max(SLOW)
     }
 
@@ -237,7 +243,7 @@ impl Planner {
 }
 
 fn nodes_with(task: &Pieces, parents: &HashMap<ParentId, Parent>) -> Vec<NameHash> {
-    let holders = task.holders.keys().filter_map(|id| parents.get(id));
+    let holders = task.holders.keys().filter(|id| !task.is_far(**id)).filter_map(|id| parents.get(id));
     holders.filter(|parent| parent.role == Role::Node).map(|parent| parent.name).collect()
 }
 

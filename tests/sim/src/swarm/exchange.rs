@@ -7,8 +7,10 @@ use d7y_peer_core::policy::REDIALS;
 use d7y_peer_core::{Arrival, Event, LinkEvent, ParentId, TaskEvent};
 use d7y_types::Role;
 
+use super::line::LINE;
 use super::{CONNECT_TIMEOUT, LATENCY, Swarm, TASK};
 use crate::incident::Condition;
+use crate::network::Pipe;
 use crate::peer::Uplink;
 use crate::task::{Load, Task, Wish};
 
@@ -48,7 +50,8 @@ impl Swarm {
     pub(super) fn say(&mut self, child: usize, id: ParentId, wish: Wish) {
         let peer = &self.peers[child];
         if let Some(uplink) = peer.process.uplinks.get(&id).filter(|_| peer.is_heard()) {
-            self.to(uplink.parent, LATENCY, Task::Serve { child, id, wish });
+            let way = LATENCY + self.settings.sites.detour(child, uplink.parent);
+            self.to(uplink.parent, way, Task::Serve { child, id, wish });
         }
     }
 
@@ -87,7 +90,14 @@ impl Swarm {
     }
 
     pub(super) fn receive(&mut self, load: &Load) {
-        let Load { child, id, piece, is_right } = *load;
+        let (Load { parent, child, id, piece, is_right }, sites) = (*load, self.settings.sites);
+        let bytes_if = |crosses: bool| if crosses { u64::from(self.settings.piece_bytes) } else { 0 };
+        self.tally.cross_zone_bytes += bytes_if(sites.zone(parent) != sites.zone(child));
+        self.tally.cross_rack_bytes += bytes_if(sites.rack(parent) != sites.rack(child));
+        if id == LINE {
+            self.stage(child, piece);
+            return self.pass_on(parent);
+        }
         self.feed(child, Event::Link(id, LinkEvent::Heard));
         if self.peers[child].pieces.get(piece) {
             self.tally.twice_bytes += u64::from(self.settings.piece_bytes);
@@ -115,8 +125,9 @@ impl Swarm {
         let (is_first, is_last) = (peer.process.haves.len() == 1, peer.piece_count == peer.pieces.len());
         self.note_progress();
         if is_last {
+            // An incident that wakes a peer counts again afterwards.
+            self.unfinished = self.unfinished.saturating_sub(self.peers[number].is_at_work().into());
             self.peers[number].complete_at = Some(self.now);
-            self.count_unfinished();
         }
         if is_first {
             self.to(number, HAVES_EVERY, Task::SpreadHaves);
@@ -145,19 +156,18 @@ impl Swarm {
         self.feed(child, Event::Link(id, LinkEvent::Have(TASK, pieces.to_vec())));
     }
 
+    pub(super) fn send(&mut self, pipe: Pipe, load: Load) {
+        if self.peers[load.parent].info.role == Role::Seed {
+            self.tally.seed_bytes += u64::from(self.settings.piece_bytes);
+        }
+        self.network.send(pipe, load, self.settings.piece_bytes.into(), self.now);
+    }
+
     fn give(&mut self, child: usize, id: ParentId, Uplink { parent, pipe }: Uplink, pieces: Vec<u32>) {
         let is_right = self.peers[parent].condition != Condition::Lying;
         for piece in pieces {
             assert!(self.peers[parent].pieces.get(piece), "it is asked for what it never had");
-            if self.peers[parent].info.role == Role::Seed {
-                self.tally.seed_bytes += u64::from(self.settings.piece_bytes);
-            }
-            self.network.send(
-                pipe,
-                Load { child, id, piece, is_right },
-                self.settings.piece_bytes.into(),
-                self.now,
-            );
+            self.send(pipe, Load { parent, child, id, piece, is_right });
         }
         self.tally.most_queued = self.tally.most_queued.max(self.network.queued(pipe));
         self.expect_parts();

@@ -15,7 +15,15 @@ impl Swarm {
     pub(super) fn befall(&mut self, number: usize) {
         self.incidents_left -= 1;
         match self.settings.incidents[number].what.clone() {
-            What::SchedulerRestarts => self.restart_scheduler(),
+            What::SchedulerRestarts => self.restart_schedulers(),
+            What::SchedulerJoins => self.add_scheduler(),
+            What::SchedulerDies => {
+                let owner = *self.route().first().expect("a script kills a scheduler that lives");
+                match self.schedulers[owner].host {
+                    Some(host) => self.fall_ill(host, Condition::Dead),
+                    None => self.kill_scheduler(owner),
+                }
+            }
             What::Becomes { peer, condition } => {
                 let peer = self.peers.iter().position(|known| known.info.id.as_str() == peer);
                 let peer = peer.expect("a script names peers of its cluster");
@@ -81,6 +89,9 @@ impl Swarm {
         askers.into_iter().for_each(|asker| self.answer(asker, LATENCY, Refusal::Broken));
         self.peers[number].held_back.clear();
         self.end_session(number);
+        if let Some(hosted) = self.schedulers.iter().position(|instance| instance.host == Some(number)) {
+            self.kill_scheduler(hosted);
+        }
     }
 
     /// Also the beginning of every peer.
@@ -95,13 +106,23 @@ impl Swarm {
         peer.process = process;
         self.feed(number, Event::Seeds(Seeds { are_asked: true, ..Seeds::default() }));
         self.announce(number);
+        if self.now >= self.begins {
+            self.begin(number);
+        }
+    }
+
+    /// A node wants the task.
+    pub(super) fn begin(&mut self, number: usize) {
+        if !self.peers[number].is_there() {
+            return;
+        }
+        self.tally.last_progress = self.tally.last_progress.max(self.begins);
         match (self.peers[number].has_table, self.peers[number].info.role) {
             (true, Role::Node) => self.engage(number),
             (false, Role::Node) => self.open(number),
             (_, Role::Seed) => {}
         }
         self.tick(number);
-        self.count_unfinished();
     }
 
     /// Back to what it was before something befell it, with the same process.

@@ -8,7 +8,7 @@ use d7y_types::{FailureCode, OpenFailure, Role};
 
 use super::actions::number_of;
 use super::incidents::DRIP;
-use super::{CONNECT_TIMEOUT, LATENCY, Swarm};
+use super::{CONNECT_TIMEOUT, LATENCY, Swarm, TASK};
 use crate::incident::Condition;
 use crate::peer::{Following, Opening};
 use crate::task::{Asker, Task};
@@ -32,6 +32,11 @@ impl Swarm {
             Order::Ask(parent) => self.ask(peer, number_of(&parent)),
             Order::Read { .. } => {
                 self.peers[peer].process.opening.iter_mut().for_each(|opening| opening.reads_origin = true);
+                let process = &mut self.peers[peer].process;
+                process.relay.reads_in(process.core.zone(TASK));
+                let askers: Vec<_> =
+                    process.opening.iter().flat_map(|opening| opening.askers.clone()).collect();
+                askers.into_iter().for_each(|asker| self.join_line(peer, asker.peer));
                 self.say_state(peer);
                 self.expect_piece(peer, LATENCY, 0..self.settings.pieces);
                 let handovers = self.peers[peer].process.handovers;
@@ -69,7 +74,12 @@ impl Swarm {
         let is_circle =
             std::iter::successors(Some(number), next).take(self.peers.len()).any(|at| at == asker.peer);
         match &mut self.peers[number].process.opening {
-            Some(opening) if !is_circle => opening.askers.push(asker),
+            Some(opening) if !is_circle => {
+                opening.askers.push(asker);
+                if opening.reads_origin {
+                    self.join_line(number, asker.peer);
+                }
+            }
             _ => self.answer(asker, LATENCY, Refusal::Failed),
         }
     }
@@ -105,6 +115,7 @@ impl Swarm {
     }
 
     pub(super) fn has_table(&mut self, peer: usize) {
+        (0..self.peers[peer].process.staged).for_each(|piece| self.keep(peer, piece));
         self.peers[peer].has_table = true;
         let opening = self.peers[peer].process.opening.take().unwrap_or_default();
         self.say_state(peer);

@@ -68,7 +68,12 @@ impl Swarm {
         self.tally.most_origin_bytes = self.tally.most_origin_bytes.max(process.origin_bytes);
         self.note_progress();
         match &mut self.peers[number].process.opening {
-            Some(opening) => opening.signs += 1,
+            Some(opening) => {
+                opening.signs += 1;
+                if self.settings.streams_ahead {
+                    self.stage(number, pieces.start);
+                }
+            }
             None => self.arrive(number, pieces.start, None, Arrival::Kept),
         }
         if pieces.len() > 1 && self.peers[number].complete_at.is_none() {

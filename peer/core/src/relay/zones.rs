@@ -1,0 +1,109 @@
+//! The line of followers in a cluster with zones. Each follower stands behind one of its own zone, so a piece enters a zone once.
+//!
+//! A zone's first follower stands behind the last one of the zone before it. If that peer later gets a follower of its own zone too,
+//! it sends everything twice. So the followers of other zones wait a moment, and are then lined up zone by zone.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_types::Moment;
+
+use crate::policy::{LINE_GATHERS, LINE_STEP, LONGEST_LINE, MOST_IN_LINE};
+
+#[derive(Debug, Default)]
+pub(super) struct Lines {
+    is_reader: bool,
+    own_zone: Option<Arc<str>>,
+    began: Option<Moment>,
+    /// By address.
+    followers: HashMap<Arc<str>, Follower>,
+    /// By name.
+    zones: HashMap<Arc<str>, Line>,
+    /// The end of the line of the zone that was lined up last.
+    last: Option<Arc<str>>,
+}
+
+#[derive(Debug)]
+struct Line {
+    /// The zone's number in the order of arrival.
+    rank: usize,
+    first_and_last: Option<(Arc<str>, Arc<str>)>,
+}
+
+#[derive(Debug)]
+struct Follower {
+    zone: Arc<str>,
+    /// The number of times that it was lined up.
+    times: u32,
+    before: Option<Arc<str>>,
+    /// The number of peers between it and the reader.
+    depth: usize,
+    /// The pieces that it had when it came.
+    has: u32,
+}
+
+impl Lines {
+    pub fn reads_in(&mut self, zone: Option<Arc<str>>) {
+        (self.is_reader, self.own_zone) = (true, zone);
+    }
+
+    pub fn has(&self, address: &str) -> bool {
+        self.followers.contains_key(address)
+    }
+
+    pub fn join(&mut self, address: &str, zone: &str, now: Moment) -> Duration {
+        if self.followers.len() >= MOST_IN_LINE || self.has(address) {
+            return Duration::ZERO;
+        }
+        let follower = Follower { zone: zone.into(), times: 0, before: None, depth: 0, has: 0 };
+        self.followers.insert(address.into(), follower);
+        let new = Line { rank: self.zones.len(), first_and_last: None };
+        let rank = self.zones.entry(zone.into()).or_insert(new).rank.min(LONGEST_LINE);
+        let began = *self.began.get_or_insert(now);
+        match self.is_reader && self.own_zone.as_deref() != Some(zone) {
+            true => (began + LINE_GATHERS + LINE_STEP * rank as u32).since(now),
+            false => Duration::ZERO,
+        }
+    }
+
+    /// The peer that serves this follower, or nothing when it is served here. A line has at most `longest` followers.
+    pub fn line_up(&mut self, address: &str, has: u32, longest: usize) -> Option<Arc<str>> {
+        let follower = self.followers.get_mut(address).filter(|_| self.is_reader)?;
+        follower.times = follower.times.saturating_add(1);
+        let (zone, times) = (follower.zone.clone(), follower.times);
+        let before = match times {
+            1 => self.append(address.into(), &zone, longest),
+            2 => self.skip_one(address),
+            _ => None,
+        };
+        let before = before.filter(|before| times > 1 || self.followers[before].has >= has);
+        let depth = before.as_ref().map_or(0, |before| self.followers[before].depth + 1);
+        let follower = self.followers.get_mut(address)?;
+        (follower.before, follower.depth, follower.has) = (before.clone(), depth, has);
+        before
+    }
+
+    fn append(&mut self, address: Arc<str>, zone: &Arc<str>, longest: usize) -> Option<Arc<str>> {
+        let fits = |before: &Arc<str>, longest: usize| self.followers[before].depth + 1 < longest;
+        let line = self.zones.get_mut(zone)?;
+        let Some((first, last)) = &mut line.first_and_last else {
+            line.first_and_last = Some((address.clone(), address.clone()));
+            // Half of the length is left for the zone's own followers.
+            let before = self.last.replace(address).filter(|before| fits(before, longest / 2));
+            return before.filter(|_| self.own_zone.as_ref() != Some(zone));
+        };
+        let before = std::mem::replace(last, address.clone());
+        if self.last.as_ref() == Some(&before) {
+            self.last = Some(address);
+        }
+        // A full line is followed by a new one, which begins in the same zone.
+        Some(if fits(&before, longest) { before } else { first.clone() })
+    }
+
+    /// A follower comes again because the peer before it has failed. It takes that peer's place.
+    fn skip_one(&self, address: &str) -> Option<Arc<str>> {
+        let failed = self.followers.get(address)?.before.as_ref()?;
+        self.followers[failed].before.clone()
+    }
+}
