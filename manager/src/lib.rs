@@ -32,6 +32,7 @@ mod searcher;
 mod secrets;
 pub mod settings;
 mod survey;
+mod zones;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 
 use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
+use crate::zones::{Zone, zones_of};
 
 /// As often as peers beat by default.
 pub(crate) const EVERY: Duration = Duration::from_secs(5);
@@ -76,6 +77,7 @@ pub(crate) struct Cluster {
     pub peers: Vec<(Peer, usize)>,
     pub nodes: Sum,
     pub seeds: Sum,
+    pub zones: Vec<Zone>,
     pub problems: Vec<Problem>,
     pub history: VecDeque<Sample>,
 }
@@ -246,7 +248,7 @@ impl Deref for Surveyed {
 
 impl PeerOrder {
     fn rank(self, peer: &Peer) -> u64 {
-        let Traffic { origin_bytes, seed_bytes, node_bytes, uploaded_bytes } =
+        let Traffic { origin_bytes, seed_bytes, node_bytes, uploaded_bytes, .. } =
             peer.per_second.unwrap_or_default();
         match (self, &peer.vitals) {
             (Self::Name, _) | (_, None) => 0,
@@ -310,6 +312,7 @@ impl Cluster {
             );
             self.problems.extend(problems_of(peer));
         }
+        self.zones = zones_of(self.peers.iter().map(|(peer, _)| peer));
         if versions.len() > 1 {
             self.has(Trouble::VersionSkew, versions.into_iter().take(8).collect::<Vec<_>>().join(", "));
         }

@@ -6,6 +6,7 @@ mod mirror;
 mod proxy;
 mod rates;
 mod s3;
+mod topology;
 
 pub use erofs_cache::ErofsCacheConfig;
 pub use gossip::{GossipConfig, LayerTrust};
@@ -14,6 +15,7 @@ pub use mirror::{MirrorConfig, OfflineConfig};
 pub use proxy::{HubConfig, ProxyConfig, ProxyRule};
 pub use rates::RatesConfig;
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
+pub use topology::TopologyConfig;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -63,6 +65,7 @@ pub struct Config {
     /// The peer's name, unique in the cluster and stable across restarts. If empty, the host name is used.
     pub peer_id: String,
     pub role: Role,
+    pub topology: TopologyConfig,
     pub store: StoreConfig,
     pub local: LocalConfig,
     pub transfer: TransferConfig,
@@ -433,7 +436,7 @@ impl Validate for Config {
             );
             faults.push(Fault::new("fetch.originFallbackAfter", problem));
         }
-        faults.extend(self.store.faults());
+        faults.extend(self.store.faults().chain(self.topology.faults()));
         if self.store.scrub.interval.get() < Duration::from_secs(1) {
             faults.push(Fault::new(
                 "store.scrub.interval",

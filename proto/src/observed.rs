@@ -51,6 +51,7 @@ impl Traffic {
             seed_bytes: with(self.seed_bytes, other.seed_bytes),
             node_bytes: with(self.node_bytes, other.node_bytes),
             uploaded_bytes: with(self.uploaded_bytes, other.uploaded_bytes),
+            cross_zone_bytes: with(self.cross_zone_bytes, other.cross_zone_bytes),
         }
     }
 

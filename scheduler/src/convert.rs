@@ -8,6 +8,7 @@ use d7y_scheduler_core::{Assignment, Event, Grievance, HoldState, IndexState, Le
 use d7y_types::{AddressError, Expenses, OriginBudget, PeerId, PeerIdError, Role, Sha256Digest, advertised};
 
 use crate::grant::Grant;
+use crate::topology;
 
 /// A message that breaks the contract.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +74,7 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
             let grievance = grievance(complaint.kind());
             Event::Complained { peer, task, address: complaint.address, grievance }
         }
+        Some(Message::RoundTrips(said)) => topology::measured(peer, said),
         Some(Message::LeaseOffer(offer)) => {
             Event::LeaseOffered { peer, task: digest("LeaseOffer.task", &offer.task)?, drips: offer.drips }
         }
@@ -155,6 +157,7 @@ pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {
         ingest_yourself,
         fallback,
         former_ingester: assignment.former.as_deref().map(parent),
+        zoning: assignment.zoning.as_ref().map(topology::zoning),
     }))
 }
 

@@ -212,6 +212,7 @@ impl Hub {
         let grants = state.budgets.tick(self.started.elapsed());
         state.tell_budget_grants(grants);
         self.metrics.show(&state.core.stats());
+        self.metrics.show_zones(state.core.zones());
         self.metrics.show_budgets(&state.budgets);
     }
 
@@ -324,6 +325,7 @@ impl Hub {
                 address: info.address.clone(),
                 vitals: observed.vitals.clone(),
                 per_second: Some(observed.per_second),
+                zone: state.core.zone_of(&info.id).unwrap_or_default().to_owned(),
             })
         };
         observe::Census {
@@ -380,6 +382,7 @@ impl Hub {
             let (to, message) = match action {
                 Action::Assign { to, assignment } => (to, Outgoing::Assignment(assignment)),
                 Action::SendTrace { to, image, body } => (to, Outgoing::Trace { image, body }),
+                Action::Measure { to, targets } => (to, Outgoing::Measure(targets)),
                 Action::Quarantined { peer, reporters: [first, second], lasts } => {
                     let seconds = lasts.as_secs();
                     tracing::warn!(%peer, %first, %second, seconds, "quarantined a peer because two peers reported corrupt data from it; check its disk and who controls the host");
@@ -387,7 +390,6 @@ impl Hub {
                     state.tell_quarantine(&peer, [&first, &second]);
                     continue;
                 }
-                Action::Measure { .. } => continue,
                 Action::Refuse { to, reason } => {
                     state.refuse(&to, reason);
                     self.metrics.refusals.inc();

@@ -27,6 +27,7 @@ mod preheats;
 mod program;
 mod session;
 mod status;
+mod topology;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,9 +1,11 @@
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use d7y_chassis::metrics::{Described, Labels, Registry, registry};
 use d7y_chassis::spans::SpanCounts;
 use d7y_identity::Identity;
-use d7y_scheduler_core::{Budgets, Stats};
+use d7y_scheduler_core::{Budgets, Stats, ZoneSummary};
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -36,6 +38,19 @@ impl Labels for HostLabel {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ZoneLabel {
+    zone: String,
+}
+
+impl Labels for ZoneLabel {
+    const ARE_ALL: bool = false;
+
+    fn sets() -> Vec<Self> {
+        vec![Self { zone: "zone-a".to_owned() }]
+    }
+}
+
 impl Labels for RoleLabel {
     fn sets() -> Vec<Self> {
         ["node", "seed"].map(|role| Self { role }).into()
@@ -51,6 +66,8 @@ impl Labels for ReasonLabel {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Metrics {
     peers: Family<RoleLabel, Gauge>,
+    zone_peers: Family<ZoneLabel, Gauge>,
+    shown_zones: Arc<Mutex<Vec<ZoneSummary>>>,
     quarantined_peers: Gauge,
     pub quarantines: Counter,
     tasks: Gauge,
@@ -71,6 +88,7 @@ impl Metrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
         registry.register_family("peers", "Connected peers", &metrics.peers);
+        registry.register_family("zone_peers", "Connected peers by configured or measured zone", &metrics.zone_peers);
         registry.register(
             "quarantined_peers",
             "Connected peers that are in quarantine",
@@ -125,6 +143,21 @@ impl Metrics {
         self.decisions.inner().store(stats.decisions, Ordering::Relaxed);
     }
 
+    pub fn show_zones(&self, zones: Vec<ZoneSummary>) {
+        let mut shown = self.shown_zones.lock();
+        if *shown == zones {
+            return;
+        }
+        let label = |zone: &ZoneSummary| ZoneLabel { zone: zone.name.to_string() };
+        for gone in shown.iter().filter(|old| zones.iter().all(|zone| zone.name != old.name)) {
+            self.zone_peers.remove(&label(gone));
+        }
+        for zone in &zones {
+            self.zone_peers.get_or_create(&label(zone)).set(zone.peers.try_into().unwrap_or(i64::MAX));
+        }
+        *shown = zones;
+    }
+
     pub fn show_budgets(&self, budgets: &Budgets) {
         for (budget, used) in budgets.all() {
             let host = HostLabel { host: budget.host.clone() };
@@ -148,6 +181,7 @@ impl Metrics {
             | Outgoing::State(_)
             | Outgoing::Quarantined { .. }
             | Outgoing::Inspect
+            | Outgoing::Measure(_)
             | Outgoing::Budgets(_)
             | Outgoing::BudgetGrant { .. }
             | Outgoing::Holders(_)

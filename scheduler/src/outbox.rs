@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_proto::scheduler::{Preheat, SchedulerMessage, SchedulerState, TaskHolders, Welcome};
-use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER};
+use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER, PeerInfo};
 use d7y_types::{Expenses, OriginBudget, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -34,6 +34,7 @@ pub(crate) enum Outgoing {
     EndPreheat { job: String },
     Holders(Arc<TaskHolders>),
     Inspect,
+    Measure(Vec<Arc<PeerInfo>>),
     Budgets(Arc<[OriginBudget]>),
     BudgetGrant { host: String, total: Expenses },
 }
@@ -50,6 +51,7 @@ enum Key {
     Job(String),
     Holders(Vec<u8>),
     Inspect,
+    Measure,
     Budgets,
     Host(String),
 }
@@ -83,6 +85,7 @@ impl Outgoing {
             Self::State(_) => Key::State,
             Self::Quarantined { address } => Key::Quarantined(address.clone()),
             Self::Inspect => Key::Inspect,
+            Self::Measure(_) => Key::Measure,
             Self::Budgets(_) => Key::Budgets,
             Self::BudgetGrant { host, .. } => Key::Host(host.clone()),
             Self::Holders(told) => {
@@ -108,6 +111,7 @@ impl Outgoing {
             Self::Trace { image, body } => convert::trace(image, body),
             Self::Grant(grant) => convert::grant(grant),
             Self::Inspect => convert::inspect(),
+            Self::Measure(targets) => crate::topology::measure(targets),
             Self::Budgets(budgets) => convert::budgets(budgets),
             Self::BudgetGrant { host, total } => convert::budget_grant(host, *total),
             Self::Holders(holders) => convert::holders(holders),

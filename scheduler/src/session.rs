@@ -146,6 +146,7 @@ impl Sessions {
             return Err(SessionEnd::NoAnnounce(ANNOUNCE_TIMEOUT));
         };
         let (version, incarnation) = (announce.version.clone(), announce.incarnation.clone());
+        let location = announce.location.clone();
         let info = convert::announce(announce, &arrival.caller)?;
         let component = match info.role {
             Role::Node => Component::Peer,
@@ -163,6 +164,9 @@ impl Sessions {
         // It has opened nothing yet: nothing was queued before this.
         let name = self.name.get().cloned().unwrap_or_default();
         arrival.outbox.push(Outgoing::Welcome(Welcome { heartbeat_interval_ms, name }));
+        if let Some(location) = location {
+            self.hub.apply(&member, crate::topology::located(id.clone(), location));
+        }
         tracing::info!(peer = %id, ?role, address, version, incarnation, "joined");
         Ok(member)
     }

@@ -74,7 +74,7 @@ impl Peer {
     }
 
     /// Waits until so much of a file is here.
-    async fn get_part(&self, wanted: &GetFile, bytes: u64) -> GetFile {
+    pub async fn get_part(&self, wanted: &GetFile, bytes: u64) -> GetFile {
         let (mut wanted, deadline) = (wanted.clone(), Instant::now() + SOON);
         loop {
             let (progress, whole) = self.client.get_file(wanted.clone(), WAIT / 4, SOON).await.unwrap();

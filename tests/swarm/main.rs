@@ -35,6 +35,7 @@ mod tickets;
 mod traced;
 mod uncompressed;
 mod upgrade;
+mod zones;
 
 use std::time::{Duration, Instant};
 

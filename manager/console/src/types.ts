@@ -1,6 +1,13 @@
 // The manager's answers, as far as the console reads them: docs/reference/api.md.
 
-export type Traffic = { origin_bytes: number; seed_bytes: number; node_bytes: number; uploaded_bytes: number };
+export type Traffic = {
+  origin_bytes: number;
+  seed_bytes: number;
+  node_bytes: number;
+  uploaded_bytes: number;
+  cross_zone_bytes: number;
+};
+export type Zone = { name: string; peers: number; traffic: Traffic; per_second: Traffic };
 export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic; cold_starts: number[] };
 export type Sample = [unixMs: number, origin: number, seed: number, node: number];
 export type Trouble =
@@ -20,6 +27,7 @@ export type LiveCluster = {
   schedulers: { name: string; address: string; version: string }[];
   seeds: Sum;
   nodes: Sum;
+  zones: Zone[];
   offline: number;
   problems: Problem[];
   problem_count: number;
@@ -57,6 +65,7 @@ export type Peer = {
   name: string;
   is_seed: boolean;
   address: string;
+  zone: string;
   per_second: Traffic;
   problems: Problem[];
   vitals: {

@@ -27,6 +27,7 @@ use super::tenure::{HolderReports, PeerTenure};
 use crate::manager::App;
 use crate::preheat::{Keyring, Reader};
 use crate::survey::{self, Cluster, PeerOrder, PeerPlace, Problem, Sample, Sum, Trouble, problems_of};
+use crate::zones::Zone;
 
 /// Of one cluster, in the overview.
 const MAX_PROBLEMS: usize = 20;
@@ -51,6 +52,8 @@ struct LiveCluster {
     schedulers: Vec<LiveMember>,
     seeds: Sum,
     nodes: Sum,
+    /// The 64 zones with the most peers.
+    zones: Vec<Zone>,
     /// Known nodes and seeds that are connected to no scheduler. `/api/v1/peers/offline` lists them.
     offline: usize,
     /// The 20 most severe problems.
@@ -198,6 +201,7 @@ impl Overview {
             LiveCluster {
                 id: row.id,
                 name: row.name.clone(),
+                zones: seen.zones.clone(),
                 schedulers: seen.schedulers.iter().map(LiveMember::from).collect(),
                 seeds: seen.seeds,
                 nodes: seen.nodes,

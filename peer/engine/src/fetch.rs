@@ -145,6 +145,7 @@ impl FetchLoop {
                 self.inquirers.entry(task).or_default().push(reply);
                 self.tell(task, TaskEvent::Inquire);
             }
+            Command::Zone { task, reply } => drop(reply.send(self.core.zone(task))),
             Command::Add(layer, interest) => self.add(&layer, interest),
             Command::Ensure { layer, wanted, reply } => self.ensure(&layer, wanted, reply),
             Command::Prefetch(chunks) => {

@@ -119,7 +119,7 @@ impl Upstream {
         let relay = self.relay(content);
         // What has come of a file is of use before the rest.
         let index_only = relay.is_none() && !content.is_verbatim();
-        let open = Open { from, grant, relay, index_only, ..Open::new(content) };
+        let open = Open { from, grant, relay, index_only, ..self.open_in_zone(content).await };
         let connected =
             OpenStream::connect_with(&*parent.address, &self.identity, &open, key, CONNECT_TIMEOUT).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
@@ -167,6 +167,11 @@ impl Upstream {
             self.note_free(&ready, sealed).await;
         }
         Ok(ready)
+    }
+
+    async fn open_in_zone(&self, content: &Content) -> Open {
+        let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
+        Open { zone, ..Open::new(content) }
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
@@ -224,6 +229,7 @@ impl Upstream {
                         return Err(staged.flush().await.err().unwrap_or(refusal).into());
                     }
                 }
+                Opened::OtherZone => staged.is_from_other_zone = true,
                 Opened::Working => {
                     self.tell(*task, Headway::Sign(Sign::Working)).await;
                     reporter.working();
@@ -306,7 +312,7 @@ impl Upstream {
         enough: &CancellationToken,
     ) {
         let Some(Ok(relay)) = enough.run_until_cancelled(named).await else { return };
-        let open = Open::new(staged.staging.reference());
+        let open = self.open_in_zone(staged.staging.reference()).await;
         let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, CONNECT_TIMEOUT);
         let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
         enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged)).await;
@@ -331,6 +337,7 @@ impl Upstream {
                     self.rates.download.pay(wire_bytes).await;
                     staged.push(number, &record, frame, wire_bytes).ok()?;
                 }
+                Opened::OtherZone => staged.is_from_other_zone = true,
                 Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
                     break;
                 }

@@ -90,6 +90,7 @@ pub struct Metrics {
     pub received_bytes: Family<BySource, Counter>,
     pub received_chunks: Family<BySource, Counter>,
     pub uploaded_bytes: Counter,
+    pub cross_zone_bytes: Counter,
     pub rejected_chunks: Family<BySource, Counter>,
     pub hedged_chunks: Counter,
     pub hedged_downloads: Counter,
@@ -138,6 +139,7 @@ impl Metrics {
             &m.received_chunks,
         );
         registry.register("uploaded_bytes", "Chunk bytes sent to other peers", m.uploaded_bytes.clone());
+        registry.register("cross_zone_bytes", "Chunk bytes received from peers in other zones", m.cross_zone_bytes.clone());
         registry.register(
             "refused_tickets",
             "Requests from other peers for a private layer that were refused because the ticket was wrong or missing",

@@ -7,7 +7,7 @@ use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, LAYER_REPLIES, 
 use d7y_peer_core::{Headway, Order, Parent, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode};
+use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -40,6 +40,9 @@ impl Engine {
                 Order::Read { is_inherited: true, .. } => self.inherit(content),
                 _ => None,
             };
+            if matches!(order, Order::Read { .. }) {
+                reporter.reads_in(self.fetcher.zone(content.task()).await);
+            }
             let headway = match order {
                 Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
                     Ok(ready) => return Ok(ready),
@@ -83,6 +86,11 @@ impl Engine {
             }
             order = next_order(&mut orders, reporter).await;
         }
+    }
+
+    /// This peer's zone according to the task's scheduler, if the cluster has several zones.
+    pub async fn zone(&self, task: TaskId) -> Option<Arc<str>> {
+        self.fetcher.zone(task).await
     }
 
     /// True when the client that wants this content pulls it from the registry itself if this peer fails.

@@ -153,6 +153,11 @@ impl Reporter {
         });
     }
 
+    /// Notes that this peer reads the origin, so that it lines its followers up by zone.
+    pub fn reads_in(&self, zone: Option<Arc<str>>) {
+        self.progress.borrow().relay.lock().reads_in(zone);
+    }
+
     /// Shows that this very peer is at work, for as long as it is.
     pub async fn while_working<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);

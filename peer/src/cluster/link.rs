@@ -10,11 +10,11 @@ use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::scheduler_message::Message as Heard;
 use d7y_proto::scheduler::{
-    INCARNATION_HEADER, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, SchedulerState, Welcome,
+    INCARNATION_HEADER, Measure, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, SchedulerState, Welcome,
     peer_message,
 };
 use d7y_types::Sha256Digest;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -149,9 +149,10 @@ impl<'a> SchedulerLink<'a> {
         let state = SchedulerState { joining_since_ms: 0, has_single_session_peers: is_old };
         let id = cluster.open_session();
         let scheduler = KnownScheduler { session: id, name: self.entry.clone(), incarnation, state };
-        let session = OpenSession { link: self, id, is_old, send };
+        let session = OpenSession { link: self, id, is_old, send, measure: watch::Sender::default() };
         tokio::select! {
             () = session.say() => Ok(()),
+            () = super::probes::answer(session.measure.subscribe(), &session.send) => Ok(()),
             ended = session.listen(answer.into_inner(), scheduler) => ended,
         }
     }
@@ -170,6 +171,8 @@ struct OpenSession<'a> {
     /// The scheduler is of release 7c55f28.
     is_old: bool,
     send: mpsc::Sender<PeerMessage>,
+    /// The scheduler's latest request for round-trip times.
+    measure: watch::Sender<Measure>,
 }
 
 impl OpenSession<'_> {
@@ -255,6 +258,7 @@ impl OpenSession<'_> {
             Heard::BudgetGrant(grant) => {
                 context.budgets().grant(&grant.host, grant.total.unwrap_or_default().into());
             }
+            Heard::Measure(measure) => drop(self.measure.send_replace(measure)),
             Heard::Holders(holders) => cluster.hear_holders(&holders),
             Heard::Quarantined(liar) => cluster.relay_quarantine(self.id, &liar.address),
             Heard::Inspect(_) => {

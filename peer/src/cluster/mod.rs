@@ -5,6 +5,7 @@ mod context;
 pub mod control;
 mod link;
 mod plan;
+mod probes;
 pub mod gossip;
 pub mod report;
 mod roster;

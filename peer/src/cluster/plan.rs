@@ -1,6 +1,6 @@
 //! The conversion of a scheduler's assignment into the peer core's plan.
 
-use d7y_peer_core::{Lease, Parent, Plan};
+use d7y_peer_core::{Lease, Parent, Plan, Zoning};
 use d7y_proto::scheduler::Assignment;
 
 /// The ingester first: while it reads the layer it is the only one that has anything.
@@ -25,7 +25,19 @@ pub(super) fn plan_of(assignment: Assignment, me: &str) -> Plan {
             plan.ask.push(parent);
         }
     }
+    plan.zoning = assignment.zoning.map(|zoning| Box::new(zoning_of(zoning)));
     plan
+}
+
+fn zoning_of(zoning: d7y_proto::scheduler::Zoning) -> Zoning {
+    let addresses = |addresses: Vec<String>| addresses.into_iter().map(Into::into).collect();
+    Zoning {
+        zone: zoning.zone.into(),
+        near: addresses(zoning.near),
+        importers: addresses(zoning.importers),
+        place: zoning.place,
+        sources: addresses(zoning.sources),
+    }
 }
 
 fn parent_of(named: &d7y_proto::scheduler::Parent) -> Parent {

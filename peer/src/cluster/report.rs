@@ -46,6 +46,7 @@ impl Observed {
                 seed_bytes: from(Source::seed),
                 node_bytes: from(Source::node),
                 uploaded_bytes: metrics.uploaded_bytes.get(),
+                cross_zone_bytes: metrics.cross_zone_bytes.get(),
             }),
             store_bytes: metrics.store_bytes.get(),
             store_limit_bytes: metrics.store_limit_bytes.get(),
@@ -116,7 +117,7 @@ impl Observed {
                 origin_bytes: of.origin_bytes,
                 seed_bytes: of.seed_bytes,
                 node_bytes: of.node_bytes,
-                uploaded_bytes: 0,
+                ..Traffic::default()
             }),
             kept: kept.to_owned(),
             idle_seconds: task.summary().idle.unwrap_or_default().as_secs(),

@@ -73,7 +73,7 @@ impl Provider for Uploads {
                     let answered = plea.answer_once_open(&services, progress, &send);
                     closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
                 }
-                Ok(openings::Open::Following(progress)) => match relay_for(&open, &progress) {
+                Ok(openings::Open::Following(progress)) => match line::join(&services, &open, &progress, &send).await {
                     Some(relay) => Opening::Elsewhere(relay.to_string()),
                     None => Follower::new(&open, asker.peer_id, pass, &send, closing).follow(progress).await,
                 },
@@ -196,16 +196,6 @@ async fn open_within_share(
         services.engine.charge(task, share);
     }
     Ok(opened)
-}
-
-/// The peer to which whoever opens a file is sent.
-fn relay_for(open: &Open, progress: &watch::Receiver<Progress>) -> Option<Arc<str>> {
-    if !open.content.is_verbatim() {
-        return None;
-    }
-    let relay = progress.borrow().relay.clone();
-    let asker = d7y_peer_core::Newcomer { address: open.relay.as_ref()?, has: open.from };
-    relay.lock().of_file(asker, open.content.bytes())
 }
 
 /// A peer that follows an opening here.
@@ -491,6 +481,7 @@ fn region(location: FrameLocation) -> Region {
     Region { file, offset, length, is_compressible }
 }
 
+mod line;
 mod pass;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use d7y_types::{PackId, is_address};
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, PIECES_ONLY, SUPPLIED, TICKETS,
+    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, OTHER_ZONE, PIECES_ONLY, SUPPLIED, TICKETS,
     WireError,
 };
 use crate::compression::Chooser;
@@ -215,6 +215,7 @@ impl OpenAnswers {
                 Ok(Some(Opened::Staged { number: header.number, record, frame }))
             }
             Kind::Working if header.number == SUPPLIED => Ok(Some(Opened::Supplied)),
+            Kind::Working if header.number == OTHER_ZONE => Ok(Some(Opened::OtherZone)),
             Kind::Working => Ok(Some(Opened::Working)),
             Kind::Seal => match payload.first_chunk().filter(|_| payload.len() == SEAL_BYTES) {
                 Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),

@@ -7,7 +7,7 @@ use d7y_types::{FailureCode, Lane};
 use tokio::sync::mpsc;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_MESSAGE_BYTES, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError,
+    Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError,
 };
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
@@ -75,6 +75,7 @@ async fn send(opening: Opening, coding: Coding, lanes: &Lanes, stall: Duration) 
         }
         Opening::Working => say(Kind::Working, 0, &[]).await,
         Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
+        Opening::OtherZone => say(Kind::Working, OTHER_ZONE, &[]).await,
         Opening::Following(peers) => {
             let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
             say(Kind::Following, 0, &peers).await

@@ -19,7 +19,7 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
@@ -34,7 +34,7 @@
 //! | 21 Missing | server | empty: chunk `number` is not here |
 //! | 22 Holding | server | a part of the bits of all chunks that are here; `number` is its first byte; an empty part is the last |
 //! | 23 Have | server | chunks that came since, as runs: first number and count, u32 each; no count is 0, and together they are at most 1024 |
-//! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it |
+//! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it. With `number` 2, only to a client that named its `zone`: the server is in another zone |
 //! | 25 Following | server | JSON array of peer ids, at most 16 KiB: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
 //! | 26 Seal | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
 //! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame, unless `number` is 1: then that peer has the pieces, and the index comes from here. Only to a client that named its `relay` |
@@ -86,6 +86,7 @@ mod lanes;
 mod paced;
 mod provider;
 mod request;
+mod round_trip;
 mod server;
 mod serving;
 mod silence;
@@ -100,6 +101,7 @@ pub use codec::{MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, Purpose, WireError};
 pub use d7y_types::{FailureCode, Lane};
 pub use provider::{Asker, Feed, Feeder, Holding, Opened, Opening, Provider, Region, SEAL_BYTES, UnderWay};
 pub use request::{Grant, Open};
+pub use round_trip::round_trip;
 pub use server::{ServerLimits, Stop, serve};
 pub use serving::Served;
 pub use throttle::{Due, Throttle, Throttles};

@@ -40,6 +40,8 @@ pub enum Opening<F = Region> {
     Working,
     /// The same, and bytes of the task come from its origin.
     Supplied,
+    /// The server is not in the zone that the Open named.
+    OtherZone,
     /// The peer of which the server receives the task, the one of which that peer does, and so on.
     Following(Vec<String>),
     /// The first so many staged pieces are what the origin has, by this signature.

@@ -1,7 +1,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use d7y_types::{Caller, Content, Lane, PackId, Sha256Digest, TableHash};
+use d7y_types::{Caller, Content, Lane, PackId, Sha256Digest, TableHash, is_zone_name};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{Coding, Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
@@ -18,6 +18,8 @@ pub struct Open {
     pub grant: Option<Grant>,
     /// The `host:port` at which the asker passes on what it is sent.
     pub relay: Option<String>,
+    /// The asker's zone, in a cluster that has several.
+    pub zone: Option<String>,
     /// The asker is to be sent no pieces ahead of the index.
     pub index_only: bool,
     /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
@@ -61,6 +63,8 @@ struct Asked<C> {
     grant: Option<Grant>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     relay: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    zone: Option<String>,
     #[serde(default, rename = "indexOnly", skip_serializing_if = "std::ops::Not::not")]
     index_only: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -76,6 +80,7 @@ impl Open {
             from: 0,
             grant: None,
             relay: None,
+            zone: None,
             index_only: false,
             ticket: None,
         }
@@ -92,9 +97,9 @@ impl Open {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let (grant, relay) = (self.grant.clone(), self.relay.clone());
+        let (grant, relay, zone) = (self.grant.clone(), self.relay.clone(), self.zone.clone());
         let asked =
-            Asked { content: &self.content, grant, relay, index_only: self.index_only, ticket: self.ticket };
+            Asked { content: &self.content, grant, relay, zone, index_only: self.index_only, ticket: self.ticket };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
         let header = Header::new(Kind::Open, self.from, self.purpose as u32, payload.len());
         // Uncompressed chunks are staged for followers only while the origin is slower than the builder, so the CPU time is there.
@@ -119,7 +124,7 @@ impl Request {
         match header.kind {
             Kind::Open => {
                 let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay, index_only, ticket } =
+                let Asked { content, grant, relay, zone, index_only, ticket } =
                     asked.map_err(|_| WireError::Protocol("no reference to any content"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose = purpose.ok_or(WireError::Protocol("unknown purpose of an open"))?;
@@ -129,6 +134,7 @@ impl Request {
                     from: stream,
                     grant,
                     relay,
+                    zone: zone.filter(|zone| is_zone_name(zone)),
                     index_only,
                     ticket,
                 })))

@@ -19,6 +19,11 @@ pub enum Role {
     Seed,
 }
 
+/// True for the name of a zone or rack: 1 to 63 of the characters that the value of a Kubernetes label may have.
+pub fn is_zone_name(text: &str) -> bool {
+    (1..=63).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
 impl PeerId {
     /// A DNS name's limit, which host names and pod names obey.
     pub const MAX_LENGTH: usize = 253;

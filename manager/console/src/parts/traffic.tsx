@@ -6,6 +6,7 @@ import { bytes, clock, percent, rate, sum } from "../format";
 import { t } from "../i18n";
 import { ColdStarts } from "./cold-starts";
 import { Dot, Figures, Loaded, Section } from "./layout";
+import { Zones } from "./zones";
 import type { LiveCluster, Sample, Traffic } from "../types";
 
 export const SOURCES = { origin: t("Origins"), seed: t("Seeds"), node: t("Nodes") };
@@ -95,6 +96,7 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
           </Section>
         </Grid.Col>
       </Grid>
+      <Zones clusters={clusters} />
       <ColdStarts clusters={clusters} only={only} />
     </>
   );

@@ -86,6 +86,10 @@ pub(super) enum Command {
         task: TaskId,
         reply: oneshot::Sender<Vec<Parent>>,
     },
+    Zone {
+        task: TaskId,
+        reply: oneshot::Sender<Option<Arc<str>>>,
+    },
     Add(Arc<Layer>, Interest),
     Ensure {
         layer: Arc<Layer>,
@@ -193,6 +197,11 @@ impl Fetcher {
     /// The peers that may have a task, best first. Waits a moment for the scheduler.
     pub async fn holders(&self, task: TaskId) -> Vec<Parent> {
         self.ask(|reply| Command::Inquire { task, reply }).await.unwrap_or_default()
+    }
+
+    /// This peer's zone according to the task's scheduler, if the cluster has several zones.
+    pub async fn zone(&self, task: TaskId) -> Option<Arc<str>> {
+        self.ask(|reply| Command::Zone { task, reply }).await.unwrap_or_default()
     }
 
     /// The task is about to be read; with `background` all of it is fetched.

@@ -97,7 +97,7 @@ impl FetchLoop {
         let source = if from.parent.seed { Source::seed } else { Source::node };
         let (layer, store, metrics) =
             (Arc::clone(&entry.layer), self.context.store.clone(), self.context.metrics.clone());
-        let commands = self.commands.clone();
+        let (commands, is_far) = (self.commands.clone(), self.core.is_far(pack.layer, link));
         self.context.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
             let outcome = pipeline::keep(&store, &layer, number, &chunk, &frame);
             match outcome {
@@ -105,6 +105,7 @@ impl FetchLoop {
                 _ => {
                     metrics.received_chunk(source, wire_bytes);
                     metrics.tally.received(layer.digest(), source, wire_bytes);
+                    metrics.cross_zone_bytes.inc_by(if is_far { wire_bytes } else { 0 });
                 }
             }
             let _ = commands.blocking_send(Command::Settled { from: Some(link), layer, number, outcome });

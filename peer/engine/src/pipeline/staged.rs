@@ -22,6 +22,8 @@ use crate::trust::Trust;
 /// Chunks taken in advance, in order. A full disk ends the taking; what is missing is fetched later.
 pub struct Staged {
     pub staging: Arc<Staging>,
+    /// The sender has said that it is in another zone.
+    pub is_from_other_zone: bool,
     writer: Arc<Writer>,
     workers: Workers,
     /// A piece results in the progress that it shows, and a signature in `None`.
@@ -77,7 +79,8 @@ impl Staged {
         let panicked =
             || Refusal::Broken(OpenFailure::new(FailureCode::Internal, "failed to process a chunk"));
         let (staging, steps) = (writer.staging.clone(), Ordered::new(workers, panicked));
-        Self { staging, writer: Arc::new(writer), workers: workers.clone(), steps, previous: None, next: 0 }
+        let (writer, workers) = (Arc::new(writer), workers.clone());
+Self { staging, is_from_other_zone: false, writer, workers, steps, previous: None, next: 0 }
     }
 
     /// Nothing more is kept.
@@ -129,6 +132,9 @@ impl Staged {
         frame: Bytes,
         wire_bytes: usize,
     ) -> Result<(), Refusal> {
+        if self.is_from_other_zone {
+            self.writer.metrics.cross_zone_bytes.inc_by(wire_bytes as u64);
+        }
         if number > self.next {
             // Its disk has lost one, or another peer left it in the middle of the file.
             return Err(Refusal::Broken(OpenFailure::new(

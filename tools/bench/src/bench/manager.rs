@@ -271,6 +271,7 @@ impl Observation for StandIn {
             seed_bytes: 1 << 30,
             node_bytes: 1 << 32,
             uploaded_bytes: 1 << 32,
+            cross_zone_bytes: 1 << 30,
         });
         let vitals =
             Some(Vitals { version: "0.1.0".into(), traffic, store_bytes: 1 << 33, ..Vitals::default() });
@@ -280,6 +281,7 @@ impl Observation for StandIn {
             is_seed: false,
             vitals: vitals.clone(),
             per_second: traffic,
+            zone: "a".into(),
         };
         Ok(Response::new(Census {
             peers: self.names_and_addresses().map(peer).collect(),

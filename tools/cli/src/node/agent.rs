@@ -144,7 +144,7 @@ impl<'a> Agent<'a> {
         let index_key = self.membership.index_key()?;
         // `d7y-uninstall.service` of an earlier release may delete the key and the staged files until `d7y setup` cancels it.
         let is_key_gone = || key.is_some() && !host::key_file().exists();
-        let (staging, [peer, snapshotter]) = match self.stage().await {
+        let (staging, [peer, snapshotter]) = match self.stage(&node).await {
             Ok(staged) => staged,
             Err(_) if is_key_gone() => bail!("{REMOVED_MEANWHILE}"),
             Err(error) => return Ok(Report::failed(&error)),
@@ -235,8 +235,9 @@ impl<'a> Agent<'a> {
     }
 
     /// Returns the staged programs, and the paths of the peer's and the snapshotter's settings on the host.
-    async fn stage(&self) -> Result<(Staging, [String; 2])> {
-        let mut peer = self.options.peer_config.clone();
+    async fn stage(&self, node: &Value) -> Result<(Staging, [String; 2])> {
+        let mut peer = super::topology::settings_of(node);
+        merge(&mut peer, self.options.peer_config.clone());
         if let Some(path) = &self.options.peer_config_file {
             let text =
                 std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;

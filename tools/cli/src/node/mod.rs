@@ -9,6 +9,7 @@ mod leases;
 mod membership;
 mod mirror;
 mod status;
+mod topology;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
