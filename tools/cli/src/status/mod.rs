@@ -30,7 +30,7 @@ const WATCH_EVERY: Duration = Duration::from_secs(2);
 /// Clears the terminal and starts at its top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
-/// Exit codes: 0 when both daemons answered, 1 otherwise; 0 with --watch.
+/// Exit codes: 0 when the peer and the snapshotter, if this host has one, answered, 1 otherwise; 0 with --watch.
 #[derive(clap::Args, Debug)]
 pub struct NodeArgs {
     #[command(flatten)]
@@ -66,6 +66,8 @@ struct Places {
     peer: SocketAddr,
     /// A seed has none.
     snapshotter: Option<SocketAddr>,
+    /// False on a host that only downloads files or serves the mirror, where the snapshotter's silence is no fault.
+    expects_snapshotter: bool,
     containerd: Option<PathBuf>,
 }
 
@@ -168,7 +170,9 @@ impl CommonArgs {
         if settings.mounts() && snapshotter.is_none() {
             bail!("the snapshotter serves no metrics: set metrics.listen in its configuration");
         }
+        let traces = [&self.snapshotter, &settings.snapshotter.root_directory];
         Ok(Places {
+            expects_snapshotter: traces.iter().any(|path| path.try_exists().unwrap_or(true)),
             peer: http::reachable(peer),
             snapshotter: snapshotter.map(http::reachable),
             containerd: settings.snapshotter.containerd.socket,
@@ -208,7 +212,7 @@ impl Places {
 
 async fn ask<T: DeserializeOwned>(daemon: &str, address: SocketAddr, path: &str) -> Result<T> {
     let answer = http::get(address, path).await.with_context(|| {
-        format!("{daemon} does not answer at http://{address}: systemctl status {daemon}")
+        format!("{daemon} does not answer at http://{address} (check `systemctl status {daemon}`)")
     })?;
     ensure!(answer.status == 200, "{daemon} at http://{address}{path} answers {}", answer.status);
     serde_json::from_str(&answer.body).with_context(|| {

@@ -40,7 +40,10 @@ impl Node {
         let mut faults = Vec::new();
         let mut or_fault = |error: anyhow::Error| faults.push(format!("{error:#}"));
         let peer = places.peer_status().await.map_err(&mut or_fault).ok();
-        let images: Option<Vec<ImageView>> = places.images().await.map_err(&mut or_fault).ok();
+        let images: Option<Vec<ImageView>> = match places.images().await {
+            Err(_) if !places.expects_snapshotter => None,
+            images => images.map_err(&mut or_fault).ok(),
+        };
         let events = [
             ("peer", places.peer_events().await.unwrap_or_default()),
             ("snapshotter", places.snapshotter_events().await.unwrap_or_default()),
@@ -71,8 +74,10 @@ impl Node {
             text.push_str(&head(peer));
         }
         self.faults.iter().for_each(|fault| text.push_str(&format!("not reachable: {fault}\n")));
-        if let Some(images) = &self.images {
-            text.push_str(&format!("\n{}", image_table(images)));
+        match &self.images {
+            Some(images) => text.push_str(&format!("\n{}", image_table(images))),
+            None if self.is_whole() => text.push_str("\nno lazy images: this host has no snapshotter\n"),
+            None => {}
         }
         if let Some(peer) = &self.peer {
             text.push_str(&downloads(peer));

@@ -12,6 +12,8 @@ use d7y_chassis::{DaemonName, Shutdown, Tasks};
 use d7y_snapshotter::images::ImageView;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::program::d7y_with;
+
 /// Far above what some looks take.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// As `d7y status` has it.
@@ -148,6 +150,31 @@ fn a_pipe_gets_one_look_after_the_other() {
     assert!(looks[0].split_once('\n').is_some_and(|(first, _)| first.ends_with('Z')), "{looks:?}");
     kill_process(Pid::from_child(&watching.child), Signal::INT).unwrap();
     assert_eq!(watching.code(), Some(0));
+}
+
+#[test]
+fn a_silent_snapshotter_is_a_fault_only_where_one_is_installed() {
+    let node = Node::new();
+    let peer = node.start_peer();
+    // Bound but not listening, so that it refuses connections and no other test takes the port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = closed.local_addr().unwrap().to_string();
+    let [peer_file, file, root] =
+        ["peer.yaml", "other.yaml", "root"].map(|name| node.path(name).display().to_string());
+    let variables =
+        [("D7Y_SNAPSHOTTER__METRICS__LISTEN", &*address), ("D7Y_SNAPSHOTTER__ROOT_DIRECTORY", &*root)];
+    let check = |code, part: &str| {
+        let ended = d7y_with(&variables, ["status", "--peer", &peer_file, "--snapshotter", &file]);
+        assert!(ended.code == Some(code) && ended.stdout.contains(part), "{ended:?}");
+    };
+    check(0, "this host has no snapshotter");
+    std::fs::write(&file, "{}").unwrap();
+    check(1, "d7y-snapshotter does not answer");
+    std::fs::remove_file(&file).unwrap();
+    std::fs::create_dir(&root).unwrap();
+    check(1, "d7y-snapshotter does not answer");
+    peer.shutdown_background();
 }
 
 #[test]
