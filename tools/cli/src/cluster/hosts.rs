@@ -1,6 +1,7 @@
 //! Join tokens and hosts, for whoever has the cluster's secret.
 
-use std::net::Ipv4Addr;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,7 +14,8 @@ use d7y_proto::manager::{Host, HostList, ListRequest, RevokeRequest, TokenReques
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{MANAGER_PORT, address, read};
+use super::{MANAGER_PORT, address, host_name, read};
+use crate::doctor::secrets::parse;
 use crate::status::table::Table;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -68,9 +70,9 @@ pub fn make_token(args: &TokenArgs) -> Result<ExitCode> {
     let (id, uses, until) = (made.id, made.uses_left, time(made.expires_ms));
     let hosts = if uses == 1 { "host" } else { "hosts" };
     eprintln!(
-        "Token {id} is valid for {uses} {hosts} until {until}, and is shown only once. On each host, run:"
+        "Token {id} is valid for {uses} {hosts} until {until}, and is shown only once. On each host, run this with the token below:"
     );
-    eprintln!("  d7y setup {} --manager THIS-HOST --token TOKEN", made.roles.join(" "));
+    eprintln!("  d7y setup {} --manager {} --token TOKEN", made.roles.join(" "), args.at.public_address()?);
     println!("{}", made.token);
     Ok(ExitCode::SUCCESS)
 }
@@ -103,6 +105,21 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode> {
 }
 
 impl Manager {
+    /// The address at which other hosts reach the manager: `--manager`, the one that `d7y setup` saved, or this host's name.
+    fn public_address(&self) -> Result<String> {
+        let given = address(&self.manager, MANAGER_PORT)?;
+        let saved = ["peer.yaml", "scheduler.yaml"].into_iter().filter_map(|name| {
+            let config = parse(&fs::read_to_string(self.file.with_file_name(name)).ok()?).ok()?;
+            config["manager"]["address"].as_str().map(str::to_owned)
+        });
+        let found = std::iter::once(given.clone()).chain(saved).find(|address| is_remote(address));
+        let found = found.unwrap_or_else(|| {
+            let port = given.rsplit(':').next().unwrap_or_default();
+            format!("{}:{port}", host_name())
+        });
+        Ok(found.strip_suffix(&format!(":{MANAGER_PORT}")).unwrap_or(&found).to_owned())
+    }
+
     fn ask<T>(
         &self,
         call: impl AsyncFnOnce(&mut HostsClient<Channel>) -> Result<Response<T>, Status>,
@@ -133,6 +150,14 @@ impl Manager {
         let answer = runtime.block_on(async { tokio::time::timeout(PATIENCE, asking).await });
         answer.with_context(|| format!("the manager at {manager} does not answer"))?
     }
+}
+
+/// Whether another host could use this `host:port`.
+fn is_remote(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, _)| match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => !ip.is_loopback() && !ip.is_unspecified(),
+        Err(_) => host != "localhost",
+    })
 }
 
 fn tables(HostList { hosts, tokens, now_ms }: &HostList) -> String {
@@ -171,4 +196,26 @@ fn time(ms: u64) -> String {
     // The last second that RFC 3339 can say.
     let since = Duration::from_millis(ms).min(Duration::from_secs(253_402_300_799));
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_printed_address_is_one_that_other_hosts_can_use() {
+        let table = [
+            ("127.0.0.1", "manager: {address: 'first.example:65003'}", "first.example".to_owned()),
+            ("127.0.0.1", "manager: {address: '10.0.0.1:7000'}", "10.0.0.1:7000".to_owned()),
+            ("lb.example", "manager: {address: 'first.example:65003'}", "lb.example".to_owned()),
+            ("127.0.0.1", "manager: {address: 'localhost:65003'}", host_name()),
+            ("[::1]:7000", "not: [valid", format!("{}:7000", host_name())),
+        ];
+        for (given, config, expected) in table {
+            let directory = tempfile::tempdir().unwrap();
+            fs::write(directory.path().join("peer.yaml"), config).unwrap();
+            let manager = Manager { manager: given.into(), file: directory.path().join("cluster.secret") };
+            assert_eq!(manager.public_address().unwrap(), expected, "{given} {config}");
+        }
+    }
 }

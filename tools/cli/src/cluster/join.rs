@@ -57,8 +57,8 @@ pub fn join(manager: &str, token: &str, name: Option<&str>, file: &Path) -> Resu
     // Not by clap, whose errors show the value.
     let token: JoinToken = token.parse().map_err(anyhow::Error::msg)?;
     let manager = address(manager, MANAGER_PORT)?;
-    let own = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = name.unwrap_or(own.trim());
+    let own = super::host_name();
+    let name = name.unwrap_or(&own);
     let pending = file.with_extension("joining");
     let key = pending_key(&pending).with_context(|| format!("cannot write {}", pending.display()))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -77,6 +77,10 @@ pub fn address(given: &str, port: u16) -> Result<String> {
     }
 }
 
+fn host_name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
 fn read(file: &Path) -> Result<Option<ClusterFile>> {
     let parsed =
         || durable::read(file)?.map(|text| Ok(ClusterFile::parse(&String::from_utf8(text)?)?)).transpose();
@@ -95,19 +99,13 @@ fn make(file: &Path) -> Result<ExitCode> {
         Made::Key => eprintln!(
             "{secret} already existed and now includes the seeds' public key. Copy it to the other hosts again."
         ),
-        Made::Secret => eprintln!("Created {secret}."),
+        Made::Secret => eprintln!("Created {secret} and the seeds' signing key {index}. Back up both."),
     }
-    eprintln!(
-        "If this host runs the manager, keep the secret here. Other hosts join with a token from `d7y cluster join-token`."
+    println!(
+        "scp -p {secret} HOST:{secret}  # to add a host; with a manager, use d7y cluster join-token instead"
     );
-    eprintln!("Without a manager, copy the secret to every other host, readable only by root:");
-    println!("scp -p {secret} HOST:{secret}");
     if key.exists() {
-        eprintln!(
-            "{index} is the key with which seeds sign layer indexes. Back it up, and copy it only to the seeds."
-        );
-        eprintln!("If this host is not a seed, delete it here afterwards. To copy it:");
-        println!("scp -p {index} SEED:{index}");
+        println!("scp -p {index} SEED:{index}  # to add a seed; no other host should keep this key");
         if key != d7y_peer::Config::default().index_trust.signing_key_file {
             eprintln!("In a seed's peer.yaml: indexTrust: {{signingKeyFile: {index}}}");
         }

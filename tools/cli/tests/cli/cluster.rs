@@ -110,6 +110,9 @@ fn file_names(directory: &str) -> Vec<String> {
 fn init_marks_the_host_as_secured() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path().to_str().unwrap();
-    assert_eq!(d7y(["cluster", "init", "--file", &format!("{directory}/cluster.secret")]).code, Some(0));
+    let ended = d7y(["cluster", "init", "--file", &format!("{directory}/cluster.secret")]);
+    assert_eq!(ended.code, Some(0));
+    assert!(ended.stderr.starts_with("Created ") && ended.stderr.lines().count() == 2, "{ended:?}");
+    assert_eq!(ended.stdout.lines().map(|line| &line[..7]).collect::<Vec<_>>(), ["scp -p "; 2]);
     assert_eq!(file_names(directory), ["cluster.secret", "cluster.secured", "index.key"]);
 }
