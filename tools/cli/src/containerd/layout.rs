@@ -3,6 +3,7 @@
 //! Everything is read below a root directory, which is `/` except in tests.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -255,18 +256,23 @@ impl Host<'_> {
         enabled.or(installed).copied()
     }
 
-    /// The command line of the service `name`. Processes in containers, such as kind's nodes, do not count.
+    /// The command line of the service `name`. Processes in containers, such as kind's nodes, and those of other users do not count.
     fn process(&self, name: &str) -> Option<Vec<String>> {
+        let read = |process: &Path, file| fs::read_to_string(process.join(file)).unwrap_or_default();
         let namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
-        let own = namespace(&self.at("proc/1"));
-        let process =
-            fs::read_dir(self.at("proc")).ok()?.flatten().map(|entry| entry.path()).find(|process| {
-                let read = |file| fs::read_to_string(process.join(file)).unwrap_or_default();
-                // Docker may run a containerd of its own.
-                read("comm").trim_end() == name
-                    && namespace(process) == own
-                    && !read("cgroup").contains("/docker.service")
-            })?;
+        let owner = |process: &Path| fs::metadata(process).ok().map(|meta| meta.uid());
+        let init = self.at("proc/1");
+        let processes = fs::read_dir(self.at("proc")).ok()?.flatten().map(|entry| entry.path());
+        // Docker may run a containerd of its own.
+        let candidates = processes.filter(|process| {
+            read(process, "comm").trim_end() == name
+                && namespace(process) == namespace(&init)
+                && owner(&init).is_none_or(|root| owner(process) == Some(root))
+                && !read(process, "cgroup").contains("/docker.service")
+        });
+        // So may other services, such as BuildKit.
+        let unit = format!("/{name}.service");
+        let process = candidates.min_by_key(|process| !read(process, "cgroup").contains(&unit))?;
         let line = fs::read_to_string(process.join("cmdline")).ok()?;
         Some(line.split_terminator('\0').map(str::to_owned).collect())
     }

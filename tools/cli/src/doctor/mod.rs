@@ -34,7 +34,7 @@ use check::{Check, Mend, State};
 use machine::{Machine, ThisMachine};
 use settings::Settings;
 
-use crate::containerd::{Layout, UserNamespaces};
+use crate::containerd::{Layout, Record, UserNamespaces};
 use crate::output::{Form, Output};
 
 /// The snapshotter's configuration file.
@@ -109,7 +109,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let has_default_paths = args.containerd == Path::new(crate::containerd::DEFAULT_PROGRAM)
         && args.containerd_config == Path::new(crate::containerd::DEFAULT_CONFIG);
-    let layout = has_default_paths.then(|| Layout::detect(Path::new("/")).ok()).flatten();
+    let layout = has_default_paths.then(|| Record::layout_in_use(Path::new("/"))).flatten();
     let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout));
     let report = Report::new(runtime.block_on(examine(&args, &ThisMachine)));
     let form = if args.output == Output::Json { Form::Json } else { Form::Text };

@@ -119,6 +119,21 @@ fn running_processes_name_their_own_files() {
 }
 
 #[test]
+fn the_service_wins_over_another_containerd_process() {
+    for (service, other) in [(7, 8), (8, 7)] {
+        let root = tree(&[SERVICES]);
+        for (pid, unit) in [(service, "containerd"), (other, "builder")] {
+            let process = root.path().join(format!("proc/{pid}"));
+            fs::create_dir_all(&process).unwrap();
+            fs::write(process.join("comm"), "containerd\n").unwrap();
+            fs::write(process.join("cmdline"), format!("containerd\0--config=/{unit}.toml\0")).unwrap();
+            fs::write(process.join("cgroup"), format!("0::/system.slice/{unit}.service\n")).unwrap();
+        }
+        assert_eq!(Layout::detect(root.path()).unwrap().config, root.path().join("containerd.toml"));
+    }
+}
+
+#[test]
 fn unknown_hosts_get_a_reason() {
     let crio: Files =
         &[("var/lib/kubelet/config.yaml", "containerRuntimeEndpoint: unix:///run/crio/crio.sock\n")];

@@ -43,6 +43,19 @@ pub const ROWS: &[Row] = &[
         broken: |node, _| with_key(node, 0o644),
         bad: &[("config.secrets", Warning, "chmod 600 DIR/peer.yaml")],
     },
+    Row {
+        what: "every user can read a password in manager.yaml",
+        broken: |node, _| {
+            with_key(node, 0o600);
+            fs::write(node.at("manager.yaml"), "ldap: {bindPassword: hunter2}").unwrap();
+            fs::set_permissions(node.at("manager.yaml"), Permissions::from_mode(0o644)).unwrap();
+        },
+        bad: &[(
+            "config.secrets",
+            Warning,
+            "systemctl edit d7y-manager  # add LoadCredential=, as in docs/how-to/manager.md#keep-secrets-private",
+        )],
+    },
     Row { what: "only root can read a signing key", broken: |node, _| with_key(node, 0o600), bad: &[] },
     Row {
         what: "every user can read a secret that is given by fromFile",
