@@ -30,6 +30,11 @@ impl Snapshotter {
             Ok(None) | Err(_) => return Ok(stack.mounts()),
         };
         let snapshotter = Arc::clone(self);
-        blocking(move || Ok(snapshotter.guests.mounts(container, &row, stack, is_served)?)).await
+        let mounts =
+            blocking(move || Ok(snapshotter.guests.mounts(container, &row, stack, is_served)?)).await?;
+        if let Some(rootfs) = self.guests.rootfs(chain[0].id) {
+            self.starts.attached(&chain[0].name, rootfs);
+        }
+        Ok(mounts)
     }
 }

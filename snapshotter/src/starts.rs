@@ -15,6 +15,7 @@ use d7y_proto::observe::Vitals;
 use d7y_types::{ByteRange, RequestId, Sha256Digest};
 use parking_lot::Mutex;
 
+use crate::config::Rootfs;
 use crate::layers::Backing;
 
 /// Images whose pulls are remembered.
@@ -67,6 +68,8 @@ pub struct Start {
     pub reads: Reads,
     /// The time of the pull, for a cold start: the first one that was mounted after it. Set when the start is noted.
     pub pulled_in: Option<Duration>,
+    /// The form of its root file system, if it runs in a virtual machine.
+    pub rootfs: Option<Rootfs>,
 }
 
 #[derive(Debug, Clone)]
@@ -177,6 +180,13 @@ impl Starts {
         self.open.store(starts.len(), Ordering::Release);
     }
 
+    /// Notes the form that a container in a virtual machine was given. It is decided after the start has been noted.
+    pub fn attached(&self, container: &str, rootfs: Rootfs) {
+        if let Some(start) = self.starts.lock().iter_mut().rfind(|start| start.container == container) {
+            start.rootfs = Some(rootfs);
+        }
+    }
+
     /// Notes a read that had to wait, with every container that may have asked for it.
     pub fn waited(&self, wait: &Wait) {
         if self.open.load(Ordering::Acquire) == 0 {
@@ -283,6 +293,7 @@ mod tests {
             steps: Vec::new(),
             reads: Reads::default(),
             pulled_in: None,
+            rootfs: None,
         }
     }
 

@@ -37,6 +37,9 @@ pub struct StartView {
     pub unix_ms: u64,
     pub steps: Vec<StepView>,
     pub reads: ReadsView,
+    /// For a container in a virtual machine: `share`, `disk` or `layerDisk`. It is `share` after a fallback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rootfs: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -124,6 +127,7 @@ impl Snapshotter {
             steps,
             reads,
             pulled_in: None,
+            rootfs: None,
         });
     }
 
@@ -225,6 +229,7 @@ fn start_view(start: Start, pull: Option<Pull>, names: &Names) -> StartView {
         unix_ms: start.at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_millis() as u64),
         steps: steps.map(|step| step_view(step, zero)).collect(),
         reads: reads_view(&start.reads, zero, names),
+        rootfs: start.rootfs.map(|rootfs| rootfs.to_string()),
         container: start.container,
         image: start.reference,
         manifest: start.manifest.to_string(),

@@ -91,6 +91,11 @@ impl Guests {
         }
     }
 
+    /// The form that a snapshot's container has been given.
+    pub fn rootfs(&self, id: SnapshotId) -> Option<Rootfs> {
+        self.attached.lock().get(&id).map(|guest| guest.rootfs)
+    }
+
     /// Refuses a snapshot whose changes the host cannot see.
     pub fn check_commit(&self, id: SnapshotId) -> Result<(), VmError> {
         self.disk_form(id).map_or(Ok(()), |_| Err(VmError::Commit))
@@ -123,8 +128,7 @@ impl Guests {
 
     /// The disk form that a snapshot has been started with. The writable disk shows it after a reboot too.
     fn disk_form(&self, id: SnapshotId) -> Option<Rootfs> {
-        let recorded = self.attached.lock().get(&id).map(|guest| guest.rootfs);
-        let recorded = recorded.filter(|rootfs| *rootfs != Rootfs::Share);
+        let recorded = self.rootfs(id).filter(|rootfs| *rootfs != Rootfs::Share);
         recorded.or_else(|| self.place.writable_disk(id).exists().then_some(Rootfs::Disk))
     }
 

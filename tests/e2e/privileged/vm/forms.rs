@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
 use d7y_bench::rig::client::{Api, CRI_NAMESPACE, Cri, PAUSE, Started};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, run};
+use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare::{self, Tree};
 use d7y_bench::rig::image::Content;
 use d7y_bench::rig::lab::Lab;
@@ -71,6 +71,20 @@ fn ctr_gets_each_form_on_containerd_2() -> Result<()> {
     on_containerd_2(by_ctr)
 }
 
+fn why_names_each_form(lab: &Lab, node: &D7yNode) -> Result<()> {
+    let port = node.snapshotter.address().port();
+    for (id, form) in
+        [("host", None), ("share", Some("share")), ("disk", Some("disk")), ("layer", Some("layerDisk"))]
+    {
+        let mut why = node.node.host.command(lab.places.daemon("d7y")?);
+        why.args(["why", id, "--snapshotter", &format!("127.0.0.1:{port}"), "--containerd", "/nonexistent"]);
+        let text = output(&mut why)?;
+        let shown = text.split_once("`rootfs: ").and_then(|(_, rest)| rest.split('`').next());
+        ensure!(shown == form, "{id}: {text}");
+    }
+    Ok(())
+}
+
 fn by_ctr(lab: &Lab, containerd: Containerd) -> Result<()> {
     let (image, cluster) = (everything(lab, "all")?, Cluster::start(lab, UNLIMITED)?);
     let (wanted, expected) = (push(&cluster, &image)?, compare::unpacked(lab, &image)?);
@@ -79,6 +93,7 @@ fn by_ctr(lab: &Lab, containerd: Containerd) -> Result<()> {
     let containers = [("host", RUNC), ("share", SHARE), ("disk", DISK), ("layer", LAYER_DISK)];
     let given = containers.iter().map(|(id, runtime)| snapshots.create(&wanted, runtime, id));
     let given = given.collect::<Result<Vec<_>>>()?;
+    why_names_each_form(lab, &node)?;
     is_host_form(&given[0])?;
     let (root, (disk, _), mounted) =
         (shared_root(&given[1])?, disk_files(&given[2])?, mounted_disk(&given[3])?);

@@ -17,10 +17,21 @@ pub fn text(start: &StartView, title: &str, all: &[StartView], now: SystemTime) 
     let ago = humantime::format_duration(Duration::from_secs(ago.as_secs()));
     let verdict = verdict(steps, &start.reads, zero);
     format!(
-        "{verdict}\n{title}, {ago} ago\n\n{}\n{}\n{LIMIT}\n",
+        "{verdict}\n{title}, {ago} ago\n{}\n{}\n{}\n{LIMIT}\n",
+        start.rootfs.as_deref().map(virtual_machine).unwrap_or_default(),
         step_table(steps, zero),
         reads(&start.reads, zero)
     )
+}
+
+fn virtual_machine(rootfs: &str) -> String {
+    let meaning = match rootfs {
+        "share" => " (the host's files, by virtio-fs)",
+        "disk" => " (a lazy disk; writes go to a disk of the container's own, if it has one)",
+        "layerDisk" => " (a lazy disk; writes go to the guest's memory)",
+        _ => "",
+    };
+    format!("Runs in a virtual machine with `rootfs: {rootfs}`{meaning}.\n")
 }
 
 /// The snapshotter lists a pull's steps with every container that starts within a minute of it. Only the first one waited for them.
@@ -151,6 +162,14 @@ mod tests {
             },
         });
         serde_json::from_value(view).unwrap()
+    }
+
+    #[test]
+    fn a_virtual_machine_shows_its_form() {
+        let start = StartView { rootfs: Some("share".into()), ..start("default/6/kata", 1000, 2000.0) };
+        let text = text(&start, "kata (app)", &[], UNIX_EPOCH);
+        let expected = "Runs in a virtual machine with `rootfs: share` (the host's files, by virtio-fs).";
+        assert_eq!(text.lines().nth(2), Some(expected), "{text}");
     }
 
     #[test]
