@@ -163,7 +163,9 @@ impl Call {
                     let value = if field.name == "id" { self.id(api, first).await? } else { encoded(first) };
                     path = path.replace(&format!("{{{}}}", field.name), &value);
                 }
-                (Part::Query, _) => query.push(format!("{}={}", field.name, encoded(first))),
+                (Part::Query, _) => {
+                    query.push(format!("{}={}", field.name, encoded(show::in_api(field.name, first))))
+                }
                 (Part::Body, Some(body)) => body[field.name] = field.value(matches)?,
                 (Part::Body, None) => {}
             }

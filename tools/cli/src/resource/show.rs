@@ -8,6 +8,17 @@ use serde_json::Value;
 use crate::output::Form;
 use crate::status::table::aligned;
 
+/// The API keeps Dragonfly's names for the types of peers. Tables show the manual's.
+const PEER_TYPES: [(&str, &str); 2] = [("super", "seed"), ("normal", "node")];
+
+/// The API's name for a filter's value, so that a value from a table works as a filter.
+pub fn in_api<'a>(column: &str, given: &'a str) -> &'a str {
+    PEER_TYPES
+        .iter()
+        .find(|(_, shown)| column == "type" && *shown == given)
+        .map_or(given, |(in_api, _)| in_api)
+}
+
 /// Nothing for an empty answer.
 pub fn print(answer: &Value, form: Form, columns: &[&str]) -> Result<ExitCode> {
     match (form, answer) {
@@ -24,17 +35,38 @@ pub fn print(answer: &Value, form: Form, columns: &[&str]) -> Result<ExitCode> {
 fn table(rows: &[Value], columns: &[&str]) -> String {
     let is_plain = |name: &&str| rows.iter().all(|row| !row[*name].is_object() && !row[*name].is_array());
     let columns: Vec<_> = columns.iter().copied().filter(is_plain).collect();
-    let head = columns.iter().map(|name| name.to_uppercase()).collect();
-    let rows = rows.iter().map(|row| columns.iter().map(|name| cell(&row[*name])).collect());
+    let head =
+        columns.iter().map(|name| if *name == "bio" { "description" } else { name }.to_uppercase()).collect();
+    let rows = rows.iter().map(|row| columns.iter().map(|name| cell(name, &row[*name])).collect());
     aligned(&std::iter::once(head).chain(rows).collect::<Vec<Vec<_>>>(), columns.len())
 }
 
-/// Texts are strangers', and a terminal obeys control characters.
-fn cell(value: &Value) -> String {
+/// Control characters are removed, because other users wrote these texts and a terminal would obey them.
+fn cell(column: &str, value: &Value) -> String {
+    if let Some((_, shown)) = PEER_TYPES.iter().find(|(in_api, _)| column == "type" && value == in_api) {
+        return (*shown).to_owned();
+    }
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) if text.is_empty() => "-".to_owned(),
         Value::String(text) => text.replace(char::is_control, " "),
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn tables_use_the_manuals_terms() {
+        let rows = [json!({"type": "super", "bio": "normal"}), json!({"type": "normal", "bio": ""})];
+        let text = table(&rows, &["type", "bio"]);
+        let words: Vec<_> = text.split_whitespace().collect();
+        assert_eq!(words, ["TYPE", "DESCRIPTION", "seed", "normal", "node", "-"]);
+        let filters = [in_api("type", "seed"), in_api("type", "super"), in_api("name", "seed")];
+        assert_eq!(filters, ["super", "super", "seed"]);
     }
 }

@@ -92,7 +92,14 @@ fn step_table(steps: &[StepView], zero: f64) -> String {
     shown.sort_by(|a, b| a.at_ms.total_cmp(&b.at_ms));
     let row = |step: &StepView| {
         let layer = step.layer.as_deref().map(short).unwrap_or_default();
-        [duration(step.at_ms - zero), duration(step.took_ms), step.what.clone(), layer, step.detail.clone()]
+        let detail = match (step.what.as_str(), step.detail.as_str()) {
+            ("resolve", "") => "finding the image in containerd",
+            ("index", "") => "waiting for the layer's file list",
+            ("mount", "served") => "data is fetched on demand",
+            ("mount", "direct") => "all data is on this node",
+            (_, detail) => detail,
+        };
+        [duration(step.at_ms - zero), duration(step.took_ms), step.what.clone(), layer, detail.to_owned()]
     };
     table(["AT", "TOOK", "STEP", "LAYER", "DETAIL"], shown.into_iter().map(row))
 }
@@ -150,7 +157,7 @@ mod tests {
                 {"what": "resolve", "atMs": 0.0, "tookMs": 12.0},
                 {"what": "index", "layer": layer, "atMs": 12.0, "tookMs": 1968.0},
                 {"what": "index", "layer": layer, "atMs": mounted_at, "tookMs": 0.0},
-                {"what": "mount", "layer": layer, "atMs": mounted_at, "tookMs": 20.0},
+                {"what": "mount", "layer": layer, "atMs": mounted_at, "tookMs": 20.0, "detail": "served"},
             ],
             "reads": {
                 "missed": 3, "failed": 0, "waitedMs": 300.0, "firstAtMs": 7000.0, "lastAtMs": 7900.0,
@@ -182,9 +189,9 @@ Started in 7.9 s: 2.0 s preparing the image, mostly waiting for layer 0123456789
 web (app), 10s ago
 
 AT     TOOK   STEP     LAYER         DETAIL
-0 ms   12 ms  resolve
-12 ms  2.0 s  index    0123456789ab
-2.0 s  20 ms  mount    0123456789ab
+0 ms   12 ms  resolve                finding the image in containerd
+12 ms  2.0 s  index    0123456789ab  waiting for the layer's file list
+2.0 s  20 ms  mount    0123456789ab  data is fetched on demand
 
 3 reads waited for data, 300 ms in total (reads overlap); 0 failed.
 SOURCE  READS  SIZE     WAITED

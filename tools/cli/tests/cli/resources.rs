@@ -56,7 +56,7 @@ async fn a_cluster_is_made_set_explained_and_deleted() {
     assert_eq!(set["peer_cluster_config"], json!({ "store.limit": "9GiB" }));
     let list = shell.text("cluster ls --sort -name");
     let lines: Vec<Vec<_>> = list.lines().map(|line| line.split_whitespace().take(7).collect()).collect();
-    assert_eq!(lines[0], ["ID", "NAME", "IS_DEFAULT", "PREHEATS", "SCHEDULE", "BIO", "CREATED_AT"]);
+    assert_eq!(lines[0], ["ID", "NAME", "IS_DEFAULT", "PREHEATS", "SCHEDULE", "DESCRIPTION", "CREATED_AT"]);
     assert_eq!(lines[1], ["2", "east", "false", "false", "true", "a", "[2Jb"]);
     assert!(shell.text("cluster get east -o yaml").contains("\nname: east\n"));
     assert_eq!(
