@@ -192,7 +192,9 @@ impl Lengths {
 }
 
 fn used_up() -> Status {
-    Status::resource_exhausted("this host's open calls use too much memory; close some first")
+    Status::resource_exhausted(
+        "the calling host's open requests use too much memory on this server; close some first",
+    )
 }
 
 #[cfg(test)]

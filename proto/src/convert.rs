@@ -6,9 +6,9 @@ use d7y_types::{Compression, FileRef, FileVersion, Format, LayerRef, Sha256Diges
 pub enum ConvertError {
     #[error("a digest has {0} bytes instead of 32")]
     Digest(usize),
-    #[error("compression {0} is unknown")]
+    #[error("the layer's compression type {0} is unknown")]
     Compression(i32),
-    #[error("format {0} is unknown")]
+    #[error("the layer's format {0} is unknown")]
     Format(i32),
     #[error("the layer's {0} is empty")]
     Empty(&'static str),

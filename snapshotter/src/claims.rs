@@ -96,7 +96,7 @@ impl Snapshotter {
         if proven.layer.digest != claimed {
             tracing::warn!(
                 %chain_id, %claimed, proven = %proven.layer.digest, image = own.reference,
-                "an image claims a diff id that is not verified for its layer; using another layer that is verified to have it"
+                "an image's config gives a layer an unverified diff id; using another image's layer whose content is verified to have that diff id"
             );
         }
         Ok(Some(proven))

@@ -97,7 +97,8 @@ impl Differ {
         let ask = PluginsRequest { filters: vec!["type==io.containerd.content.v1".to_owned()] };
         let plugins = IntrospectionClient::new(self.0.clone()).plugins(ask).await?.into_inner().plugins;
         let root = plugins.into_iter().find_map(|mut plugin| plugin.exports.remove("root"));
-        let root = root.ok_or_else(|| Status::not_found("its content store has no local directory"))?;
+        let root =
+            root.ok_or_else(|| Status::not_found("containerd's content store has no local directory"))?;
         Ok(PathBuf::from(root).join("blobs/sha256"))
     }
 

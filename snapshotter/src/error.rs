@@ -63,7 +63,7 @@ pub enum SnapshotError {
     Model(#[from] ModelError),
     #[error("{} failed", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("the operation was interrupted")]
+    #[error("the snapshotter's operation was interrupted; try again")]
     Interrupted,
 }
 
@@ -91,7 +91,7 @@ pub enum UnpackError {
     Cut { received: u64, expected: u64 },
     #[error("containerd rejected the layer")]
     Containerd(#[source] Box<Status>),
-    #[error("its tar has the diff id {0}, and the image's config says another one")]
+    #[error("the layer's tar has the diff id {0}, which differs from the one in the image's config")]
     Misnamed(Sha256Digest),
     #[error(transparent)]
     Snapshot(#[from] Box<SnapshotError>),

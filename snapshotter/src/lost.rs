@@ -51,14 +51,14 @@ pub fn kill_containers(tasks: &Tasks, socket: Option<PathBuf>, place: &Place, re
     let mut lost = all_mounts();
     lost.retain(|mount| is_lost(mount, &place.snapshots(), &served));
     for mount in &lost {
-        tracing::error!(path = %mount.path.display(), "a mount lost its files with the FUSE connection");
+        tracing::error!(path = %mount.path.display(), "a mount's files are no longer readable, because the FUSE connection ended");
     }
     let mut lost: Vec<_> = lost.into_iter().map(Lost::Mount).collect();
     for (id, guest) in forget_guests(place) {
         if guest.is_served {
             tracing::error!(
                 container = guest.container,
-                "a virtual machine lost its files with the FUSE connection"
+                "a virtual machine's files are no longer readable, because the FUSE connection ended"
             );
             lost.push(Lost::Guest(guest, place.guest_record(id)));
         }
@@ -75,7 +75,7 @@ pub fn kill_guests(
 ) {
     let mut lost = Vec::new();
     for (id, guest) in guests {
-        tracing::error!(container = guest.container, "a virtual machine lost its merged disk");
+        tracing::error!(container = guest.container, "a virtual machine's image disk no longer exists");
         lost.push(Lost::Guest(guest, place.guest_record(id)));
     }
     spawn_kills(tasks, socket, lost);
@@ -102,7 +102,7 @@ fn forget_guests(place: &Place) -> Vec<(SnapshotId, GuestRecord)> {
     for id in mounted.filter(|id| !kept.contains(id)) {
         if let Err(error) = mounts::unmount_lazy(&place.guest_mount_point(id)) {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(snapshot = %id, error, "failed to unmount a shared root that lost its files");
+            tracing::warn!(snapshot = %id, error, "failed to unmount a virtual machine's root file system that is no longer readable");
         }
     }
     for (id, _) in &forgotten {
@@ -121,7 +121,11 @@ async fn kill_all(socket: PathBuf, mut lost: Vec<Lost>) {
             let Ok(request) = in_namespace(namespace, kill) else { continue };
             match tokio::time::timeout(KILL_DEADLINE, client.clone().kill(request)).await {
                 Ok(Ok(_)) => {
-                    tracing::warn!(namespace, container = id, "killed a container that lost its files")
+                    tracing::warn!(
+                        namespace,
+                        container = id,
+                        "killed a container whose image files are no longer readable"
+                    )
                 }
                 Ok(Err(status)) if status.code() == Code::NotFound => {}
                 _ => failed.push(container),
@@ -133,7 +137,10 @@ async fn kill_all(socket: PathBuf, mut lost: Vec<Lost>) {
         lost = failed;
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-    tracing::error!(count = lost.len(), "failed to kill containers that lost their files; restart them");
+    tracing::error!(
+        count = lost.len(),
+        "failed to kill containers whose image files are no longer readable; restart them"
+    );
 }
 
 fn all_mounts() -> Vec<MountPoint> {

@@ -104,7 +104,7 @@ impl Snapshotter {
                     Why::Itself(why) => tracing::warn!(
                         %chain_id,
                         ?reason,
-                        "containerd downloads this layer and those above it: {why}"
+                        "this layer and those above it are not lazy, so containerd downloads them in full: {why}"
                     ),
                     Why::Below => {
                         tracing::debug!(%chain_id, ?reason, "this layer is not lazy because a layer below it is not")

@@ -63,7 +63,10 @@ impl Snapshotter {
                 Ok(mounted) => return self.read_ahead(mounted, layers).await,
                 Err(error) => {
                     let cause = &error as &dyn std::error::Error;
-                    tracing::info!(error = cause, "failed to mount a complete image directly");
+                    tracing::info!(
+                        error = cause,
+                        "failed to mount a fully downloaded image directly from disk; it stays on FUSE"
+                    );
                 }
             }
         }
@@ -77,7 +80,7 @@ impl Snapshotter {
             snapshotter.layers.read_ahead(&layers, READ_AHEAD_BYTES)
         });
         if let Ok(bytes) = reading.await {
-            tracing::debug!(bytes, took = ?began.elapsed(), "a complete image is mounted directly");
+            tracing::debug!(bytes, took = ?began.elapsed(), "a fully downloaded image is now mounted directly from disk, without FUSE");
         }
     }
 }

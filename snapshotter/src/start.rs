@@ -258,9 +258,9 @@ fn waits(config: &Config) -> Waits {
 
 fn say_who_is_lazy(id_mapped: &IdMappedMounts) {
     match id_mapped {
-        IdMappedMounts::Work => tracing::info!("containers with a user namespace are lazy"),
+        IdMappedMounts::Work => tracing::info!("containers with a user namespace start lazily"),
         IdMappedMounts::Refused(why) => {
-            tracing::info!("{why}: containers with a user namespace are not lazy");
+            tracing::info!("{why}: containers with a user namespace do not start lazily");
         }
     }
 }
@@ -306,7 +306,7 @@ async fn watch_peer(peer: LocalClient, socket: PathBuf) {
                 "the peer does not answer, so reads of uncached data wait; start d7y-peer or correct peer.socket"
             );
             let _ = link.wait_for(is_up).await;
-            tracing::info!("the peer answers");
+            tracing::info!("connected to d7y-peer");
         }
         if link.wait_for(|link| *link == LinkState::Down).await.is_err() {
             return;
@@ -342,7 +342,7 @@ async fn follow_peer(peer: LocalClient, session: Arc<Session>, layers: Arc<Layer
 }
 
 async fn park(peer: &LocalClient, session: &Session) -> anyhow::Result<()> {
-    let descriptor = session.duplicate().context("cannot duplicate the descriptor")?;
+    let descriptor = session.duplicate().context("cannot duplicate the FUSE file descriptor")?;
     Ok(peer.put_descriptor(FUSE_DESCRIPTOR, descriptor.as_fd(), PARK_DEADLINE).await?)
 }
 

@@ -193,7 +193,7 @@ pub(crate) async fn offer(peer: LocalClient, starts: Arc<Starts>, layers: Arc<La
         if let Ok(socket) = peer.offer_starts(OFFER_EVERY).await
             && let Err(error) = answer(socket, &starts, &layers, &mut names).await
         {
-            tracing::debug!(%error, "the peer's connection for start reports ended");
+            tracing::debug!(%error, "the connection on which d7y-peer collects container start times ended");
         }
         tokio::time::sleep(OFFER_EVERY).await;
     }

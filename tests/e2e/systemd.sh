@@ -73,7 +73,7 @@ echo 'metrics: {listen: "192.0.2.1:4004"}' > /run/unusable.yaml
 before=$(fuse)
 echo "mounted ${before:+yes}"
 journalctl --sync
-journalctl --no-pager -u d7y-snapshotter | grep -qE "user namespace are lazy|driver=Fuse" && echo "the unit may make a user namespace"
+journalctl --no-pager -u d7y-snapshotter | grep -qE "user namespace start lazily|driver=Fuse" && echo "the unit may make a user namespace"
 systemctl reload d7y-peer && echo "reloaded"
 systemctl kill -s KILL d7y-peer d7y-snapshotter
 until_restarted d7y-peer

@@ -40,7 +40,7 @@ is "$(received seed origin)" = $((before + 300000))
 random www/dated/a 9
 at one mount $HTTP/dated/a dated; cmp dated/a www/dated/a
 
-refused "neither ETag" at one mount $HTTP/bare/ bare
+refused "no ETag or Last-Modified" at one mount $HTTP/bare/ bare
 wrong=sha256:$(sha256 www/large)
 at one mount $HTTP/m/a first --digest "$wrong" --verify-first
 refused "Input/output error" head -c 1 first/a

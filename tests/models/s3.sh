@@ -54,4 +54,4 @@ as reader 4301; aws s3 cp --only-show-errors s3://models/preheated before
 crash store
 aws s3 cp --only-show-errors s3://models/preheated after; cmp before after
 as reader 4201
-AWS_MAX_ATTEMPTS=1 refused "the store did not respond" aws s3 ls s3://models
+AWS_MAX_ATTEMPTS=1 refused "the object store did not respond" aws s3 ls s3://models

@@ -55,7 +55,7 @@ fn the_peer_keeps_its_layers_when_the_clock_jumps() {
         layers.iter().for_each(reads);
         assert!(healthy(&address).starts_with("HTTP/1.1 200"), "{jump}: {}", healthy(&address));
         // Each line of the log begins with its time.
-        seen.push(peer.wait_for("layer index is here"));
+        seen.push(peer.wait_for("the layer's index is ready"));
     }
     assert!(seen[2] < seen[0] && seen[0] < seen[1], "the clock did not jump: {seen:#?}");
     drop((peer, registry));

@@ -109,7 +109,7 @@ async fn one_name_from_many_addresses_has_the_openings_of_one_host() {
         })
     });
     let (first, ..) = tokio::time::timeout(PATIENCE, select_all(failures)).await.expect("one is refused");
-    assert!(first.contains("too many layers for the asker"), "{first}");
+    assert!(first.contains("too many layers for the requesting host"), "{first}");
 }
 
 /// A connection from 127.0.0.`last` that is answered.

@@ -59,7 +59,7 @@ fn what_does_not_finish_is_cut_off_in_time(daemon: &Daemon) {
     let _held = hold_up(daemon, &running, place.path());
     let began = Instant::now();
     running.signal(Signal::SIGTERM);
-    running.wait_for("did not finish within the drain timeout");
+    running.wait_for("did not finish within shutdown.drainTimeout");
     assert!(began.elapsed() >= Duration::from_secs(2), "{:#?}", running.said);
     assert_eq!(running.code(), Some(0), "{:#?}", running.said);
     assert!(began.elapsed() < Duration::from_secs(20), "{:#?}", running.said);

@@ -19,7 +19,7 @@ const PEER_AWAY: [&str; 4] =
     ["the peer does not answer", "reads of uncached data wait", "start d7y-peer", "correct peer.socket"];
 
 const OF_MANAGER: [Need; 3] = [
-    Need { program: "d7y-peer", settings: &[], away: &MANAGER_AWAY, there: "the manager answers again" },
+    Need { program: "d7y-peer", settings: &[], away: &MANAGER_AWAY, there: "the manager is reachable again" },
     Need { program: "d7y-peer", settings: &["role=seed"], away: &MANAGER_AWAY, there: "with the manager" },
     Need { program: "d7y-scheduler", settings: &[], away: &MANAGER_AWAY, there: "with the manager" },
 ];
@@ -51,7 +51,7 @@ fn without_peer(daemon: &Daemon) {
     let mut running = Running::start(daemon.command(place.path(), &[]));
     warned(&mut running, PEER_AWAY[0]);
     let _peer = Running::start(PEER.command(place.path(), &["local.socket=@/no-peer.sock"]));
-    running.wait_for("the peer answers");
+    running.wait_for("connected to d7y-peer");
     one_warning(&running, &PEER_AWAY);
 }
 

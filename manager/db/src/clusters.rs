@@ -109,7 +109,7 @@ impl Database {
         let clusters = Entity::find().order_by_asc(Column::Id).limit(NAMED).all(&self.connection).await?;
         let names: Vec<_> = clusters.iter().map(|cluster| format!("{:?}", cluster.name)).collect();
         Ok(if names.is_empty() {
-            "no cluster exists yet".to_owned()
+            "no cluster exists yet; create one with `d7y cluster create`".to_owned()
         } else {
             format!("known clusters: {}", names.join(", "))
         })

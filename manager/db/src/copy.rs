@@ -33,9 +33,9 @@ pub enum CopyError {
         "a manager has already used the PostgreSQL database; nothing was changed; copy into a new database"
     )]
     InUse,
-    #[error("this program cannot copy the table {0}; nothing was copied")]
+    #[error("this version of d7y-manager cannot copy the table {0} from SQLite; nothing was copied")]
     UnknownTable(String),
-    #[error("failed to copy the rows; nothing was copied")]
+    #[error("failed to copy the rows from SQLite to PostgreSQL; nothing was copied")]
     Statement(#[from] DbErr),
     #[error(transparent)]
     Open(#[from] DbError),

@@ -81,7 +81,7 @@ pub enum DbError {
     RoleInUse(String),
     #[error("a user can have at most 1000 {0}; delete some first")]
     TooMany(&'static str),
-    #[error("it was changed by another request; read it again and retry")]
+    #[error("the resource was changed by another request; read it again and retry")]
     Changed,
 }
 

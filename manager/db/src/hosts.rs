@@ -38,14 +38,16 @@ pub struct NewHost<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unadmitted {
     #[error(
-        "the token is unknown, used up, expired or revoked; create another with `d7y cluster join-token`"
+        "the join token is unknown, used up, expired or revoked; create another with `d7y cluster join-token`"
     )]
     Token,
     #[error(
         "another host has the name {0}; revoke that host, or join with a token that was created with --name {0}"
     )]
     Taken(String),
-    #[error("a seed or a scheduler has the name {0}")]
+    #[error(
+        "this node cannot join the cluster, because a seed or a scheduler has the name {0}; rename one of them"
+    )]
     NotANode(String),
     #[error("this host has been revoked; it can join again with a new token")]
     Revoked,

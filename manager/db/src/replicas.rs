@@ -70,7 +70,11 @@ impl Database {
 
 pub(crate) async fn row(on: &impl ConnectionTrait) -> Result<shared::Model, DbErr> {
     let found = shared::Entity::find_by_id(shared::ROW).one(on).await?;
-    found.ok_or_else(|| DbErr::RecordNotFound("the row of the table shared".to_owned()))
+    found.ok_or_else(|| {
+        DbErr::RecordNotFound(
+            "the only row of the table `shared` is missing; restore the database from a backup".to_owned(),
+        )
+    })
 }
 
 async fn set(on: &impl ConnectionTrait, column: shared::Column, value: impl Into<Expr>) -> Result<(), DbErr> {

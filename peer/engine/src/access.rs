@@ -308,7 +308,7 @@ impl Access {
         }
         let (store, marked) = (self.store.clone(), layer.clone());
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_public(&marked)).await {
-            tracing::debug!(layer = %layer.digest(), error = chain(&error), "failed to record on disk that a layer is public");
+            tracing::debug!(layer = %layer.digest(), error = chain(&error), "failed to record on disk that an image layer needs no registry login");
         }
     }
 }

@@ -69,7 +69,7 @@ impl Engine {
             tracing::debug!(layer = %task, peer = address, "another peer will download the missing pieces");
             return Consent::SeesToIt;
         };
-        tracing::debug!(layer = %task, peer = address, error = chain(&error), "a peer did not agree to read the origin again");
+        tracing::debug!(layer = %task, peer = address, error = chain(&error), "a peer refused or failed to download missing pieces from the origin");
         match error {
             NoConsent::Refused(_) => Consent::Refuses,
             NoConsent::Unanswered(_) => Consent::Silent,
@@ -126,7 +126,7 @@ impl Engine {
         if let Ok(Ok(false)) = tokio::task::spawn_blocking(files).await
             && let Err(error) = self.replace_index(layer).await
         {
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to replace a damaged index");
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to replace a layer's damaged index");
         }
         let (store, checked) = (self.store.clone(), layer.clone());
         let check = move || {

@@ -135,7 +135,7 @@ impl Engine {
             match self.upstream.receive_index(&parent.address, layer).await {
                 Ok(()) => return Ok(true),
                 Err(failure) => {
-                    tracing::debug!(parent = %parent.address, error = failure.message, "failed to get the index from a parent");
+                    tracing::debug!(parent = %parent.address, error = failure.message, "failed to download a layer's or file's index from a parent peer");
                 }
             }
         }

@@ -53,7 +53,7 @@ impl Dedup {
         });
         let found = found.await.unwrap_or(0);
         let us = began.elapsed().as_micros() as u64;
-        tracing::debug!(layer = %layer.digest(), found, us, "searched other layers for this layer's chunks");
+        tracing::debug!(layer = %layer.digest(), found, us, "searched the cached layers for chunks that this layer can reuse");
         if found > 0 && self.background {
             self.take_soon(layer);
         }

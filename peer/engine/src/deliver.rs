@@ -167,7 +167,7 @@ impl Download {
                 Await::Done => return Ok(None),
                 Await::Failed => {
                     return Err(io::Error::other(
-                        "failed to download the file from both the swarm and the origin",
+                        "failed to download the file from both other peers and the origin server",
                     ));
                 }
                 Await::Swarm(patience) => {
@@ -224,7 +224,7 @@ impl Download {
                 tracing::warn!(
                     url,
                     error,
-                    "failed to download a file from the swarm; requesting the rest from the origin"
+                    "failed to download a file from other peers; requesting the rest from the origin server"
                 );
                 self.swarm = stream::pending().boxed();
                 self.delivery.swarm_failed();
@@ -243,7 +243,7 @@ impl Download {
                     tracing::warn!(
                         url,
                         ?stall,
-                        "the download of a file from the swarm has stalled; requesting it from the origin too"
+                        "the download of a file from other peers has stalled; requesting it from the origin server too"
                     );
                 }
                 if !self.has_begun && stall == Stall::Silent {

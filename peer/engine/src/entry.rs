@@ -277,7 +277,7 @@ impl Engine {
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
             () = reporter.given_up() => {
-                Err(OpenFailure::new(FailureCode::Unavailable, "no source supplied the layer in time, so it is pulled another way"))
+                Err(OpenFailure::new(FailureCode::Unavailable, "no peer or registry supplied the layer in time, so it is pulled without d7y"))
             }
             () = reporter.deserted() => {
                 Err(OpenFailure::new(FailureCode::Unavailable, "the download was cancelled because no client waits for it"))
@@ -285,7 +285,7 @@ impl Engine {
         };
         let outcome = match obtained {
             Ok(ready) => {
-                tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "layer index is here");
+                tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready");
                 self.cluster.announce(task, inventory_state(&ready));
                 self.haves.announce_all(&ready);
                 self.engage(&ready).await;
@@ -341,7 +341,10 @@ impl Engine {
             self.tasks.spawn("have a layer shown", OnEnd::Expected, async move {
                 let looking = this.look_at_registry(&content, asker, &reporter);
                 let ended = || {
-                    OpenFailure::new(FailureCode::Unavailable, "the check at the registry was interrupted")
+                    OpenFailure::new(
+                        FailureCode::Unavailable,
+                        "the check that the registry has the layer was interrupted",
+                    )
                 };
                 let looked = tokio::select! {
                     looked = stopping.run_until_cancelled(looking) => looked.unwrap_or_else(|| Err(ended())),
@@ -365,7 +368,7 @@ impl Engine {
             reporter.follow(progress).await;
         }
         let gone = || {
-            let problem = "failed to download the layer under another name; try again";
+            let problem = "a concurrent download of the same layer from another repository failed; try again";
             OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) }
         };
         let known =

@@ -127,7 +127,7 @@ impl Upstream {
         let id = stream.peer_id().clone();
         self.seeds.heard(&parent.address, &id);
         if id == *self.identity.name() {
-            return Err(gives_up("the parent is this peer itself under another address").into());
+            return Err(gives_up("the parent's address leads back to this peer").into());
         }
         reporter.follows([id.to_string()]);
         let mut staged = match begun {
@@ -219,7 +219,7 @@ impl Upstream {
             stream.limit_silence(if is_at_work { SILENT_READER } else { IDLE_TIMEOUT });
             match said {
                 Opened::Staged { .. } if relay.is_none() => {
-                    return Err(gives_up("the parent sent pieces that another peer should have sent").into());
+                    return Err(gives_up("the parent sent pieces that were assigned to another peer").into());
                 }
                 Opened::Staged { number, record, frame } => {
                     let wire_bytes = stream.frame_wire_bytes();
@@ -465,7 +465,8 @@ impl Upstream {
             let is_file = content.is_verbatim();
             if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
             {
-                let problem = "a parent sent the index of different content, or the image's config is wrong";
+                let problem =
+                    "a parent peer sent the index of different content, or the image's config is wrong";
                 return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
             }
             let committed = this.store.commit(&staging, &index, &sealed);

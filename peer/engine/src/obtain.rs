@@ -140,13 +140,13 @@ impl Engine {
         let received = tokio::select! {
             received = self.receive_with_rights(parent, content, reporter) => received,
             // While a parent is asked there is no other order than to leave it.
-            _ = next_order(orders, reporter) => Err(gives_up("the peer that reads the origin makes no progress")),
+            _ = next_order(orders, reporter) => Err(gives_up("the peer that downloads from the origin for the cluster makes no progress")),
         };
         reporter.follows([]);
         match &received {
             Ok(_) => self.metrics.opened(opened::RECEIVED),
             Err(refusal) => {
-                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "failed to get the layer from a parent");
+                tracing::debug!(layer = %content.task(), parent = %parent.address, ?refusal, "failed to download the layer from a parent peer");
             }
         }
         received
@@ -300,7 +300,7 @@ impl Engine {
 
     async fn hand_over(&self, content: &Content, reporter: &Reporter) {
         let (task, origin) = (content.task(), content.host());
-        tracing::warn!(layer = %task, origin, "the download from the origin makes too little progress; handing it to another peer");
+        tracing::warn!(layer = %task, origin, "the download from the origin is too slow; asking another peer to take it over");
         self.metrics.lease_handovers.inc();
         self.cluster.announce(task, State::None);
         reporter.meter.settle().await;

@@ -156,7 +156,7 @@ impl Openings {
                     passing: true,
                     ..OpenFailure::new(
                         FailureCode::Unavailable,
-                        "the content is being downloaded under another name; try again",
+                        "the same content is being downloaded from another repository or URL; try again",
                     )
                 });
             }

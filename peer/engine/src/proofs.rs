@@ -222,7 +222,7 @@ impl Engine {
         for error in failures {
             tracing::warn!(
                 error,
-                "failed to renew a proof of access; new containers of the image cannot start without it"
+                "failed to confirm with the registry that this node may still read a private image; new containers of the image need that confirmation"
             );
         }
     }
@@ -282,7 +282,10 @@ impl Engine {
     async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
         let (store, layer, place) = (self.store.clone(), layer.clone(), place(name));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_proven(&layer, &place)).await {
-            tracing::debug!(error = chain(&error), "failed to save a proof of access");
+            tracing::debug!(
+                error = chain(&error),
+                "failed to save the registry's confirmation that this node may read a private image"
+            );
         }
     }
 

@@ -58,7 +58,7 @@ struct Doubted {
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustSetupError {
-    #[error("cannot read or write the signing key in {0}")]
+    #[error("cannot read or write the index signing key in {0}")]
     File(String, #[source] io::Error),
     #[error("the signing key or a public key under indexTrust is malformed")]
     Key(#[from] TrustError),

@@ -91,7 +91,10 @@ impl Engine {
         let (store, layer, place) = (self.store.clone(), layer.clone(), place(name));
         let marked = tokio::task::spawn_blocking(move || store.mark_visibility(&layer, &place, visibility));
         if let Ok(Err(error)) = marked.await {
-            tracing::debug!(error = chain(&error), "failed to record whether a layer is public");
+            tracing::debug!(
+                error = chain(&error),
+                "failed to record on disk whether an image layer needs a registry login"
+            );
         }
     }
 }

@@ -165,7 +165,7 @@ impl BudgetTurns {
             tracing::info!(
                 host,
                 budgets,
-                "no budget applies to this host; to limit it, list it in originBudgets with exactly this spelling"
+                "requests to this origin host are not limited; to limit them, list the host in the scheduler's originBudgets with exactly this spelling"
             );
         }
     }

@@ -193,7 +193,7 @@ pub struct ConfigError(pub Vec<ConfigFault>);
 pub enum ConfigFault {
     #[error("{0:?} is not a registry host; write host or host:port, without a scheme or a path")]
     Host(String),
-    #[error("{0} has two entries; merge them")]
+    #[error("the registry {0} has two entries; merge them")]
     Duplicate(String),
     #[error("the caFile of {host} cannot be used")]
     CaFile { host: String, source: CaFileError },

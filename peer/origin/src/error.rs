@@ -305,7 +305,7 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Queue => "a free connection",
-            Self::Budget => "a turn in the cluster's budget",
+            Self::Budget => "its turn under the scheduler's originBudgets",
             Self::Response | Self::Head => "a response",
             Self::Body => "the next bytes",
             Self::Token => "a token",

@@ -182,7 +182,8 @@ impl Forwarder {
             Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, self.budgets.clone())
                 .ok()
         };
-        let gone = || OriginError::Url("a certificate file under origin.registries is gone".into());
+        let gone =
+            || OriginError::Url("a certificate file that origin.registries names no longer exists".into());
         Ok(DirectFile::relayed(self.direct.get_or_init(make).as_ref().ok_or_else(gone)?, file, access, url))
     }
 

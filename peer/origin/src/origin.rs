@@ -149,7 +149,8 @@ impl Origin {
             )
             .ok()
         };
-        let gone = || OriginError::Url("a certificate file under origin.registries is gone".into());
+        let gone =
+            || OriginError::Url("a certificate file that origin.registries names no longer exists".into());
         self.proxied.get_or_init(make).as_ref().ok_or_else(gone)
     }
 

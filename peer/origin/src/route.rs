@@ -102,7 +102,7 @@ impl Route {
                 tracing::debug!(endpoint, %error, "a download from a mirror was interrupted; requesting the rest from the same mirror");
                 return Ok(());
             }
-            tracing::warn!(endpoint, %error, "a mirror failed; trying the next endpoint");
+            tracing::warn!(endpoint, %error, "a registry mirror failed; trying the next mirror or the registry itself");
             self.again.extend(is_passing.then_some(self.at));
             self.at = self.round.pop_front().unwrap_or(self.registry());
             return Ok(());

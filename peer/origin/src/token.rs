@@ -337,7 +337,7 @@ impl Tokens {
         let found = self.find_credentials(target).await;
         let failure = match &found {
             Err(error @ OriginError::Credentials { registry, source: CredentialError::Helper(cause) }) => {
-                tracing::warn!(registry, error = %cause, "failed to get credentials; trying without a login");
+                tracing::warn!(registry, error = %cause, "failed to get registry credentials; trying without a login");
                 Some(error.clone())
             }
             _ => None,

@@ -174,7 +174,7 @@ impl Transport {
                 tracing::warn!(
                     host = name,
                     ?limit,
-                    "the host is responding more slowly than usual; trying another connection"
+                    "the origin server is responding more slowly than usual; trying another connection"
                 );
             }
             _ => {}
@@ -312,7 +312,7 @@ impl Body {
             host,
             rate,
             floor,
-            "a connection delivers too few bytes per second; trying another one"
+            "a connection to the origin server is too slow; opening another one"
         );
         Err(BodyFault::Stalled(OriginError::Timeout { host, wait: Wait::Pace }))
     }

@@ -126,7 +126,7 @@ fn write(layer: &Layer, entry: &Path, floor_bytes: u64) -> Result<()> {
     }
     let head = write_image_head(&tree, ImageUuid::derived(index.diff_id, index.diff_id, None))?;
     let stored = || index.chunks.iter().filter(|chunk| chunk.codec != Codec::Zero);
-    let directory = entry.parent().context("the entry has no parent directory")?;
+    let directory = entry.parent().context("the path of the erofsCache entry has no parent directory")?;
     fs::create_dir_all(directory)?;
     let needed = stored().map(|chunk| chunk.device_range().length).sum::<u64>() + floor_bytes;
     ensure!(free_bytes(directory).is_none_or(|free| free >= needed), "the disk has too little free space");

@@ -56,7 +56,7 @@ impl Scrubber {
                 if let Err(error) = self.scrub(&layer).await
                     && self.services.store.holds(&layer)
                 {
-                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to scrub a layer");
+                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to check a cached layer for disk corruption");
                 }
             }
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -27,7 +27,7 @@ pub async fn blob(services: &Arc<Services>, layer: LayerRef) -> Result<OwnedFd, 
         let given = stopping.run_until_cancelled(give(blob, here)).await;
         services.store.is_done_with(FileRef::of_blob(&layer).task());
         if let Some(Err(error)) = given {
-            tracing::warn!(layer = %layer.digest, error = chain(&error), "failed to send a whole blob");
+            tracing::warn!(layer = %layer.digest, error = chain(&error), "failed to send a layer's blob to a local client");
         }
         Ok::<_, Infallible>(())
     });

@@ -25,7 +25,7 @@ pub struct FdStore {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParkError {
-    #[error("the peer already holds too many descriptors")]
+    #[error("the peer already holds too many file descriptors for the snapshotter")]
     TooMany,
     #[error("a descriptor's name must consist of letters, digits and dashes")]
     Name,

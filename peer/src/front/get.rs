@@ -262,7 +262,7 @@ pub async fn read(
     let refusal = match tokio::time::timeout(deadline, gathering).await {
         Ok(Ok(answer)) => return answer,
         Err(_) if is_alive() => return Answer::of(response::Kind::FileBytes(FileBytes::default())),
-        Err(_) => Answer::failure(Reason::Deadline, "timed out waiting for data from the swarm"),
+        Err(_) => Answer::failure(Reason::Deadline, "timed out waiting for data from other peers"),
         Ok(Err(failure)) => refuse(&failure),
     };
     services.metrics.hedged_downloads.inc();

@@ -78,7 +78,7 @@ impl Handler for LocalService {
             Some(request::Kind::OfferStarts(_)) => {
                 match descriptor.map(|socket| self.services.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),
-                    _ => Answer::failure(Reason::Invalid, "OfferStarts came without a socket"),
+                    _ => Answer::failure(Reason::Invalid, "the OfferStarts request has no socket attached"),
                 }
             }
             Some(request::Kind::SetColdStarts(cold)) => {
@@ -208,7 +208,7 @@ impl LocalService {
         if range.length > MAX_RANGE_BYTES || range.end() > layer.device_bytes() {
             return Answer::failure(
                 Reason::Invalid,
-                "the range lies outside the layer's device or is too long",
+                "the requested byte range lies outside the layer's data or is too long",
             );
         }
         let caller = Caller::from_raw(wanted.request_id, wanted.span_id);
@@ -302,7 +302,10 @@ impl LocalService {
 
     fn park(&self, name: String, descriptor: Option<OwnedFd>) -> Answer {
         let Some(descriptor) = descriptor else {
-            return Answer::failure(Reason::Invalid, "PutDescriptor came without a descriptor");
+            return Answer::failure(
+                Reason::Invalid,
+                "the PutDescriptor request has no file descriptor attached",
+            );
         };
         match self.fd_store.put(name, descriptor) {
             Ok(()) => done(),
@@ -380,9 +383,11 @@ impl Read {
                 tracing::warn!(request_id, %layer, offset, bytes, ms, %error, "failed to fetch the data for a read");
             }
             Ok(_) if self.took >= SLOW_READ => {
-                tracing::info!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited long");
+                tracing::info!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited long for image data to be downloaded");
             }
-            Ok(_) => tracing::debug!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited"),
+            Ok(_) => {
+                tracing::debug!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited for image data to be downloaded")
+            }
         }
     }
 }

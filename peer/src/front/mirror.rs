@@ -309,7 +309,7 @@ impl Mirror {
         let failed = |error: std::io::Error| refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string());
         let parts = self.services.engine.mirrored(&blob, range).await.map_err(failed)?;
         let parts =
-            parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a whole blob"));
+            parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a blob to a client of the registry mirror"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
         let body = web::begun(parts.boxed()).await.map_err(failed)?;
         Ok(head.map(|_| body))
@@ -358,7 +358,7 @@ fn stale(manifest: Manifest) -> WebAnswer {
 }
 
 fn ask_for_login(challenge: HeaderValue) -> WebAnswer {
-    let problem = "the registry is unreachable, and it required a login before";
+    let problem = "the registry is unreachable, and the cached copy is not served because the registry required a login for it";
     let mut refusal = refuse(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", problem);
     refusal.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     refusal

@@ -152,9 +152,9 @@ impl Provider for Uploads {
         // Quoted in the log: it is what the other side says.
         let asker = asker.as_ref();
         if began.elapsed() >= SLOW_ANSWER {
-            tracing::info!(%request_id, %layer, chunks, missing, bytes, ms, asker, "a peer's read was served late");
+            tracing::info!(%request_id, %layer, chunks, missing, bytes, ms, asker, "served another peer's read request slowly");
         } else {
-            tracing::debug!(%request_id, %layer, chunks, missing, bytes, ms, asker, "a peer's read was served");
+            tracing::debug!(%request_id, %layer, chunks, missing, bytes, ms, asker, "served another peer's read request");
         }
         self.spans.end(self.spans.child(Some(*caller)).map(|span| span.at(*began)), || {
             About::new("serve chunks")
@@ -188,7 +188,7 @@ async fn open_within_share(
     let task = content.task();
     let share = services.engine.share_of(party);
     if share.is_none() && !services.engine.is_opening(task) && !services.store.has(task) {
-        let problem = "this peer opens too many layers for the asker's host already; try again";
+        let problem = "this peer is already opening too many layers for the requesting host; try again";
         return Err(OpenFailure::new(FailureCode::Unavailable, problem));
     }
     let opened = services.engine.open(content, Asker::Peer).await?;
@@ -389,7 +389,7 @@ impl Plea {
             if let Some(Outcome::Ready(ready)) = outcome
                 && let Opening::Failed { message, .. } = self.answer(&this, ready).await
             {
-                tracing::debug!(layer = %task, error = message, "not reading the origin again");
+                tracing::debug!(layer = %task, error = message, "cannot download missing pieces from the origin for another peer");
             }
             Ok::<_, std::convert::Infallible>(())
         });

@@ -44,7 +44,10 @@ fn first_page(store: &Store) -> Page {
 
 pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
     let (Ok(digest), Some(from)) = (digest_from_wire(&wanted.digest), descriptor) else {
-        return Answer::failure(Reason::Invalid, "ImportFile came without a digest or without a descriptor");
+        return Answer::failure(
+            Reason::Invalid,
+            "the ImportFile request lacks a digest or a file descriptor",
+        );
     };
     let mut file = FileRef::imported(digest);
     (file.title, file.version.bytes) = (clip(&wanted.title, MAX_NAME_BYTES), Some(wanted.bytes));

@@ -219,7 +219,7 @@ impl Preheater {
                 teller.tell(PreheatState::Failed, 0, 0, &why);
                 return None;
             };
-            tracing::debug!(layer = %layer.task(), why, "a layer of a preheat is not available yet");
+            tracing::debug!(layer = %layer.task(), why, "a layer that is to be preheated is not available yet");
             let (done, total) = teller.bytes();
             teller.tell(PreheatState::Fetching, done, total, &why);
             tokio::time::sleep(pause).await;
@@ -240,7 +240,7 @@ impl Preheater {
         if self.role == Role::Node
             && let Err(failure) = self.services.engine.admit_layer(&ready, layer).await
         {
-            tracing::warn!(layer = %layer.task(), error = failure.message, "failed to confirm access to a preheated layer for its image");
+            tracing::warn!(layer = %layer.task(), error = failure.message, "failed to confirm that this node may read a preheated layer from its image's repository");
         }
         self.complete(&ready, teller).await
     }

@@ -31,7 +31,10 @@ impl Layer {
     /// Reads the index.
     pub fn spans(&self) -> Result<Spans, StoreError> {
         let spans = LayerIndex::spans_in(&self.sealed_index()?);
-        spans.ok_or(StoreError::Damaged { path: self.file("index"), problem: "it has no span table" })
+        spans.ok_or(StoreError::Damaged {
+            path: self.file("index"),
+            problem: "it lacks the table that maps chunks to registry byte ranges",
+        })
     }
 
     /// Checks bytes of the device. The digests of a span stand in its frame: without that it counts as lost.

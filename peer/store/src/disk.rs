@@ -67,7 +67,7 @@ pub(crate) fn lock_path(directory: &Path) -> PathBuf {
 impl Drop for Lock {
     fn drop(&mut self) {
         if let Err(error) = flock(&self.0, FlockOperation::Unlock) {
-            tracing::warn!(%error, "cannot unlock the store");
+            tracing::warn!(%error, "failed to release the lock on the peer's store directory");
         }
     }
 }

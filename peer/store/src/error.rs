@@ -24,7 +24,7 @@ pub enum StoreError {
     Version { path: PathBuf, found: String, expected: u32 },
     #[error("another process uses the store {0}; give each peer its own store.directory")]
     Locked(PathBuf),
-    #[error("the index on disk is damaged")]
+    #[error("the index of a cached layer or file is damaged on disk")]
     Index(#[from] TrustError),
     #[error("{path} is damaged: {problem}")]
     Damaged { path: PathBuf, problem: &'static str },

@@ -69,7 +69,10 @@ impl Segments {
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::error!(error, "failed to open a segment; it stays on disk unused");
+                    tracing::error!(
+                        error,
+                        "failed to open a cache file that holds small downloads; it stays on disk unused"
+                    );
                 }
             }
         }

@@ -358,7 +358,7 @@ impl Store {
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::error!(path = %path.display(), error, "failed to open a layer; it stays on disk unused");
+                    tracing::error!(path = %path.display(), error, "failed to open a cached layer; it stays on disk unused");
                 }
             }
         }

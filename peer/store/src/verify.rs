@@ -8,7 +8,7 @@ use zstd::bulk::Decompressor;
 
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    #[error("the frame does not decode to a chunk of {0} bytes")]
+    #[error("the compressed chunk does not decompress to the expected {0} bytes")]
     Decode(u64),
     #[error("the chunk's digest does not match the index")]
     Hash,

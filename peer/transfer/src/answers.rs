@@ -169,17 +169,17 @@ impl Questions {
                 Ok(Some(Event::Holding { pack, bits }))
             }
             Kind::Holding if stream.holding.len() + payload.len() > MAX_HOLDING_BYTES => {
-                Err(WireError::Protocol("more bits than any layer has"))
+                Err(WireError::Protocol("a chunk bitmap that is larger than any layer"))
             }
             Kind::Holding if self.unfinished_bytes + payload.len() > MAX_UNFINISHED_BYTES => {
-                Err(WireError::Protocol("too many holdings without an end"))
+                Err(WireError::Protocol("too many lists of available chunks without an end marker"))
             }
             Kind::Holding => {
                 self.unfinished_bytes += payload.len();
                 stream.holding.extend_from_slice(&payload);
                 Ok(None)
             }
-            _ => Err(WireError::Protocol("not an answer to a fetch")),
+            _ => Err(WireError::Protocol("an unexpected response to a chunk request")),
         }
     }
 }
@@ -210,7 +210,8 @@ impl OpenAnswers {
         match header.kind {
             Kind::Staged => {
                 let record = payload.first_chunk().copied();
-                let record = record.ok_or(WireError::Protocol("a staged chunk without its record"))?;
+                let record =
+                    record.ok_or(WireError::Protocol("a streamed chunk without its length and hash"))?;
                 let frame = payload.slice(record.len()..);
                 Ok(Some(Opened::Staged { number: header.number, record, frame }))
             }
@@ -219,7 +220,7 @@ impl OpenAnswers {
             Kind::Working => Ok(Some(Opened::Working)),
             Kind::Seal => match payload.first_chunk().filter(|_| payload.len() == SEAL_BYTES) {
                 Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),
-                None => Err(WireError::Protocol("not a seal")),
+                None => Err(WireError::Protocol("a malformed signature")),
             },
             Kind::Following if payload.len() > MAX_REQUEST_BYTES as usize => {
                 Err(WireError::Protocol("a list of peers over the limit"))
@@ -252,7 +253,7 @@ impl OpenAnswers {
                 let message = String::from_utf8_lossy(&payload).into_owned();
                 Ok(Some(Opened::Failed { code: header.failure(), message }))
             }
-            _ => Err(WireError::Protocol("not an answer to an open")),
+            _ => Err(WireError::Protocol("an unexpected response to a request to open a layer")),
         }
     }
 }

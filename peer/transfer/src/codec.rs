@@ -128,11 +128,13 @@ pub(crate) struct Header {
 pub enum WireError {
     #[error("connection lost")]
     Io(#[from] std::io::Error),
-    #[error("the other side does not speak the piece protocol: {0}")]
+    #[error("the remote side violated d7y's peer-to-peer protocol: {0}")]
     Protocol(&'static str),
-    #[error("the other side speaks version {0} of the piece protocol, this one version {PROTOCOL_VERSION}")]
+    #[error(
+        "the remote peer speaks version {0} of the piece protocol, but this peer speaks version {PROTOCOL_VERSION}; upgrade the older peer"
+    )]
     Version(u32),
-    #[error("timed out while sending to the other side")]
+    #[error("timed out while sending to the remote peer")]
     Stalled,
 }
 

@@ -82,7 +82,7 @@ pub(crate) async fn read_hello(input: &mut (impl AsyncRead + Unpin)) -> Result<H
         Kind::Hello => {
             Ok(Hello { peer_id, version: header.number, asks_for_tickets: header.stream & TICKETS != 0 })
         }
-        _ => Err(WireError::Protocol("not a hello")),
+        _ => Err(WireError::Protocol("the first message is not a handshake")),
     }
 }
 

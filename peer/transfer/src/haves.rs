@@ -80,15 +80,17 @@ fn encode_runs(mut numbers: Vec<u32>) -> Vec<u8> {
 
 /// The pieces that a Have names.
 pub(crate) fn decode_runs(payload: &[u8]) -> Result<Vec<u32>, WireError> {
-    let (runs, []) = payload.as_chunks::<8>() else { return Err(WireError::Protocol("not a list of runs")) };
+    let (runs, []) = payload.as_chunks::<8>() else {
+        return Err(WireError::Protocol("a malformed list of piece ranges"));
+    };
     let mut numbers = Vec::new();
     for run in runs {
         let run = u64::from_le_bytes(*run);
         let (first, count) = (run as u32, (run >> 32) as u32);
         let last = count.checked_sub(1).and_then(|more| first.checked_add(more));
-        let last = last.ok_or(WireError::Protocol("a run that is empty or goes past the last number"))?;
+        let last = last.ok_or(WireError::Protocol("a piece range that is empty or out of bounds"))?;
         if count as usize > MAX_HAVE_PIECES - numbers.len() {
-            return Err(WireError::Protocol("more pieces than a have may name"));
+            return Err(WireError::Protocol("an announcement of too many pieces"));
         }
         numbers.extend(first..=last);
     }

@@ -124,10 +124,11 @@ impl Request {
         match header.kind {
             Kind::Open => {
                 let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay, zone, index_only, ticket } =
-                    asked.map_err(|_| WireError::Protocol("no reference to any content"))?;
+                let Asked { content, grant, relay, zone, index_only, ticket } = asked
+                    .map_err(|_| WireError::Protocol("a request that does not specify a layer or file"))?;
                 let purpose = Purpose::from_number(header.number);
-                let purpose = purpose.ok_or(WireError::Protocol("unknown purpose of an open"))?;
+                let purpose =
+                    purpose.ok_or(WireError::Protocol("an open request with an unknown purpose"))?;
                 Ok(Self::Open(Box::new(Open {
                     content,
                     purpose,
@@ -156,7 +157,7 @@ impl Request {
             Kind::Want => Ok(Self::Want { stream, lane, chunks: numbers(payload)? }),
             Kind::Cancel => Ok(Self::Cancel { stream, chunks: numbers(payload)? }),
             Kind::Credit if payload.is_empty() => Ok(Self::Credit { bytes: header.number }),
-            Kind::Credit => Err(WireError::Protocol("credit with a payload")),
+            Kind::Credit => Err(WireError::Protocol("a flow control frame with a payload")),
             _ => Err(WireError::Protocol("a client sent a server's frame")),
         }
     }

@@ -124,7 +124,7 @@ impl<P: Provider> Server<P> {
                 accepted = listener.accept() => match accepted {
                     Ok((accepted, address)) => {
                         let Some(place) = self.places.take(&address.into(), 1) else {
-                            tracing::debug!(%address, "too many peer connections; one more is refused");
+                            tracing::debug!(%address, "refusing a connection from another peer, because too many are open");
                             continue;
                         };
                         let server = self.clone();
@@ -153,7 +153,7 @@ impl<P: Provider> Server<P> {
         let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted, seen, place));
         let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
         let (Greeted { mut reader, writer, hello, channel }, Admitted { party, place: _place, direct }) =
-            greeted.map_err(|_| WireError::Protocol("no hello in time"))??;
+            greeted.map_err(|_| WireError::Protocol("timed out waiting for the handshake"))??;
         let Self { provider, limits, memory, stop: Stop { closing, stopping, under_way }, .. } = self;
         let (lanes, receivers) = lanes(&memory, &party);
         let output = Output { writer, direct, stall: limits.stall, upload: limits.upload };
@@ -231,7 +231,7 @@ impl<P: Provider> Server<P> {
         // It may have a name now.
         drop(place);
         let place =
-            self.places.take(&party, 1).ok_or(WireError::Protocol("too many connections of one host"))?;
+            self.places.take(&party, 1).ok_or(WireError::Protocol("too many connections from one host"))?;
         let hello = read_hello(&mut wire).await?;
         hello.check_name(certified.as_deref())?;
         let channel = exporter.between(&hello.name(), &self.provider.peer_id());
@@ -282,14 +282,17 @@ impl<P: Provider> Connection<P> {
         loop {
             let patience = self.first_request.take().unwrap_or(Duration::MAX);
             let request = tokio::time::timeout(patience, self.next_request(reader)).await;
-            let (header, payload) = request.map_err(|_| WireError::Protocol("no request in time"))??;
+            let (header, payload) =
+                request.map_err(|_| WireError::Protocol("timed out waiting for a request"))??;
             let request = Request::parse(header, &payload)?;
             let is_for_file = matches!(&request, Request::Open(open) if open.content.is_verbatim());
             let undecided = self.undecided.take().filter(|_| !is_for_file);
             undecided.map_or(Ok(()), Undecided::for_readers)?;
             let gone = match request {
                 Request::Open(_) if !self.binds.is_empty() => {
-                    return Err(WireError::Protocol("an open on a fetching connection"));
+                    return Err(WireError::Protocol(
+                        "an open request on a connection that is used for chunk requests",
+                    ));
                 }
                 Request::Open(mut open) => {
                     open.relay =
@@ -302,7 +305,9 @@ impl<P: Provider> Connection<P> {
                     let feed = self.provider.open(*open, asker);
                     return self.open(feed, header.coding, reader).await;
                 }
-                Request::Credit { .. } => return Err(WireError::Protocol("credit without an open")),
+                Request::Credit { .. } => {
+                    return Err(WireError::Protocol("a flow control frame before any open request"));
+                }
                 Request::Bind { stream, pack, ticket } => !self.bind(stream, pack, ticket).await?,
                 Request::Get { chunks, caller } => !self.get(header, &chunks, caller).await?,
                 Request::Want { stream, lane, chunks } => {
@@ -353,7 +358,7 @@ impl<P: Provider> Connection<P> {
                 let (header, payload) = read_frame(reader, MAX_REQUEST_BYTES).await?;
                 match Request::parse(header, &payload)? {
                     Request::Credit { bytes } => self.lanes.credit.grant(bytes),
-                    _ => return Err(WireError::Protocol("a request after an open")),
+                    _ => return Err(WireError::Protocol("a further request after an open request")),
                 }
             }
         };
@@ -369,7 +374,7 @@ impl<P: Provider> Connection<P> {
                 return Err(WireError::Protocol("too many layers on one connection"));
             }
             Some(bound) if bound.known || bound.pack != pack => {
-                return Err(WireError::Protocol("a stream that stands for a layer already"));
+                return Err(WireError::Protocol("a stream id that is already bound to a layer"));
             }
             // What was unknown may have come since.
             _ => {}

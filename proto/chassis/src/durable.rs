@@ -49,7 +49,7 @@ pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     if content.iter().any(|byte| *byte != 0 && !byte.is_ascii_whitespace()) {
         return Ok(Some(content));
     }
-    tracing::warn!(path = %path.display(), "the file is empty, possibly after a power failure; creating it again");
+    tracing::warn!(path = %path.display(), "a state file is empty, possibly after a power failure; creating it again");
     Ok(None)
 }
 

@@ -96,11 +96,11 @@ fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::AddrNotAvailable => {
             "this host has no such address; set one of its addresses, or 0.0.0.0"
         }
-        io::ErrorKind::PermissionDenied => "not permitted; run as root or set another one",
+        io::ErrorKind::PermissionDenied => "not permitted; run as root, or set another address or path",
         io::ErrorKind::ReadOnlyFilesystem => "its file system is read-only; set another path",
         io::ErrorKind::NotADirectory => "a part of the path is not a directory; set another path",
         io::ErrorKind::InvalidInput => "the path is too long for a socket (107 bytes); set a shorter one",
-        _ => "the system refused",
+        _ => "the operating system reported an error",
     }
 }
 

@@ -50,12 +50,12 @@ pub fn writable_directory(path: &Path, key: &'static str) -> Result<(), Obstacle
     }
     // Not refused: so Kubernetes makes an emptyDir, which nobody else can reach.
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o002 != 0) {
-        tracing::warn!(directory = %path.display(), "it is writable by all users; run chmod o-w on it");
+        tracing::warn!(directory = %path.display(), "the daemon's directory is writable by all users; run chmod o-w on it");
     }
     let probe = path.join(format!(".write-test-{}", std::process::id()));
     match fs::File::create(&probe).and_then(|_| fs::remove_file(&probe)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-            tracing::warn!(directory = %path.display(), "its file system is full: free space");
+            tracing::warn!(directory = %path.display(), "the file system of the daemon's directory is full; free some disk space");
             Ok(())
         }
         made => made.map_err(failed),
@@ -128,7 +128,7 @@ impl Drop for DirectoryLock {
     /// A child that was just forked has the descriptor until its exec: closing it here is not enough (flock(2)).
     fn drop(&mut self) {
         if let Err(error) = flock(&self.0, FlockOperation::Unlock) {
-            tracing::warn!(%error, "cannot unlock the directory");
+            tracing::warn!(%error, "failed to release the lock on the daemon's data directory; it is released when the process exits");
         }
     }
 }
@@ -141,6 +141,6 @@ fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::AlreadyExists => "there is a file of this name; move it away or set another path",
         io::ErrorKind::NotFound => "it cannot be created; create it yourself or set another path",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "its file system is full; free space",
-        _ => "the system refused",
+        _ => "the operating system reported an error",
     }
 }

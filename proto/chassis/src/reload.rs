@@ -104,7 +104,7 @@ impl<C: DaemonConfig> Reloader<C> {
         self.sender.send_replace(Arc::new(read));
         tracing::info!(taken = ?changes.taken, "the configuration was read again");
         if !changes.waiting.is_empty() {
-            tracing::warn!(keys = ?changes.waiting, "these keys have changed and take effect at the next start");
+            tracing::warn!(keys = ?changes.waiting, "these configuration keys have changed and take effect at the next start");
         }
     }
 }

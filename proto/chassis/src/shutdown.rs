@@ -115,7 +115,7 @@ impl Shutdown {
             let left = self.0.in_flight.len();
             tracing::warn!(
                 left,
-                "work in progress did not finish within the drain timeout and was cancelled"
+                "work in progress did not finish within shutdown.drainTimeout and was cancelled"
             );
         }
         self.0.stopping.cancel();
@@ -134,7 +134,7 @@ impl Shutdown {
                     _ = interrupt.recv() => ("SIGINT", 130),
                 };
                 if shutdown.has_begun() {
-                    tracing::warn!("received {name} during the drain; exiting immediately");
+                    tracing::warn!("received {name} during shutdown; exiting immediately");
                     std::process::exit(code);
                 }
                 shutdown.begin(name);

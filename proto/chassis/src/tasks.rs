@@ -41,7 +41,7 @@ pub enum OnEnd {
 /// The fatal task that stopped the daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskFailure {
-    #[error("task {name} ended unexpectedly")]
+    #[error("the background task {name} ended unexpectedly")]
     Ended { name: Name },
     #[error("task {name} failed")]
     Failed { name: Name, source: anyhow::Error },
@@ -136,7 +136,7 @@ impl Tasks {
         let limit = state.shutdown.stop_timeout();
         if tokio::time::timeout(limit, state.tracker.wait()).await.is_err() {
             let names: Vec<_> = state.running.lock().values().cloned().collect();
-            tracing::warn!(tasks = ?names, "tasks did not end within the stop timeout and were aborted");
+            tracing::warn!(tasks = ?names, "the daemon is shutting down, and aborted background tasks that did not end within shutdown.stopTimeout");
             state.abort.cancel();
             let _ = tokio::time::timeout(ABORT_GRACE, state.tracker.wait()).await;
         }
@@ -144,8 +144,8 @@ impl Tasks {
         for (name, flush) in flushes {
             match tokio::time::timeout(limit, flush).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::error!("flush {name} failed: {error:#}"),
-                Err(_) => tracing::error!("flush {name} did not end within the stop timeout"),
+                Ok(Err(error)) => tracing::error!("the shutdown step {name} failed: {error:#}"),
+                Err(_) => tracing::error!("the shutdown step {name} did not end within shutdown.stopTimeout"),
             }
         }
         state.failure.lock().take().map_or(Ok(()), Err)

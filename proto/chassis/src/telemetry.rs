@@ -63,7 +63,7 @@ pub enum TelemetryError {
     Filter { level: String, source: tracing_subscriber::filter::ParseError },
     #[error("logging was already started in this process")]
     AlreadyStarted,
-    #[error("logging has ended in this process")]
+    #[error("logging has already been shut down in this process")]
     Ended,
 }
 

@@ -133,13 +133,13 @@ pub struct LayerIndex {
 pub enum IndexError {
     #[error("the layer index is truncated or has trailing bytes: {0}")]
     Length(&'static str),
-    #[error("not a layer index of version 1 or 2")]
+    #[error("the data is not a layer index of version 1 or 2")]
     Magic,
     #[error("the layer index exceeds a limit: {0}")]
     Limit(&'static str),
     #[error("chunk {0} of the layer index is malformed")]
     Chunk(usize),
-    #[error("the bootstrap in the layer index does not decode")]
+    #[error("cannot decompress the file system metadata in the layer index")]
     Bootstrap(#[source] std::io::Error),
 }
 

@@ -383,7 +383,7 @@ fn target(path: &[u8]) -> Result<Target<'_>, LayerError> {
     }
     match name.strip_prefix(WHITEOUT_PREFIX) {
         Some(b"" | b"." | b"..") => {
-            Err(LayerError::Name { path: Path(path).text(), why: "a whiteout must name something" })
+            Err(LayerError::Name { path: Path(path).text(), why: "a whiteout entry has no file name" })
         }
         Some(hidden) => Ok(Target::Whiteout(parent, hidden)),
         None => Ok(Target::Named(parent, name)),

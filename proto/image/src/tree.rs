@@ -72,15 +72,15 @@ pub enum NodeKind {
 pub enum TreeError {
     #[error("not a directory")]
     NotDirectory,
-    #[error("the name exists already")]
+    #[error("a file with this name already exists in the directory")]
     Exists,
     #[error(
         "the name is not one that Linux allows: 1 to {MAX_NAME_BYTES} bytes, no slash, no zero byte, no . or .."
     )]
     Name,
-    #[error("a directory cannot have a second name")]
+    #[error("a hard link to a directory is not allowed")]
     LinkToDirectory,
-    #[error("the tree holds as many nodes as it can")]
+    #[error("the file tree has reached its maximum number of inodes")]
     Full,
 }
 

@@ -129,7 +129,7 @@ fn broken_rules_are_named() {
         ("extended inode", at(file), vec![0]),
         ("no file type", at(pipe) + 4, vec![0, 0]),
         ("invalid nanosecond field", at(file) + 40, vec![0xff; 4]),
-        ("more than it holds", at(file) + 2, vec![0xff, 0xff]),
+        ("entries overlap", at(file) + 2, vec![0xff, 0xff]),
         ("indexed chunks", at(file) + 16, vec![0]),
         ("one after another", at(file) + 64 + 2, vec![2]),
         ("largest device", at(file) + 64 + 4, vec![0xff; 4]),

@@ -148,7 +148,7 @@ fn nydus_v3_is_held_to_its_diff_id_and_its_blake3() {
     assert!(unpacked(&of_nydus(&forged, &forged).unwrap(), &[&first, &second]).is_none());
     assert!(unpacked(&of_nydus(&tar, &tar).unwrap(), &[&patched(&first, 0, b"?"), &second]).is_none());
     let faults: [(usize, &[u8], &str); 6] = [
-        (0, b"?", "lacks the table of a blob"),
+        (0, b"?", "lacks the chunk digests of a blob"),
         (12, &[1], "no BLAKE3"),
         (12, &[7], "features that d7y does not know"),
         (40, &[1], "a chunk without a digest"),

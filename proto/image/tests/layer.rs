@@ -81,8 +81,8 @@ fn what_no_layer_may_hold_is_refused_with_its_name() {
         ("a a/b", "below something that is not a directory"),
         ("a->b b->a a/x", "loop of symbolic links"),
         ("a->", "symbolic link \"a\" whose target is empty"),
-        (".wh.", "a whiteout must name something"),
-        ("a/.wh...", "a whiteout must name something"),
+        (".wh.", "a whiteout entry has no file name"),
+        ("a/.wh...", "a whiteout entry has no file name"),
         (&long, "longer than 255 bytes"),
         (&deep, "deeper than any path"),
     ];

@@ -33,11 +33,11 @@ pub enum ClientError {
     Refused { reason: Reason, message: String },
     #[error("the peer's response does not match the request")]
     Malformed,
-    #[error("the request cannot be sent")]
+    #[error("cannot send the request to d7y-peer")]
     Request(#[source] FrameError),
-    #[error("the descriptor cannot be duplicated or used")]
+    #[error("cannot pass a file descriptor to or from d7y-peer")]
     Descriptor(#[source] std::io::Error),
-    #[error("the runtime that drives the local socket has stopped")]
+    #[error("the connection to d7y-peer is closed, because this program is shutting down")]
     Stopped,
 }
 

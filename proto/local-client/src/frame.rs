@@ -11,13 +11,15 @@ const DESCRIPTOR_FLAG: u32 = 1 << 31;
 /// The reason that a connection was given up.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    #[error("the local socket failed")]
+    #[error("failed to read or write the peer's Unix socket")]
     Io(#[from] std::io::Error),
-    #[error("a frame of {0} bytes is larger than the {MAX_FRAME_BYTES} bytes allowed")]
+    #[error(
+        "a message of {0} bytes on the peer's Unix socket is larger than the {MAX_FRAME_BYTES} bytes allowed"
+    )]
     TooLarge(usize),
-    #[error("the connection ended in the middle of a frame")]
+    #[error("the connection to the peer's Unix socket ended in the middle of a message")]
     CutShort,
-    #[error("the descriptors received do not match those that the frame announces")]
+    #[error("a message on the peer's Unix socket came with the wrong number of file descriptors")]
     Descriptors,
 }
 

@@ -73,7 +73,7 @@ pub async fn serve<H: Handler>(listener: UnixListener, handler: Arc<H>, stop: St
                     connections.spawn(connection(stream, Arc::clone(&handler), stop.clone()));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the local socket cannot accept a connection");
+                    tracing::warn!(%error, "failed to accept a connection on the peer's Unix socket");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -92,7 +92,7 @@ async fn connection<H: Handler>(stream: UnixStream, handler: Arc<H>, stop: Stop)
     if !H::ADMITS_OTHER_USERS
         && let Err(error) = authorise(&stream)
     {
-        tracing::warn!(%error, "a connection on the local socket was refused");
+        tracing::warn!(%error, "refused a connection on the peer's Unix socket");
         return;
     }
     let (answers, mut outgoing) = mpsc::channel::<Answered>(MAX_IN_FLIGHT);
@@ -108,7 +108,10 @@ async fn connection<H: Handler>(stream: UnixStream, handler: Arc<H>, stop: Stop)
         result = write => result,
     };
     if let Err(error) = result {
-        tracing::warn!(error = &error as &dyn std::error::Error, "a local connection was closed");
+        tracing::warn!(
+            error = &error as &dyn std::error::Error,
+            "a connection on the peer's Unix socket was closed"
+        );
     }
 }
 

@@ -82,7 +82,7 @@ async fn keep_asking(asking: &Asking, known: watch::Sender<Discovered>) {
                     asking.identity.hear(bulletin(said)).await;
                 }
                 if std::mem::take(&mut lost) && !asking.is_member {
-                    tracing::info!(manager = asking.config.address, "the manager answers again");
+                    tracing::info!(manager = asking.config.address, "the manager is reachable again");
                 }
                 let refresh = Duration::from_millis(u64::from(answer.refresh_ms)).max(LEAST_REFRESH);
                 let learned = learn(&known.borrow(), answer);

@@ -132,7 +132,9 @@ impl Registration {
 }
 
 async fn tell(say: &mpsc::Sender<MemberMessage>, message: Message) -> Result<(), String> {
-    say.send(MemberMessage { message: Some(message) }).await.map_err(|_| "the stream broke".to_owned())
+    say.send(MemberMessage { message: Some(message) })
+        .await
+        .map_err(|_| "the connection to the manager broke".to_owned())
 }
 
 async fn welcome(heard: &mut Streaming<ManagerMessage>) -> Result<Duration, String> {

@@ -119,7 +119,7 @@ impl Ledger {
         match self.file.write_all_at(&bytes, place(slot)) {
             Ok(()) => Some(Slot(slot)),
             Err(error) => {
-                tracing::debug!(%error, "failed to record a FUSE request in the ledger");
+                tracing::debug!(%error, "failed to record a pending FUSE request; it may hang if the snapshotter is killed now");
                 self.free.lock().push(slot);
                 None
             }

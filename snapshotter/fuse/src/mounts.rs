@@ -60,7 +60,7 @@ pub struct OverlayUpper<'a> {
 pub enum MountError {
     #[error("cannot mount {file_system} on {target}")]
     Mount { file_system: &'static str, target: PathBuf, source: io::Error },
-    #[error("cannot write the image that is to be mounted")]
+    #[error("cannot write the EROFS image that is to be mounted")]
     Image(#[source] io::Error),
     #[error("cannot unmount {target}")]
     Unmount { target: PathBuf, source: io::Error },

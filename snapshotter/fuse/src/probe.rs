@@ -71,7 +71,7 @@ pub(crate) fn mount_probe_image(directory: &Path, target: &Path) -> Result<(), M
 fn refusal(error: &io::Error, overlay: bool) -> FileBackedErofs {
     match (error.raw_os_error(), overlay) {
         (Some(libc::ENOTBLK), true) => FileBackedErofs::FileSystemRefuses(format!(
-            "EROFS is not mounted from plain files on this file system (overlay): {error}"
+            "EROFS cannot be mounted from plain files on this file system (overlay): {error}"
         )),
         _ => FileBackedErofs::KernelRefuses(format!(
             "this kernel does not mount EROFS from plain files: {error}"

@@ -91,17 +91,17 @@ pub struct Counters {
 /// Why a session did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    #[error("cannot set up the serving threads")]
+    #[error("cannot start the threads that serve FUSE requests")]
     SetUp(#[source] io::Error),
     #[error("the kernel did not begin a FUSE handshake within {INIT_DEADLINE_MS} ms")]
     NoHandshake,
     #[error("the kernel's FUSE is older than 7.{}", protocol::MIN_KERNEL_MINOR)]
     KernelTooOld,
-    #[error("the connection ended before it was initialised: {0:?}")]
+    #[error("the FUSE connection ended before it was initialised: {0:?}")]
     Ended(SessionEnd),
-    #[error("cannot use the ledger of unanswered FUSE requests")]
+    #[error("cannot use the file that records pending FUSE requests")]
     Ledger(#[source] io::Error),
-    #[error("the kernel does not resend the requests of the previous server")]
+    #[error("the kernel does not resend the FUSE requests that the previous process left unanswered")]
     Resend(#[source] io::Error),
 }
 
@@ -333,7 +333,7 @@ impl Worker {
         let mut request = vec![0; crate::ledger::REQUEST_BYTES];
         let mut inbox = channel.ledger.get().and_then(|ledger| {
             let inbox = ledger.inbox(number);
-            inbox.inspect_err(|error| tracing::warn!(%error, "cannot map the FUSE ledger; a kill may leave a read waiting")).ok()
+            inbox.inspect_err(|error| tracing::warn!(%error, "cannot map the file that records pending FUSE requests; a read may hang if this process is killed")).ok()
         });
         let mut failures = 0;
         loop {

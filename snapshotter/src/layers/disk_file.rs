@@ -44,7 +44,7 @@ impl DiskFile {
         let mut bytes = vec![0; range.length as usize];
         let from_head = self.head_bytes.saturating_sub(range.offset).min(range.length) as usize;
         if let Err(error) = self.head.read_exact_at(&mut bytes[..from_head], range.offset) {
-            tracing::error!(%error, "failed to read the metadata of a merged disk");
+            tracing::error!(%error, "failed to read the metadata of a virtual machine's image disk");
             return reply.error(Errno::IO);
         }
         let parts = extents.map(|extent| Part {

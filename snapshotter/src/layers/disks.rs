@@ -59,9 +59,9 @@ pub enum DiskError {
     Unpacked,
     #[error("the image does not fit one EROFS disk")]
     TooLarge(#[from] WriteError),
-    #[error("the bootstrap of a mounted layer is malformed")]
+    #[error("the file system metadata of a mounted layer is malformed")]
     Bootstrap(#[from] ReadError),
-    #[error("failed to read or write the metadata of the merged disk")]
+    #[error("failed to read or write the metadata of the virtual machine's image disk")]
     File(#[from] io::Error),
     #[error(transparent)]
     Registry(#[from] RegistryError),
@@ -99,7 +99,7 @@ impl Disks {
             match record.map(|record| disks.serve(id, serde_json::from_slice(&record)?)) {
                 Some(Ok(_)) => {}
                 Some(Err(error)) => {
-                    tracing::error!(%id, %error, "a merged disk is damaged; restart the containers that use it");
+                    tracing::error!(%id, %error, "a virtual machine's image disk is damaged; restart the containers that use it");
                     disks.delete(id);
                 }
                 None => disks.delete(id),
@@ -207,7 +207,7 @@ impl Disks {
         // A hypervisor must be able to close the disk while no snapshotter runs.
         switch_flush_off(&self.path(&disk))?;
         self.parts.metrics.disk_merge_seconds.observe(began.elapsed().as_secs_f64());
-        tracing::info!(%id, metadata_bytes = head.len(), took = ?began.elapsed(), "merged an image into one disk");
+        tracing::info!(%id, metadata_bytes = head.len(), took = ?began.elapsed(), "merged an image's layers into one disk for virtual machines");
         Ok(disk)
     }
 

@@ -20,7 +20,7 @@ pub fn bring_over(database: &Database, place: &Place) -> anyhow::Result<()> {
     if directory.join(NEXT).exists() {
         return Ok(());
     }
-    let context = "cannot read the mounts of an earlier version";
+    let context = "cannot read the list of mounts that an earlier version of the snapshotter wrote";
     let reading = database.begin_read().context(context)?;
     let mounts = match reading.open_table(MOUNTS) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(()),

@@ -20,7 +20,7 @@ pub enum LayerError {
         "d7y-peer is not running, and the image's layers are not mounted yet; check `systemctl status d7y-peer`"
     )]
     NoPeer,
-    #[error("layer {layer} has a malformed bootstrap")]
+    #[error("layer {layer} has malformed file system metadata")]
     Read { layer: Sha256Digest, source: ReadError },
     #[error("layer {layer} cannot be written as EROFS")]
     Write { layer: Sha256Digest, source: WriteError },
@@ -30,7 +30,7 @@ pub enum LayerError {
     Mount(#[from] MountError),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("mounting was interrupted")]
+    #[error("mounting the image's layers was interrupted")]
     Interrupted,
 }
 

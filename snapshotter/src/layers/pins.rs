@@ -101,7 +101,7 @@ impl Pins {
                 Err(error) => {
                     tracing::debug!(
                         error = &error as &dyn std::error::Error,
-                        "failed to pin layers at the peer"
+                        "failed to ask d7y-peer to protect the layers in use from eviction"
                     );
                     tokio::time::sleep(PAUSE).await;
                 }

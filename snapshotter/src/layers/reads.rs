@@ -102,11 +102,11 @@ pub struct Reader {
 enum ReadError {
     #[error(transparent)]
     Open(#[from] DeviceError),
-    #[error("the peer's index of the layer is no longer the one that is mounted")]
+    #[error("d7y-peer has replaced the layer's index since the layer was mounted")]
     Layout,
-    #[error("the device or its bitmap cannot be read")]
+    #[error("cannot read the layer's cached data or its list of present chunks")]
     Device(#[from] io::Error),
-    #[error("the peer failed to fetch the range")]
+    #[error("d7y-peer failed to download the requested part of the layer")]
     Peer(#[source] ClientError),
     #[error("the peer returned {0} bytes instead of the {1} requested")]
     Length(usize, u64),
@@ -377,9 +377,11 @@ fn log(wait: &Wait, error: Option<&ReadError>) {
             tracing::error!(%request_id, %layer, offset, bytes, ms, error, "a read failed");
         }
         None if *took >= SLOW_READ => {
-            tracing::info!(%request_id, %layer, offset, bytes, ms, source, parent, "a read waited long");
+            tracing::info!(%request_id, %layer, offset, bytes, ms, source, parent, "a read waited long for image data to be downloaded");
         }
-        None => tracing::debug!(%request_id, %layer, offset, bytes, ms, source, parent, "a read waited"),
+        None => {
+            tracing::debug!(%request_id, %layer, offset, bytes, ms, source, parent, "a read waited for image data to be downloaded")
+        }
     }
 }
 

@@ -266,7 +266,7 @@ impl Layers {
         let mounted = match self.mount_prepared(&prepared, slot) {
             Err(LayerError::Mount(error)) if prepared.record.key.backing == Backing::Direct => {
                 let (layer, cause) = (prepared.record.key.layer, &error as &dyn std::error::Error);
-                tracing::warn!(%layer, error = cause, "a complete layer cannot be mounted directly; using FUSE");
+                tracing::warn!(%layer, error = cause, "cannot mount a fully downloaded layer directly from disk; using FUSE");
                 self.parts.metrics.mounted(MountKind::Refused);
                 slot.refuse_direct();
                 prepared.record.key.backing = Backing::Served;

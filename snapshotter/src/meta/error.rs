@@ -23,13 +23,13 @@ pub enum MetaError {
     NoName,
     #[error(transparent)]
     Filter(#[from] FilterError),
-    #[error("the snapshot database failed")]
+    #[error("an operation on the snapshot database failed")]
     Database(#[source] redb::Error),
-    #[error("a row of the snapshot database does not decode")]
+    #[error("a row of the snapshot database is malformed")]
     Row(#[source] serde_json::Error),
     #[error("the snapshot database is damaged")]
     Damaged,
-    #[error("the copies of the snapshot database's rows cannot be read")]
+    #[error("the backup copies of the snapshot database's rows cannot be read")]
     Copies(#[source] std::io::Error),
 }
 

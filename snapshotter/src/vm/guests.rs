@@ -107,7 +107,7 @@ impl Guests {
         let mut is_released = guest.is_released.lock();
         if let Err(error) = mounts::unmount_lazy(&self.place.guest_mount_point(id)) {
             let error = &error as &dyn std::error::Error;
-            return tracing::warn!(snapshot = %id, error, "failed to unmount a shared root; retrying later");
+            return tracing::warn!(snapshot = %id, error, "failed to unmount a virtual machine's root file system; retrying later");
         }
         *is_released = true;
         GuestRecord::delete(&self.place, id);
@@ -151,7 +151,7 @@ impl Guests {
                         container = container.id,
                         ?reason,
                         error,
-                        "using virtio-fs instead of a disk"
+                        "cannot give a virtual machine its image as a disk; using virtio-fs instead"
                     );
                     self.metrics.fell_back(reason);
                     None

@@ -126,7 +126,7 @@ fn pulls_from_an_odd_port(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -
     ensure!(left == data.image.layers.len() as u64, "{left} layers are counted as left to containerd");
     ensure!(prepares(&node, "Lazy")? == 0, "a layer counts as lazy");
     let log = fs::read_to_string(node.snapshotter.daemon.log())?;
-    let warnings = log.matches("containerd downloads this layer").count();
+    let warnings = log.matches("so containerd downloads them in full").count();
     ensure!(warnings == 1, "{warnings} warnings instead of one");
     ensure!(layer_bytes(&cluster, &data.image) == data.image.blob_bytes(), "each layer once");
     Ok(())

@@ -62,7 +62,7 @@ fn status_shows_images_sources_and_faults() -> Result<()> {
 
         let text = d7y(lab, &node, &["image", "status", "app"])?;
         let text = String::from_utf8(text.stdout)?;
-        for part in ["100 % of its data is here", "READ", "FROM SEEDS", "yes"] {
+        for part in ["100 % of its data is on this node", "READ", "FROM SEEDS", "yes"] {
             ensure!(text.contains(part), "{part:?} is not in\n{text}");
         }
         let unknown = d7y(lab, &node, &["image", "status", "no-such-image"])?;

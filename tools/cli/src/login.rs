@@ -53,7 +53,7 @@ fn end(text: &str) -> Result<TokenEnd> {
         return Ok(TokenEnd(None));
     }
     let life = humantime::parse_duration(text)?;
-    ensure!(life <= MAX_LIFE, "that is more than a hundred years; use never");
+    ensure!(life <= MAX_LIFE, "the token's lifetime is more than a hundred years; use --expires never");
     Ok(TokenEnd(Some(humantime::format_rfc3339_seconds(SystemTime::now() + life).to_string())))
 }
 

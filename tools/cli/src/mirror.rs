@@ -194,7 +194,7 @@ impl Client {
                 "Docker keeps using the peer until you run systemctl restart docker, which stops containers unless live-restore is on"
             }
             Self::Docker => "to apply it, run: systemctl reload docker",
-            Self::Podman => "it applies from the next pull",
+            Self::Podman => "the change applies from the next pull",
             Self::Crio => "to apply it, run: systemctl reload crio",
         }
     }
@@ -212,7 +212,7 @@ impl Client {
                 let (before, after) = text.split_at(at);
                 let gap = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
                 let new = format!("{before}{gap}{ours}{after}");
-                new.parse::<DocumentMut>().context("it is not valid TOML")?;
+                new.parse::<DocumentMut>().context("the file is not valid TOML")?;
                 Ok(new)
             }
             Self::Docker => docker(text, &args.at, Some(url(&args.at).into())),
@@ -257,7 +257,7 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
     let json = text.trim_start_matches('\u{feff}');
     let json = if json.trim().is_empty() { "{}" } else { json };
     let mut settings: Map<String, Value> =
-        serde_json::from_str(json).context("it is not a JSON object (Docker allows no comments)")?;
+        serde_json::from_str(json).context("the file is not a JSON object (Docker allows no comments)")?;
     let key = settings
         .keys()
         .find(|key| key.eq_ignore_ascii_case(MIRRORS))
@@ -266,7 +266,7 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
     let before = match settings.remove(MIRRORS).or_else(|| settings.remove(&key)) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::Array(mirrors)) => mirrors,
-        Some(_) => bail!("its {MIRRORS} is not a list"),
+        Some(_) => bail!("the file's {MIRRORS} is not a list"),
     };
     let is_other =
         |mirror: &&Value| mirror.as_str().is_none_or(|mirror| mirror.trim_end_matches('/') != url(at));
@@ -283,7 +283,7 @@ fn docker(text: &str, at: &str, first: Option<Value>) -> Result<String> {
 /// Of two entries for one registry only the later counts (containers-registries.conf.d(5)): ours would lift the owner's `blocked`,
 /// `insecure` and mirrors, or be ignored.
 fn ensure_unclaimed(ours: &Path, registries: &[String]) -> Result<()> {
-    let directory = ours.parent().context("the path has no parent directory")?;
+    let directory = ours.parent().context("the configuration file's path has no parent directory")?;
     let beside = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let beside = beside.filter(|path| path != ours && path.extension().is_some_and(|end| end == "conf"));
     for path in beside.chain([directory.with_extension("")]) {

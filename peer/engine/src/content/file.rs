@@ -123,7 +123,7 @@ impl OriginReads {
                 Ok(Some(ready)) => return Ok(ready),
                 Err(failure) => return Err(failure),
                 Ok(None) if file.digest.is_none() => {
-                    "the origin sent data that differs from the data received earlier"
+                    "the origin sent data that differs from the data received earlier; the file may have changed"
                 }
                 Ok(None) => "the downloaded file does not match the requested digest",
             };

@@ -121,7 +121,7 @@ impl OriginReads {
             let is_whole = blake3::hash(&part).as_bytes() == &hash.0;
             part.resize(padded, 0);
             if !is_whole && blake3::hash(&part).as_bytes() != &hash.0 {
-                return Err(denied("the registry sent different data".to_owned()));
+                return Err(denied("the registry sent data that differs from the cached copy".to_owned()));
             }
         }
         Ok(())

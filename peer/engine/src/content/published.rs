@@ -17,7 +17,7 @@ impl OriginReads {
             return None;
         }
         self.take_published(layer).await.unwrap_or_else(|failure| {
-            tracing::warn!(layer = %layer.digest, error = failure.message, "cannot use a published index; downloading the whole layer");
+            tracing::warn!(layer = %layer.digest, error = failure.message, "cannot use the index that `d7y image index` published for this layer; downloading the whole layer");
             None
         })
     }

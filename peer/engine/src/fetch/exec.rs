@@ -101,7 +101,7 @@ impl FetchLoop {
             let caller = caller_of(&pieces[0]);
             if let Some(caller) = caller {
                 let (request_id, parent) = (caller.request, client.peer_id());
-                tracing::debug!(%request_id, layer = %pack.layer, chunks = pieces.len(), first = pieces[0], parent, "asks a parent for a read");
+                tracing::debug!(%request_id, layer = %pack.layer, chunks = pieces.len(), first = pieces[0], parent, "requesting the data of a waiting read from a parent peer");
             }
             client.get_for(caller, pack, Lane::Demand, pieces)
         })
@@ -146,13 +146,13 @@ impl FetchLoop {
         let (address, peer) = (&blamed.parent.address, blamed.client.peer_id());
         match fault {
             Fault::Rotten { task, piece, is_left } => {
-                tracing::warn!(%address, peer, layer = %task, number = piece, left = is_left, "a parent sent a chunk that fails its digest");
+                tracing::warn!(%address, peer, layer = %task, number = piece, left = is_left, "a parent peer sent a chunk that does not match its digest");
             }
             Fault::Hangs => {
-                tracing::warn!(%address, "a parent does not respond and is not used for a while")
+                tracing::warn!(%address, "a parent peer does not respond; skipping it for a while")
             }
             Fault::SuppliesNothing(task) => {
-                tracing::warn!(layer = %task, %address, "a parent makes no progress in reading the origin");
+                tracing::warn!(layer = %task, %address, "the parent peer that downloads from the origin makes no progress");
             }
         }
     }

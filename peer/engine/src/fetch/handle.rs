@@ -46,10 +46,10 @@ pub enum Giver {
 pub enum FetchError {
     #[error("the peer is stopping")]
     Stopping,
-    #[error("the data did not arrive within its deadline")]
+    #[error("the requested data did not arrive within the read's deadline")]
     Deadline,
     /// Of a layer that was not used for a while.
-    #[error("the index cannot be read on this node's disk: {0}")]
+    #[error("the layer's index cannot be read from this node's disk: {0}")]
     Index(String),
     /// No peer holds it, and its origin says that it will not give it.
     #[error("{0}")]

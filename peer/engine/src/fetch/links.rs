@@ -68,7 +68,7 @@ impl Links {
 
     pub fn remove(&mut self, link: ParentId) {
         if let Some(gone) = self.connected.remove(&link) {
-            tracing::debug!(address = %gone.parent.address, "lost the connection to a parent");
+            tracing::debug!(address = %gone.parent.address, "lost the connection to a parent peer");
             self.count();
         }
     }
@@ -77,7 +77,7 @@ impl Links {
     pub fn reap(&mut self) {
         while let Some(ended) = self.tasks.try_join_next() {
             if let Err(panic) = ended {
-                tracing::error!(error = chain(&panic), "a parent's connection was lost");
+                tracing::error!(error = chain(&panic), "the connection to a parent peer was lost");
             }
         }
     }
@@ -95,7 +95,7 @@ async fn dial(address: &str, me: &Identity) -> Option<(Client, Connection)> {
         match Client::connect(address, me, CONNECT_TIMEOUT).await {
             Ok(connected) => return Some(connected),
             Err(error) => {
-                tracing::debug!(%address, error = chain(&error), "cannot connect to a parent");
+                tracing::debug!(%address, error = chain(&error), "cannot connect to a parent peer");
             }
         }
         tokio::time::sleep(*pauses.next()?).await;
@@ -115,7 +115,7 @@ async fn attend(
     let Some(connection) = connection else { return };
     if let Err(error) = connection.within(download).run(&commands, |said| Command::Said { link, said }).await
     {
-        tracing::debug!(%address, error = chain(&error), "the connection to a parent ended");
+        tracing::debug!(%address, error = chain(&error), "the connection to a parent peer ended");
     }
     let _ = commands.send(Command::Event(Event::Link(link, LinkEvent::Lost))).await;
 }

@@ -27,7 +27,7 @@ impl FetchLoop {
         let (layer, commands) = (layer.clone(), self.commands.clone());
         self.context.workers.take(true, move || match layer.spans() {
             Ok(table) => drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table(table)))),
-            Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to load the layer's span table; origin fallback is unavailable"),
+            Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to load the table that maps the layer's chunks to registry byte ranges; its chunks can come only from other peers"),
         });
     }
 

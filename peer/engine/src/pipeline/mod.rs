@@ -34,7 +34,10 @@ pub(crate) fn keep(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, fra
     match keep_verified(store, layer, number, Some(frame), &data) {
         Ok(uncached) => uncached.map_or(Settled::Kept, Settled::Uncached),
         Err(error) => {
-            tracing::error!(error = chain(&error), "a chunk could not be written and is served uncached");
+            tracing::error!(
+                error = chain(&error),
+                "failed to write a chunk to disk; serving it without caching it"
+            );
             Settled::Uncached(data.into_owned().into())
         }
     }

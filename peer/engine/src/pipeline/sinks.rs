@@ -84,7 +84,11 @@ impl ChunkSink for MissingSink {
         let Some(known) = known.filter(|known| known.hash == chunk.hash && known.blocks == chunk.blocks)
         else {
             self.other_chunks = true;
-            return if self.is_part { Err(io::Error::other("it has another chunk here")) } else { Ok(()) };
+            return if self.is_part {
+                Err(io::Error::other("the data from the origin differs from the chunk in the index"))
+            } else {
+                Ok(())
+            };
         };
         if number > self.last && !self.other_chunks {
             self.is_done = true;

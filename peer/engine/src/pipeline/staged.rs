@@ -139,7 +139,7 @@ Self { staging, is_from_other_zone: false, writer, workers, steps, previous: Non
             // Its disk has lost one, or another peer left it in the middle of the file.
             return Err(Refusal::Broken(OpenFailure::new(
                 FailureCode::Unavailable,
-                "a parent is missing a chunk",
+                "a parent peer is missing a chunk",
             )));
         }
         if number < self.next {
@@ -155,7 +155,7 @@ Self { staging, is_from_other_zone: false, writer, workers, steps, previous: Non
             return Err(lie("a parent sent a piece that exceeds the maximum size"));
         }
         if !may_be_staged(self.staging.reference(), &chunk) {
-            let problem = "a parent sent more data than the task's size allows";
+            let problem = "a parent peer sent more data than the size of the layer or file allows";
             return Err(Refusal::Unfit(OpenFailure::new(FailureCode::Internal, problem)));
         }
         (self.next, self.previous) = (number + 1, Some(chunk));
@@ -195,7 +195,7 @@ impl Writer {
     ) -> Result<Sign, Refusal> {
         let Some(data) = data else {
             self.metrics.rejected(self.source);
-            return Err(lie("a parent sent a chunk that fails its digest"));
+            return Err(lie("a parent peer sent a chunk that does not match its digest"));
         };
         if !self.is_full.load(Ordering::Relaxed) {
             match self.store.push(&self.staging, chunk, frame, data) {

@@ -127,7 +127,9 @@ impl DiskPath {
     ) -> Result<T, OriginError> {
         let answer = |path: &Self, to: &ToReader<T>| work(path).map(|done| drop(to.blocking_send(Ok(done))));
         let answer = self.start(patience, answer).await?.receive(patience).await?;
-        answer.ok_or_else(|| TreeFault::Unusable.at(&self.url, "the thread that read the file has ended"))
+        answer.ok_or_else(|| {
+            TreeFault::Unusable.at(&self.url, "the thread that was reading the file ended unexpectedly")
+        })
     }
 
     async fn start<T: Send + 'static>(

@@ -401,8 +401,9 @@ impl Origin {
         let made = self
             .strangers
             .get_or_init(|| Registries::new(&self.config, &self.guarded_proxies()).ok().map(Arc::new));
-        made.clone()
-            .ok_or_else(|| OriginError::Url("a certificate file under origin.registries is gone".into()))
+        made.clone().ok_or_else(|| {
+            OriginError::Url("a certificate file that origin.registries names no longer exists".into())
+        })
     }
 
     fn guarded_proxies(&self) -> Arc<Proxies> {

@@ -129,7 +129,7 @@ impl TreeClient {
 /// The refusal for another peer, which may see other files under the same names, and is not to learn which ones there are here. It reads
 /// for itself then.
 pub(super) fn not_seen(url: &impl Display) -> OriginError {
-    TreeFault::Denied.at(url, "this peer does not see that version of the file")
+    TreeFault::Denied.at(url, "this peer sees another version of the file than the one that was requested")
 }
 
 /// All of it has to be the same: a version that leaves something out would fit any file.

@@ -180,7 +180,8 @@ pub(super) fn platforms(entries: &[IndexEntry]) -> String {
         format!("{}/{}{variant}", of.os, of.architecture)
     });
     let names: Vec<_> = names.take(16).collect();
-    let text = if names.is_empty() { "none that is named".to_owned() } else { names.join(", ") };
+    let text =
+        if names.is_empty() { "no manifest that states its platform".to_owned() } else { names.join(", ") };
     text.chars().filter(|c| !c.is_control()).take(400).collect()
 }
 

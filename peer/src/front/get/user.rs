@@ -51,7 +51,7 @@ pub async fn prove(services: &Services, asked: &Content, held: &Arc<Layer>) -> R
         Some(refusal) => Err(refusal),
         None => Err(OpenFailure::new(
             FailureCode::Unavailable,
-            "the origin does not confirm that this URL opens the node's copy of the file",
+            "the origin does not confirm that this URL gives access to the file that the node has cached",
         )),
     }
 }

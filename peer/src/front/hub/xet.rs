@@ -150,7 +150,7 @@ impl HubEndpoint {
         let plain = plain.ok().filter(|plain| plain.status() == StatusCode::PARTIAL_CONTENT);
         let plain = plain.ok_or((
             StatusCode::SERVICE_UNAVAILABLE,
-            "failed to download the file from both the swarm and the hub",
+            "failed to download the file from both other peers and the hub",
         ))?;
         let mut chunks = Chunks { at: 0, length };
         let frames = plain

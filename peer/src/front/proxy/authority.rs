@@ -65,7 +65,11 @@ impl Authority {
             .ok()
             .context("its key is not in PKCS #8 PEM format; convert it with `openssl pkey`")?;
         let public = ParsedCertificate::try_from(own)?.subject_public_key_info();
-        ensure!(*public == pair.subject_public_key_info(), "{} is not its key", key.display());
+        ensure!(
+            *public == pair.subject_public_key_info(),
+            "{} is not the key of this certificate",
+            key.display()
+        );
         Ok(Self {
             issuer: Issuer::from_ca_cert_der(own, pair)?,
             chain,

@@ -25,7 +25,8 @@ use d7y_peer_engine::failure::chain;
 const PASSED: [&str; 6] = ["x-amz-", "content-", "if-", "range", "cache-control", "expires"];
 /// A store that is away fails thousands of calls.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
-const AWAY: S3Error = S3Error(Code::ServiceUnavailable, "the store did not respond; see the log of d7y-peer");
+const AWAY: S3Error =
+    S3Error(Code::ServiceUnavailable, "the object store did not respond; see the log of d7y-peer");
 const LOCKED: S3Error = S3Error(
     Code::ServiceUnavailable,
     "the gateway has no credentials for the store; see s3.stores and the log of d7y-peer",
@@ -205,7 +206,7 @@ impl Store {
         let mut complained = self.complained.lock();
         if complained.is_none_or(|last| last.elapsed() >= COMPLAIN_EVERY) {
             *complained = Some(Instant::now());
-            tracing::warn!(store = %self.endpoint, error = chain(error), "calls of the S3 gateway fail");
+            tracing::warn!(store = %self.endpoint, error = chain(error), "the S3 gateway's requests to the object store fail");
         }
         refusal
     }

@@ -100,7 +100,10 @@ impl Store {
         let relieved = self.evict_until(None, || self.free.is_short(directory, 0).then_some(Shortage::Disk));
         match self.keep_to_quotas().and(relieved) {
             Ok(()) | Err(StoreError::Full(_)) => {}
-            Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "failed to evict layers"),
+            Err(error) => tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to evict layers from the cache"
+            ),
         }
         self.leave_room_for_pods();
     }
@@ -185,7 +188,7 @@ impl Store {
         deleted?;
         self.evicted_layers.fetch_add(1, Ordering::Relaxed);
         self.free.freed(bytes);
-        tracing::info!(layer = %oldest.digest(), bytes, "evicted an unused layer");
+        tracing::info!(layer = %oldest.digest(), bytes, "evicted an unused layer from the cache");
         Ok(Some(bytes))
     }
 

@@ -142,7 +142,7 @@ impl Store {
         self.let_go(|layer| layer.readable().is_full() && !self.segments.has(layer.digest()));
         self.evicted_layers.fetch_add(tasks as u64, Ordering::Relaxed);
         self.free.freed(bytes);
-        tracing::info!(tasks, bytes, "evicted unused small files");
+        tracing::info!(tasks, bytes, "evicted unused small files from the cache");
         Ok(Some(bytes))
     }
 

@@ -237,7 +237,7 @@ fn advice(error: &std::io::Error) -> &'static str {
         }
         ErrorKind::IsADirectory => "it is a directory; name a file",
         ErrorKind::NotADirectory => "a part of the path is not a directory; name a file",
-        _ => "the read failed",
+        _ => "the operating system reported an error",
     }
 }
 

@@ -11,15 +11,15 @@ const NANOSECONDS: u32 = 1_000_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    #[error("the bootstrap's superblock is not one that d7y writes: {0}")]
+    #[error("the layer's file system metadata has an invalid EROFS superblock: {0}")]
     Superblock(&'static str),
-    #[error("inode {nid} of the bootstrap is malformed: {what}")]
+    #[error("inode {nid} in the layer's file system metadata is malformed: {what}")]
     Inode { nid: u64, what: &'static str },
-    #[error("directory {nid} of the bootstrap is malformed: {what}")]
+    #[error("directory {nid} in the layer's file system metadata is malformed: {what}")]
     Directory { nid: u64, what: &'static str },
-    #[error("parts of the bootstrap overlap: it describes more than it holds")]
+    #[error("the layer's file system metadata is malformed: its entries overlap")]
     Overlap,
-    #[error("the layer index and its bootstrap disagree: {0}")]
+    #[error("the layer's index and its file system metadata disagree: {0}")]
     Index(&'static str),
 }
 

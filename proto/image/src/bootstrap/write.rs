@@ -11,15 +11,15 @@ pub struct Bootstrap {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    #[error("the extended attributes of node {node} cannot be stored in EROFS: {why}")]
+    #[error("the extended attributes of inode {node} cannot be stored in EROFS: {why}")]
     Xattrs { node: u32, why: &'static str },
     #[error(
-        "the content of node {node} does not lie in the first 16 TiB of the device, from a block boundary"
+        "the content of inode {node} is not aligned to a block, or lies beyond the limit of 16 TiB per layer"
     )]
     Device { node: u32 },
     #[error("the target of symbolic link {node} is empty or longer than {MAX_SYMLINK_BYTES} bytes")]
     Symlink { node: u32 },
-    #[error("the tree needs {0} bytes of EROFS metadata, more than one image can address")]
+    #[error("the layer's file tree needs {0} bytes of EROFS metadata, more than one image can address")]
     TooLarge(u64),
 }
 

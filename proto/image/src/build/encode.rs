@@ -268,7 +268,7 @@ fn encode(job: Job, mut frame: Vec<u8>, compressor: Option<&mut Compressor<'_>>)
 
 /// The error of `submit` after a worker has failed; `run` replaces it with the worker's own.
 fn stopped() -> BuildError {
-    BuildError::Sink(std::io::Error::other("the sink takes no more chunks"))
+    BuildError::Sink(std::io::Error::other("stopped storing the layer's chunks after an earlier error"))
 }
 
 /// A panic ends the build anyway, when the scope of the workers ends.

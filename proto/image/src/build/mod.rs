@@ -180,9 +180,9 @@ pub enum BuildError {
     Bootstrap(#[from] WriteError),
     #[error("the layer's bytes could not be read")]
     Read(#[source] std::io::Error),
-    #[error("a finished chunk could not be stored")]
+    #[error("failed to store a chunk of the layer")]
     Sink(#[source] std::io::Error),
-    #[error("a chunk could not be compressed")]
+    #[error("failed to compress a chunk of the layer")]
     Compress(#[source] std::io::Error),
     #[error("failed to start a thread for the layer builder")]
     Threads(#[source] std::io::Error),

@@ -30,7 +30,7 @@ const END_OF_TAR: [u8; 2 * RECORD] = [0; 2 * RECORD];
 pub enum ConvertError {
     #[error("eStargz cannot store {path}: {why}; use --format nydus or --format erofs")]
     Unfit { path: String, why: &'static str },
-    #[error("a Nydus image can hold at most {0}; build the image with fewer")]
+    #[error("a Nydus image can hold at most {0}; rebuild the image within that limit")]
     TooMany(&'static str),
     #[error(transparent)]
     Bootstrap(#[from] WriteError),

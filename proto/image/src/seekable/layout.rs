@@ -26,8 +26,9 @@ const SHARED_BYTES: u64 = 8 << 20;
 /// Twice what a byte costs that is decoded and hashed for two chunks.
 const WORK_PER_BYTE: u64 = 8;
 
-pub(super) const TOO_LARGE: BuildError =
-    BuildError::Metadata("a chunk of it is larger than 16 MiB; convert the image with smaller ones");
+pub(super) const TOO_LARGE: BuildError = BuildError::Metadata(
+    "one of its chunks is larger than 16 MiB; convert the image with a smaller chunk size",
+);
 
 /// Metadata of exactly this length.
 pub(super) fn read_metadata(

@@ -43,9 +43,10 @@ pub(super) fn index(
     let (mut slices, mut left) = (Slices::new(), MAX_SLICES);
     for (number, blob) in (0..count).zip(&blobs) {
         let name = format!("image/{}{TABLE_SUFFIX}", blob.to_hex());
-        let (_, table) = files.iter().find(|(found, _)| found == name.as_bytes()).ok_or(
-            BuildError::Metadata("its bootstrap's layer lacks the table of a blob, and so its digests"),
-        )?;
+        let (_, table) = files
+            .iter()
+            .find(|(found, _)| found == name.as_bytes())
+            .ok_or(BuildError::Metadata("its Nydus bootstrap layer lacks the chunk digests of a blob"))?;
         let table = BlobTable::parse(number, table)?;
         left = left
             .checked_sub(table.chunks.len())

@@ -127,7 +127,7 @@ fn entry(file: FlatTable<'_>, budget: &mut usize) -> Result<Entry, BuildError> {
         spend(16 + key.len() + value.len())?;
         if key.starts_with(b"GNU.sparse.") {
             return Err(BuildError::Metadata(
-                "its ztoc has a sparse file, and does not say where its holes are",
+                "its SOCI index lists a sparse file without the positions of its holes",
             ));
         }
         let name = key.strip_prefix(b"SCHILY.xattr.").filter(|name| !name.is_empty());

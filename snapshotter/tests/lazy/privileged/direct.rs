@@ -115,7 +115,8 @@ async fn an_image_that_has_come_is_mounted_directly_before_the_next_container_an
     let both = setting.served() - 1 + setting.direct();
     let read_ahead = wait_for("the direct mounts", || async {
         let log = fs::read_to_string(&log).unwrap();
-        let line = log.lines().find(|line| line.contains("a complete image is mounted directly"))?;
+        let line =
+            log.lines().find(|line| line.contains("a fully downloaded image is now mounted directly"))?;
         line.split("bytes=").nth(1)?.split_whitespace().next()?.parse::<u64>().ok()
     })
     .await;
@@ -190,7 +191,11 @@ async fn a_device_that_the_kernel_does_not_mount_is_served() {
     let third = setting.run_on("c3", &setting.top()).await;
     blocking(move || check_files(&third)).await;
     let log = fs::read_to_string(setting.node.path().join("snapshotter.log")).unwrap();
-    assert_eq!(log.matches("cannot be mounted directly").count(), 1, "it was tried again");
+    assert_eq!(
+        log.matches("cannot mount a fully downloaded layer directly").count(),
+        1,
+        "it was tried again"
+    );
 }
 
 /// A file's bytes as a block device, until the last process that has it open ends.

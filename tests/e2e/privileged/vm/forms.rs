@@ -72,12 +72,12 @@ fn ctr_gets_each_form_on_containerd_2() -> Result<()> {
 }
 
 fn why_names_each_form(lab: &Lab, node: &D7yNode) -> Result<()> {
-    let port = node.snapshotter.address().port();
+    let address = node.snapshotter.address().to_string();
     for (id, form) in
         [("host", None), ("share", Some("share")), ("disk", Some("disk")), ("layer", Some("layerDisk"))]
     {
         let mut why = node.node.host.command(lab.places.daemon("d7y")?);
-        why.args(["why", id, "--snapshotter", &format!("127.0.0.1:{port}"), "--containerd", "/nonexistent"]);
+        why.args(["why", id, "--snapshotter", &address, "--containerd", "/nonexistent"]);
         let text = output(&mut why)?;
         let shown = text.split_once("`rootfs: ").and_then(|(_, rest)| rest.split('`').next());
         ensure!(shown == form, "{id}: {text}");

@@ -80,7 +80,7 @@ async fn another_peer_gets_the_very_file_that_it_has_seen_and_learns_of_no_other
         |bytes| FileRef { version: FileVersion { bytes, ..FileVersion::default() }, ..seen.clone() };
     for file in [at("www/m/copy"), at("www/m/none"), at("www/m"), guessed(None), guessed(seen.version.bytes)]
     {
-        assert_fails(read(&origin, &file, &stranger).await, "does not see that version");
+        assert_fails(read(&origin, &file, &stranger).await, "sees another version");
     }
 }
 

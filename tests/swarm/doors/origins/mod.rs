@@ -96,7 +96,7 @@ async fn assert_silent(site: &Site, script: &str, secrets: &str) {
         until test -S loud.sock; do kill -0 $! || {{ cat loud.log; false; }}; sleep 0.05; done
         get() {{ (set +x; d7y get --peer loud.yaml --disable-back-to-source \"$@\" 2>> said); }}
         {script}
-        d7y task ls --peer loud.yaml -o json >> said; grep -q 127.0.0.1 said; grep -q 'index is here' loud.log
+        d7y task ls --peer loud.yaml -o json >> said; grep -q 127.0.0.1 said; grep -q 'index is ready' loud.log
         grep -rlaE '{secrets}' loud loud.log said seed one two || true"
     );
     assert_eq!(site.sh(None, &script).await, "");

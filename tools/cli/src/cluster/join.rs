@@ -95,7 +95,7 @@ fn pending_key(path: &Path) -> Result<HostKey> {
     {
         return Ok(key);
     }
-    fs::create_dir_all(path.parent().context("the path has no parent directory")?)?;
+    fs::create_dir_all(path.parent().context("the path in --file has no parent directory")?)?;
     let key = HostKey::generate();
     durable::replace(path, key.expose().as_bytes(), Readers::None)?;
     Ok(key)

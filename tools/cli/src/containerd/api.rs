@@ -90,14 +90,22 @@ impl Api {
         let ends = humantime::format_rfc3339_seconds(SystemTime::now() + LEASE_LIFETIME).to_string();
         let create =
             CreateRequest { id: id.into(), labels: [("containerd.io/gc.expire".into(), ends)].into() };
-        self.client().leases().create(self.request(create)).await.context("cannot create a lease")?;
+        self.client()
+            .leases()
+            .create(self.request(create))
+            .await
+            .context("cannot create a containerd lease")?;
         Ok(Self { lease: Some(id.into()), ..self.clone() })
     }
 
     /// Ends the lease and waits for the garbage collector.
     pub async fn release(mut self) -> Result<()> {
         let delete = DeleteRequest { id: self.lease.take().unwrap_or_default(), sync: true };
-        self.client().leases().delete(self.request(delete)).await.context("cannot delete a lease")?;
+        self.client()
+            .leases()
+            .delete(self.request(delete))
+            .await
+            .context("cannot delete a containerd lease")?;
         Ok(())
     }
 
@@ -110,7 +118,10 @@ impl Api {
     /// The labels of every blob in the content store, by digest.
     pub async fn blobs(&self) -> Result<HashMap<String, Labels>> {
         let listed = self.client().content().list(self.request(ListContentRequest::default())).await;
-        let (mut pages, mut blobs) = (listed.context("cannot list blobs")?.into_inner(), HashMap::new());
+        let (mut pages, mut blobs) = (
+            listed.context("cannot list the blobs in containerd's content store")?.into_inner(),
+            HashMap::new(),
+        );
         while let Some(page) = pages.message().await? {
             blobs.extend(page.info.into_iter().map(|info| (info.digest, info.labels)));
         }

@@ -49,7 +49,7 @@ impl Document {
     /// Gives the key at `path` this value, making the tables on the way.
     pub fn set(&mut self, path: &[&str], value: impl Into<Value>) -> Result<()> {
         let value = value.into();
-        let Some((key, tables)) = path.split_last() else { bail!("a value needs a key") };
+        let Some((key, tables)) = path.split_last() else { bail!("cannot set a TOML value without a key") };
         let table = descend(self.toml.as_table_mut(), tables)?;
         let old = table.get(key).map(plain);
         if table.get(key).and_then(Item::as_value).is_some_and(|present| is_same(present, &value)) {
@@ -73,7 +73,7 @@ impl Document {
 
     /// Adds a table of these text values to the array of tables at `path`.
     pub fn push(&mut self, path: &[&str], values: &[(&str, &str)]) -> Result<()> {
-        let Some((key, tables)) = path.split_last() else { bail!("an array needs a key") };
+        let Some((key, tables)) = path.split_last() else { bail!("cannot set a TOML array without a key") };
         let parent = descend(self.toml.as_table_mut(), tables)?;
         let array = parent.entry(key).or_insert_with(|| Item::ArrayOfTables(ArrayOfTables::new()));
         match array {

@@ -44,7 +44,8 @@ impl Installation {
         // A link stays one: what it points to is replaced.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let old = read(&path)?;
-        let mut document = Document::parse(old.as_deref().unwrap_or_default()).context("it is not TOML")?;
+        let mut document = Document::parse(old.as_deref().unwrap_or_default())
+            .context("containerd's configuration is not valid TOML")?;
         if old.is_none() || !self.is_in_effect(&path) {
             self.stanza.apply(&mut document)?;
             if let Some(program) = &self.checked_by {
@@ -59,7 +60,8 @@ impl Installation {
     pub fn prepare_undo(self, keep_plugin: bool) -> Result<Prepared> {
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let old = read(&path)?;
-        let mut document = Document::parse(old.as_deref().unwrap_or_default()).context("it is not TOML")?;
+        let mut document = Document::parse(old.as_deref().unwrap_or_default())
+            .context("containerd's configuration is not valid TOML")?;
         match (keep_plugin, document.get(stanza::PROXY).is_some()) {
             (false, _) => stanza::take_out(&mut document, &last_without_stanza(&path))?,
             (true, true) => stanza::deselect(&mut document, &last_without_stanza(&path))?,
@@ -73,7 +75,7 @@ impl Installation {
             let effective = check(program, &path, &document.to_string())?;
             ensure!(
                 !stanza::snapshotters(&effective).iter().any(|name| name == NAME),
-                "an imported file sets the snapshotter to {NAME:?}; remove the setting from that file"
+                "a file that containerd's configuration imports sets the snapshotter to {NAME:?}; remove the setting from that file"
             );
         }
         Ok(Prepared { path, old, document, image_fs: None, root: self.stanza.root().to_owned() })
@@ -120,7 +122,8 @@ impl Prepared {
             return Ok(Outcome::AlreadyThere);
         }
         let backup = self.old.as_deref().map(|old| back_up(&self.path, old)).transpose()?;
-        replace(&self.path, &self.document.to_string()).context("cannot write the new file")?;
+        replace(&self.path, &self.document.to_string())
+            .context("cannot write containerd's new configuration file")?;
         Ok(Outcome::Written { changes, backup })
     }
 }
@@ -139,11 +142,11 @@ pub fn make_image_fs(directory: &Path, root: &Path) -> io::Result<()> {
 pub fn read(path: &Path) -> Result<Option<String>> {
     match fs::metadata(path) {
         Ok(meta) if meta.len() > MAX_FILE_BYTES => {
-            bail!("it is larger than {MAX_FILE_BYTES} bytes, the limit for a configuration file")
+            bail!("the file is larger than {MAX_FILE_BYTES} bytes, the limit for a configuration file")
         }
-        Ok(_) => Ok(Some(fs::read_to_string(path).context("cannot read it")?)),
+        Ok(_) => Ok(Some(fs::read_to_string(path).context("cannot read the configuration file")?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).context("cannot read it"),
+        Err(error) => Err(error).context("cannot read the configuration file"),
     }
 }
 
@@ -156,7 +159,7 @@ fn check(program: &Path, path: &Path, text: &str) -> Result<Document> {
     let file = builder.prefix(".d7y-").suffix(".new").tempfile_in(directory);
     let mut file = file.context("cannot create a temporary file")?;
     file.write_all(text.as_bytes()).context("cannot write a temporary file")?;
-    dump(program, file.path()).context("containerd rejects the changed file")
+    dump(program, file.path()).context("containerd rejects the changed configuration file")
 }
 
 /// What the containerd `program` makes of a configuration file, its defaults and imports.
@@ -181,7 +184,9 @@ fn in_effect(effective: &Document) -> Result<()> {
     let name = stanza::snapshotters(effective);
     match name.iter().find(|name| *name != NAME) {
         Some(other) => {
-            bail!("an imported file sets the snapshotter to {other:?}; change the setting in that file")
+            bail!(
+                "a file that containerd's configuration imports sets the snapshotter to {other:?}; change the setting in that file"
+            )
         }
         None => Ok(()),
     }
@@ -196,8 +201,10 @@ pub fn back_up(path: &Path, text: &str) -> Result<PathBuf> {
             made => made.with_context(|| format!("cannot create {}", candidate.display()))?,
         };
         file.set_permissions(Permissions::from_mode(mode & 0o7777))
-            .context("cannot set the backup's mode")?;
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).context("cannot write the backup")?;
+            .context("cannot set the permissions of the configuration file's backup")?;
+        file.write_all(text.as_bytes())
+            .and_then(|()| file.sync_all())
+            .context("cannot write the configuration file's backup")?;
         return Ok(candidate);
     }
     bail!("all backup file names are in use; delete old backups")
@@ -227,7 +234,7 @@ fn last_without_stanza(path: &Path) -> Document {
 
 /// In one step: a reader sees the old file or the new one.
 pub fn replace(path: &Path, text: &str) -> Result<()> {
-    let directory = path.parent().context("the path has no parent directory")?;
+    let directory = path.parent().context("the configuration file's path has no parent directory")?;
     fs::create_dir_all(directory)?;
     let mode = fs::metadata(path).map_or(NEW_FILE_MODE, |meta| meta.mode());
     let mut file = tempfile::NamedTempFile::new_in(directory)?;

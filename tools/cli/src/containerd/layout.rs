@@ -78,7 +78,7 @@ impl Layout {
             }
             Some("cos") => {
                 return Err(Unsupported(format!(
-                    "Container-Optimized OS resets /etc at each boot, which would strand lazy images; \
+                    "Container-Optimized OS resets /etc at each boot, which would leave lazily pulled images unusable; \
                      use Ubuntu nodes, or {USE_MIRROR}"
                 )));
             }

@@ -214,12 +214,14 @@ impl Stanza {
         match document.get(&["version"]).map(Item::as_integer) {
             Some(Some(2..=4)) => return Ok(()),
             Some(Some(1)) | None => {}
-            _ => bail!("its configuration version is not supported; d7y knows versions 1 to 4"),
+            _ => {
+                bail!("the version of containerd's configuration is not supported; d7y knows versions 1 to 4")
+            }
         }
         let plugins = document.get(&["plugins"]).and_then(Item::as_table_like);
         ensure!(
             plugins.is_none_or(|plugins| plugins.is_empty()),
-            "it uses version 1 of containerd's configuration, which is no longer supported; convert it \
+            "the file uses version 1 of containerd's configuration, which is no longer supported; convert it \
              with `containerd config migrate` of containerd 2.x, or start from `containerd config default`"
         );
         for key in ["disabled_plugins", "required_plugins"] {

@@ -64,7 +64,7 @@ async fn health(name: &'static str, unit: &str, address: SocketAddr) -> Check {
             name,
             answer.body.trim().replace('\n', "; "),
             Mend::run(format!(
-                "journalctl -u {unit} -n 50  # docs/how-to/troubleshoot.md says what each alarm means"
+                "journalctl -u {unit} -n 50  # docs/how-to/troubleshoot.md explains each problem"
             )),
         ),
         Err(error) => Check::failed(name, format!("http://{address}/healthy: {error:#}"), start(unit)),

@@ -189,7 +189,7 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     }
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);
     if let Err(error) = note::leave(&d7y_peer::doctor_file(&settings.peer), &checks, machine.now()) {
-        eprintln!("d7y: failed to save the results for the console: {error}");
+        eprintln!("d7y: failed to save the check results that the manager's web console shows: {error}");
     }
     checks
 }

@@ -425,7 +425,7 @@ const DAEMONS: &[Row] = &[
         bad: &[(
             "peer.health",
             Failed,
-            "journalctl -u d7y-peer -n 50  # docs/how-to/troubleshoot.md says what each alarm means",
+            "journalctl -u d7y-peer -n 50  # docs/how-to/troubleshoot.md explains each problem",
         )],
     },
     Row {

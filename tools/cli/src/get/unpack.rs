@@ -26,7 +26,9 @@ pub fn unpack(archive: &Path, into: &Path) -> Result<()> {
         allowed.set(entry.size().saturating_add(MAX_HEADER_BYTES));
         let name = entry.path()?.into_owned();
         match entry.header().entry_type() {
-            EntryType::Directory if entry.size() > 0 => bail!("the directory {name:?} has content"),
+            EntryType::Directory if entry.size() > 0 => {
+                bail!("the tar entry of the directory {name:?} contains file data")
+            }
             EntryType::Directory if name == Path::new(".") => {}
             EntryType::Directory => drop(enter(into, &below(&name)?)?),
             EntryType::Regular => {
@@ -86,7 +88,7 @@ fn link(target: &Path, top: &Path, path: &Path) -> Result<()> {
     let up = parts.iter().take_while(|part| **part == Component::ParentDir).count();
     ensure!(
         up <= parent.iter().count() && parts[up..].iter().all(|part| matches!(part, Component::Normal(_))),
-        "its target {target:?} may lie outside the output directory"
+        "the link's target {target:?} may lie outside the output directory"
     );
     let held = enter(top, parent)?;
     let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
@@ -108,7 +110,7 @@ impl Read for Rationed<'_> {
             self.1
                 .get()
                 .checked_sub(bytes as u64)
-                .ok_or_else(|| io::Error::other("a header has more than 1 MiB"))?,
+                .ok_or_else(|| io::Error::other("a tar header is larger than 1 MiB"))?,
         );
         Ok(bytes)
     }
@@ -155,7 +157,7 @@ mod tests {
             ("/b", EntryType::Directory, 0, Some("below the output directory")),
             ("b", EntryType::Fifo, 0, Some("only files")),
             ("b", EntryType::Regular, 3 << 20, Some("ends in the middle")),
-            ("b", EntryType::GNULongName, 1 << 40, Some("more than 1 MiB")),
+            ("b", EntryType::GNULongName, 1 << 40, Some("larger than 1 MiB")),
         ] {
             let (top, mut header) = (tempfile::tempdir().unwrap(), tar::Header::new_gnu());
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());

@@ -43,7 +43,7 @@ impl LayerFile {
 fn regular(path: &Path) -> io::Result<File> {
     let open = || match path.metadata()?.is_file() {
         true => File::open(path),
-        false => Err(io::Error::other("it is not a regular file")),
+        false => Err(io::Error::other("the path is not a regular file")),
     };
     open().map_err(|error| io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display())))
 }

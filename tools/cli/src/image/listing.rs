@@ -30,7 +30,7 @@ impl Listing {
                 bytes += below.len();
                 ensure!(
                     bytes <= MAX_PATHS_BYTES,
-                    "its paths take more than {MAX_PATHS_BYTES} bytes, too many to list"
+                    "the layer's paths take more than {MAX_PATHS_BYTES} bytes, too many to list"
                 );
                 open.push((below, *child));
             }

@@ -43,7 +43,7 @@ pub fn publish(
     if let Some((index, key)) = registry.published(layer).filter(|_| existing == Existing::Keep) {
         ensure!(
             key == public_key(signer),
-            "its index is signed by the key {key}; --force replaces it, which also affects clusters that trust only that key"
+            "the layer's published index is signed by the key {key}; --force replaces it, which also affects clusters that trust only that key"
         );
         if index
             .spans

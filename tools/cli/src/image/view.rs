@@ -175,7 +175,7 @@ fn check_layer(source: &impl Source, layer: &LayerRef) -> Result<String> {
     }
     let compare = |by_toc: &Listing, by_tar: &Listing| match by_toc.first_difference(by_tar) {
         Some(path) => bail!(
-            "its table of contents and its tar differ in {path}, so a scanner and a container would see different files"
+            "the layer's table of contents and its tar differ in {path}, so a scanner and a container would see different files"
         ),
         None => Ok(()),
     };
@@ -208,10 +208,10 @@ fn check_whole<S: Source>(source: &S, layer: &LayerRef, why: &str) -> Result<Str
     let is_same = content(&index) == content(&read) && layer_tree(&index)? == layer_tree(&read)?;
     ensure!(
         is_same,
-        "its published index lists different files than the layer; `d7y image index --force` replaces it"
+        "the layer's published index lists different files than the layer; `d7y image index --force` replaces it"
     );
     source
         .read_spans(layer, &index, None)
-        .context("its published pack is corrupt; `d7y image index --force` pushes it again")?;
+        .context("the compressed data that was published with the layer's index is corrupt; `d7y image index --force` pushes it again")?;
     Ok(format!("{verdict}, and so are its published index and pack"))
 }

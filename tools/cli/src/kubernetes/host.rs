@@ -15,7 +15,9 @@ const NAMESPACES: [&str; 5] = ["cgroup", "ipc", "uts", "net", "mnt"];
 
 /// Replaces this process, which must have one thread. Returns only if that fails.
 pub fn exec(words: &[OsString]) -> anyhow::Error {
-    let Some((program, arguments)) = words.split_first() else { return anyhow!("no program is named") };
+    let Some((program, arguments)) = words.split_first() else {
+        return anyhow!("specify the program to run on the host");
+    };
     if let Err(error) = enter_host() {
         return error
             .context("cannot enter the host's namespaces; the pod must be privileged and have hostPID");

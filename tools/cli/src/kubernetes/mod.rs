@@ -63,7 +63,10 @@ fn as_root(password: &Path, command: &[OsString]) -> Result<()> {
     let d7y = std::env::current_exe()?;
     let password = File::open(password).with_context(|| format!("cannot read {}", password.display()))?;
     let login = ["login", "--password-stdin", "--scope", "all", "--expires", "10m"];
-    ensure!(process::Command::new(&d7y).args(login).stdin(password).status()?.success(), "cannot log in");
+    ensure!(
+        process::Command::new(&d7y).args(login).stdin(password).status()?.success(),
+        "cannot log in to the manager"
+    );
     ensure!(process::Command::new(&d7y).args(command).status()?.success(), "the command failed");
     Ok(())
 }

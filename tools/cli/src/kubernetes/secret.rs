@@ -48,7 +48,10 @@ fn check(data: &Value) -> Result<ClusterFile> {
     let file = ClusterFile::parse(&cluster).ok().filter(|file| !file.secrets.is_empty());
     let file = file.context("cluster.secret must be the file that `d7y cluster init` writes")?;
     let index_key = IndexKey::parse(&text("index.key")?).ok().context("index.key must be 64 hex digits")?;
-    ensure!(cluster.contains(&index_key.line()), "cluster.secret does not name the key in index.key");
+    ensure!(
+        cluster.contains(&index_key.line()),
+        "cluster.secret does not list the public key of index.key; take both from one run of `d7y cluster init`"
+    );
     ensure!(ClusterSecret::parse(&text("secrets.key")?).is_ok(), "secrets.key must be 64 hex digits");
     let password = text("root-password")?;
     ensure!(

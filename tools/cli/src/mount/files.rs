@@ -195,7 +195,7 @@ impl Files {
                 Ok(Got::Bytes(bytes)) if bytes.len() as u64 == range.length => reply.data(&bytes),
                 // The kernel would take a short answer for the end of the file.
                 Ok(Got::Bytes(_)) => {
-                    return Err((reply, anyhow!("its origin sent fewer bytes than requested")));
+                    return Err((reply, anyhow!("the file's origin sent fewer bytes than requested")));
                 }
                 Ok(Got::In(file)) => {
                     match tokio::task::spawn_blocking(move || reply.file(&file, range)).await {
@@ -249,7 +249,7 @@ impl Files {
         let file = &self.all[number];
         let admitted = timeout(LOCATE_TIMEOUT, self.locate_patiently(file))
             .await
-            .context("its origin does not answer")??;
+            .context("the file's origin does not answer")??;
 
         if !((self.policy.verifies_first || file.is_small()) && admitted.located.download().digest.is_some())
         {
@@ -354,7 +354,7 @@ impl Files {
             None => {
                 let admitting =
                     timeout(ANSWER_TIMEOUT, pinned::admit(&self.source, &self.origin, &file.found));
-                let download = admitting.await.context("its origin does not answer")??;
+                let download = admitting.await.context("the file's origin does not answer")??;
                 Admitted::new(&self.source, &self.origin, &file.found, download)?
             }
         };

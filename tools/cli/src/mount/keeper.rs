@@ -113,7 +113,9 @@ impl Mount {
         let (place, plan) = Deserialize::deserialize(&mut serde_json::Deserializer::from_reader(
             std::io::BufReader::new(&written),
         ))
-        .with_context(|| format!("do not set {ROLE}"))?;
+        .with_context(|| {
+            format!("the environment variable {ROLE} is internal to d7y mount; do not set it")
+        })?;
         Ok(Self { device: std::io::stdin().as_fd().try_clone_to_owned()?, place, plan, written })
     }
 

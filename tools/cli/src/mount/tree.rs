@@ -72,7 +72,7 @@ impl Tree {
                 if let Some((_, known)) = entries.last().filter(|(last, _)| last == name) {
                     ensure!(
                         kind(*known) == FileKind::Directory,
-                        "{name:?} is both a file and the directory of {path:?}; --exclude the second"
+                        "{name:?} is both a file and the directory of {path:?}; leave out {path:?} with --exclude"
                     );
                     parent = *known;
                 } else {

@@ -35,7 +35,10 @@ pub async fn of(url: &str, choice: &Choice) -> Result<(Vec<File>, Rc<Origin>)> {
         (Arc::new(Source::new(url, choice, headers(&choice.header)?, &config)?), source::origin(&config)?);
     let mut listed = pinned::files(&source, url, choice, &config).await?;
     listed.retain(|file| file.version.bytes > Some(0));
-    ensure!(listed.len() <= MOST_FILES, "it has more than {MOST_FILES} files; choose with --include");
+    ensure!(
+        listed.len() <= MOST_FILES,
+        "a preheat cannot have more than {MOST_FILES} files; select some with --include"
+    );
     let mut files = Vec::new();
     for (found, download) in listed.iter().zip(pinned::admit_all(&source, &origin, &listed).await?) {
         let has_step = download.version.as_ref().is_some_and(|version| version.step.is_some());

@@ -100,7 +100,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     runtime.block_on(async {
         match (args.images.as_slice(), args.cancel, &args.schedule) {
             ([verb, names @ ..], ..) if verb == "stat" => {
-                ensure!(names.len() <= 1, "stat takes at most one image");
+                ensure!(names.len() <= 1, "`d7y preheat stat` takes at most one image");
                 stat::run(&api, &names.first().map(|name| shown(name)).unwrap_or_default(), args.output)
                     .await?;
             }

@@ -176,7 +176,7 @@ impl Host {
         let socket = self.settings.snapshotter.image_service();
         let place = kubelet_reference(Path::new("/"), &socket)?;
         Some(format!(
-            "the kubelet could start no pod without {}, which is set in {place}; \
+            "cannot uninstall yet: the kubelet cannot start pods without {}, which is set in {place}; \
              remove that setting (on k0s, from the worker profile) and restart the kubelet",
             socket.display()
         ))

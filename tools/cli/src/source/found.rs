@@ -124,7 +124,7 @@ pub fn below(path: impl AsRef<Path>) -> Result<PathBuf> {
 /// The files that a glob of `include` matches, or all without one, and none of `exclude`. A glob may name a directory.
 pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Result<Vec<Found>> {
     let (include, exclude, listed) = (GlobSet::new(include)?, GlobSet::new(exclude)?, files.len());
-    ensure!(listed > 0, "no files are listed there");
+    ensure!(listed > 0, "no files are listed at this URL");
     let has = |globs: &GlobSet, file: &Found| file.path.ancestors().any(|path| globs.is_match(path));
     files.retain(|file| (include.is_empty() || has(&include, file)) && !has(&exclude, file));
     ensure!(!files.is_empty(), "--include and --exclude leave none of the {listed} files");

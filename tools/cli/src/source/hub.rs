@@ -122,7 +122,7 @@ impl Repository {
     }
 
     fn with_token(hub: Hub, name: Option<Name>, token: Option<String>) -> Result<Self> {
-        let name = name.context("write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
+        let name = name.context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let token = token.filter(|token| !token.trim().is_empty());
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let authorization = authorization.context("the hub's token is more than one line")?;
@@ -250,8 +250,8 @@ pub async fn document<T: DeserializeOwned>(
     let text =
         tokio::time::timeout(INFO_TIMEOUT, Limited::new(answer.into_body(), MAX_INFO_BYTES).collect()).await;
     let text = text
-        .context("the hub's list of files does not end")?
-        .map_err(|error| anyhow!("the hub's list of files: {error}"))?;
+        .context("timed out reading the hub's list of files")?
+        .map_err(|error| anyhow!("failed to read the hub's list of files: {error}"))?;
     serde_json::from_slice(&text.to_bytes()).context("the endpoint's response is not that of a model hub")
 }
 

@@ -42,7 +42,7 @@ pub fn parse(text: &[u8]) -> Result<Vec<Found>> {
 
 fn entry(line: &str) -> Result<Found> {
     let (url, rest) = first_word(line);
-    ensure!(origin_url(url).is_ok(), "it does not begin with a URL of http, https, hdfs, ftp or file");
+    ensure!(origin_url(url).is_ok(), "the line does not begin with a URL of http, https, hdfs, ftp or file");
     let (path, rest) = match rest.strip_prefix('"') {
         Some(quoted) => {
             let (path, rest) = quoted.split_once('"').context("the path has no closing quote")?;
@@ -73,7 +73,7 @@ fn unquoted_path(text: &str) -> Result<(&str, &str)> {
             return Ok((text[..text.len() - rest.len()].trim_end(), rest));
         }
         ensure!(!word.starts_with('#'), "a comment begins with # and a space; {QUOTE_IT}");
-        ensure!(!word.contains("://"), "it has a second URL; write one URL per line");
+        ensure!(!word.contains("://"), "the line has a second URL; write one URL per line");
         ensure!(
             !resembles_digest(word),
             "{word:?} looks like a digest; write sha256: and 64 hex digits, or {QUOTE_IT}"

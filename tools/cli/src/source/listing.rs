@@ -133,7 +133,7 @@ impl Site<'_> {
         // It may be a sign-in page, and the files would be missing without a word.
         ensure!(
             relative(top, &url).is_some(),
-            "it redirects out of the directory, to {}",
+            "the subdirectory redirects out of the directory, to {}",
             without_query(&url)
         );
         self.page(&url).await

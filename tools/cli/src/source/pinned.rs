@@ -14,7 +14,7 @@ use crate::source::{self, Download, Source};
 
 /// Files about which the origin is asked at once.
 const SIDE_BY_SIDE: usize = 16;
-const NO_VALIDATOR: &str = "its origin sends neither ETag nor Last-Modified that is a strong validator, so two versions could mix; use `d7y get`";
+const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified that is a strong validator, so two versions could mix; use `d7y get`";
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
@@ -120,7 +120,7 @@ async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
     }
     if file.version.bytes.is_none() {
         let first = origin.open_url(&url, &access)?.next().await.transpose()?;
-        ensure!(first.is_none(), "its origin does not report its length; use `d7y get`");
+        ensure!(first.is_none(), "the file's origin does not report its length; use `d7y get`");
         file.version.bytes = Some(0);
         return Ok(());
     }

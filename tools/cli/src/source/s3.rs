@@ -68,7 +68,7 @@ impl S3 {
         let url = self.signed_url(Method::HEAD, key, PROBE_VALID_FOR).await?;
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = Method::HEAD;
-        *request.uri_mut() = url.as_str().parse().context("the key is too long")?;
+        *request.uri_mut() = url.as_str().parse().context("the object's key is too long")?;
         let Ok(Ok(response)) = tokio::time::timeout(REGION_TIMEOUT, transport.call(request)).await else {
             return Ok(None);
         };

@@ -18,7 +18,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
             if path == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(path)?) };
         let mut bytes = Vec::new();
         from.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-        ensure!(bytes.len() as u64 <= MAX_BYTES, "it is larger than {} MiB", MAX_BYTES >> 20);
+        ensure!(bytes.len() as u64 <= MAX_BYTES, "the file is larger than {} MiB", MAX_BYTES >> 20);
         decode(bytes)
     };
     read().with_context(|| format!("cannot read {}", path.display()))
@@ -40,7 +40,7 @@ pub fn parse_lines(text: &[u8], file: &str, mut parse: impl FnMut(&[u8]) -> Resu
 
 /// A line of a format that has to be UTF-8, trimmed.
 pub fn utf8(line: &[u8]) -> Result<&str> {
-    str::from_utf8(line).ok().map(str::trim).context("it is not UTF-8; save the file as UTF-8")
+    str::from_utf8(line).ok().map(str::trim).context("the file is not UTF-8; save it as UTF-8")
 }
 
 fn decode(bytes: Vec<u8>) -> Result<Vec<u8>> {
@@ -49,14 +49,14 @@ fn decode(bytes: Vec<u8>) -> Result<Vec<u8>> {
         [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
         _ => bytes,
     };
-    ensure!(!text.contains(&0), "it is binary, or UTF-16 without a byte-order mark; save it as UTF-8");
+    ensure!(!text.contains(&0), "the file is binary, or UTF-16 without a byte-order mark; save it as UTF-8");
     Ok(text)
 }
 
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).map(String::into_bytes).context("it is not valid UTF-16")
+    text.ok().filter(|_| rest.is_empty()).map(String::into_bytes).context("the file is not valid UTF-16")
 }
 
 #[cfg(test)]
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn undecodable_text_is_an_error() {
         for (text, words) in [
-            (&b"a\r\n\r\n\xe9"[..], "line 3 of list: it is not UTF-8"),
+            (&b"a\r\n\r\n\xe9"[..], "line 3 of list: the file is not UTF-8"),
             (b"a\0\n\0", "UTF-16 without"),
             (b"\xff\xfea", "not valid UTF-16"),
         ] {

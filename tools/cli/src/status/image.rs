@@ -49,7 +49,10 @@ pub fn left(all: Vec<LeftView>, name: &str, names: &Names) -> Vec<LeftView> {
 pub fn left_text(left: &[LeftView]) -> String {
     let line = |left: &LeftView| {
         let layer = left.layer.as_deref().map_or_else(|| "a layer".to_owned(), short);
-        format!("left to containerd: {layer} and those above it ({}): {}\n", left.outcome, left.why)
+        format!(
+            "not lazy, so downloaded by containerd: {layer} and the layers above it ({}): {}\n",
+            left.outcome, left.why
+        )
     };
     left.iter().map(line).collect()
 }
@@ -152,7 +155,7 @@ impl Status {
             some => some.join(", "),
         };
         format!(
-            "{}\n{}\n{} of its data is here; containers: {containers}\n{}\n{}\nREAD counts the bytes that \
+            "{}\n{}\n{} of its data is on this node; containers: {containers}\n{}\n{}\nREAD counts the bytes that \
              the kernel requested since the snapshotter started, without page cache hits and direct \
              mounts.\nFROM counts the bytes transferred since the peer started. REUSED counts the bytes \
              taken from other layers on this node.\n",

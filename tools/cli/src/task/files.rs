@@ -96,7 +96,7 @@ fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
     // Before it is opened: that waits for the writer of a pipe.
     ensure!(
         path.metadata()?.is_file(),
-        "it is not a regular file; pack a directory with tar, or use `d7y cache push`"
+        "the path is not a regular file; pack a directory with tar, or use `d7y cache push`"
     );
     let (mut file, mut hash, mut buffer, mut bytes) =
         (File::open(path)?, Sha256::new(), vec![0; HASHED_BYTES], 0);

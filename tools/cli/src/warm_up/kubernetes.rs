@@ -53,7 +53,7 @@ impl MarkedNode<'_> {
         let removed = remove_marks(&self.client, self.name, untaint, unlabel).await;
         removed
             .with_context(|| format!("failed to remove the taints and labels of the Node {}", self.name))?;
-        eprintln!("d7y: the Node {} is released", self.name);
+        eprintln!("d7y: removed the warm-up taints and labels from the Node {}", self.name);
         Ok(())
     }
 }

@@ -83,7 +83,7 @@ fn files_that_make_no_authority_are_refused_with_the_reason() {
     let (certificate, key) = (params.self_signed(&key).unwrap().pem(), key.serialize_pem());
     let other = KeyPair::generate().unwrap().serialize_pem();
     for (certificate, key, expected) in [
-        (&*certificate, &*other, "is not its key"),
+        (&*certificate, &*other, "is not the key of this certificate"),
         (&certificate, "no key", "PKCS #8"),
         (&key, &certificate, "no PEM certificate"),
         ("", &key, "no PEM certificate"),

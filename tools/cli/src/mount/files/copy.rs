@@ -116,7 +116,7 @@ impl Files {
                 Ok((progress, Some(whole))) if Some(progress.bytes_total) == file.found.version.bytes => {
                     return Ok(whole);
                 }
-                Ok(_) => bail!("its length differs from the one that its origin reported"),
+                Ok(_) => bail!("the file's length differs from the one that its origin reported"),
                 Err(error) => {
                     if download.digest.is_some()
                         && matches!(
@@ -146,7 +146,7 @@ impl Files {
         let keep = move || {
             ensure!(
                 Sha256::digest(&bytes)[..] == digest.0,
-                "the data from its origin does not match its digest"
+                "the data from the file's origin does not match its digest"
             );
             let mut copy = tempfile::tempfile()?;
             copy.write_all(&bytes)?;
