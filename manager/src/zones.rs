@@ -31,7 +31,8 @@ pub(crate) fn zones_of<'a>(peers: impl Iterator<Item = &'a Peer>) -> Vec<Zone> {
         zone.traffic = zone.traffic.plus(traffic.unwrap_or_default());
         zone.per_second = zone.per_second.plus(peer.per_second.unwrap_or_default());
     }
-    let mut zones: Vec<_> = by_name.into_iter().map(|(name, zone)| Zone { name: name.into(), ..zone }).collect();
+    let mut zones: Vec<_> =
+        by_name.into_iter().map(|(name, zone)| Zone { name: name.into(), ..zone }).collect();
     zones.sort_by_key(|zone| Reverse(zone.peers));
     zones.truncate(MAX_ZONES);
     zones
@@ -47,10 +48,15 @@ mod tests {
     fn peers_are_summed_by_zone() {
         let peers = [("a", 1), ("b", 2), ("b", 4), ("", 8)].map(|(zone, cross_zone_bytes)| {
             let traffic = Some(Traffic { cross_zone_bytes, ..Traffic::default() });
-            Peer { zone: zone.into(), vitals: Some(Vitals { traffic, ..Vitals::default() }), ..Peer::default() }
+            Peer {
+                zone: zone.into(),
+                vitals: Some(Vitals { traffic, ..Vitals::default() }),
+                ..Peer::default()
+            }
         });
         let zones = zones_of(peers.iter());
-        let seen: Vec<_> = zones.iter().map(|zone| (&*zone.name, zone.peers, zone.traffic.cross_zone_bytes)).collect();
+        let seen: Vec<_> =
+            zones.iter().map(|zone| (&*zone.name, zone.peers, zone.traffic.cross_zone_bytes)).collect();
         assert_eq!(seen, [("b", 2, 6), ("a", 1, 1)]);
     }
 }

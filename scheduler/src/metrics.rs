@@ -88,7 +88,11 @@ impl Metrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
         registry.register_family("peers", "Connected peers", &metrics.peers);
-        registry.register_family("zone_peers", "Connected peers by configured or measured zone", &metrics.zone_peers);
+        registry.register_family(
+            "zone_peers",
+            "Connected peers by configured or measured zone",
+            &metrics.zone_peers,
+        );
         registry.register(
             "quarantined_peers",
             "Connected peers that are in quarantine",

@@ -16,13 +16,16 @@ pub(crate) fn located(peer: PeerId, location: wire::Location) -> Event {
 pub(crate) fn measured(peer: PeerId, said: wire::RoundTrips) -> Event {
     let entries = said.round_trips.into_iter().take(MAX_PROBE_TARGETS);
     let round_trips = entries
-        .filter_map(|entry| Some((PeerId::new(&entry.peer_id).ok()?, Duration::from_micros(entry.micros.into()))))
+        .filter_map(|entry| {
+            Some((PeerId::new(&entry.peer_id).ok()?, Duration::from_micros(entry.micros.into())))
+        })
         .collect();
     Event::Measured { peer, round_trips }
 }
 
 pub(crate) fn measure(targets: &[Arc<PeerInfo>]) -> wire::SchedulerMessage {
-    let target = |peer: &Arc<PeerInfo>| wire::Target { peer_id: peer.id.to_string(), address: peer.address.clone() };
+    let target =
+        |peer: &Arc<PeerInfo>| wire::Target { peer_id: peer.id.to_string(), address: peer.address.clone() };
     let measure = wire::Measure { targets: targets.iter().map(target).collect() };
     wire::SchedulerMessage { message: Some(wire::scheduler_message::Message::Measure(measure)) }
 }

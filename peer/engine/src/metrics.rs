@@ -139,7 +139,11 @@ impl Metrics {
             &m.received_chunks,
         );
         registry.register("uploaded_bytes", "Chunk bytes sent to other peers", m.uploaded_bytes.clone());
-        registry.register("cross_zone_bytes", "Chunk bytes received from peers in other zones", m.cross_zone_bytes.clone());
+        registry.register(
+            "cross_zone_bytes",
+            "Chunk bytes received from peers in other zones",
+            m.cross_zone_bytes.clone(),
+        );
         registry.register(
             "refused_tickets",
             "Requests from other peers for a private layer that were refused because the ticket was wrong or missing",

@@ -164,7 +164,10 @@ fn announce(config: &Config, peer_id: &str, transfer: SocketAddr) -> Announce {
         address,
         version: DAEMON.version.to_owned(),
         incarnation: format!("{incarnation:016x}"),
-        location: Some(scheduler::Location { zone: config.topology.zone.clone(), rack: config.topology.rack.clone() }),
+        location: Some(scheduler::Location {
+            zone: config.topology.zone.clone(),
+            rack: config.topology.rack.clone(),
+        }),
     }
 }
 

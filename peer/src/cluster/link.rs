@@ -10,8 +10,8 @@ use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::scheduler_message::Message as Heard;
 use d7y_proto::scheduler::{
-    INCARNATION_HEADER, Measure, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, SchedulerState, Welcome,
-    peer_message,
+    INCARNATION_HEADER, Measure, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, SchedulerState,
+    Welcome, peer_message,
 };
 use d7y_types::Sha256Digest;
 use tokio::sync::{mpsc, watch};

@@ -3,10 +3,10 @@
 mod addresses;
 mod context;
 pub mod control;
+pub mod gossip;
 mod link;
 mod plan;
 mod probes;
-pub mod gossip;
 pub mod report;
 mod roster;
 mod router;

@@ -17,7 +17,8 @@ pub(super) async fn answer(mut requests: watch::Receiver<Measure>, send: &mpsc::
         let targets = requests.borrow_and_update().targets.clone();
         let measured = join_all(targets.into_iter().take(MAX_TARGETS).map(measure)).await;
         let answer = RoundTrips { round_trips: measured.into_iter().flatten().collect() };
-        if send.send(PeerMessage { message: Some(peer_message::Message::RoundTrips(answer)) }).await.is_err() {
+        if send.send(PeerMessage { message: Some(peer_message::Message::RoundTrips(answer)) }).await.is_err()
+        {
             return;
         }
         tokio::time::sleep(PAUSE).await;

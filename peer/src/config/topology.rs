@@ -17,6 +17,8 @@ impl TopologyConfig {
     pub(super) fn faults(&self) -> impl Iterator<Item = Fault> {
         let names = [("topology.zone", &self.zone), ("topology.rack", &self.rack)];
         let wrong = names.into_iter().filter(|(_, name)| !name.is_empty() && !is_zone_name(name));
-        wrong.map(|(key, _)| Fault::new(key, "must have at most 63 letters, digits, hyphens, underscores and dots"))
+        wrong.map(|(key, _)| {
+            Fault::new(key, "must have at most 63 letters, digits, hyphens, underscores and dots")
+        })
     }
 }

@@ -73,10 +73,14 @@ impl Provider for Uploads {
                     let answered = plea.answer_once_open(&services, progress, &send);
                     closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
                 }
-                Ok(openings::Open::Following(progress)) => match line::join(&services, &open, &progress, &send).await {
-                    Some(relay) => Opening::Elsewhere(relay.to_string()),
-                    None => Follower::new(&open, asker.peer_id, pass, &send, closing).follow(progress).await,
-                },
+                Ok(openings::Open::Following(progress)) => {
+                    match line::join(&services, &open, &progress, &send).await {
+                        Some(relay) => Opening::Elsewhere(relay.to_string()),
+                        None => {
+                            Follower::new(&open, asker.peer_id, pass, &send, closing).follow(progress).await
+                        }
+                    }
+                }
                 Err(failure) => failed(failure),
             };
             let last = match last {

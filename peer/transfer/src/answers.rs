@@ -5,8 +5,8 @@ use d7y_types::{PackId, is_address};
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, OTHER_ZONE, PIECES_ONLY, SUPPLIED, TICKETS,
-    WireError,
+    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, OTHER_ZONE, PIECES_ONLY, SUPPLIED,
+    TICKETS, WireError,
 };
 use crate::compression::Chooser;
 use crate::haves::decode_runs;

@@ -7,7 +7,8 @@ use d7y_types::{FailureCode, Lane};
 use tokio::sync::mpsc;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WireError,
+    Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS,
+    WireError,
 };
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};

@@ -98,8 +98,14 @@ impl Open {
 
     pub(crate) fn encode(&self) -> Bytes {
         let (grant, relay, zone) = (self.grant.clone(), self.relay.clone(), self.zone.clone());
-        let asked =
-            Asked { content: &self.content, grant, relay, zone, index_only: self.index_only, ticket: self.ticket };
+        let asked = Asked {
+            content: &self.content,
+            grant,
+            relay,
+            zone,
+            index_only: self.index_only,
+            ticket: self.ticket,
+        };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
         let header = Header::new(Kind::Open, self.from, self.purpose as u32, payload.len());
         // Uncompressed chunks are staged for followers only while the origin is slower than the builder, so the CPU time is there.

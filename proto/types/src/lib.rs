@@ -28,7 +28,7 @@ pub use layer::{LayerRef, registry_host};
 pub use mentions::Mentions;
 pub use moment::Moment;
 pub use pack::{PackId, TableHash};
-pub use peer::{is_zone_name, PeerId, PeerIdError, Role};
+pub use peer::{PeerId, PeerIdError, Role, is_zone_name};
 pub use priority::Priority;
 pub use range::{ByteRange, Span};
 pub use request::{Caller, Ids, RequestId, SpanId};

@@ -21,7 +21,8 @@ pub enum Role {
 
 /// True for the name of a zone or rack: 1 to 63 of the characters that the value of a Kubernetes label may have.
 pub fn is_zone_name(text: &str) -> bool {
-    (1..=63).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    (1..=63).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 impl PeerId {

@@ -80,7 +80,7 @@ impl Staged {
             || Refusal::Broken(OpenFailure::new(FailureCode::Internal, "failed to process a chunk"));
         let (staging, steps) = (writer.staging.clone(), Ordered::new(workers, panicked));
         let (writer, workers) = (Arc::new(writer), workers.clone());
-Self { staging, is_from_other_zone: false, writer, workers, steps, previous: None, next: 0 }
+        Self { staging, is_from_other_zone: false, writer, workers, steps, previous: None, next: 0 }
     }
 
     /// Nothing more is kept.
