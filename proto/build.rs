@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .skip_debug(masked)
         .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize, schemars::JsonSchema)]")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
+        .boxed(".d7y.scheduler.v1.Assignment.zoning")
         .extern_path(".d7y.scheduler.v1.Heartbeat", "crate::heartbeat::Heartbeat")
         .compile_fds(descriptors)?;
     Ok(())

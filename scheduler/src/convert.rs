@@ -157,7 +157,7 @@ pub(crate) fn assignment(assignment: &Assignment) -> wire::SchedulerMessage {
         ingest_yourself,
         fallback,
         former_ingester: assignment.former.as_deref().map(parent),
-        zoning: assignment.zoning.as_ref().map(topology::zoning),
+        zoning: assignment.zoning.as_ref().map(|zoning| Box::new(topology::zoning(zoning))),
     }))
 }
 

@@ -25,7 +25,7 @@ pub(super) fn plan_of(assignment: Assignment, me: &str) -> Plan {
             plan.ask.push(parent);
         }
     }
-    plan.zoning = assignment.zoning.map(|zoning| Box::new(zoning_of(zoning)));
+    plan.zoning = assignment.zoning.map(|zoning| Box::new(zoning_of(*zoning)));
     plan
 }
 
