@@ -134,7 +134,10 @@ impl Choice<'_> {
             Class::CompleteNode => (least * 2, partial.len()),
             Class::PartialSeed | Class::CompleteSeed | Class::Ingesting => return false,
         };
-        others > MAX_PARENTS && self.peers.get(link.slot).is_some_and(|peer| peer.links >= least)
+        // A node's links are counted over all tasks. Without the factor, every node that fetches several layers is always over the
+        // limit, and every opener gets new parents on every tick.
+        let is_full = |peer: &Peer| peer.links as usize >= least as usize * peer.open.len().max(1);
+        others > MAX_PARENTS && self.peers.get(link.slot).is_some_and(is_full)
     }
 
     fn link(&self, slot: Slot) -> Option<Link> {
