@@ -128,22 +128,7 @@ impl Metrics {
         let demand_wait = Histogram::new(exponential_buckets(0.0005, 2.0, 16));
         let metrics = Self { demand_wait: Some(demand_wait.clone()), ..Self::default() };
         let m = &metrics;
-        registry.register_family(
-            "received_bytes",
-            "Bytes received, as transferred, by source",
-            &m.received_bytes,
-        );
-        registry.register_family(
-            "received_chunks",
-            "Verified chunks received, by source",
-            &m.received_chunks,
-        );
-        registry.register("uploaded_bytes", "Chunk bytes sent to other peers", m.uploaded_bytes.clone());
-        registry.register(
-            "cross_zone_bytes",
-            "Chunk bytes received from peers in other zones",
-            m.cross_zone_bytes.clone(),
-        );
+        m.register_traffic(registry);
         registry.register(
             "refused_tickets",
             "Requests from other peers for a private layer that were refused because the ticket was wrong or missing",
@@ -196,6 +181,25 @@ impl Metrics {
         registry.register("store_bytes", "Bytes that the store uses on disk", m.store_bytes.clone());
         registry.register("demand_wait_seconds", "Time that reads waited for missing data", demand_wait);
         metrics
+    }
+
+    fn register_traffic(&self, registry: &mut Registry) {
+        registry.register_family(
+            "received_bytes",
+            "Bytes received, as transferred, by source",
+            &self.received_bytes,
+        );
+        registry.register_family(
+            "received_chunks",
+            "Verified chunks received, by source",
+            &self.received_chunks,
+        );
+        registry.register("uploaded_bytes", "Chunk bytes sent to other peers", self.uploaded_bytes.clone());
+        registry.register(
+            "cross_zone_bytes",
+            "Chunk bytes received from peers in other zones",
+            self.cross_zone_bytes.clone(),
+        );
     }
 
     fn register_origins(&self, registry: &mut Registry) {
