@@ -32,6 +32,7 @@ pub fn run_embedded<'a>(
         let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
         let closing = tasks.shutdown().closing();
         let hub = Arc::new(Hub::new(config.settle.get(), Metrics::default()));
+        hub.set_embedded();
         let sessions = Sessions::new(hub.clone(), tasks.clone(), config.heartbeat.interval.get());
         sessions.set(config);
         let service = SchedulerServer::new(sessions).max_decoding_message_size(MAX_MESSAGE_BYTES);

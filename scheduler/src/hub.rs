@@ -112,6 +112,10 @@ impl Hub {
         &self.incarnation
     }
 
+    pub fn set_embedded(&self) {
+        self.state.lock().readiness.is_embedded = true;
+    }
+
     pub fn set_join_delay(&self, delay: Duration) {
         self.state.lock().readiness.set_join_delay(delay);
     }
@@ -147,9 +151,8 @@ impl Hub {
             reach,
             observed: Observed::default(),
         };
-        if state.sessions.is_empty() {
-            state.readiness.begin_joining(self.started.elapsed());
-        }
+        let others = state.sessions.len();
+        state.readiness.peer_arrives(others, self.started.elapsed());
         if let Some(older) = state.remove_session(&info.id) {
             older.outbox.close(SessionEnd::Replaced);
         }

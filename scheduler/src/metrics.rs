@@ -90,7 +90,7 @@ impl Metrics {
         registry.register_family("peers", "Connected peers", &metrics.peers);
         registry.register_family(
             "zone_peers",
-            "Connected peers by configured or measured zone",
+            "Connected peers by configured or measured zone. Each scheduler numbers the measured zones on its own",
             &metrics.zone_peers,
         );
         registry.register(

@@ -64,7 +64,7 @@ fn values_select_what_is_rendered() {
 fn two_schedulers_are_spread_and_replaced_one_at_a_time() {
     let Some(program) = crate::tool("helm") else { return };
     let rendered = helm(&program, "template d7y --show-only templates/scheduler.yaml", "").unwrap();
-    for text in ["replicas: 2", "minReadySeconds", "podAntiAffinity", "topology.kubernetes.io/zone"] {
+    for text in ["replicas: 2", "preStop", "podAntiAffinity", "topology.kubernetes.io/zone"] {
         assert!(rendered.contains(text), "{text}");
     }
     let budgets = helm(&program, "template d7y --show-only templates/policies.yaml", "").unwrap();

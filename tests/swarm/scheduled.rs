@@ -54,7 +54,8 @@ impl Scheduler {
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         let value = |line: &str| line.strip_prefix("d7y_scheduler_")?.strip_prefix(name)?.trim().parse().ok();
-        text.lines().find_map(value).unwrap()
+        // A labelled series exists only after its first use.
+        text.lines().find_map(value).unwrap_or(f64::NAN)
     }
 
     pub async fn wait_for_metric(&self, name: &str, expected: f64) {

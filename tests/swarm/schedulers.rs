@@ -137,6 +137,16 @@ async fn killing_the_owner_during_a_download_costs_no_copy() {
     read_across(&registry, &layer_of(&registry, &["a", "b"]), &nodes, kill).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_move_away_from_a_scheduler_that_falls_silent() {
+    let (registry, cluster, way) = (FakeRegistry::start().await, Cluster::new(), Way::new(Line::Good).await);
+    let (a, b) = (scheduler("a").await, scheduler("b").await);
+    lead_to(&way, &a);
+    let nodes = nodes(&cluster, 3, &[way.address, b.address], &[&a, &b]).await;
+    *way.line.lock() = Line::Silent;
+    read_across(&registry, &layer_of(&registry, &["a", "b"]), &nodes, async {}).await;
+}
+
 /// The nodes find the new scheduler at different times, because each has its own delay between attempts.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_an_owner_during_a_download_costs_no_copy() {

@@ -53,7 +53,7 @@ async fn a_file_that_is_still_being_read_enters_each_zone_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_bytes_from_another_zone_are_counted() {
     let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
+    let layer = TestLayer::noise(40, 50_000);
     let reference = layer.push(&registry);
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
     let peers = start(&cluster, &scheduler, ["a1", "b1"]).await;

@@ -21,7 +21,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "The peer on {{ $labels.instance }} has no scheduler, so it cannot find other nodes."}
       - alert: D7yMemberMissing
-        expr: max by (kind) (d7y_manager_members) == 0 or absent(d7y_manager_members)
+        expr: max by (kind) (d7y_manager_members) == 0 or (absent(d7y_manager_members) unless on () d7y_peer_gossip_members)
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "The manager is down, or no scheduler or no seed reports to it."}

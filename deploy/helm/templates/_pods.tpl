@@ -155,6 +155,7 @@ spec:
                 {{- include "d7y.selector" .name | nindent 16 }}
   {{- end }}
   {{- if eq .name "scheduler" }}
+  terminationGracePeriodSeconds: 70
   topologySpreadConstraints:
     - topologyKey: topology.kubernetes.io/zone
       maxSkew: 1
@@ -183,6 +184,10 @@ spec:
         {{- range $name, $port := .ports }}
         - {name: {{ $name }}, containerPort: {{ $port }}}
         {{- end }}
+      {{- if and (eq .name "scheduler") (gt (int $values.replicas) 1) }}
+      # Peers find a replaced scheduler within 30 s, so the next one keeps serving for longer. minReadySeconds would cover no drain.
+      lifecycle: {preStop: {sleep: {seconds: 35}}}
+      {{- end }}
       {{- include "d7y.liveness" "port: metrics" | nindent 6 }}
       {{- include "d7y.readiness" .readiness | nindent 6 }}
       resources: {{ toJson $values.resources }}

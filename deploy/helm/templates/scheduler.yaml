@@ -10,8 +10,6 @@ metadata:
   {{- include "d7y.metadata" (list . "d7y-scheduler" "scheduler") | nindent 2 }}
 spec:
   replicas: {{ .Values.scheduler.replicas }}
-  # Peers find a replaced scheduler within 30 s. The next one must not stop before that.
-  minReadySeconds: 35
   serviceName: d7y-pods
   podManagementPolicy: Parallel
   selector:

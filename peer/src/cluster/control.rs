@@ -102,8 +102,9 @@ impl Control {
         observed: Observed,
         gossip: Option<(Gossip, GossipMetrics)>,
     ) -> mpsc::Receiver<Order> {
+        let is_gossip = gossip.is_some();
         // There is a scheduler, or somebody who knows one.
-        let is_scheduled = self.manager.is_some() || gossip.is_some() || !self.scheduler.is_empty();
+        let is_scheduled = self.manager.is_some() || is_gossip || !self.scheduler.is_empty();
         if let Some((gossip, metrics)) = gossip {
             // Gossip always names a scheduler within seconds. Until then, openings must wait for it and not read the origin.
             observed.services.engine.feed(Event::Session(SessionState::Begun)).await;
@@ -132,6 +133,7 @@ impl Control {
                 announce: self.announce,
                 scheduler: self.scheduler,
                 discovered: self.discovered,
+                is_gossip,
                 ask_manager: self.ask_manager,
                 orders: send_orders,
             };

@@ -27,6 +27,10 @@ use super::roster::{LinkState, Phase};
 /// Messages to the scheduler between the topics and the socket.
 const OUTBOUND_QUEUE: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A scheduler whose host has vanished keeps its tasks for the sum of these two. Nodes read the origin themselves after
+/// `fetch.originFallbackAfter`, so the sum must be less.
+const PING_AFTER: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const RECONNECT_FIRST: Duration = Duration::from_millis(200);
 const RECONNECT_MOST: Duration = Duration::from_secs(5);
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
@@ -127,8 +131,8 @@ impl<'a> SchedulerLink<'a> {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", self.address))
             .map_err(|error| SessionError::Lost(chain(&error)))?
             .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(5));
+            .http2_keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(PING_TIMEOUT);
         let channel = d7y_identity::channel(&endpoint, identity, Component::Scheduler).await;
         let channel = channel.map_err(|error| SessionError::Lost(chain(&error)))?;
         roster.update(self.number, |link| link.phase = Phase::Connected);
@@ -290,4 +294,15 @@ impl Drop for OpenSession<'_> {
 
 fn digest(raw: &[u8]) -> Option<Sha256Digest> {
     raw.try_into().ok().map(Sha256Digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_scheduler_is_dropped_before_the_origin_fallback() {
+        let fallback = crate::Config::default().fetch.origin_fallback_after.get();
+        assert!(PING_AFTER + PING_TIMEOUT < fallback);
+    }
 }

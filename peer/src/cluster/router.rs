@@ -21,14 +21,17 @@ pub(super) struct Router<'a> {
     context: &'a Context,
     /// The state that the peer core was last told.
     state: SessionState,
+    /// The first schedulers are still being found or dialled, and openings wait for them.
+    is_awaited: bool,
     gather_until: Option<Instant>,
     /// The session that owns each origin host's budget.
     budget_owners: BTreeMap<String, SessionId>,
 }
 
 impl<'a> Router<'a> {
-    pub fn new(context: &'a Context) -> Self {
-        Self { context, state: SessionState::Ended, gather_until: None, budget_owners: BTreeMap::new() }
+    pub fn new(context: &'a Context, is_awaited: bool) -> Self {
+        let state = if is_awaited { SessionState::Begun } else { SessionState::Ended };
+        Self { context, state, is_awaited, gather_until: None, budget_owners: BTreeMap::new() }
     }
 
     pub async fn run(mut self, mut links: watch::Receiver<BTreeMap<u64, LinkState>>) {
@@ -71,8 +74,13 @@ impl<'a> Router<'a> {
     fn next_state(&mut self, links: &[LinkState]) -> SessionState {
         let has = |phase: Phase| links.iter().any(|link| link.phase == phase);
         let gather_until = self.gather_until.take();
+        self.is_awaited &= self.state != SessionState::Heard && (links.is_empty() || has(Phase::Dialling));
         if links.iter().all(|link| link.candidate().is_none()) {
-            return if has(Phase::Connected) { SessionState::Begun } else { SessionState::Ended };
+            return if self.is_awaited || has(Phase::Connected) {
+                SessionState::Begun
+            } else {
+                SessionState::Ended
+            };
         }
         let until = gather_until.unwrap_or_else(|| Instant::now() + GATHER_TIMEOUT);
         let is_partial = has(Phase::Dialling) || has(Phase::Connected);

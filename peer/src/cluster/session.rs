@@ -29,7 +29,8 @@ use super::router::Router;
 /// The shortest interval between reports, however many users look at this peer.
 const REPORT_PAUSE: Duration = Duration::from_millis(500);
 /// How long a working session outlives its place in the list. A manager that has just restarted lists only some schedulers, and peers
-/// that dropped the others would form a second swarm until their next refresh.
+/// that dropped the others would form a second swarm until their next refresh. Gossip's list applies at once, because
+/// peers that start later never dial a replaced scheduler.
 const UNLISTED_GRACE: Duration = Duration::from_secs(90);
 
 pub struct Session {
@@ -43,6 +44,8 @@ pub struct Session {
     pub scheduler: String,
     /// The manager's answers, if there is a manager.
     pub discovered: watch::Receiver<Discovered>,
+    /// The schedulers come from gossip, and the core has been told that a session has begun.
+    pub is_gossip: bool,
     /// Has the manager asked again.
     pub ask_manager: Arc<Notify>,
     pub orders: mpsc::Sender<Order>,
@@ -66,6 +69,7 @@ impl Session {
             announce,
             scheduler,
             discovered,
+            is_gossip,
             ask_manager,
             orders,
         } = self;
@@ -74,16 +78,16 @@ impl Session {
             Context { identity, cluster, observed, inspected, announce, ask_manager, orders, roster };
         let (list, listed) = watch::channel(SchedulerList::default());
         tokio::join!(
-            Router::new(&context).run(context.roster.links.subscribe()),
+            Router::new(&context, is_gossip).run(context.roster.links.subscribe()),
             addresses::follow(&scheduler, discovered, &context.roster.lost, &list),
-            keep_links(&context, listed),
+            keep_links(&context, listed, if is_gossip { Duration::ZERO } else { UNLISTED_GRACE }),
             send_reports(&context),
         );
     }
 }
 
 /// Runs one link for each listed address.
-async fn keep_links(context: &Context, mut list: watch::Receiver<SchedulerList>) {
+async fn keep_links(context: &Context, mut list: watch::Receiver<SchedulerList>, grace: Duration) {
     let mut links: HashMap<String, Running> = HashMap::new();
     let mut running = FuturesUnordered::new();
     let (mut cluster, mut next_number) = (String::new(), 0);
@@ -108,7 +112,7 @@ async fn keep_links(context: &Context, mut list: watch::Receiver<SchedulerList>)
                 link.listed_at = Instant::now();
                 return true;
             }
-            is_up(link.number) && (!has_listed || link.listed_at.elapsed() < UNLISTED_GRACE)
+            is_up(link.number) && (!has_listed || link.listed_at.elapsed() < grace)
         });
         for (address, entry) in listed.addresses {
             if links.contains_key(&address) {

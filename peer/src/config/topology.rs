@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct TopologyConfig {
     /// This peer's zone, such as eu-west-1a. Each zone imports about one copy of a layer or file. If empty, the scheduler places the peer by
-    /// measured round-trip times. The Helm chart's node agent sets it from the node's labels.
+    /// measured round-trip times. In host mode, the Helm chart's node agent sets it from the node's labels when the agent starts.
     pub zone: String,
     /// This peer's rack within its zone. Parents in the same rack are preferred.
     pub rack: String,

@@ -137,8 +137,15 @@ impl Topology {
         }
         let Some(label) = label else { return self.schedule_probe(slot, now) };
         let known = self.zones.iter().find(|(_, zone)| zone.is_labelled && *zone.name == *label);
-        if let Some(zone) = known.map(|(id, _)| *id).or_else(|| self.add_zone(Some(label))) {
-            self.move_to(slot, zone);
+        let known = known.map(|(id, _)| *id);
+        let Some(zone) = known.or_else(|| self.add_zone(Some(label))) else { return };
+        self.move_to(slot, zone);
+        if known.is_none() {
+            // Peers without a label that came earlier may belong to the new zone.
+            let unlabelled = self.members.iter().filter(|(_, member)| !member.is_labelled);
+            for slot in Vec::from_iter(unlabelled.map(|(slot, _)| *slot)) {
+                self.schedule_probe(slot, now + PROBE_PAUSES[0]);
+            }
         }
     }
 
@@ -163,7 +170,8 @@ impl Topology {
         let (round, own) = (member.rounds, member.location.zone);
         let targets = self.targets(slot, own, round);
         let member = self.members.get_mut(&slot)?;
-        member.rounds += 1;
+        // A peer that is alone keeps its rounds for later.
+        member.rounds += usize::from(!targets.is_empty());
         member.asked.clone_from(&targets);
         if let Some(pause) = PROBE_PAUSES.get(round) {
             self.schedule_probe(slot, now + *pause);
@@ -310,5 +318,35 @@ impl Topology {
         if members.is_empty() {
             self.zones.remove(&zone);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_that_came_first_measure_a_labelled_zone_that_comes_later() {
+        let [one, two, labelled] = [0, 1, 2].map(|index| Slot { index, generation: 0 });
+        let mut topology = Topology::default();
+        let probe_for_minutes = |topology: &mut Topology, from: u64| {
+            let mut asked = Vec::new();
+            for now in (from..from + 300).map(Duration::from_secs) {
+                while let Some((slot, targets)) = topology.next_probe(now) {
+                    let time = Duration::from_micros(100);
+                    let results = targets.iter().map(|to| RoundTrip { to: *to, time, is_same_host: false });
+                    topology.measured(slot, results.collect(), now);
+                    asked.extend(targets);
+                }
+            }
+            asked
+        };
+        topology.locate(one, None, None, Duration::ZERO);
+        assert_eq!(probe_for_minutes(&mut topology, 0), []);
+        topology.locate(two, None, None, Duration::from_secs(300));
+        probe_for_minutes(&mut topology, 300);
+        topology.locate(labelled, Some("a"), None, Duration::from_secs(600));
+        assert!(probe_for_minutes(&mut topology, 600).contains(&labelled));
+        assert_eq!(topology.summary(), [ZoneSummary { name: "a".into(), is_labelled: true, peers: 3 }]);
     }
 }
