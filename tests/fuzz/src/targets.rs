@@ -54,7 +54,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "mirror", seeds: seeds::mirror, run: mirror },
     Target { name: "proxy", seeds: seeds::proxy, run: proxy },
     Target { name: "s3", seeds: seeds::s3, run: s3 },
-Target { name: "filter", seeds: seeds::filter, run: filter },
+    Target { name: "filter", seeds: seeds::filter, run: filter },
     Target { name: "config", seeds: seeds::config, run: config },
 ];
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 29] = [
+const TARGETS: [&str; 30] = [
     "tar",
     "bootstrap",
     "index",
@@ -22,6 +22,7 @@ const TARGETS: [&str; 29] = [
     "layer-file",
     "recipe",
     "transfer",
+    "gossip",
     "local",
     "challenge",
     "docker-config",
