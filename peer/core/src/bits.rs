@@ -65,13 +65,24 @@ impl Bits {
 
     /// The first number in this range that both sets have.
     pub fn next_common(&self, other: &Self, range: Range<u32>) -> Option<u32> {
-        let (from, end) = (range.start, range.end.min(self.len).min(other.len));
-        let bytes = from as usize / 8..end.div_ceil(8) as usize;
-        let common = bytes.map(|at| (at, self.bytes[at] & other.bytes[at])).find_map(|(at, both)| {
-            let both = if at == from as usize / 8 { both & (0xff << (from % 8)) } else { both };
-            (both != 0).then(|| at as u32 * 8 + both.trailing_zeros())
-        });
-        common.filter(|number| *number < end)
+        let (mut from, end) = (range.start, range.end.min(self.len).min(other.len));
+        while from < end {
+            let both = (self.word(from / 64) & other.word(from / 64)) >> (from % 64);
+            if both != 0 {
+                return Some(from + both.trailing_zeros()).filter(|number| *number < end);
+            }
+            from = (from | 63).saturating_add(1);
+        }
+        None
+    }
+
+    /// The 64 bits from `index * 64` on, which is within the set. Bits past the end are zero.
+    fn word(&self, index: u32) -> u64 {
+        let rest = &self.bytes[index as usize * 8..];
+        match rest.first_chunk() {
+            Some(bytes) => u64::from_le_bytes(*bytes),
+            None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
+        }
     }
 
     pub fn as_bytes(&self) -> &[u8] {

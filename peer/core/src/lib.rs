@@ -25,6 +25,7 @@ mod action;
 mod back_to_source;
 mod bits;
 mod bulk;
+mod by_parent;
 mod delivery;
 mod detours;
 mod directory;

@@ -45,6 +45,9 @@ impl Owed {
 
     /// The piece has come from one of those who were asked; `last` was asked last.
     pub fn arrived(&mut self, id: TaskNumber, key: TaskId, piece: u32, last: Option<ParentId>) {
+        if self.by.is_empty() {
+            return;
+        }
         let Some(parents) = self.by.remove(&(id, piece)) else { return };
         for parent in parents.into_iter().chain(last) {
             self.unwanted.entry((parent, key)).or_default().push(piece);

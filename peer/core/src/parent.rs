@@ -39,8 +39,8 @@ impl Pace {
         self.since += now.since(self.idle_since);
     }
 
-    fn delivers_in(&self, time: Duration) -> u64 {
-        (self.bytes_per_second * time.as_secs_f64()) as u64
+    fn delivers_in(&self, seconds: f64) -> u64 {
+        (self.bytes_per_second * seconds) as u64
     }
 
     fn delivered(&mut self, bytes: u64, now: Moment) {
@@ -99,11 +99,11 @@ impl Parent {
     /// One request is always allowed, however small the window.
     pub fn has_room(&self, lane: Lane, bytes: u64, window: Window) -> bool {
         let outstanding = self.outstanding_bytes[lane as usize];
-        let is_far = !window.time.is_zero() && self.pace.way > window.time * 2;
-        let is_filled = outstanding >= self.pace.delivers_in(self.pace.way.mul_f64(FILL));
+        let is_far = || !window.time.is_zero() && self.pace.way > window.time * 2;
+        let is_filled = || outstanding >= self.pace.delivers_in(self.pace.way.as_secs_f64() * FILL);
         outstanding == 0
-            || (is_far && !is_filled)
-            || outstanding + bytes <= window.bytes.max(self.pace.delivers_in(window.time))
+            || (is_far() && !is_filled())
+            || outstanding + bytes <= window.bytes.max(self.pace.delivers_in(window.time.as_secs_f64()))
     }
 
     /// True when a piece is in flight that a reader waits for, or soon will.
@@ -163,7 +163,7 @@ impl Parent {
 
     /// True when it has open requests, and has delivered nothing for longer than a reader waits.
     pub fn stalls(&self, now: Moment) -> bool {
-        self.stalls_for(self.patience(), now)
+        self.stalls_for(STALL, now) && self.stalls_for(self.patience(), now)
     }
 
     /// True when it has open requests, and has delivered nothing for `limit`.

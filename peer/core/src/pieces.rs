@@ -1,9 +1,10 @@
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::ops::Range;
 
 use d7y_types::{Lane, Moment, Role};
 
 use crate::bulk::Bulk;
+use crate::by_parent::ByParent;
 use crate::import::Zone;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS,
@@ -31,18 +32,18 @@ pub(crate) struct Pieces {
     pub frame_bytes: Vec<u32>,
     pub pieces: Vec<PieceState>,
     missing: u32,
-    pub holders: HashMap<ParentId, Bits>,
+    pub holders: ByParent<Bits>,
     /// The number of parents that hold each piece, counting only nodes in this peer's zone: seeds hold all.
     copies: Vec<u16>,
     /// Those of the holders that are such nodes.
-    nodes: BTreeSet<ParentId>,
+    nodes: ByParent<()>,
     pub turn: Turn,
     /// Present while the scheduler assigns parents by zone.
     pub zone: Option<Box<Zone>>,
     /// Since when a seed may have been asked for what nobody waits for.
     pub planned_since: Option<Moment>,
     /// Parents that the scheduler names now; others are for readers. Nothing when nobody has named any.
-    pub named: Option<BTreeSet<ParentId>>,
+    pub named: Option<Vec<ParentId>>,
     /// The number of times that a parent claimed a piece and did not deliver it.
     broken: HashMap<(ParentId, u32), u8>,
     /// Of how many pieces that was so, by parent.
@@ -62,7 +63,7 @@ pub(crate) struct Pieces {
     /// The number of nodes among the parents that the scheduler names.
     pub named_nodes: usize,
     /// The position at which the search for each parent's next such piece resumes.
-    cursors: HashMap<ParentId, u32>,
+    cursors: ByParent<u32>,
     /// In which order pieces are fetched that nobody waits for.
     order: Walk,
     reader: Sequence,
@@ -130,9 +131,9 @@ impl Pieces {
         Self {
             missing,
             frame_bytes,
-            holders: HashMap::new(),
+            holders: ByParent::new(),
             copies: vec![0; pieces.len()],
-            nodes: BTreeSet::new(),
+            nodes: ByParent::new(),
             turn: Turn::default(),
             zone: None,
             planned_since: None,
@@ -146,7 +147,7 @@ impl Pieces {
             asked_at: Moment::START,
             dealt_at: None,
             named_nodes: 0,
-            cursors: HashMap::new(),
+            cursors: ByParent::new(),
             order,
             pieces,
             // The first read of a task says nothing about the next.
@@ -165,7 +166,7 @@ impl Pieces {
         doubted.for_each(|((_, piece), _)| bits.clear(*piece));
         self.forget_copies(parent);
         if role == Role::Node && !self.is_far(parent) {
-            self.nodes.insert(parent);
+            self.nodes.insert(parent, ());
             bits.iter().for_each(|piece| self.copies[piece as usize] += 1);
         }
         self.holders.insert(parent, bits);
@@ -182,7 +183,7 @@ impl Pieces {
     }
 
     fn forget_copies(&mut self, parent: ParentId) {
-        if self.nodes.remove(&parent)
+        if self.nodes.remove(&parent).is_some()
             && let Some(bits) = self.holders.get(&parent)
         {
             bits.iter().for_each(|piece| self.copies[piece as usize] -= 1);
@@ -200,7 +201,7 @@ impl Pieces {
         };
         let pieces: Vec<u32> = pieces.into_iter().filter(is_believed).collect();
         self.spans.iter_mut().for_each(|spans| spans.has_come(parent));
-        let is_node = self.nodes.contains(&parent);
+        let is_node = self.nodes.contains_key(&parent);
         for piece in pieces.iter().copied() {
             self.copies[piece as usize] += u16::from(is_node && !bits.get(piece));
             bits.set(piece);
@@ -227,7 +228,7 @@ impl Pieces {
             let denied = self.denied.entry(parent).or_default();
             *denied += 1;
             is_none = *denied == quarter;
-            self.copies[piece as usize] -= u16::from(self.nodes.contains(&parent));
+            self.copies[piece as usize] -= u16::from(self.nodes.contains_key(&parent));
             let times = self.broken.entry((parent, piece)).or_default();
             *times = times.saturating_add(1);
             is_none |= *times == BROKEN_PROMISES;
@@ -407,24 +408,28 @@ impl Pieces {
             return self.streams.windows().find(is_open);
         }
         let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.order.piece(parent.0));
-        let (mut found, mut looks, mut next) = (Vec::new(), 0, start);
+        let (mut rarest, mut found, mut looks, mut next) = (None, 0, 0, start);
         for range in self.bulk.around(start).take(MOST_BLOCKS) {
             next = range.start;
-            while found.len() < CANDIDATES
+            while found < CANDIDATES
                 && looks < MOST_LOOKS
                 && let Some(piece) = self.bulk.next_held(bits, next..range.end)
             {
                 looks += 1;
                 next = piece + 1;
-                found.extend((self.waits_in(piece, lane) && fits(self, piece)).then_some(piece));
+                if self.waits_in(piece, lane) && fits(self, piece) {
+                    found += 1;
+                    rarest =
+                        rarest.filter(|rarest| self.copies(*rarest) <= self.copies(piece)).or(Some(piece));
+                }
             }
-            if found.len() >= CANDIDATES || looks >= MOST_LOOKS {
+            if found >= CANDIDATES || looks >= MOST_LOOKS {
                 break;
             }
             next = range.end;
         }
         self.cursors.insert(parent, next);
-        found.into_iter().min_by_key(|piece| self.copies[*piece as usize])
+        rarest
     }
 
     /// True when a piece that no parent holds is wanted in this lane or a more urgent one.
@@ -450,6 +455,8 @@ impl Pieces {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]

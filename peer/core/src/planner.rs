@@ -5,6 +5,7 @@ use std::time::Duration;
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role, TaskId};
 
+use crate::by_parent::ByParent;
 use crate::hedge::Hedge;
 use crate::owed::Owed;
 use crate::parent::{Parent, Window, guess};
@@ -44,7 +45,7 @@ pub struct Planner {
     tasks: Tasks,
     /// Pieces in the order asked for, by lane. An entry whose piece has moved on is stale and skipped.
     queues: [VecDeque<(TaskNumber, u32)>; Lane::COUNT],
-    parents: HashMap<ParentId, Parent>,
+    parents: ByParent<Parent>,
     /// Bounded by the parents' windows.
     in_flight: HashMap<(TaskNumber, u32), InFlight>,
     /// Requested pieces, oldest first. An entry that does not match `in_flight` is stale and skipped.
@@ -72,7 +73,7 @@ impl Planner {
             limits,
             tasks: Tasks::default(),
             queues: Default::default(),
-            parents: HashMap::new(),
+            parents: ByParent::new(),
             in_flight: HashMap::new(),
             asked: VecDeque::new(),
             last_urgent: None,
@@ -101,12 +102,14 @@ impl Planner {
     }
 
     pub fn add_parent(&mut self, parent: ParentId, role: Role, name: NameHash) {
-        self.parents.entry(parent).or_insert_with(|| Parent::new(role, name));
+        if !self.parents.contains_key(&parent) {
+            self.parents.insert(parent, Parent::new(role, name));
+        }
     }
 
     /// Sets or clears the doubt on a parent: a doubted one is asked only for pieces that no other has.
     pub fn doubt(&mut self, parent: ParentId, doubted: bool) {
-        self.parents.entry(parent).and_modify(|parent| parent.doubted = doubted);
+        self.parents.update(parent, |parent| parent.doubted = doubted);
     }
 
     /// Forgets a parent; the pieces in flight from it are wanted again.
@@ -140,7 +143,7 @@ impl Planner {
     /// The parents of a task as the scheduler names them, in its order, and the numbers of those that are connected.
     pub fn set_parents(&mut self, task: TaskId, named: &[plan::Parent], connected: BTreeSet<ParentId>) {
         if let Some((_, state)) = self.tasks.get_mut(task) {
-            (state.turn, state.named) = (Turn::of(named), Some(connected));
+            (state.turn, state.named) = (Turn::of(named), Some(Vec::from_iter(connected)));
             state.named_nodes = named.iter().filter(|parent| !parent.seed).count();
         }
     }
@@ -197,13 +200,13 @@ impl Planner {
     /// The parent has said what it holds, which answers no request.
     pub fn announced(&mut self, parent: ParentId) {
         self.unanswered = None;
-        self.parents.entry(parent).and_modify(Parent::announced);
+        self.parents.update(parent, Parent::announced);
     }
 
     /// The parent has answered a request, whatever becomes of it.
     pub fn heard(&mut self, parent: ParentId) {
         self.unanswered = None;
-        self.parents.entry(parent).and_modify(Parent::answered);
+        self.parents.update(parent, Parent::answered);
     }
 
     /// Parents that are connected and do not answer: the caller lets go of them.
@@ -246,7 +249,7 @@ impl Planner {
     pub fn refused(&mut self, task: TaskId, piece: u32, by: ParentId) -> bool {
         let Some((id, state)) = self.tasks.get_mut(task) else { return false };
         let is_none = state.broke_promise(by, piece);
-        self.parents.entry(by).and_modify(Parent::answered);
+        self.parents.update(by, Parent::answered);
         if self.in_flight.get(&(id, piece)).is_some_and(|flight| flight.parent == by) {
             self.put_back(id, piece);
         }
@@ -439,14 +442,14 @@ enum Choice {
 /// The holder with the shortest estimated queue. When its window is full the piece waits for it: another holder would
 /// take longer still.
 fn choose(
-    parents: &HashMap<ParentId, Parent>,
+    parents: &ByParent<Parent>,
     state: &Pieces,
     piece: u32,
     Terms { lane, window, guess, now }: Terms,
 ) -> Choice {
     let bytes = state.weight(piece);
     let mut best: Option<((bool, f64), ParentId, bool)> = None;
-    for (id, bits) in &state.holders {
+    for (id, bits) in state.holders.iter() {
         let Some(parent) = parents.get(id).filter(|_| bits.get(piece)) else { continue };
         let is_left = lane < Lane::Preheat && parent.has_stalled(now);
         let distance = if state.is_far(*id) { FAR_COST[lane as usize] } else { 1.0 };

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use d7y_types::TaskId;
 
@@ -11,7 +11,7 @@ pub(crate) struct TaskNumber(u32);
 /// The tasks that a planner knows.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
-    ids: HashMap<TaskId, TaskNumber>,
+    ids: BTreeMap<TaskId, TaskNumber>,
     states: BTreeMap<TaskNumber, (TaskId, Pieces)>,
     next: u32,
 }

@@ -1,8 +1,8 @@
-//! `cargo run --release -p d7y-sim --example distribute -- [OPTION]... NODES...`: the simulated time that 100 MiB take to reach that
-//! many nodes over 1 Gbit/s links.
+//! `cargo run --release -p d7y-sim --example distribute -- [OPTION]... NODES...`: the simulated time that a task takes to reach that
+//! many nodes. The default is 100 MiB over 1 Gbit/s links.
 
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use d7y_sim::{Incident, Labels, Reading, Settings, run};
 
@@ -14,10 +14,13 @@ const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --schedulers N    Schedulers (default 1)
   --on-peers        Run the schedulers on nodes
   --cold            Start with the content at the origin only
+  --mbit N          Rate of each seed's and node's link in Mbit/s (default 1000)
   --origin-mbit N   Rate of the origin in Mbit/s (default 1000)
   --download        Fetch a file in order, instead of preheating a layer
   --reads N         Pieces that a container on each node reads first (default 0)
-  --pieces N        Pieces of 128 KiB (default 800)
+  --pieces N        Number of pieces (default 800)
+  --piece-kib N     Size of a piece in KiB (default 128)
+  --haves-us N      Microseconds for which a peer collects new pieces before it announces them (default 5000)
   --incident LINE   For example '300 ms scheduler dies', '300 ms scheduler joins' or '300 ms node-1 stops'";
 
 fn main() -> ExitCode {
@@ -55,6 +58,13 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<u
             "--on-peers" => settings.schedulers_on_peers = true,
             "--cold" => settings.is_seeded = false,
             "--origin-mbit" => settings.origin_rate = positive(arguments.next()?)? as f64 * 125e3,
+            "--mbit" => {
+                [settings.node_rate, settings.seed_rate] = [positive(arguments.next()?)? as f64 * 125e3; 2]
+            }
+            "--piece-kib" => {
+                settings.piece_bytes = positive(arguments.next()?)?.checked_mul(1024)?.try_into().ok()?
+            }
+            "--haves-us" => settings.haves_every = Duration::from_micros(positive(arguments.next()?)? as u64),
             "--download" => settings.reading = Reading::Download,
             "--reads" => settings.reads = arguments.next()?.parse().ok()?,
             "--pieces" => settings.pieces = positive(arguments.next()?)?.try_into().ok()?,

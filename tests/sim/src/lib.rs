@@ -4,6 +4,7 @@
 //! The same settings give the same run, event by event: [`Report::trace`] is a hash of all of them. What goes wrong is a script
 //! of [`Incident`]s; [`scenario`] makes one of any number.
 
+mod agenda;
 mod incident;
 mod network;
 mod peer;

@@ -46,7 +46,8 @@ struct Host {
 struct Flow<T> {
     from: usize,
     to: usize,
-    loads: VecDeque<(T, u64)>,
+    loads: VecDeque<T>,
+    load_bytes: u64,
     unsent: u64,
     /// Of the first load.
     received: u64,
@@ -66,7 +67,7 @@ pub struct Network<T> {
 impl Link {
     fn begin(&mut self, part: (usize, u32, u64), now: Moment) -> Moment {
         self.busy = Some(part);
-        now + Duration::from_nanos((part.2 as f64 / self.rate * 1e9).round() as u64)
+        now + Duration::from_nanos((part.2 as f64 / self.rate * 1e9 + 0.5) as u64)
     }
 }
 
@@ -85,7 +86,17 @@ impl<T> Network<T> {
     pub fn pipe(&mut self, from: usize, to: usize) -> Pipe {
         let (loads, unsent, received) = Default::default();
         let (on_the_way, is_ready, cuts) = Default::default();
-        self.flows.push(Flow { from, to, loads, unsent, received, on_the_way, is_ready, cuts });
+        self.flows.push(Flow {
+            from,
+            to,
+            loads,
+            load_bytes: 0,
+            unsent,
+            received,
+            on_the_way,
+            is_ready,
+            cuts,
+        });
         Pipe(self.flows.len() - 1)
     }
 
@@ -103,7 +114,8 @@ impl<T> Network<T> {
     /// Sends something behind all that the pipe has to carry. What one pipe carries is of one size.
     pub fn send(&mut self, pipe: Pipe, load: T, bytes: u64, now: Moment) {
         let flow = &mut self.flows[pipe.0];
-        flow.loads.push_back((load, bytes));
+        flow.loads.push_back(load);
+        flow.load_bytes = bytes;
         flow.unsent += bytes;
         self.ready(pipe.0, now);
     }
@@ -113,11 +125,10 @@ impl<T> Network<T> {
         let flow = &mut self.flows[pipe.0];
         let (before, mut unsent) = (flow.loads.len(), flow.unsent);
         for at in (0..before).rev() {
-            let (load, bytes) = &flow.loads[at];
-            let Some(rest) = unsent.checked_sub(*bytes) else { break };
+            let Some(rest) = unsent.checked_sub(flow.load_bytes) else { break };
             unsent = rest;
-            if is_unwanted(load) {
-                flow.unsent -= bytes;
+            if is_unwanted(&flow.loads[at]) {
+                flow.unsent -= flow.load_bytes;
                 flow.loads.remove(at);
             }
         }
@@ -182,8 +193,7 @@ impl<T> Network<T> {
         {
             let flow = &mut self.flows[at];
             flow.is_ready = false;
-            let first = flow.loads.front().map_or(0, |(_, bytes)| *bytes);
-            let bytes = flow.unsent.min(PART_BYTES).min(first.max(1));
+            let bytes = flow.unsent.min(PART_BYTES).min(flow.load_bytes);
             if bytes > 0 {
                 flow.unsent -= bytes;
                 flow.on_the_way += 1;
@@ -209,9 +219,8 @@ impl<T> Flow<T> {
     /// The first load, when these bytes were its last.
     fn receive(&mut self, bytes: u64) -> Option<T> {
         self.received += bytes;
-        let (_, whole) = self.loads.front()?;
-        self.received = self.received.checked_sub(*whole)?;
-        self.loads.pop_front().map(|(load, _)| load)
+        self.received = self.received.checked_sub(self.load_bytes)?;
+        self.loads.pop_front()
     }
 }
 

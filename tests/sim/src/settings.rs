@@ -26,6 +26,8 @@ pub struct Settings {
     pub node_rate: f64,
     pub seed_rate: f64,
     pub origin_rate: f64,
+    /// A peer announces together the pieces that have come in this time. Daemons announce each at once, which takes longer to simulate.
+    pub haves_every: Duration,
     /// `fetch.originFallbackAfter`.
     pub patience: Duration,
     pub incidents: Vec<Incident>,
@@ -59,6 +61,7 @@ impl Settings {
             node_rate: GIGABIT,
             seed_rate: GIGABIT,
             origin_rate: GIGABIT,
+            haves_every: Duration::from_millis(5),
             patience: Duration::from_secs(10),
             incidents: Vec::new(),
         }

@@ -10,15 +10,16 @@ mod origin;
 mod schedulers;
 mod session;
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use d7y_peer_core::{Bits, Policy};
 use d7y_scheduler_core::{self as core, PeerInfo, TICK, UPHELD_FOR};
+use d7y_types::rendezvous::mix;
 use d7y_types::{Moment, PeerId, Role, Sha256Digest};
 
+use crate::agenda::Agenda;
 use crate::incident::{Condition, What};
 use crate::network::{Network, Part};
 use crate::peer::Peer;
@@ -67,16 +68,35 @@ struct Tally {
     /// Pieces that were sent to a peer that had them.
     twice_bytes: u64,
     quarantines: usize,
-    events: u64,
-    trace: DefaultHasher,
+    trace: Trace,
+}
+
+/// A hash of all events. It is cheaper than the standard hasher.
+#[derive(Debug, Default)]
+struct Trace(u64);
+
+impl Hasher for Trace {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u64(&mut self, value: u64) {
+        self.0 = mix(self.0 ^ value);
+    }
+
+    fn write_usize(&mut self, value: usize) {
+        self.write_u64(value as u64);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 struct Swarm {
     settings: Settings,
     now: Moment,
-    queue: BinaryHeap<Reverse<(Moment, u64, usize)>>,
-    happenings: Vec<Option<Happening>>,
-    free: Vec<usize>,
+    agenda: Agenda<Happening>,
     /// The start of the rollout. Incidents and the report count from it.
     begins: Moment,
     schedulers: Vec<Instance>,
@@ -115,9 +135,7 @@ impl Swarm {
         };
         let mut swarm = Self {
             now: Moment::START,
-            queue: BinaryHeap::new(),
-            happenings: Vec::new(),
-            free: Vec::new(),
+            agenda: Agenda::new(),
             begins: Moment::START + if measures { WARM_UP } else { Duration::ZERO },
             schedulers: (0..settings.schedulers).map(scheduler).collect(),
             peers: Vec::new(),
@@ -170,17 +188,11 @@ impl Swarm {
     }
 
     fn after(&mut self, time: Duration, what: Happening) {
-        self.at(self.now + time, what);
+        self.agenda.add(time, what);
     }
 
     fn at(&mut self, at: Moment, what: Happening) {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.happenings.push(None);
-            self.happenings.len() - 1
-        });
-        self.happenings[place] = Some(what);
-        self.tally.events += 1;
-        self.queue.push(Reverse((at, self.tally.events, place)));
+        self.agenda.add(at.since(self.now), what);
     }
 
     fn to(&mut self, peer: usize, after: Duration, task: Task) {
@@ -195,11 +207,10 @@ impl Swarm {
     }
 
     fn step(&mut self) {
-        let Reverse((at, number, place)) = self.queue.pop().expect("the scheduler ticks for ever");
-        let what = self.happenings[place].take().expect("queued with it");
-        self.free.push(place);
+        let (time, number, what) = self.agenda.pop().expect("the scheduler ticks for ever");
+        let at = Moment::after_start(time);
         self.now = at;
-        (at, number).hash(&mut self.tally.trace);
+        (time.as_nanos() as u64, number).hash(&mut self.tally.trace);
         match what {
             Happening::Tick => {
                 self.tell_schedulers(&core::Event::Tick);
@@ -281,7 +292,7 @@ impl Swarm {
             longest_read: self.tally.longest_read,
             twice_bytes: self.tally.twice_bytes,
             quarantines: self.tally.quarantines,
-            events: self.tally.events,
+            events: self.agenda.added(),
             trace: self.tally.trace.finish(),
         }
     }

@@ -1,12 +1,13 @@
 //! Trading of pieces that no reader waits for: every parent is kept busy, and seeds send each piece about once.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
+use crate::by_parent::ByParent;
 use crate::parent::Parent;
 use crate::pieces::Pieces;
 use crate::policy::{ALONE, BEHIND_RELAYS, DOWNLOAD_WAITS, GATHERING, GIVEN_UP, LAST, RELAYS, SLOW};
@@ -68,8 +69,10 @@ impl Planner {
         // What one did not bring in time is asked of another.
         let mut free: Vec<_> = free.map(|(id, parent)| (parent.doubted, parent.is_overdue(), *id)).collect();
         free.sort_unstable();
+        let mut turns = VecDeque::new();
         for (_, _, id) in free {
-            let mut turns = VecDeque::from(tasks.to_vec());
+            turns.clear();
+            turns.extend(tasks.iter().copied());
             while self.parents[&id].has_room(lane, 1, window)
                 && let Some(task) = turns.pop_front()
             {
@@ -101,7 +104,7 @@ impl Planner {
         let is_slow = |flight: &InFlight| flight.lane >= Lane::Preheat && now.since(flight.since) >= limit;
         let oldest = self.asked.front().and_then(|(key, _)| self.in_flight.get(key));
         let Some(oldest) = oldest.filter(|flight| is_slow(flight)) else { return };
-        self.parents.entry(oldest.parent).and_modify(Parent::is_slow);
+        self.parents.update(oldest.parent, Parent::is_slow);
         let is_endgame = self.in_flight.len() <= LAST && self.queues.iter().all(VecDeque::is_empty);
         let slow = self.in_flight.iter().filter(|((task, _), flight)| {
             is_slow(flight) && flight.wanted >= Lane::Preheat && (is_endgame || self.tasks.is_streamed(*task))
@@ -242,7 +245,7 @@ impl Planner {
     }
 }
 
-fn nodes_with(task: &Pieces, parents: &HashMap<ParentId, Parent>) -> Vec<NameHash> {
+fn nodes_with(task: &Pieces, parents: &ByParent<Parent>) -> Vec<NameHash> {
     let holders = task.holders.keys().filter(|id| !task.is_far(**id)).filter_map(|id| parents.get(id));
     holders.filter(|parent| parent.role == Role::Node).map(|parent| parent.name).collect()
 }

@@ -1,11 +1,10 @@
 //! The planner's side of zones: pieces that no reader waits for enter a zone through its importers (`import`).
 
-use std::collections::HashMap;
-
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{ParentId, Planner};
 use crate::Bits;
+use crate::by_parent::ByParent;
 use crate::import::{Import, ImportCheck, Progress, ZoneLinks};
 use crate::parent::Parent;
 use crate::pieces::{PieceState, Pieces};
@@ -111,7 +110,7 @@ impl Planner {
 }
 
 impl Nearby {
-    fn of(state: &Pieces, parents: &HashMap<ParentId, Parent>) -> Self {
+    fn of(state: &Pieces, parents: &ByParent<Parent>) -> Self {
         let (mut seeds, mut failing) = (Vec::new(), Vec::new());
         for id in state.holders.keys() {
             match parents.get(id).map(|parent| (parent.role, is_failing(parent))) {

@@ -14,9 +14,6 @@ use crate::network::Pipe;
 use crate::peer::Uplink;
 use crate::task::{Load, Task, Wish};
 
-/// A follower hears at once of the pieces that have come in this time.
-const HAVES_EVERY: Duration = Duration::from_millis(5);
-
 impl Swarm {
     /// True when each of the two hears the other.
     pub(super) fn are_in_touch(&self, one: usize, other: usize) -> bool {
@@ -130,7 +127,7 @@ impl Swarm {
             self.peers[number].complete_at = Some(self.now);
         }
         if is_first {
-            self.to(number, HAVES_EVERY, Task::SpreadHaves);
+            self.to(number, self.settings.haves_every, Task::SpreadHaves);
         }
     }
 

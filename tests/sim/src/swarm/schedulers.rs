@@ -101,7 +101,7 @@ impl Swarm {
 
     fn notify_peers(&mut self, within: Duration) {
         for number in 0..self.peers.len() {
-            let delay = within * (rendezvous::mix(number as u64 + self.tally.events) >> 54) as u32 / 1024;
+            let delay = within * (rendezvous::mix(number as u64 + self.agenda.added()) >> 54) as u32 / 1024;
             self.to(number, LATENCY + delay, Task::Reroute);
         }
     }

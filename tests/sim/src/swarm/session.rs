@@ -62,7 +62,7 @@ impl Swarm {
         let (from, mut round_trips) = (self.numbers[&peer], Vec::new());
         self.peers[from].probes += targets.len();
         for (target, to) in targets.iter().map(|target| (target, self.numbers[&target.id])) {
-            let noise = probe_noise(self.tally.events << 20 | to as u64);
+            let noise = probe_noise(self.agenda.added() << 20 | to as u64);
             let time = LATENCY * 2 + self.settings.sites.detour(from, to) + noise;
             round_trips.extend(self.are_in_touch(from, to).then(|| (target.id.clone(), time)));
         }
