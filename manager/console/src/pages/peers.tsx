@@ -100,7 +100,9 @@ export function PeerPage() {
   return (
     <Page
       title={name}
-      about={live.data && [roleOf(live.data), live.data.address, live.data.zone, live.data.vitals?.version].filter(Boolean).join(" · ")}
+      about={
+        live.data && [roleOf(live.data), live.data.address, live.data.zone, live.data.vitals?.version].filter(Boolean).join(" · ")
+      }
       actions={<Legend />}
     >
       <Loaded of={live}>
