@@ -257,9 +257,13 @@ impl Stage {
     }
 
     fn befall(&mut self, incident: Incident) {
-        let What::Becomes { peer, condition } = incident.what else {
-            self.begin_session();
-            return self.say_plan();
+        let (peer, condition) = match incident.what {
+            What::Becomes { peer, condition } => (peer, condition),
+            What::SchedulerDies => ("scheduler".to_owned(), Condition::Dead),
+            What::SchedulerRestarts | What::SchedulerJoins => {
+                self.begin_session();
+                return self.say_plan();
+            }
         };
         self.actor(&peer).condition = condition;
         match (&*peer, condition) {
