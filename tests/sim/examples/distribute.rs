@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use d7y_sim::{Incident, Labels, Reading, Settings, run};
+use d7y_sim::{Incident, Labels, Reading, Settings, run, time_to_start};
 
 const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --zones N         Zones, with round trips between them 1 ms longer (default 1)
@@ -18,18 +18,30 @@ const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --origin-mbit N   Rate of the origin in Mbit/s (default 1000)
   --download        Fetch a file in order, instead of preheating a layer
   --reads N         Pieces that a container on each node reads first (default 0)
+  --until-started   Print the time until the last container has had these reads, and stop there
   --pieces N        Number of pieces (default 800)
   --piece-kib N     Size of a piece in KiB (default 128)
   --haves-us N      Microseconds for which a peer collects new pieces before it announces them (default 5000)
   --incident LINE   For example '300 ms scheduler dies', '300 ms scheduler joins' or '300 ms node-1 stops'";
 
 fn main() -> ExitCode {
-    let Some((settings, sizes)) = parse(std::env::args().skip(1)) else {
+    let (until_started, arguments): (Vec<_>, Vec<_>) =
+        std::env::args().skip(1).partition(|argument| argument == "--until-started");
+    let Some((settings, sizes)) = parse(arguments.into_iter()) else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
     for nodes in sizes {
-        let (began, report) = (Instant::now(), run(&Settings { nodes, ..settings.clone() }));
+        let (began, settings) = (Instant::now(), Settings { nodes, ..settings.clone() });
+        if !until_started.is_empty() {
+            let time = time_to_start(&settings);
+            println!(
+                "{nodes} nodes: the last read ends after {time:.3?}; simulated in {:.1?}",
+                began.elapsed()
+            );
+            continue;
+        }
+        let report = run(&settings);
         let copies = |bytes: u64| bytes as f64 / report.task_bytes as f64;
         print!("{nodes} nodes: {:.3} of the bound ({:.0?})", report.ratio(), report.makespan);
         print!("; copies: seeds {:.2}, origin {:.2}", copies(report.seed_bytes), copies(report.origin_bytes));

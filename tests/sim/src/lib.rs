@@ -17,4 +17,4 @@ mod task;
 pub use incident::{Condition, Incident, What};
 pub use settings::{Reading, Report, Settings};
 pub use sites::{Labels, Sites};
-pub use swarm::run;
+pub use swarm::{run, time_to_start};

@@ -126,6 +126,21 @@ pub fn run(settings: &Settings) -> Report {
     swarm.report()
 }
 
+/// The time until the container on the last node has had all of its [`Settings::reads`]. The rest of the task is not waited for.
+///
+/// # Panics
+/// As [`run`].
+pub fn time_to_start(settings: &Settings) -> Duration {
+    let mut swarm = Swarm::new(settings.clone());
+    for number in 0..swarm.peers.len() {
+        while swarm.peers[number].reads_left > 0 {
+            assert!(swarm.now.since_start() < LONGEST, "a container never starts");
+            swarm.step();
+        }
+    }
+    swarm.now.since(swarm.begins)
+}
+
 impl Swarm {
     fn new(settings: Settings) -> Self {
         let measures = matches!(settings.sites.labels, Labels::None | Labels::Half);

@@ -97,3 +97,10 @@ fn when_the_seed_dies_midway_the_origin_is_read_once() {
     // The read ends with the last piece that is missing: the reader has the three behind it.
     assert_eq!(report.origin_bytes, report.task_bytes - 3 * u64::from(settings.piece_bytes));
 }
+
+#[test]
+fn containers_start_long_before_their_nodes_have_the_image() {
+    let settings = Settings { reads: 20, ..Settings::gigabit(30) };
+    let (start, whole) = (d7y_sim::time_to_start(&settings), run(&settings).makespan);
+    assert!(!start.is_zero() && start * 2 < whole, "{start:?} of {whole:?}");
+}
