@@ -26,6 +26,7 @@ mod back_to_source;
 mod bits;
 mod bulk;
 mod by_parent;
+mod crowd;
 mod delivery;
 mod detours;
 mod directory;

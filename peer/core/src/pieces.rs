@@ -5,6 +5,7 @@ use d7y_types::{Lane, Moment, Role};
 
 use crate::bulk::Bulk;
 use crate::by_parent::ByParent;
+use crate::crowd::Crowd;
 use crate::import::Zone;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS,
@@ -38,6 +39,7 @@ pub(crate) struct Pieces {
     /// Those of the holders that are such nodes.
     nodes: ByParent<()>,
     pub turn: Turn,
+    pub crowd: Crowd,
     /// Present while the scheduler assigns parents by zone.
     pub zone: Option<Box<Zone>>,
     /// Since when a seed may have been asked for what nobody waits for.
@@ -135,6 +137,7 @@ impl Pieces {
             copies: vec![0; pieces.len()],
             nodes: ByParent::new(),
             turn: Turn::default(),
+            crowd: Crowd::default(),
             zone: None,
             planned_since: None,
             named: None,

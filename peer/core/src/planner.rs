@@ -5,12 +5,13 @@ use std::time::Duration;
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role, TaskId};
 
+use self::choice::{Choice, Terms, choose};
 use crate::by_parent::ByParent;
 use crate::hedge::Hedge;
 use crate::owed::Owed;
 use crate::parent::{Parent, Window, guess};
 use crate::pieces::{PieceState, Pieces};
-use crate::policy::{BEHIND_RELAYS, FAR_COST, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
+use crate::policy::{BEHIND_RELAYS, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
 use crate::tasks::{TaskNumber, Tasks};
 use crate::turn::Turn;
 use crate::{Bits, plan};
@@ -61,6 +62,8 @@ pub struct Planner {
     flight_time: Duration,
     /// Until when it waits to hear who else fetches.
     alone_until: Option<Moment>,
+    /// The end of the next wait for relays.
+    crowd_until: Option<Moment>,
     hedge: Hedge,
     owed: Owed,
     /// This peer's name: peers fetch different pieces first, so that they have something to trade.
@@ -83,6 +86,7 @@ impl Planner {
             busy_until: Moment::START,
             flight_time: Duration::ZERO,
             alone_until: None,
+            crowd_until: None,
             hedge: Hedge::default(),
             owed: Owed::default(),
             me,
@@ -240,6 +244,8 @@ impl Planner {
                 let counts = now.since(flight.since).max(BEHIND_RELAYS / 10);
                 let busy_until = self.busy_until.max(now - BEHIND_RELAYS * 2) + counts;
                 self.busy_until = busy_until.min(now);
+            } else if flight.lane < Lane::Preheat {
+                state.note_direct_read(piece, now.since(flight.since));
             }
         }
     }
@@ -296,6 +302,7 @@ impl Planner {
         self.requeue_overdue(now);
         self.leave_stalled(now);
         self.pass_over_slow(now);
+        self.crowd_until = None;
         let mut requests = Vec::new();
         let plan = |lane| self.plan_lane(lane, now, &mut requests);
         let readers_served = [Lane::Demand, Lane::Prefetch].into_iter().all(plan);
@@ -329,7 +336,8 @@ impl Planner {
         let alone =
             self.alone_until.filter(|until| *until > now).map_or(Duration::MAX, |until| until.since(now));
         let stall = if self.parents.values().any(Parent::is_urgent) { STALL_LOOKS } else { Duration::MAX };
-        soon.min(preheat).min(alone).min(stall).clamp(WAKE.start, WAKE.end)
+        let crowd = self.crowd_until.map_or(Duration::MAX, |until| until.since(now));
+        soon.min(preheat).min(alone).min(stall).min(crowd).clamp(WAKE.start, WAKE.end)
     }
 
     fn is_quiet(&self, now: Moment) -> bool {
@@ -370,19 +378,27 @@ impl Planner {
         }
         let terms = self.terms(lane, now);
         // What waits for the window of one parent does not keep what others hold.
-        let mut blocked = Vec::new();
+        let (mut blocked, mut done) = (Vec::new(), true);
         while blocked.len() < LOOK_PAST
             && let Some((id, piece)) = self.queues[lane as usize].pop_front()
         {
             let task = self.tasks.by_id(id).filter(|(_, state)| state.waits_in(piece, lane));
             let Some((_, state)) = task else { continue };
             match choose(&self.parents, state, piece, terms) {
-                Choice::NoWindow => blocked.push((id, piece)),
+                Choice::NoWindow => {
+                    blocked.push((id, piece));
+                    done = false;
+                }
                 Choice::NoHolder => state.set_aside(piece, lane),
-                Choice::Parent(parent) => self.ask(Question { task: id, piece, parent, lane }, now, out),
+                Choice::Parent(parent) => match state.waits_for_relays(piece, lane, now) {
+                    None => self.ask(Question { task: id, piece, parent, lane }, now, out),
+                    Some(until) => {
+                        self.crowd_until = Some(self.crowd_until.map_or(until, |other| other.min(until)));
+                        blocked.push((id, piece));
+                    }
+                },
             }
         }
-        let done = blocked.is_empty();
         blocked.into_iter().rev().for_each(|entry| self.queues[lane as usize].push_front(entry));
         done
     }
@@ -423,48 +439,6 @@ struct Question {
     lane: Lane,
 }
 
-/// The inputs to the choice of a parent, apart from the holders of the piece.
-#[derive(Clone, Copy)]
-struct Terms {
-    lane: Lane,
-    window: Window,
-    /// The rate of a parent that has shown none, in bytes per second.
-    guess: f64,
-    now: Moment,
-}
-
-enum Choice {
-    Parent(ParentId),
-    NoWindow,
-    NoHolder,
-}
-
-/// The holder with the shortest estimated queue. When its window is full the piece waits for it: another holder would
-/// take longer still.
-fn choose(
-    parents: &ByParent<Parent>,
-    state: &Pieces,
-    piece: u32,
-    Terms { lane, window, guess, now }: Terms,
-) -> Choice {
-    let bytes = state.weight(piece);
-    let mut best: Option<((bool, f64), ParentId, bool)> = None;
-    for (id, bits) in state.holders.iter() {
-        let Some(parent) = parents.get(id).filter(|_| bits.get(piece)) else { continue };
-        let is_left = lane < Lane::Preheat && parent.has_stalled(now);
-        let distance = if state.is_far(*id) { FAR_COST[lane as usize] } else { 1.0 };
-        let cost = (is_left, parent.cost(lane, bytes, guess) * distance);
-        if best.is_none_or(|(least, at, _)| (cost, *id) < (least, at)) {
-            best = Some((cost, *id, parent.has_room(lane, bytes, window)));
-        }
-    }
-    match best {
-        Some((_, parent, true)) => Choice::Parent(parent),
-        Some(_) => Choice::NoWindow,
-        None => Choice::NoHolder,
-    }
-}
-
 fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, piece: u32) {
     let open = out.iter_mut().find(|r| r.parent == parent && r.task == task && r.lane == lane);
     match open {
@@ -473,10 +447,13 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
     }
 }
 
+mod choice;
 mod stalled;
 pub(crate) mod supplied;
 mod trade;
 mod zones;
 
+#[cfg(test)]
+mod crowd_tests;
 #[cfg(test)]
 mod tests;

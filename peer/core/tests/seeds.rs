@@ -67,6 +67,8 @@ fn who_is_no_relay_leaves_the_seed_to_readers_as_long_as_nodes_keep_it_busy() {
     let mut rig = Rig::new(RELAYS, 0);
     assert_eq!(rig.asked(), []);
     rig.planner.want(TASK, [7], Lane::Demand, rig.now);
+    assert_eq!(rig.asked(), [], "a relay may be fetching it");
+    rig.wait(Duration::from_millis(50));
     assert_eq!(rig.asked(), [(SEED, 7)], "somebody waits for it");
     rig.planner.arrived(TASK, 7, rig.now);
     for piece in 10..20 {

@@ -104,3 +104,11 @@ fn containers_start_long_before_their_nodes_have_the_image() {
     let (start, whole) = (d7y_sim::time_to_start(&settings), run(&settings).makespan);
     assert!(!start.is_zero() && start * 2 < whole, "{start:?} of {whole:?}");
 }
+
+/// If every node read from the seed, four times as many nodes would take four times as long.
+#[test]
+fn a_mass_start_does_not_queue_at_the_seed() {
+    let start = |nodes| d7y_sim::time_to_start(&Settings { reads: 40, ..Settings::gigabit(nodes) });
+    let (few, many) = (start(50), start(200));
+    assert!(many < few * 3 / 2, "{few:?}, then {many:?}");
+}
