@@ -16,7 +16,6 @@ use d7y_transfer::{Asker, Feed, Holding, Open, Opening, Provider, Region, Served
 use d7y_types::{ByteRange, ChunkHash, LayerRef, PackId};
 use futures_util::future::{join_all, try_join_all};
 use tokio::net::TcpListener;
-use tokio::sync::broadcast;
 
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
@@ -208,7 +207,7 @@ pub struct Liar {
     lie: Lie,
     zeros: Arc<File>,
     /// There is never more.
-    haves: broadcast::Sender<u32>,
+    haves: d7y_transfer::HaveLog,
 }
 
 #[derive(Clone)]
@@ -262,7 +261,7 @@ impl Provider for Liar {
     fn holding(&self, _pack: PackId) -> Option<Holding> {
         let Lie::Denied(index) = &self.lie else { return None };
         let chunks = LayerIndex::decode(index).unwrap().chunks.len();
-        let haves = self.haves.subscribe();
+        let haves = self.haves.reader();
         let mut bits = vec![0xff; chunks.div_ceil(8)];
         bits.last_mut().into_iter().for_each(|last| *last >>= chunks.next_multiple_of(8) - chunks);
         Some(Holding { bits, haves })
@@ -284,7 +283,7 @@ pub async fn liar(lie: Lie) -> (SocketAddr, Arc<Liar>) {
         asked: AtomicUsize::new(0),
         lie,
         zeros: Arc::new(zeros),
-        haves: broadcast::Sender::new(1),
+        haves: d7y_transfer::HaveLog::new(1),
     });
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();

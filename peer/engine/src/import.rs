@@ -96,7 +96,7 @@ impl Engine {
         let verify = async move {
             while replica.upgrade().is_some_and(|task| !task.readable().is_full()) {
                 // An eviction is not announced.
-                let _ = tokio::time::timeout(patience, arrivals.recv()).await;
+                let _ = tokio::time::timeout(patience, arrivals.next(usize::MAX)).await;
             }
             let check = move || {
                 let task = replica.upgrade()?;

@@ -9,7 +9,7 @@ use d7y_origin::FileAccess;
 use d7y_peer_core::{Event, TaskEvent};
 use d7y_store::Layer;
 use d7y_types::{Content, FileRef, Lane, Moment, PackId, TaskId};
-use tokio::sync::{SemaphorePermit, broadcast, watch};
+use tokio::sync::{SemaphorePermit, watch};
 
 use crate::access::Access;
 use crate::blocklist::Blocklist;
@@ -125,7 +125,7 @@ impl Engine {
     }
 
     /// The numbers of the pieces that arrive from now on.
-    pub fn arrivals(&self, pack: PackId) -> broadcast::Receiver<u32> {
+    pub fn arrivals(&self, pack: PackId) -> d7y_transfer::HaveReader {
         self.haves.follow(pack)
     }
 }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use d7y_types::{Lane, PackId};
-use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use crate::codec::{Header, Kind, PART_BYTES, WireError};
+use crate::have_log::{HaveGap, HaveReader};
 use crate::lanes::Lanes;
 use crate::provider::Provider;
 
@@ -22,36 +21,23 @@ pub(crate) struct HaveSender<P> {
 }
 
 impl<P: Provider> HaveSender<P> {
-    pub async fn forward(self, mut haves: broadcast::Receiver<u32>) {
+    pub async fn forward(self, mut haves: HaveReader) {
         loop {
-            let sent = match next_batch(&mut haves).await {
+            let sent = match haves.next(MAX_HAVE_PIECES).await {
                 Ok(numbers) => send_have(&self.lanes, self.stream, numbers).await,
                 // The client lags behind: all that is here says it shorter.
-                Err(RecvError::Lagged(_)) => {
+                Err(HaveGap::Lagged) => {
                     let Some(holding) = self.provider.holding(self.pack) else { return };
                     haves = holding.haves;
                     send_holding(&self.lanes, self.stream, &holding.bits).await
                 }
-                Err(RecvError::Closed) => return,
+                Err(HaveGap::Closed) => return,
             };
             if !sent {
                 return;
             }
         }
     }
-}
-
-/// Waits for a piece, and takes as many more as have come and fit in a Have.
-async fn next_batch(haves: &mut broadcast::Receiver<u32>) -> Result<Vec<u32>, RecvError> {
-    let mut numbers = vec![haves.recv().await?];
-    while numbers.len() < MAX_HAVE_PIECES {
-        match haves.try_recv() {
-            Ok(number) => numbers.push(number),
-            Err(TryRecvError::Lagged(skipped)) => return Err(RecvError::Lagged(skipped)),
-            Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-        }
-    }
-    Ok(numbers)
 }
 
 pub(crate) async fn send_have(lanes: &Lanes, stream: u32, numbers: Vec<u32>) -> bool {

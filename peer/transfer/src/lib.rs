@@ -81,6 +81,7 @@ mod credit;
 mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod have_log;
 mod haves;
 mod lanes;
 mod paced;
@@ -99,6 +100,7 @@ pub use answers::Event;
 pub use client::{Client, ClientError, Connection, OpenStream, identify};
 pub use codec::{MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, Purpose, WireError};
 pub use d7y_types::{FailureCode, Lane};
+pub use have_log::{HaveGap, HaveLog, HaveReader};
 pub use provider::{Asker, Feed, Feeder, Holding, Opened, Opening, Provider, Region, SEAL_BYTES, UnderWay};
 pub use request::{Grant, Open};
 pub use round_trip::round_trip;

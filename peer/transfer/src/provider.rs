@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d7y_identity::Party;
 use d7y_types::{FailureCode, Lane, PackId};
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
-use tokio::sync::{broadcast, mpsc};
 
 use crate::request::Open;
 use crate::serving::Served;
@@ -131,7 +131,7 @@ pub(crate) async fn next_status(status: &mut mpsc::Receiver<Opening>) -> Opening
 #[derive(Debug)]
 pub struct Holding {
     pub bits: Vec<u8>,
-    pub haves: broadcast::Receiver<u32>,
+    pub haves: crate::HaveReader,
 }
 
 /// The peer that opens a task.

@@ -10,7 +10,6 @@ use d7y_image::{Chunk, Codec, LayerIndex};
 use d7y_transfer::{Asker, Feed, Holding, Open, Opening, Provider, Region, Served, ServerLimits, Stop};
 use d7y_types::{ChunkHash, PackId};
 use tokio::net::TcpListener;
-use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 const ZEROS: [u8; 4096] = [0; 4096];
@@ -33,7 +32,7 @@ pub struct Liar {
     openings: AtomicUsize,
     looks: AtomicUsize,
     zeros: Region,
-    haves: broadcast::Sender<u32>,
+    haves: d7y_transfer::HaveLog,
 }
 
 impl Liar {
@@ -53,7 +52,7 @@ impl Liar {
                 length: ZEROS.len() as u32,
                 is_compressible: false,
             },
-            haves: broadcast::Sender::new(1),
+            haves: d7y_transfer::HaveLog::new(1),
         });
         let never = CancellationToken::new();
         let stop = Stop { closing: never.clone(), stopping: never, under_way: Arc::new(()) };
@@ -106,7 +105,7 @@ impl Provider for Liar {
         let chunks = LayerIndex::decode(index).unwrap().chunks.len();
         let mut bits = vec![0; chunks.div_ceil(8)];
         (0..chunks).for_each(|chunk| bits[chunk / 8] |= 1 << (chunk % 8));
-        Some(Holding { bits, haves: self.haves.subscribe() })
+        Some(Holding { bits, haves: self.haves.reader() })
     }
 
     fn uploaded(&self, _bytes: u64) {}

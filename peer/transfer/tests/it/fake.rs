@@ -13,7 +13,7 @@ use d7y_transfer::{
     UnderWay, WireError, serve,
 };
 use d7y_types::{Compression, LayerRef, PackId, Sha256Digest, TableHash};
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +37,7 @@ pub struct Fake {
     pub opened: watch::Sender<Option<(Open, Asker)>>,
     /// Bits of packs that are known.
     pub held: Mutex<HashMap<PackId, Vec<u8>>>,
-    pub haves: broadcast::Sender<u32>,
+    pub haves: d7y_transfer::HaveLog,
     /// Comes, and is announced, right after it was asked for.
     pub arrives: Mutex<Option<u32>>,
     pub asked_frames: watch::Sender<usize>,
@@ -62,7 +62,7 @@ impl Fake {
             openings: Mutex::default(),
             opened: watch::Sender::new(None),
             held: Mutex::new([(PACK, bits)].into()),
-            haves: broadcast::Sender::new(16),
+            haves: d7y_transfer::HaveLog::new(16),
             arrives: Mutex::default(),
             asked_frames: watch::Sender::new(0),
             asked_holdings: watch::Sender::new(0),
@@ -96,7 +96,7 @@ impl Provider for Fake {
     fn frame(&self, pack: PackId, number: u32) -> Option<Region> {
         self.asked_frames.send_modify(|n| *n += 1);
         if self.arrives.lock().unwrap().take_if(|arrives| *arrives == number).is_some() {
-            self.haves.send(number).unwrap();
+            self.haves.write(number);
             return None;
         }
         // The last one is claimed to be here, past the end of the file.
@@ -106,7 +106,7 @@ impl Provider for Fake {
     fn holding(&self, pack: PackId) -> Option<Holding> {
         self.asked_holdings.send_modify(|n| *n += 1);
         let bits = self.held.lock().unwrap().get(&pack).cloned()?;
-        Some(Holding { bits, haves: self.haves.subscribe() })
+        Some(Holding { bits, haves: self.haves.reader() })
     }
 
     fn uploaded(&self, bytes: u64) {

@@ -134,13 +134,13 @@ async fn haves_follow_what_was_held_and_a_laggard_is_told_everything(over: Over)
     fetching.client.bind(PACK);
     fetching.event().await;
     within(async {
-        while fake.haves.receiver_count() == 0 {
+        while fake.haves.reader_count() == 0 {
             tokio::task::yield_now().await;
         }
     })
     .await;
     for number in [2, 0, 7, 1] {
-        fake.haves.send(number).unwrap();
+        fake.haves.write(number);
     }
     let event = fetching.event().await;
     assert!(matches!(&event, Event::Have { pack: PACK, numbers } if numbers == &[0, 1, 2, 7]), "{event:?}");
@@ -148,13 +148,13 @@ async fn haves_follow_what_was_held_and_a_laggard_is_told_everything(over: Over)
     // More than the channel keeps, before the server's task can run.
     fake.held.lock().unwrap().insert(PACK, vec![0xaa; 8]);
     for number in 0..40 {
-        fake.haves.send(number).unwrap();
+        fake.haves.write(number);
     }
     match fetching.event().await {
         Event::Holding { pack: PACK, bits } => assert_eq!(bits, [0xaa; 8]),
         other => panic!("{other:?}"),
     }
-    fake.haves.send(63).unwrap();
+    fake.haves.write(63);
     let event = fetching.event().await;
     assert!(matches!(&event, Event::Have { numbers, .. } if numbers == &[63]), "{event:?}");
 }
@@ -168,7 +168,7 @@ async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said
         fetching.client.bind(PACK);
         fetching.event().await;
         within(async {
-            while fake.haves.receiver_count() == 0 {
+            while fake.haves.reader_count() == 0 {
                 tokio::task::yield_now().await;
             }
         })

@@ -136,7 +136,7 @@ async fn a_client_that_never_reads_costs_little_and_is_cut_off() {
         let _ = socket.write_all(&raw::message(BIND, 0, [stream, 0], &raw::pack(PACK))).await;
     }
     within(fake.asked_holdings.subscribe().wait_for(|n| *n > 0)).await.unwrap();
-    within(fake.haves.closed()).await;
+    within(fake.haves.unread()).await;
     let asked = *fake.asked_holdings.borrow();
     assert!(asked <= MOST, "the bits of {asked} layers were fetched for nobody");
     raw::drain(&mut socket).await;
@@ -152,7 +152,7 @@ async fn a_full_lane_stops_the_reading_of_requests() {
         let _ = socket.write_all(&raw::get(2, vec![0; 1000])).await;
     }
     within(fake.asked_frames.subscribe().wait_for(|n| *n > 0)).await.unwrap();
-    within(fake.haves.closed()).await;
+    within(fake.haves.unread()).await;
     let asked = *fake.asked_frames.borrow();
     assert!(asked < 5000, "{asked} frames were looked up for nobody");
 }
@@ -274,7 +274,7 @@ async fn a_pack_that_is_bound_again_is_announced_once(over: Over) {
     }
     within(fake.asked_holdings.subscribe().wait_for(|asked| *asked == 50)).await.unwrap();
     within(async {
-        while fake.haves.receiver_count() > 1 {
+        while fake.haves.reader_count() > 1 {
             tokio::time::sleep(LIMIT / 1000).await;
         }
     })
