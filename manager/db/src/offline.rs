@@ -62,7 +62,8 @@ impl Database {
         let transaction = self.begin().await?;
         let Absent { offline, obsolete } = absent(&transaction, horizon).await?;
         for ids in obsolete.chunks(ROWS_AT_ONCE) {
-            let rows = peer::Entity::delete_many().filter(peer::Column::Id.is_in(ids.iter().copied()));
+            let rows =
+                peer::Entity::delete_many().filter(peer::Column::Id.is_in(padded(ids.iter().copied())));
             rows.exec(&transaction).await?;
         }
         for (row, is_held) in offline.into_values().filter(is_due).take(ROWS_AT_ONCE) {
@@ -100,7 +101,7 @@ pub(crate) async fn note_departure(
 ) -> Result<(), DbErr> {
     let holder = holder(on, scheduler.cluster_id, now).await?;
     let of = |member: i64| {
-        let named = peer::Column::Name.is_in(names.iter().copied());
+        let named = peer::Column::Name.is_in(padded(names.iter().copied()));
         sea_orm::Condition::all()
             .add(peer::Column::ClusterId.eq(scheduler.cluster_id))
             .add(peer::Column::SchedulerId.eq(member))
@@ -184,7 +185,7 @@ async fn connected_or_revoked(
     horizon: Timestamp,
     rows: &[peer::Model],
 ) -> Result<Vec<String>, DbErr> {
-    let names = || rows.iter().map(|row| row.name.as_str());
+    let names = || padded(rows.iter().map(|row| row.name.as_str()));
     let connected = peer::Entity::find().filter(peer::Column::Name.is_in(names()));
     let connected = connected.filter(peer::Column::SchedulerId.in_subquery(alive(horizon)));
     let mut found: Vec<String> =
@@ -196,4 +197,25 @@ async fn connected_or_revoked(
     }
     found.extend(is_revoked.into_iter().filter_map(|(name, is_revoked)| is_revoked.then_some(name)));
     Ok(found)
+}
+
+/// Repeats the last value up to a power of two. Each length of a list makes another prepared statement, which every connection caches.
+fn padded<T: Clone>(values: impl Iterator<Item = T>) -> Vec<T> {
+    let mut values: Vec<T> = values.collect();
+    if let Some(last) = values.last().cloned() {
+        values.resize(values.len().next_power_of_two(), last);
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_of_any_length_make_few_statements() {
+        let lengths: HashSet<usize> = (0..=ROWS_AT_ONCE).map(|length| padded(0..length).len()).collect();
+        assert_eq!(lengths.len(), 12);
+        assert_eq!(padded(1..=3), [1, 2, 3, 3]);
+    }
 }
