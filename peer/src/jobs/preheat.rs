@@ -288,9 +288,9 @@ impl Preheater {
             }
             self.services.engine.tell(layer.digest(), TaskEvent::Awaited(asked)).await;
             // Whatever arrives, a look now and then is enough.
-            let _ = tokio::time::timeout(patience.min(LOOK_EVERY), arrivals.recv()).await;
+            let _ = tokio::time::timeout(patience.min(LOOK_EVERY), arrivals.next(usize::MAX)).await;
             tokio::time::sleep(TELL_EVERY).await;
-            arrivals = arrivals.resubscribe();
+            arrivals = self.services.engine.arrivals(layer.pack());
         }
     }
 
