@@ -17,6 +17,7 @@ mod front;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod jobs;
+mod overview;
 mod program;
 mod reloadable;
 mod services;

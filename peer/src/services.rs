@@ -11,13 +11,16 @@ use d7y_peer_engine::rates::Rates;
 use d7y_peer_engine::trust::Trust;
 use d7y_store::Store;
 
-/// The daemon creates each of these at its start, and gives the engine its own handles to them.
+use crate::overview::Overview;
+
+/// The daemon creates each of these at its start, and gives the engine its own handles to those that it needs.
 pub struct Services {
     pub engine: Arc<Engine>,
     pub store: Arc<Store>,
     pub origin: Arc<Origin>,
     pub trust: Arc<Trust>,
     pub cluster: Arc<Cluster>,
+    pub overview: Overview,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
     pub tasks: Tasks,
@@ -30,6 +33,10 @@ impl Services {
         let (cluster, metrics) = (parts.cluster.clone(), parts.metrics.clone());
         let (rates, tasks) = (parts.rates.clone(), parts.tasks.clone());
         let (engine, fetch_loop) = Engine::new(parts);
-        (Arc::new(Self { engine, store, origin, trust, cluster, metrics, rates, tasks }), fetch_loop)
+        let overview = Overview::default();
+        (
+            Arc::new(Self { engine, store, origin, trust, cluster, overview, metrics, rates, tasks }),
+            fetch_loop,
+        )
     }
 }

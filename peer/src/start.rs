@@ -152,7 +152,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         seeds: control.seeds.clone(),
     };
     let doors = doors.open(&config, &services)?;
-    let views = status::views(&config, &peer_id, &services);
+    let views = status::views(&config, &peer_id, &services, gossip.as_ref().map(Gossip::view));
     // Before anything is counted towards the limit: what images have is not.
     let images = Images::of(&services.engine);
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use d7y_chassis::Secret;
 use d7y_identity::{ClusterSecret, Component, Identity};
+use d7y_image::IndexSigner;
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
-use d7y_peer::{Config, LayerTrust};
+use d7y_peer::status::GossipView;
+use d7y_peer::{Config, LayerTrust, Role};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
@@ -40,6 +42,10 @@ impl Site {
     }
 
     async fn start(&self, name: &str, contact: Option<&Peer>) -> Peer {
+        self.start_with(name, contact, |_| {}).await
+    }
+
+    async fn start_with(&self, name: &str, contact: Option<&Peer>, change: impl FnOnce(&mut Config)) -> Peer {
         let configure = |config: &mut Config| {
             config.standalone = false;
             config.cluster.secret_file = self.secret_file();
@@ -50,6 +56,7 @@ impl Site {
             config.index_trust.signing_key = Secret::new(SEED_KEY);
             config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
             config.fetch.origin_fallback_after = NEVER.into();
+            change(config);
         };
         self.cluster.start_with(name, &[], configure).await
     }
@@ -96,6 +103,7 @@ async fn wait_for_agreement(nodes: &[Peer]) {
 async fn layer_and_file_cost_one_origin_copy() {
     let (site, registry) = (Site::new(), FakeRegistry::start().await);
     let nodes = site.start_nodes(d7y_skip::size(6, 16)).await;
+    assert_eq!(nodes[0].status().await.gossip, Some(GossipView { members: nodes.len(), isolated: false }));
 
     let bytes = content(2 << 20);
     let file = wanted(&registry.add_blob("files", bytes.clone()));
@@ -107,6 +115,33 @@ async fn layer_and_file_cost_one_origin_copy() {
     let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(20, 50_000));
     let reference = layer.push(&registry);
     join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
+    assert_eq!(blob_requests(&registry), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listed_seed_reads_the_origin_for_nodes_without_the_key() {
+    let (site, registry, layer) = (Site::new(), FakeRegistry::start().await, TestLayer::random(10, 50_000));
+    let mut peers: Vec<Peer> = Vec::new();
+    for (name, role, key) in
+        [("seed", Role::Seed, SEED_KEY), ("one", Role::Node, ""), ("two", Role::Node, "")]
+    {
+        let peer = site.start_with(name, peers.first(), |config| {
+            (config.role, config.index_trust.signing_key) = (role, Secret::new(key));
+            config.gossip.layer_trust = Some(LayerTrust::Listed);
+            config.index_trust.public_keys =
+                vec![hex::encode(IndexSigner::from_hex(SEED_KEY).unwrap().public_key())];
+        });
+        peers.push(peer.await);
+    }
+    wait_for_agreement(&peers).await;
+    let deadline = Instant::now() + SOON;
+    while peers[0].status().await.schedulers.unwrap().connected < 3 {
+        assert!(Instant::now() < deadline, "the seed has not reached all schedulers");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let reference = layer.push(&registry);
+    join_all(peers[1..].iter().map(|node| node.assert_reads(&reference, &layer))).await;
+    assert_eq!(each(&peers[1..], FROM_ORIGIN).await, [0.0, 0.0]);
     assert_eq!(blob_requests(&registry), 1);
 }
 
@@ -172,6 +207,7 @@ async fn peer_with_another_secret_stays_out_and_is_counted() {
     }
     stranger.wait_for_scheduler().await;
     assert_eq!(stranger.running.schedulers(), [address(&stranger).to_string()]);
+    assert_eq!(stranger.status().await.gossip, Some(GossipView { members: 1, isolated: true }));
     assert_eq!(each(&[member, stranger], MEMBERS).await, [1.0, 1.0]);
 }
 

@@ -72,3 +72,18 @@ async fn a_peer_without_a_zone_joins_the_zone_that_it_is_close_to() {
     let _node = join_with(&cluster, scheduler.address, "node", |_| {}).await;
     scheduler.wait_for_metric("zone_peers{zone=\"a\"}", 2.0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_shows_a_named_zone_at_once_and_a_measured_one_after_a_download() {
+    let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(4, 20_000));
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let labelled = start(&cluster, &scheduler, []).await;
+    assert_eq!(labelled[0].status().await.zone.as_deref(), Some("a"));
+    let node = join_with(&cluster, scheduler.address, "node", |_| {}).await;
+    scheduler.wait_for_metric("zone_peers{zone=\"a\"}", 2.0).await;
+    assert_eq!(node.status().await.zone, None);
+    let _far = join_with(&cluster, scheduler.address, "b1", |config| config.topology.zone = "b".into()).await;
+    scheduler.wait_for_metric("zone_peers{zone=\"b\"}", 1.0).await;
+    node.assert_reads(&layer.push(&registry), &layer).await;
+    assert_eq!(node.status().await.zone.as_deref(), Some("a"));
+}

@@ -4,6 +4,7 @@
 //! peer is chosen (`scheduling`).
 
 mod contacts;
+mod isolation;
 pub mod metrics;
 mod scheduling;
 
@@ -24,6 +25,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::overview::GossipView;
+use isolation::Isolation;
 use metrics::GossipMetrics;
 
 const LISTEN: &str = "gossip.listen";
@@ -40,6 +43,7 @@ pub struct Gossip {
     /// The address at which other members reach both sockets.
     address: SocketAddr,
     join: Vec<String>,
+    view: watch::Sender<GossipView>,
 }
 
 struct Exchange {
@@ -48,7 +52,11 @@ struct Exchange {
     started: Instant,
     identity: Identity,
     contacts: watch::Receiver<Vec<SocketAddr>>,
+    /// `gossip.join` names more than this peer.
+    expects_others: bool,
+    isolation: Isolation,
     known: watch::Sender<Discovered>,
+    view: watch::Sender<GossipView>,
     metrics: GossipMetrics,
 }
 
@@ -69,11 +77,16 @@ impl Gossip {
         };
         let port = gossip.advertise.map_or(datagrams.local_addr()?.port(), |address| address.port());
         let address = SocketAddr::new(ip.to_canonical(), port);
-        Ok(Some(Self { datagrams, sessions, address, join: gossip.join.clone() }))
+        let view = watch::Sender::new(GossipView { members: 1, isolated: true });
+        Ok(Some(Self { datagrams, sessions, address, join: gossip.join.clone(), view }))
     }
 
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    pub fn view(&self) -> watch::Receiver<GossipView> {
+        self.view.subscribe()
     }
 
     /// Joins the cluster, and keeps the schedulers in `known` up to date.
@@ -84,7 +97,7 @@ impl Gossip {
         known: watch::Sender<Discovered>,
         metrics: GossipMetrics,
     ) {
-        let Self { datagrams, sessions, address, join } = self;
+        let Self { datagrams, sessions, address, join, view } = self;
         tracing::info!(%address, ?join, "gossip starts");
         let closing = tasks.shutdown().closing();
         let (resolved, contacts) = watch::channel(Vec::new());
@@ -100,7 +113,10 @@ impl Gossip {
             started: Instant::now(),
             identity: identity.clone(),
             contacts,
+            expects_others: true,
+            isolation: Isolation::default(),
             known,
+            view,
             metrics,
         };
         tasks.spawn("gossip", OnEnd::Fatal, tasks.shutdown().under_way(exchange.run(closing)));
@@ -110,12 +126,15 @@ impl Gossip {
 impl Exchange {
     async fn run(mut self, closing: CancellationToken) -> io::Result<()> {
         self.socket.writable().await?;
+        let bound = self.socket.local_addr()?;
         loop {
             tokio::select! {
                 biased;
                 () = closing.cancelled() => break,
                 Ok(()) = self.contacts.changed() => {
-                    self.membership.set_contacts(self.contacts.borrow_and_update().clone());
+                    let contacts = self.contacts.borrow_and_update().clone();
+                    self.expects_others = contacts::name_others(&contacts, self.membership.address(), bound);
+                    self.membership.set_contacts(contacts);
                 }
                 readable = self.socket.readable() => readable?,
                 () = sleep_until(self.started + self.membership.deadline()) => {}
@@ -127,6 +146,7 @@ impl Exchange {
             }
             self.send();
             self.publish();
+            self.report_members();
             // Waiting for a readable socket never yields, so a flood would occupy this thread.
             tokio::task::yield_now().await;
         }
@@ -181,7 +201,6 @@ impl Exchange {
 
     fn publish(&self) {
         let chosen = self.membership.schedulers();
-        self.metrics.members.set(self.membership.member_count() as i64);
         self.metrics.scheduling.set(chosen.contains(&self.membership.address()).into());
         let schedulers: Vec<_> = chosen.iter().map(SocketAddr::to_string).collect();
         if self.known.borrow().schedulers != schedulers {
@@ -191,6 +210,19 @@ impl Exchange {
                 "the schedulers have changed"
             );
             self.known.send_modify(|known| known.schedulers = schedulers);
+        }
+    }
+
+    fn report_members(&mut self) {
+        let members = self.membership.member_count();
+        let isolated = members == 1 && self.expects_others;
+        self.view.send_replace(GossipView { members, isolated });
+        self.metrics.members.set(members as i64);
+        if self.isolation.should_warn(isolated, self.now()) {
+            tracing::warn!(
+                "found no other gossip member, so this peer shares no downloads; check the hosts and ports in \
+                 gossip.join, that the firewall allows UDP to them, and that all hosts have the same cluster secret"
+            );
         }
     }
 

@@ -246,6 +246,8 @@ impl OpenSession<'_> {
         match message {
             Heard::Assignment(assignment) => {
                 if let Some(task) = digest(&assignment.task).filter(|task| cluster.is_owner(self.id, task)) {
+                    let zone = assignment.zoning.as_ref().map(|zoning| zoning.zone.clone());
+                    context.observed.services.overview.set_assigned_zone(zone);
                     let plan = plan_of(assignment, context.identity.name());
                     context.tell(Event::Task(task, TaskEvent::Assigned(plan))).await;
                 }

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use d7y_chassis::metrics::Views;
-use d7y_store::Store;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::config::{Config, Role};
+pub use crate::overview::{GossipView, SchedulersView};
 use crate::services::Services;
-use d7y_peer_engine::cluster::Cluster;
-use d7y_peer_engine::metrics::Metrics;
-use d7y_peer_engine::trust::Trust;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,6 +25,12 @@ pub struct StatusView {
     pub layers: Vec<LayerView>,
     #[serde(default)]
     pub untrusted_seeds: Vec<UntrustedSeedView>,
+    /// Absent in release 7c55f28.
+    pub schedulers: Option<SchedulersView>,
+    /// Absent unless the peer uses gossip.
+    pub gossip: Option<GossipView>,
+    /// `topology.zone`, or else the zone that a scheduler named for the latest download.
+    pub zone: Option<String>,
 }
 
 /// A seed that gives indexes signed with a key that this node does not trust: they are of no use here.
@@ -77,31 +81,35 @@ struct Sources {
     role: Role,
     standalone: bool,
     store_directory: String,
-    cluster: Arc<Cluster>,
-    store: Arc<Store>,
-    metrics: Arc<Metrics>,
-    trust: Arc<Trust>,
+    configured_zone: Option<String>,
+    gossip: Option<watch::Receiver<GossipView>>,
+    services: Arc<Services>,
 }
 
 /// The views that the peer serves beside its metrics.
-pub(crate) fn views(config: &Config, peer_id: &Arc<str>, services: &Services) -> Views {
+pub(crate) fn views(
+    config: &Config,
+    peer_id: &Arc<str>,
+    services: &Arc<Services>,
+    gossip: Option<watch::Receiver<GossipView>>,
+) -> Views {
     let sources = Sources {
         peer_id: peer_id.clone(),
         role: config.role,
         standalone: config.standalone,
         store_directory: config.store.directory.display().to_string(),
-        cluster: services.cluster.clone(),
-        store: services.store.clone(),
-        metrics: services.metrics.clone(),
-        trust: services.trust.clone(),
+        configured_zone: Some(config.topology.zone.clone()).filter(|zone| !zone.is_empty()),
+        gossip,
+        services: services.clone(),
     };
     Views::default().with("/status", move || status(&sources))
 }
 
 fn status(sources: &Sources) -> StatusView {
-    let tally = &sources.metrics.tally;
-    let usage = sources.store.usage();
-    let mut layers: Vec<_> = sources
+    let services = &sources.services;
+    let tally = &services.metrics.tally;
+    let usage = services.store.usage();
+    let mut layers: Vec<_> = services
         .store
         .layers()
         .into_iter()
@@ -126,7 +134,7 @@ fn status(sources: &Sources) -> StatusView {
     StatusView {
         peer_id: sources.peer_id.to_string(),
         role: sources.role,
-        scheduler_connected: sources.cluster.is_connected(),
+        scheduler_connected: services.cluster.is_connected(),
         standalone: sources.standalone,
         store: StoreView {
             directory: sources.store_directory.clone(),
@@ -138,11 +146,14 @@ fn status(sources: &Sources) -> StatusView {
             .map(|parent| ParentView { address: parent.address.to_string(), role: role(parent.seed) })
             .collect(),
         layers,
-        untrusted_seeds: sources
+        untrusted_seeds: services
             .trust
             .doubted_seeds()
             .into_iter()
             .map(|(public_key, address)| UntrustedSeedView { address, public_key })
             .collect(),
+        schedulers: Some(services.overview.schedulers()),
+        gossip: sources.gossip.as_ref().map(|view| *view.borrow()),
+        zone: sources.configured_zone.clone().or_else(|| services.overview.assigned_zone()),
     }
 }

@@ -70,6 +70,19 @@ pub async fn own_ip(join: &[String], wildcard: IpAddr) -> Option<IpAddr> {
     candidates.iter().find(|ip| !ip.is_loopback()).or(candidates.first()).copied()
 }
 
+/// Returns false if all contacts lead to this peer. An empty list stands for names that do not resolve, and so for other members.
+pub fn name_others(contacts: &[SocketAddr], advertised: SocketAddr, bound: SocketAddr) -> bool {
+    let is_local = |ip: IpAddr| {
+        ip.is_loopback()
+            || getifaddrs().into_iter().flatten().any(|interface| ip_of(&interface, ip) == Some(ip))
+    };
+    let is_own = |contact: &SocketAddr| {
+        [advertised, bound].contains(contact)
+            || (bound.ip().is_unspecified() && contact.port() == bound.port() && is_local(contact.ip()))
+    };
+    contacts.is_empty() || !contacts.iter().all(is_own)
+}
+
 fn ip_of(interface: &InterfaceAddress, wildcard: IpAddr) -> Option<IpAddr> {
     let address = interface.address.filter(|_| interface.flags.contains(InterfaceFlags::IFF_RUNNING))?;
     match wildcard {
@@ -78,6 +91,29 @@ fn ip_of(interface: &InterfaceAddress, wildcard: IpAddr) -> Option<IpAddr> {
         }
         IpAddr::V6(_) => {
             Some(address.as_sockaddr_in6()?.ip()).filter(|ip| !ip.is_unicast_link_local()).map(IpAddr::V6)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_addresses_name_no_other_member() {
+        let table: [(&[&str], &str, bool); 7] = [
+            (&[], "0.0.0.0:4007", true),
+            (&["192.0.2.1:5007"], "0.0.0.0:4007", false),
+            (&["127.0.1.1:4007", "[::1]:4007"], "0.0.0.0:4007", false),
+            (&["127.0.0.1:4008"], "0.0.0.0:4007", true),
+            (&["192.0.2.1:5007", "192.0.2.2:5007"], "0.0.0.0:4007", true),
+            (&["127.0.0.2:4007"], "127.0.0.2:4007", false),
+            (&["127.0.0.3:4007"], "127.0.0.2:4007", true),
+        ];
+        let advertised = "192.0.2.1:5007".parse().unwrap();
+        for (contacts, bound, expected) in table {
+            let contacts: Vec<_> = contacts.iter().map(|contact| contact.parse().unwrap()).collect();
+            assert_eq!(name_others(&contacts, advertised, bound.parse().unwrap()), expected, "{contacts:?}");
         }
     }
 }

@@ -1,0 +1,54 @@
+//! What the control plane knows of this peer's place in the cluster, kept for `GET /status`.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+#[derive(Default)]
+pub struct Overview {
+    schedulers: Mutex<SchedulersView>,
+    assigned_zone: Mutex<Option<String>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchedulersView {
+    pub connected: usize,
+    /// The schedulers that the configuration, the manager or gossip names.
+    pub listed: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GossipView {
+    /// The live members, including this peer.
+    pub members: usize,
+    /// This peer is the only member, although `gossip.join` names others.
+    pub isolated: bool,
+}
+
+impl Overview {
+    pub fn schedulers(&self) -> SchedulersView {
+        *self.schedulers.lock()
+    }
+
+    /// The zone in the latest assignment. A scheduler names it only if the cluster has several zones.
+    pub fn assigned_zone(&self) -> Option<String> {
+        self.assigned_zone.lock().clone()
+    }
+
+    pub fn set_assigned_zone(&self, zone: Option<String>) {
+        *self.assigned_zone.lock() = zone;
+    }
+
+    /// Takes each link's entry in the list of schedulers, and whether the link has a session.
+    ///
+    /// A name often has addresses on which no scheduler listens, so an entry counts once for each session, and at least once.
+    pub fn count_schedulers<'a>(&self, links: impl Iterator<Item = (&'a str, bool)>) {
+        let mut sessions: BTreeMap<&str, usize> = BTreeMap::new();
+        for (entry, is_connected) in links {
+            *sessions.entry(entry).or_default() += usize::from(is_connected);
+        }
+        let listed = sessions.values().map(|count| (*count).max(1)).sum();
+        *self.schedulers.lock() = SchedulersView { connected: sessions.values().sum(), listed };
+    }
+}
