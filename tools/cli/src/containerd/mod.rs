@@ -163,7 +163,9 @@ fn repair_images(args: RepairArgs) -> Result<ExitCode> {
 fn configure(args: ConfigArgs) -> Result<ExitCode> {
     let version = match args.containerd_version {
         Some(version) => version,
-        None => Version::of(&args.containerd)?,
+        None => {
+            Version::of(&args.containerd, "install containerd, or pass --containerd or --containerd-version")?
+        }
     };
     let stanza = Stanza::new(version, &args.socket, &args.root)?.with(args.user_namespaces());
     if args.edit.only_prints() {

@@ -13,12 +13,13 @@ pub struct Version {
 }
 
 impl Version {
-    /// What the program says of itself.
-    pub fn of(program: &Path) -> Result<Self> {
+    /// Runs the program. `remedy` is the calling command's advice in case it cannot be run.
+    pub fn of(program: &Path, remedy: &str) -> Result<Self> {
         let shown = program.display();
-        let output = Command::new(program).arg("--version").output().with_context(|| {
-            format!("cannot run {shown} to get its version; install containerd, or pass --containerd or --containerd-version")
-        })?;
+        let output = Command::new(program)
+            .arg("--version")
+            .output()
+            .with_context(|| format!("cannot run {shown} to get its version; {remedy}"))?;
         let text = String::from_utf8_lossy(&output.stdout);
         Self::in_banner(&text).with_context(|| format!("{shown} --version printed no version: {text:?}"))
     }

@@ -82,7 +82,7 @@ fn versioned(
         let detail = format!("not checked: only root can read {}", args.containerd_config.display());
         return vec![Check::warning(CONFIG, detail, Mend::sudo())];
     }
-    let version = match Version::of(&args.containerd) {
+    let version = match Version::of(&args.containerd, "install containerd, or pass --containerd") {
         Ok(version) => version,
         Err(error) => {
             let mend = Mend::run("apt-get install containerd");

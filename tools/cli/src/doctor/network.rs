@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
 use d7y_peer::Config;
-use d7y_peer::status::StatusView;
+use d7y_peer::status::{GossipView, StatusView};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -15,6 +15,7 @@ use super::manager;
 use super::settings::Settings;
 use super::trust;
 use crate::http;
+use crate::status::table::counted;
 
 /// How long anybody may take to answer.
 pub const PATIENCE: Duration = Duration::from_secs(5);
@@ -32,6 +33,7 @@ pub async fn check(settings: &Settings, identity: &Identity) -> Vec<Check> {
     } else if schedulers.is_empty() {
         checks.push(no_scheduler(settings, running.as_ref()));
     }
+    checks.extend(running.as_ref().and_then(|peer| peer.gossip).map(gossip));
     for scheduler in &schedulers {
         checks.push(reach("scheduler", scheduler, "d7y-scheduler", (identity, Component::Scheduler)).await);
     }
@@ -64,6 +66,20 @@ fn no_scheduler(settings: &Settings, running: Option<&StatusView>) -> Check {
             },
         ),
     }
+}
+
+fn gossip(view: GossipView) -> Check {
+    const NAME: &str = "gossip";
+    if !view.isolated {
+        return Check::ok(
+            NAME,
+            format!("the running peer knows {}, including itself", counted(view.members, "member")),
+        );
+    }
+    let detail = "the running peer has found no other member, so it shares no downloads; check the hosts and ports in \
+                  gossip.join, the firewall for UDP, and the cluster secret";
+    let mend = "journalctl -u d7y-peer | grep gossip  # here and on a member, which logs datagrams that have another secret";
+    Check::warning(NAME, detail, Mend::run(mend))
 }
 
 async fn running_peer(config: &Config) -> Option<StatusView> {

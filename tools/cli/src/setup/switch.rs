@@ -226,7 +226,7 @@ impl Switch {
     }
 
     fn stanza(&self) -> Result<Stanza> {
-        let version = Version::of(&self.layout.program)?;
+        let version = Version::of(&self.layout.program, "install containerd")?;
         Stanza::new(version, &self.snapshotter.socket, &self.snapshotter.root_directory)
     }
 

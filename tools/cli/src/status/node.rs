@@ -101,14 +101,14 @@ impl Node {
 }
 
 fn head(peer: &StatusView) -> String {
-    let scheduler = if peer.scheduler_connected { "connected" } else { "not connected" };
     let seeds = peer.parents.iter().filter(|parent| parent.role == Role::Seed).count();
     let nodes = peer.parents.len() - seeds;
     let store = &peer.store;
     let used = store.kept_bytes as f64 / store.limit_bytes.max(1) as f64;
     format!(
-        "{}  scheduler {scheduler}, {} and {} to fetch from\ncache  {} of {} ({}) in {}, {} evicted\n",
+        "{}  {}, {} and {} to fetch from\ncache  {} of {} ({}) in {}, {} evicted\n",
         peer.peer_id,
+        place_in_cluster(peer),
         counted(seeds, "seed"),
         counted(nodes, "node"),
         amount(store.kept_bytes),
@@ -117,6 +117,22 @@ fn head(peer: &StatusView) -> String {
         counted(peer.layers.len(), "layer"),
         store.evicted_layers
     )
+}
+
+fn place_in_cluster(peer: &StatusView) -> String {
+    let mut text =
+        format!("scheduler {}", if peer.scheduler_connected { "connected" } else { "not connected" });
+    if let Some(schedulers) = peer.schedulers.filter(|schedulers| schedulers.listed > 1) {
+        text += &format!(" ({} of {})", schedulers.connected, schedulers.listed);
+    }
+    if let Some(gossip) = peer.gossip {
+        let isolated = if gossip.isolated { " (no other answers)" } else { "" };
+        text += &format!(", {}{isolated}", counted(gossip.members, "gossip member"));
+    }
+    if let Some(zone) = &peer.zone {
+        text += &format!(", zone {zone}");
+    }
+    text
 }
 
 fn image_table(images: &[Status]) -> String {

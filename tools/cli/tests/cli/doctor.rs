@@ -28,6 +28,7 @@ fn faults_are_named_with_what_mends_them_and_the_exit_code_says_so() {
     ] {
         assert!(ended.stdout.contains(part), "{part:?} is not in\n{}", ended.stdout);
     }
+    assert!(!ended.stdout.contains("--containerd-version"), "{}", ended.stdout);
 }
 
 #[test]
@@ -100,6 +101,43 @@ async fn what_the_running_peer_was_told_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn gossip_members_schedulers_and_zone_are_shown() {
+    let table = [
+        (4, 3, "ok       gossip ", "a  scheduler connected (1 of 3), 4 gossip members, zone z, 0 seeds"),
+        (
+            1,
+            1,
+            "warning  gossip ",
+            "a  scheduler connected, 1 gossip member (no other answers), zone z, 0 seeds",
+        ),
+    ];
+    for (members, listed, check, head) in table {
+        let mut status = status_of_old_peer(Some("schedulerConnected"));
+        status["gossip"] = serde_json::json!({"members": members, "isolated": members == 1});
+        status["schedulers"] = serde_json::json!({"connected": 1, "listed": listed});
+        status["zone"] = "z".into();
+        let (address, directory) = (answering(status.clone()).await, tempfile::tempdir().unwrap());
+        let peer = directory.path().join("peer.yaml");
+        let config = serde_json::json!({
+            "role": "seed", "observability": {"listen": [address]},
+            "store": {"directory": directory.path()}, "local": {"socket": directory.path().join("peer.sock")},
+        });
+        std::fs::write(&peer, config.to_string()).unwrap();
+        let run = |words: &[&str]| {
+            let args = words.iter().copied().chain(["--peer", peer.to_str().unwrap()]);
+            tokio::task::block_in_place(|| d7y(args).stdout)
+        };
+        let (doctor, text) = (run(&["doctor"]), run(&["status"]));
+        assert!(doctor.lines().any(|line| line.starts_with(check)), "{doctor}");
+        assert!(text.starts_with(head), "{text}");
+        let json: serde_json::Value = serde_json::from_str(&run(&["status", "-o", "json"])).unwrap();
+        for field in ["gossip", "schedulers", "zone"] {
+            assert_eq!(json["peer"][field], status[field]);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     let address = answering_peer(Some("schedulerConnected")).await;
     let directory = tempfile::tempdir().unwrap();
@@ -163,18 +201,26 @@ fn a_registry_is_asked_as_the_running_peer_would_ask() {
     assert!(!line.contains("proxy 127.0.0.1:1"), "{line}");
 }
 
-/// Says the same to whatever it is asked, until the test ends.
 async fn answering_peer(told: Option<&str>) -> std::net::SocketAddr {
+    answering(status_of_old_peer(told)).await
+}
+
+/// Has only fields that release 7c55f28 has.
+fn status_of_old_peer(told: Option<&str>) -> serde_json::Value {
+    let store = serde_json::json!({"directory": "/s", "keptBytes": 0, "limitBytes": 1, "evictedLayers": 0});
+    serde_json::json!({
+        "peerId": "a", "role": "node", "schedulerConnected": told == Some("schedulerConnected"),
+        "standalone": told == Some("standalone"),
+        "store": store, "parents": [], "layers": [],
+    })
+}
+
+/// Says the same to whatever it is asked, until the test ends.
+async fn answering(status: serde_json::Value) -> std::net::SocketAddr {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let store = serde_json::json!({"directory": "/s", "keptBytes": 0, "limitBytes": 1, "evictedLayers": 0});
-    let status = serde_json::json!({
-        "peerId": "a", "role": "node", "schedulerConnected": told == Some("schedulerConnected"),
-        "standalone": told == Some("standalone"),
-        "store": store, "parents": [], "layers": [],
-    });
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = [0; 1024];
