@@ -9,6 +9,7 @@ mod checksum;
 mod dfget;
 mod direct;
 mod output;
+mod peer;
 mod transfer;
 mod unpack;
 
@@ -22,9 +23,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Origin, OriginError, file_url};
-use d7y_peer_client::{ClientError, LinkState, LocalClient};
+use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
-use d7y_types::Mentions;
 use futures_util::{StreamExt, stream};
 use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
@@ -33,6 +33,7 @@ use self::ahead::{Ahead, Pace};
 use self::args::Priority;
 use self::checksum::hex;
 use self::output::{Draft, Target};
+use self::peer::Peer;
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
 use crate::source::{self, Download, Located, Source};
@@ -41,8 +42,6 @@ use crate::{node_peer, signals};
 
 /// How often the peer says how far it is.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// What finding out about a file may take, with all retries, and a restart of the peer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
 const UNSTABLE: &str =
@@ -85,13 +84,10 @@ struct Getter<'a> {
     source: Arc<Source>,
     checksums: Option<Checksums>,
     config: d7y_peer::Config,
-    /// One connection for all.
-    client: LocalClient,
+    peer: Peer,
     bars: MultiProgress,
     /// Made when a file is to come without the peer, which is said then.
     origin: OnceCell<Origin>,
-    /// The peer's notices, each of which is said once for all files.
-    said: Mentions,
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
@@ -169,16 +165,8 @@ impl<'a> Getter<'a> {
         let shown =
             if args.no_progress { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
         let (client, bars) = (LocalClient::new(&config.local.socket), MultiProgress::with_draw_target(shown));
-        Self {
-            args,
-            source: Arc::new(source),
-            checksums,
-            config,
-            client,
-            bars,
-            origin: OnceCell::new(),
-            said: Mentions::default(),
-        }
+        let peer = if args.disable_back_to_source { Peer::required(client) } else { Peer::optional(client) };
+        Self { args, source: Arc::new(source), checksums, config, peer, bars, origin: OnceCell::new() }
     }
 
     async fn get_one(&self, name: String, target: &Target) -> Result<()> {
@@ -305,11 +293,10 @@ impl<'a> Getter<'a> {
     }
 
     async fn ask_peer(&self, wanted: GetFile, target: &Target, bar: &ProgressBar) -> Result<Brought, Failed> {
-        let link = *self.client.link().borrow();
-        if link == LinkState::Down {
+        if !self.peer.is_connected() {
             node_peer::answers(&self.config.local.socket).await.map_err(Failed::Peer)?;
         }
-        from_peer(wanted, &self.client, target, bar, &self.said).await
+        from_peer(wanted, &self.peer, target, bar).await
     }
 
     fn bar(&self, target: &Target) -> ProgressBar {
@@ -348,10 +335,9 @@ fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
 
 async fn from_peer(
     first: GetFile,
-    client: &LocalClient,
+    peer: &Peer,
     target: &Target,
     bar: &ProgressBar,
-    said: &Mentions,
 ) -> Result<Brought, Failed> {
     let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
@@ -369,18 +355,16 @@ async fn from_peer(
             begun = Some((draft, step.await.ok()?));
             Some(())
         };
-        let (answer, _) = tokio::join!(ask_once(client, ask.clone(), wait), copying);
+        let (answer, _) = tokio::join!(peer.ask(ask.clone(), wait, bar), copying);
         let notices = answer.iter().flat_map(|(progress, _)| &progress.notices);
-        for notice in notices.filter(|notice| said.is_first(notice)) {
-            bar.suspend(|| eprintln!("d7y: {notice}"));
-        }
+        notices.for_each(|notice| peer.say(notice, bar));
         match answer {
             Ok((mut progress, whole)) if progress.done => {
                 // Only the first answer tells: the others are of the version that it named.
                 progress.stale |= stale;
                 let given = match whole {
                     Some(whole) => Given::Passed(whole, begun),
-                    None => Given::Sent(transfer::receive(client, ask, &mut progress, target, bar).await?),
+                    None => Given::Sent(transfer::receive(peer, ask, &mut progress, target, bar).await?),
                 };
                 return Ok(Brought { progress, given });
             }
@@ -407,9 +391,7 @@ async fn from_peer(
                 if changes == CHANGES && once.is_some() =>
             {
                 (ask, stale) = (once.take().unwrap_or_default(), false);
-                if said.is_first(UNSTABLE) {
-                    bar.suspend(|| eprintln!("d7y: {UNSTABLE}"));
-                }
+                peer.say(UNSTABLE, bar);
             }
             Err(error) => return Err(failed(error)),
         }
@@ -423,14 +405,6 @@ fn single_response(first: &GetFile) -> Option<GetFile> {
     let step = Some(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64);
     let file = local::File { version: Some(local::FileVersion { step, ..Default::default() }), ..file };
     Some(GetFile { file: Some(file), ..first.clone() })
-}
-
-async fn ask_once(
-    client: &LocalClient,
-    ask: GetFile,
-    wait: Duration,
-) -> Result<(FileProgress, Option<std::fs::File>), ClientError> {
-    node_peer::unless_forwarded(client, client.get_file(ask, wait, ANSWER_WITHIN)).await
 }
 
 fn failed(error: ClientError) -> Failed {

@@ -8,13 +8,13 @@ use std::time::Instant;
 use anyhow::{Result, anyhow};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::{FileProgress, GetFile};
-use d7y_types::Mentions;
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 
 use super::checksum::hex;
 use super::output::{Draft, Target};
-use super::{Failed, LOOK_EVERY, SIGNALLED, ask_once, bar, failed, from_peer, say};
+use super::peer::Peer;
+use super::{Failed, LOOK_EVERY, SIGNALLED, bar, failed, from_peer, say};
 use crate::signals;
 
 /// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
@@ -24,18 +24,11 @@ pub async fn export(
     name: &str,
     output: &Path,
 ) -> Result<ExitCode> {
-    let target = Target::named(output, name)?;
+    let (target, peer) = (Target::named(output, name)?, Peer::required(client.clone()));
     let exporting = async {
         let (bar, began, mut first_problem) = (bar(&target), Instant::now(), None);
         for wanted in wanted {
-            let brought = from_peer(
-                GetFile { send_from: Some(0), ..wanted },
-                client,
-                &target,
-                &bar,
-                &Mentions::default(),
-            )
-            .await;
+            let brought = from_peer(GetFile { send_from: Some(0), ..wanted }, &peer, &target, &bar).await;
             bar.finish_and_clear();
             match brought {
                 Ok(brought) => {
@@ -62,7 +55,7 @@ pub async fn export(
 
 /// All of a file of which `whole` has the first bytes, checked against its digest.
 pub(super) async fn receive(
-    client: &LocalClient,
+    peer: &Peer,
     ask: GetFile,
     whole: &mut FileProgress,
     target: &Target,
@@ -84,7 +77,7 @@ pub(super) async fn receive(
         }
         let rest = GetFile { file: whole.file.clone(), send_from: Some(at), ..ask.clone() };
         // Without bytes while the peer fetches again what it has evicted meanwhile.
-        let (next, _) = ask_once(client, rest, LOOK_EVERY).await.map_err(failed)?;
+        let (next, _) = peer.ask(rest, LOOK_EVERY, bar).await.map_err(failed)?;
         if next.done && next.sent.is_empty() {
             return Err(failed(ClientError::Malformed));
         }

@@ -1,8 +1,10 @@
 //! `d7y get` beside a peer, and without one.
 
+use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use d7y_chassis::{Shutdown, Tasks};
@@ -234,5 +236,36 @@ fn a_directory_comes_with_all_that_the_origin_lists_below_it() {
         if is_there {
             assert!(ended.stderr.contains("sub/c: 6 B in "), "{}", ended.stderr);
         }
+    }
+}
+
+#[test]
+fn killed_peer_is_reported_and_awaited_before_the_direct_download() {
+    for (restarts, wait, next) in [
+        (true, "180s", "out: 4 B in "),
+        (false, "10s", "d7y: the peer did not restart within 10s; downloading directly from the origin"),
+    ] {
+        let place = Place::new();
+        let file = place.origin.add_blob("files", "text");
+        let listener = UnixListener::bind(place.path("peer.sock")).unwrap();
+        // Like a killed peer, it leaves a request unanswered and its socket file behind.
+        let dying = std::thread::spawn(move || {
+            listener.incoming().any(|stream| stream.unwrap().read_exact(&mut [0]).is_ok())
+        });
+        let url = format!("http://{}/v2/{}/blobs/{}", file.registry, file.repository, file.digest);
+        let mut get = Command::new(env!("CARGO_BIN_EXE_d7y"));
+        get.current_dir(place.directory.path()).args(["get", &url, "--peer", "peer.yaml", "-o", "out"]);
+        get.args(["--timeout", "60s"]).args(restarts.then_some("--disable-back-to-source"));
+        let mut getting = get.stderr(Stdio::piped()).spawn().unwrap();
+        let mut said = BufReader::new(getting.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let lost = format!("d7y: lost the connection to the peer; waiting up to {wait} for it to restart");
+        assert_eq!(said.next(), Some(lost));
+        dying.join().unwrap();
+        if restarts {
+            place.start_peer();
+        }
+        let said: Vec<_> = said.collect();
+        assert!(getting.wait().unwrap().success() && said[0].starts_with(next), "{said:?}");
+        assert_eq!(std::fs::read_to_string(place.path("out")).unwrap(), "text");
     }
 }
