@@ -73,6 +73,7 @@ scheduler:
   tolerations: []
   affinity: {}
 
+# With gossip.enabled, no seed runs: this section is ignored, and more than 1 replica is an error.
 seed:
   replicas: 1
   # Without persistence, the cache is on the node's disk and is limited to 10 GiB unless `config` sets store.limit.

@@ -92,6 +92,7 @@ fn bad_values_fail_with_their_key() {
         ("mode=pods", "/mode"),
         ("gossip.enabled=true", "gossip.layerTrust"),
         ("gossip.enabled=true,gossip.layerTrust=listed,warmUp.images={a:1}", "warmUp.images"),
+        ("gossip.enabled=true,gossip.layerTrust=listed,seed.replicas=2", "seed.replicas"),
         ("seeds.replicas=2", "'seeds'"),
         ("seed.replicas=0", "/seed/replicas"),
         ("scheduler.replicas=9", "/scheduler/replicas"),

@@ -67,6 +67,9 @@ The daemons' keys and types are read from the tables of the configuration refere
   {{- if and .gossip.enabled .warmUp.images }}
     {{- fail "warmUp.images needs the manager, and so cannot be combined with gossip.enabled" }}
   {{- end }}
+  {{- if and .gossip.enabled (gt (int .seed.replicas) 1) }}
+    {{- fail "seed.replicas cannot be combined with gossip.enabled, because the chart then runs no seeds" }}
+  {{- end }}
   {{- if and (not .gossip.enabled) (dig "gossip" "join" list .node.peer) }}
     {{- fail "node.peer.gossip.join needs gossip.enabled" }}
   {{- end }}
