@@ -163,7 +163,13 @@ pub struct ObservabilityConfig {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SchedulerConfig {
     /// host:port of the scheduler, or of several, separated by commas. A name may have several addresses. At most 16 addresses are used.
+    #[serde(deserialize_with = "comma_separated")]
     pub address: String,
+}
+
+fn comma_separated<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let advice = "write the addresses in one string, separated by commas";
+    String::deserialize(from).map_err(|error| serde::de::Error::custom(format!("{error}; {advice}")))
 }
 
 impl SchedulerConfig {

@@ -89,7 +89,9 @@ impl Config {
         let conflicts =
             conflicts.map(|(key, _)| format!("cannot be combined with {key}; remove one of the two"));
         let malformed = gossip.join.iter().filter(|address| !is_address(address));
-        let malformed = malformed.map(|address| format!("{address:?} is not of the form host:port"));
+        let malformed = malformed.map(|address| {
+            format!("{address:?} is not of the form host:port; the usual port is {}", GossipConfig::PORT)
+        });
         let mut faults: Vec<_> =
             conflicts.chain(malformed).map(|text| Fault::new("gossip.join", text)).collect();
         let is_unusable =

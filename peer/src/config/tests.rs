@@ -200,3 +200,10 @@ fn gossip_layer_trust_must_match_the_signing_key_on_the_host() {
         assert_eq!(checked.is_ok(), is_valid, "{config}");
     }
 }
+
+#[test]
+fn list_in_scheduler_address_suggests_commas() {
+    let error =
+        serde_json::from_value::<Config>(json!({"scheduler": {"address": ["a:1", "b:1"]}})).unwrap_err();
+    assert!(error.to_string().ends_with("in one string, separated by commas"), "{error}");
+}
