@@ -105,7 +105,9 @@ fn make(file: &Path) -> Result<ExitCode> {
         "scp -p {secret} HOST:{secret}  # to add a host; with a manager, use d7y cluster join-token instead"
     );
     if key.exists() {
-        println!("scp -p {index} SEED:{index}  # to add a seed; no other host should keep this key");
+        println!(
+            "scp -p {index} SEED:{index}  # to add a seed; nodes keep this key only with gossip.layerTrust: members"
+        );
         if key != d7y_peer::Config::default().index_trust.signing_key_file {
             eprintln!("In a seed's peer.yaml: indexTrust: {{signingKeyFile: {index}}}");
         }

@@ -114,5 +114,6 @@ fn init_marks_the_host_as_secured() {
     assert_eq!(ended.code, Some(0));
     assert!(ended.stderr.starts_with("Created ") && ended.stderr.lines().count() == 2, "{ended:?}");
     assert_eq!(ended.stdout.lines().map(|line| &line[..7]).collect::<Vec<_>>(), ["scp -p "; 2]);
+    assert!(ended.stdout.contains("only with gossip.layerTrust: members"), "{ended:?}");
     assert_eq!(file_names(directory), ["cluster.secret", "cluster.secured", "index.key"]);
 }
