@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Hold secrets: `src/masked.rs` says what may be shown of them.
     let masked = [".d7y.scheduler.v1.PullGrant", ".d7y.local.v1.PutLogin", ".d7y.manager.v1.Token"];
     tonic_prost_build::configure()
+        .codec_path("crate::codec::SmallBuffers")
         .skip_debug(masked)
         .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize, schemars::JsonSchema)]")
         .boxed(".d7y.local.v1.Response.kind.file_progress")

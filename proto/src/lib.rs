@@ -3,6 +3,7 @@
 
 pub mod allowance;
 mod budget;
+mod codec;
 mod convert;
 pub mod gate;
 mod heartbeat;
