@@ -48,6 +48,11 @@ impl Relay {
         }
     }
 
+    /// True when this follower is lined up by its zone.
+    pub fn has_zone(&self, address: &str) -> bool {
+        self.zoned.has(address)
+    }
+
     /// The peer to which this one is sent for a file; nothing when it is served here.
     pub fn of_file(&mut self, asker: Newcomer<'_>, file_bytes: Option<u64>) -> Option<Arc<str>> {
         if self.zoned.has(asker.address) {
@@ -61,6 +66,7 @@ impl Relay {
     /// The line may be as long as it likes: when the index comes, all of them have all that there are.
     pub fn of_layer(&mut self, asker: &str, layer_bytes: u64) -> Option<Arc<str>> {
         if self.zoned.has(asker) {
+            self.zoned.serves_one = true;
             return self.zoned.line_up(asker, 0, MOST_IN_LINE);
         }
         self.line_up(Newcomer { address: asker, has: 0 }, Some(layer_bytes))
@@ -116,6 +122,17 @@ mod tests {
         let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, RELAYED_FROM_BYTES));
         assert_eq!(asked.each_ref().map(Option::as_deref), [None, Some("one"), None, Some("two")]);
         assert_eq!(relay.of_layer("four", RELAYED_FROM_BYTES - 1), None);
+    }
+
+    #[test]
+    fn a_late_follower_of_the_readers_zone_gets_a_layers_pieces_too() {
+        let mut relay = Relay::default();
+        relay.reads_in(Some("a".into()));
+        let before = ["b1", "b2", "a1", "a2"].map(|asker| {
+            relay.join(asker, &asker[..1], LARGE, Moment::START);
+            relay.of_layer(asker, 1 << 30)
+        });
+        assert_eq!(before.each_ref().map(Option::as_deref), [None, Some("b1"), Some("b2"), Some("a1")]);
     }
 
     #[test]

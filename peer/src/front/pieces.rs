@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::line::LinePlace;
 use self::pass::Pass;
 use crate::services::Services;
 use d7y_peer_engine::failure::OpenFailure;
@@ -75,9 +76,10 @@ impl Provider for Uploads {
                 }
                 Ok(openings::Open::Following(progress)) => {
                     match line::join(&services, &open, &progress, &send).await {
-                        Some(relay) => Opening::Elsewhere(relay.to_string()),
-                        None => {
-                            Follower::new(&open, asker.peer_id, pass, &send, closing).follow(progress).await
+                        LinePlace::Elsewhere(relay) => Opening::Elsewhere(relay.to_string()),
+                        place => {
+                            let follower = Follower::new(&open, asker.peer_id, pass, &send, closing);
+                            Follower { place, ..follower }.follow(progress).await
                         }
                     }
                 }
@@ -217,6 +219,7 @@ struct Follower<'a> {
     ahead: Option<Taken>,
     /// The address at which it passes them on, if it does.
     relay: Option<String>,
+    place: LinePlace,
     /// It wants no chunks from here, or was told who gives them to it.
     is_provided: bool,
     /// Signs of life that it has seen.
@@ -241,6 +244,7 @@ impl<'a> Follower<'a> {
             staging: None,
             ahead: None,
             relay: open.relay.clone(),
+            place: LinePlace::Open,
             is_provided: open.index_only,
             signs: 0,
             known: 0,
@@ -329,9 +333,8 @@ impl<'a> Follower<'a> {
         // What has come of a file is of use before the rest.
         if !staging.reference().is_verbatim() && self.ahead.is_none() {
             let bytes = staging.reference().bytes().unwrap_or_default();
-            let place = if self.relay.is_some() { &now.head } else { &now.ahead };
-            self.ahead = place.take();
-            let before = self.relay.as_ref().and_then(|asker| now.relay.lock().of_layer(asker, bytes));
+            let before;
+            (self.ahead, before) = self.place.at_first_piece(self.relay.as_deref(), bytes, now);
             if self.ahead.is_none() {
                 self.is_provided = before.is_some();
                 return before.map(|relay| Opening::PiecesAt(relay.to_string()));

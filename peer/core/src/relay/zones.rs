@@ -14,6 +14,8 @@ use crate::policy::{LINE_GATHERS, LINE_STEP, LONGEST_LINE, MOST_IN_LINE};
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     is_reader: bool,
+    /// Only the first follower is served here, as is the case for a layer.
+    pub serves_one: bool,
     own_zone: Option<Arc<str>>,
     began: Option<Moment>,
     /// By address.
@@ -91,7 +93,7 @@ impl Lines {
             line.first_and_last = Some((address.clone(), address.clone()));
             // Half of the length is left for the zone's own followers.
             let before = self.last.replace(address).filter(|before| fits(before, longest / 2));
-            return before.filter(|_| self.own_zone.as_ref() != Some(zone));
+            return before.filter(|_| self.serves_one || self.own_zone.as_ref() != Some(zone));
         };
         let before = std::mem::replace(last, address.clone());
         if self.last.as_ref() == Some(&before) {
