@@ -179,7 +179,8 @@ impl Planner {
             }
             read = Some(read.map_or(piece, |read| read.start)..piece + 1);
         }
-        if let Some(read) = read.filter(|_| lane == Lane::Demand) {
+        // A download has its own window, which is traded.
+        if let Some(read) = read.filter(|_| lane == Lane::Demand && state.streams.is_empty()) {
             for piece in state.read_ahead(read) {
                 if state.want(piece, Lane::Prefetch) {
                     self.queues[Lane::Prefetch as usize].push_back((id, piece));
@@ -448,12 +449,11 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
 }
 
 mod choice;
+mod crowd;
 mod stalled;
 pub(crate) mod supplied;
 mod trade;
 mod zones;
 
-#[cfg(test)]
-mod crowd_tests;
 #[cfg(test)]
 mod tests;

@@ -296,6 +296,10 @@ pub const RELAYS: usize = 11;
 /// The total time for which nodes may have nothing for a peer that is no relay, before it asks a seed after all. Each piece that they bring
 /// counts for at least a tenth of it: with a seed on a slow link all wait, and asking it for more would only take longer.
 pub(crate) const BEHIND_RELAYS: Duration = Duration::from_secs(3);
+/// A reader's wait for relays lasts twice as long as the last read from a seed took, within these limits. The least covers a few hops.
+pub(crate) const CROWD_WAIT: Range<Duration> = Duration::from_millis(50)..Duration::from_secs(2);
+/// After a wait in vain, reads go straight to the seed for this many times its length. The factor doubles with each such wait.
+pub(crate) const CROWD_RESTS: Range<u32> = 5..160;
 /// The time that a peer with a new table and no known fellow nodes waits to hear of some, before it asks a seed for pieces that no reader
 /// waits for: if a thousand began at once, each would get a copy.
 pub(crate) const ALONE: Duration = Duration::from_millis(10);

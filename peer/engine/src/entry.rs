@@ -34,6 +34,7 @@ use crate::priorities::Priorities;
 use crate::rates::Rates;
 use crate::recheck::Rechecker;
 use crate::seeds::SeedBook;
+use crate::sequential::SequentialReads;
 use crate::shown::Shown;
 use crate::slots::ReadSlots;
 use crate::trust::Trust;
@@ -82,6 +83,7 @@ pub struct Engine {
     pub(crate) priorities: Priorities,
     pub(crate) blocklist: Blocklist,
     pub(crate) mirrored_blobs: MirroredBlobs,
+    pub(crate) sequential_reads: SequentialReads,
 }
 
 /// The parts that [`Engine::new`] puts together.
@@ -162,6 +164,7 @@ impl Engine {
             priorities: Priorities::default(),
             blocklist: Blocklist::default(),
             mirrored_blobs: MirroredBlobs::default(),
+            sequential_reads: SequentialReads::default(),
         });
         (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
     }

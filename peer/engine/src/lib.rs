@@ -42,6 +42,7 @@ mod reporter;
 mod requests;
 mod reread;
 pub mod seeds;
+mod sequential;
 mod shown;
 mod slots;
 mod small;

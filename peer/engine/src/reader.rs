@@ -97,6 +97,7 @@ pub async fn find(
         match reader.state.clone() {
             State::Closed => reader.open().await?,
             State::Known { task, .. } => {
+                reader.is_download = reader.engine.sequential_reads.note(task.digest(), range);
                 let uncached = reader.bring(&task, range).await?;
                 let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
                 if pieces.all(|number| task.readable().get(number)) {
@@ -142,7 +143,7 @@ struct Reader {
     state: State,
     failures: u32,
     may_be_far: bool,
-    /// It is long and goes on to the file's end, which matters more than its next part.
+    /// It is long and goes on to the file's end, or is part of a sequential run. Then the rest matters more than the next part.
     is_download: bool,
     priority: Priority,
     has_room: bool,

@@ -2,7 +2,7 @@
 
 use d7y_types::{Lane, Moment};
 
-use super::ParentId;
+use crate::ParentId;
 use crate::by_parent::ByParent;
 use crate::parent::{Parent, Window};
 use crate::pieces::Pieces;

@@ -1,9 +1,14 @@
-use d7y_types::Sha256Digest;
+//! Reads of a node that is no relay, while many nodes start the same image.
 
-use super::*;
-use crate::crowd::{REST, WAIT};
-use crate::policy::RELAYS;
+use std::time::Duration;
 
+use d7y_peer_core::policy::{Limits, RELAYS};
+use d7y_peer_core::{Bits, Parent, ParentId, Planner};
+use d7y_types::rendezvous::NameHash;
+use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
+
+const WAIT: Duration = Duration::from_millis(50);
+const REST: u32 = 5;
 const TASK: TaskId = Sha256Digest([7; 32]);
 const SEED: ParentId = ParentId(1);
 const NODE: ParentId = ParentId(2);
@@ -16,7 +21,7 @@ fn planner(nodes_before: usize) -> Planner {
         planner.add_parent(id, role, NameHash::of(""));
         planner.set_holding(TASK, id, bits);
     }
-    let parent = |place| plan::Parent { address: "a:1".into(), seed: place == nodes_before };
+    let parent = |place| Parent { address: "a:1".into(), seed: place == nodes_before };
     planner.set_parents(TASK, &Vec::from_iter((0..=RELAYS).map(parent)), [SEED, NODE].into());
     planner
 }
@@ -39,7 +44,7 @@ fn a_relay_reads_from_the_seed_at_once() {
 fn a_read_in_a_crowd_goes_to_the_node_that_gets_the_piece() {
     let (mut planner, now) = (planner(RELAYS), Moment::START);
     assert_eq!(read(&mut planner, 10, now), []);
-    assert_eq!(planner.next_wake(now), WAIT.start);
+    assert_eq!(planner.next_wake(now), WAIT);
     planner.add_holding(TASK, NODE, [10]);
     assert_eq!(asked(&mut planner, now), [(NODE, vec![10])]);
 }
@@ -49,19 +54,19 @@ fn a_lone_reader_waits_less_and_less_often() {
     let (mut planner, mut now) = (planner(RELAYS), Moment::START);
     for (piece, rest) in [(10, REST), (30, REST * 2), (50, REST * 4)] {
         assert_eq!(read(&mut planner, piece, now), []);
-        now += WAIT.start;
+        now += WAIT;
         assert_eq!(asked(&mut planner, now), [(SEED, vec![piece])]);
         planner.arrived(TASK, piece, now);
-        now += WAIT.start * (rest - 1);
+        now += WAIT * (rest - 1);
         assert_eq!(read(&mut planner, piece + 10, now), [(SEED, vec![piece + 10])]);
         planner.arrived(TASK, piece + 10, now);
-        now += WAIT.start;
+        now += WAIT;
     }
 }
 
 #[test]
 fn a_node_that_got_the_same_piece_ends_the_rest() {
-    let (mut planner, later) = (planner(RELAYS), Moment::START + WAIT.start);
+    let (mut planner, later) = (planner(RELAYS), Moment::START + WAIT);
     assert_eq!(read(&mut planner, 10, Moment::START), []);
     assert_eq!(asked(&mut planner, later), [(SEED, vec![10])]);
     planner.add_holding(TASK, NODE, [10]);
