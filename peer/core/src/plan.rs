@@ -19,6 +19,8 @@ pub struct Plan {
     pub lease: Lease,
     /// The peer that has handed the lease of a task without a table over, and reads no more.
     pub former: Lease,
+    /// The scheduler names parents that have the table.
+    pub has_table: bool,
     /// The parents of the task, best first.
     pub ask: Vec<Parent>,
     /// The number of those parents that rank before this seed for reading the origin, when no scheduler chooses the reader.

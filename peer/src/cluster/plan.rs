@@ -6,6 +6,7 @@ use d7y_proto::scheduler::Assignment;
 /// The ingester first: while it reads the layer it is the only one that has anything.
 pub(super) fn plan_of(assignment: Assignment, me: &str) -> Plan {
     let mut plan = Plan { ingest: assignment.ingest_yourself, leased: true, ..Plan::default() };
+    plan.has_table = !plan.ingest && assignment.ingester.is_none() && !assignment.parents.is_empty();
     let fallback = assignment.fallback.as_ref().map(|parent| parent.peer_id.as_str());
     if fallback == Some(me) {
         plan.lease = Lease::Myself;

@@ -22,6 +22,8 @@ pub(super) struct Search {
     is_cramped: bool,
     /// This node has failed to read it in another's place.
     has_failed_trial: bool,
+    /// A seed that was still fetching the task was left for parents that have its table.
+    has_left_laggard: bool,
     /// The last report of a read here that can be resumed.
     resumable: Option<Intake>,
     /// The start of this peer's first read under the lease.
@@ -80,6 +82,7 @@ impl Core {
                 stage,
                 is_cramped: !has_room,
                 has_failed_trial: false,
+                has_left_laggard: false,
                 resumable: None,
                 leased_at: None,
                 retries: Retries::default(),
@@ -106,6 +109,7 @@ impl Core {
             (Headway::Sign(sign), Stage::Asking(asking)) => {
                 let orders = asking.sign(opening, sign, now);
                 self.actions.extend(orders.map(|order| Action::Opening(id, order)));
+                self.leave_laggard(id);
             }
             (Headway::Declined(words), Stage::Asking(Asking { parent, .. }))
                 if opening.speaks_for_cluster(parent) =>
@@ -171,6 +175,25 @@ impl Core {
             && !std::mem::replace(&mut asking.is_left, true)
         {
             opening.drop_round();
+            self.actions.push(Action::Opening(id, Order::Leave));
+        }
+    }
+
+    /// Leaves a seed that is still fetching a task whose table others have. It may be slow, and would show signs of life throughout.
+    /// This is done once, because those others may be unreachable from here.
+    fn leave_laggard(&mut self, id: TaskId) {
+        let (Some(plan), Some(search)) = (self.directory.assigned(id), self.searches.get_mut(&id)) else {
+            return;
+        };
+        if let Stage::Asking(asking) = &mut search.stage
+            && plan.has_table
+            && asking.parent.seed
+            && !asking.is_left
+            && !plan.ask.contains(&asking.parent)
+            && !std::mem::replace(&mut search.has_left_laggard, true)
+        {
+            asking.is_left = true;
+            search.opening.handed_over(self.now);
             self.actions.push(Action::Opening(id, Order::Leave));
         }
     }

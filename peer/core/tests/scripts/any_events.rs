@@ -117,6 +117,7 @@ impl Run {
                 TaskEvent::Assigned(Plan {
                     ingest: self.below(8) == 0,
                     leased: true,
+                    has_table: self.below(2) == 0,
                     lease,
                     former,
                     ask,

@@ -254,3 +254,19 @@ fn a_seed_retries_only_while_a_peer_waits() {
         by 9600 ms reads the origin"
     ));
 }
+
+/// The follower missed the hand-over, which the scheduler forgets when the heir is done.
+#[test]
+fn a_seed_that_drips_is_left_when_another_has_the_table() {
+    play(
+        "node
+        0 ms scheduler names reader seed-0
+        0 ms seed-0 says supplied
+        0 ms me opens
+        until 2500 ms never leaves
+        2500 ms scheduler names holder seed-1
+        by 3100 ms leaves
+        by 3200 ms asks seed-1 for the table
+        by 3200 ms has the table",
+    );
+}

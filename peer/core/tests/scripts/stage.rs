@@ -204,7 +204,7 @@ impl Stage {
     }
 
     /// Parents, and behind `lease` the holder of a known task's lease, behind `reader` that of a task without a table, and behind
-    /// `after` the one that has handed that over.
+    /// `after` the one that has handed that over. `holder` comes before parents that are known to have the table.
     fn assign(&mut self, names: &[&str]) {
         let (names, former) = match names {
             [names @ .., "after", "me"] => (names, Lease::Myself),
@@ -213,13 +213,14 @@ impl Stage {
         };
         let ask = names
             .iter()
-            .filter(|name| !["lease", "reader", "me", "nobody"].contains(name))
+            .filter(|name| !["lease", "reader", "holder", "me", "nobody"].contains(name))
             .map(|name| parent(name));
         let mut plan = Plan { leased: true, ask: ask.collect(), former, ..Plan::default() };
         match *names {
             [.., "lease", "me"] => plan.lease = Lease::Myself,
             [.., "lease", other] => plan.lease = Lease::Other(parent(other)),
             [.., "reader", "me"] => plan.ingest = true,
+            ["holder", ..] => plan.has_table = true,
             _ => {}
         }
         if self.plan.replace(plan).is_none() {

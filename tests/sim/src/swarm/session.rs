@@ -179,6 +179,7 @@ impl Swarm {
 fn plan_of(assignment: &Assignment, me: &PeerId) -> Plan {
     let mut plan = Plan {
         leased: true,
+        has_table: assignment.index == IndexState::Known && !assignment.parents.is_empty(),
         ask: assignment.parents.iter().map(|peer| parent_of(peer)).collect(),
         former: match &assignment.former {
             None => peer::Lease::Nobody,
