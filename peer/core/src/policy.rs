@@ -314,8 +314,8 @@ pub(crate) const FAR_COST: [f64; Lane::COUNT] = [8.0, 64.0, 1024.0, 1024.0];
 pub(crate) const IMPORT_CHECKS: Duration = Duration::from_millis(500);
 /// An importer lags when it fetches this many times less than it could have, and than the fastest importer.
 pub(crate) const IMPORT_LAG: u32 = 4;
-/// The reader of an origin collects followers from other zones for this long, and then lines them up one zone per step.
-pub(crate) const LINE_GATHERS: Duration = Duration::from_millis(150);
+/// An origin's reader collects followers until none has come for the first time, or for the second in all. Then it lines up one zone per step.
+pub(crate) const LINE_GATHERS: Range<Duration> = Duration::from_millis(200)..Duration::from_secs(1);
 pub(crate) const LINE_STEP: Duration = Duration::from_millis(10);
 
 /// A download's pieces are fetched up to this many ahead of the first that it lacks: several for each of [`RELAYS`], so that one who

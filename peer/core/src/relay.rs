@@ -39,6 +39,7 @@ impl Relay {
     }
 
     /// Notes a follower's zone. Returns the time to wait before [`Self::of_file`] or [`Self::of_layer`], so that the line is sorted by zone.
+    /// Call it again after that time, until it returns zero: other followers that come meanwhile lengthen the wait.
     ///
     /// Call it only once this peer has begun to read the origin or to follow a parent: followers often arrive before that is decided.
     pub fn join(&mut self, address: &str, zone: &str, bytes: Option<u64>, now: Moment) -> Duration {
@@ -122,6 +123,18 @@ mod tests {
         let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, RELAYED_FROM_BYTES));
         assert_eq!(asked.each_ref().map(Option::as_deref), [None, Some("one"), None, Some("two")]);
         assert_eq!(relay.of_layer("four", RELAYED_FROM_BYTES - 1), None);
+    }
+
+    #[test]
+    fn other_zones_wait_while_followers_keep_coming_but_not_for_ever() {
+        let (mut relay, mut now) = (Relay::default(), Moment::START);
+        relay.reads_in(Some("a".into()));
+        for number in 0..10 {
+            assert!(!relay.join("b1", "b", LARGE, now).is_zero());
+            assert!(relay.join(&format!("a{number}"), "a", LARGE, now).is_zero());
+            now += Duration::from_millis(100);
+        }
+        assert!(relay.join("b1", "b", LARGE, now).is_zero());
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub(super) struct Lines {
     pub serves_one: bool,
     own_zone: Option<Arc<str>>,
     began: Option<Moment>,
+    gathers_until: Moment,
     /// By address.
     followers: HashMap<Arc<str>, Follower>,
     /// By name.
@@ -55,18 +56,22 @@ impl Lines {
     }
 
     pub fn join(&mut self, address: &str, zone: &str, now: Moment) -> Duration {
-        if self.followers.len() >= MOST_IN_LINE || self.has(address) {
-            return Duration::ZERO;
+        if self.followers.len() < MOST_IN_LINE && !self.has(address) {
+            let follower = Follower { zone: zone.into(), times: 0, before: None, depth: 0, has: 0 };
+            self.followers.insert(address.into(), follower);
+            let new = Line { rank: self.zones.len(), first_and_last: None };
+            self.zones.entry(zone.into()).or_insert(new);
+            let began = *self.began.get_or_insert(now);
+            self.gathers_until = (now + LINE_GATHERS.start).min(began + LINE_GATHERS.end);
         }
-        let follower = Follower { zone: zone.into(), times: 0, before: None, depth: 0, has: 0 };
-        self.followers.insert(address.into(), follower);
-        let new = Line { rank: self.zones.len(), first_and_last: None };
-        let rank = self.zones.entry(zone.into()).or_insert(new).rank.min(LONGEST_LINE);
-        let began = *self.began.get_or_insert(now);
-        match self.is_reader && self.own_zone.as_deref() != Some(zone) {
-            true => (began + LINE_GATHERS + LINE_STEP * rank as u32).since(now),
-            false => Duration::ZERO,
-        }
+        let waits = |follower: &&Follower| {
+            self.is_reader && follower.times == 0 && self.own_zone.as_ref() != Some(&follower.zone)
+        };
+        let line =
+            self.followers.get(address).filter(waits).and_then(|follower| self.zones.get(&follower.zone));
+        line.map_or(Duration::ZERO, |line| {
+            (self.gathers_until + LINE_STEP * line.rank.min(LONGEST_LINE) as u32).since(now)
+        })
     }
 
     /// The peer that serves this follower, or nothing when it is served here. A line has at most `longest` followers.

@@ -61,8 +61,14 @@ pub(super) async fn join(
             let _ = send.send(Opening::OtherZone).await;
         }
         if let Some(address) = &open.relay {
-            let wait = relay.lock().join(address, zone, open.content.bytes(), clock::now());
-            let _ = timeout(wait, progress.wait_for(|now| now.outcome.is_some())).await.map(drop);
+            loop {
+                let wait = relay.lock().join(address, zone, open.content.bytes(), clock::now());
+                if wait.is_zero()
+                    || timeout(wait, progress.wait_for(|now| now.outcome.is_some())).await.is_ok()
+                {
+                    break;
+                }
+            }
         }
     }
     let (Some(address), mut relay) = (&open.relay, relay.lock()) else { return LinePlace::Open };

@@ -3,6 +3,8 @@
 //! Followers are lined up by the peer core's [`Relay`](d7y_peer_core::Relay). A line is not repaired: when a peer in it fails, those
 //! behind it fetch the rest after the table.
 
+use std::time::Duration;
+
 use d7y_peer_core::{Newcomer, ParentId};
 
 use super::{Swarm, TASK};
@@ -21,15 +23,17 @@ impl Swarm {
             return;
         }
         self.peers[asker].process.is_in_line = true;
-        let (zone, bytes) = (self.peers[asker].process.core.zone(TASK), Some(self.settings.task_bytes()));
-        let relay = &mut self.peers[reader].process.relay;
-        let wait = zone.map(|zone| relay.join(&asker.to_string(), &zone, bytes, self.now));
-        self.to(reader, wait.unwrap_or_default(), Task::LineUp(asker));
+        self.to(reader, Duration::ZERO, Task::LineUp(asker));
     }
 
     pub(super) fn line_up(&mut self, reader: usize, child: usize) {
         let (address, bytes) = (child.to_string(), self.settings.task_bytes());
+        let zone = self.peers[child].process.core.zone(TASK);
         let relay = &mut self.peers[reader].process.relay;
+        let wait = zone.map(|zone| relay.join(&address, &zone, Some(bytes), self.now));
+        if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
+            return self.to(reader, wait, Task::LineUp(child));
+        }
         let before = match self.settings.reading {
             Reading::Container => relay.of_layer(&address, bytes),
             Reading::Download => relay.of_file(Newcomer { address: &address, has: 0 }, Some(bytes)),
