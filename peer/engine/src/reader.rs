@@ -97,7 +97,11 @@ pub async fn find(
         match reader.state.clone() {
             State::Closed => reader.open().await?,
             State::Known { task, .. } => {
-                reader.is_download = reader.engine.sequential_reads.note(task.digest(), range);
+                if let Some(bytes) = reader.engine.sequential_reads.note(task.digest(), range) {
+                    reader.is_download = true;
+                    let ahead = bytes.min(task.content_bytes().saturating_sub(range.offset));
+                    reader.fetch_ahead(&task, ByteRange::new(range.offset, ahead)).await?;
+                }
                 let uncached = reader.bring(&task, range).await?;
                 let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
                 if pieces.all(|number| task.readable().get(number)) {
@@ -222,15 +226,22 @@ impl Reader {
             ));
         }
         let table = self.engine.wake(&task).await.map_err(unavailable)?;
-        let wanted = task.chunks_in(self.up_to(u64::MAX)).map_err(|error| OpenFailure::internal(&error))?;
-        let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
-        // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
-        let has_rate = || self.engine.rates.of_application(task.digest()).is_some();
-        if !missing.is_empty() && self.rest.end - self.rest.start > WINDOW_BYTES && !has_rate() {
-            self.engine.engage(&task).await;
-            self.engine.fetcher.complete_in(unattended_lane(self.priority), task.clone(), missing).await;
+        if self.rest.end - self.rest.start > WINDOW_BYTES {
+            self.fetch_ahead(&task, self.up_to(u64::MAX)).await?;
         }
         self.state = State::Known { task, _table: table };
+        Ok(())
+    }
+
+    /// Has what is missing of a range fetched, without waiting for it.
+    async fn fetch_ahead(&self, task: &Arc<Layer>, range: ByteRange) -> Result<(), OpenFailure> {
+        let wanted = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+        let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
+        // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
+        if !missing.is_empty() && self.engine.rates.of_application(task.digest()).is_none() {
+            self.engine.engage(task).await;
+            self.engine.fetcher.complete_in(unattended_lane(self.priority), task.clone(), missing).await;
+        }
         Ok(())
     }
 

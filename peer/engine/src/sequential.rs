@@ -12,6 +12,10 @@ use parking_lot::Mutex;
 const SEQUENTIAL_BYTES: u64 = 256 << 10;
 /// A read continues a run if it starts this close to the run's end: the kernel sends its read-ahead as parallel requests.
 const SLACK_BYTES: u64 = 2 << 20;
+/// A sequential run is fetched ahead by this many times its length, up to a limit. Nodes can trade only what is wanted, and need a few
+/// pieces for each of them.
+const AHEAD_FACTOR: u64 = 8;
+const MOST_AHEAD_BYTES: u64 = 48 << 20;
 /// Runs per file, for loaders with several threads.
 const RUNS: usize = 16;
 const FILES: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
@@ -33,15 +37,15 @@ impl Default for SequentialReads {
 }
 
 impl SequentialReads {
-    /// Notes a read, and returns true if it continues a sequential run.
-    pub fn note(&self, task: TaskId, range: ByteRange) -> bool {
+    /// Notes a read. If it continues a sequential run, returns the number of bytes after it that are to be fetched.
+    pub fn note(&self, task: TaskId, range: ByteRange) -> Option<u64> {
         let mut files = self.0.lock();
         let runs = files.get_or_insert_mut(task, VecDeque::new);
         let known = runs.iter().position(|run| run.end.abs_diff(range.offset) <= SLACK_BYTES);
         let run = known.and_then(|index| runs.remove(index)).unwrap_or_default();
         runs.push_front(ReadRun { end: run.end.max(range.end()), bytes: run.bytes + range.length });
         runs.truncate(RUNS);
-        run.bytes >= SEQUENTIAL_BYTES
+        (run.bytes >= SEQUENTIAL_BYTES).then(|| run.bytes.saturating_mul(AHEAD_FACTOR).min(MOST_AHEAD_BYTES))
     }
 }
 
@@ -56,7 +60,7 @@ mod tests {
 
     fn sequential(parts: &[u64]) -> Vec<bool> {
         let reads = SequentialReads::default();
-        parts.iter().map(|part| reads.note(TASK, ByteRange::new(part * PART, PART))).collect()
+        parts.iter().map(|part| reads.note(TASK, ByteRange::new(part * PART, PART)).is_some()).collect()
     }
 
     #[test]
@@ -68,6 +72,16 @@ mod tests {
     fn runs_of_several_threads_count_apart() {
         let found = sequential(&[0, 900, 1, 901, 2, 902, 3, 903, 4, 904, 400]);
         assert_eq!(found, [&[false; 8][..], &[true, true, false]].concat());
+    }
+
+    #[test]
+    fn read_ahead_grows_with_the_run_up_to_its_limit() {
+        let reads = SequentialReads::default();
+        let ahead = Vec::from_iter((0..10).map(|mib| reads.note(TASK, ByteRange::new(mib << 20, 1 << 20))));
+        assert_eq!(
+            [ahead[0], ahead[1], ahead[2], ahead[9]],
+            [None, Some(8 << 20), Some(16 << 20), Some(48 << 20)]
+        );
     }
 
     #[test]
