@@ -74,9 +74,18 @@ impl Streams {
         self.0.iter().flat_map(|(rest, _)| window(rest))
     }
 
-    /// The piece that this seat is to fetch from a seed, of those that are new.
-    pub fn dealt(&self, seat: Seat, is_new: impl Fn(u32) -> bool) -> Option<u32> {
-        self.0.iter().find_map(|(rest, _)| seat.next(window(rest), &is_new))
+    /// The piece that this seat is to fetch from a seed, of those that are new. A window ends at the first piece that is not wanted
+    /// yet: with none of its own pieces left, a peer would otherwise take all others for slow.
+    pub fn dealt(
+        &self,
+        seat: Seat,
+        is_wanted: impl Fn(u32) -> bool,
+        is_new: impl Fn(u32) -> bool,
+    ) -> Option<u32> {
+        self.0.iter().find_map(|(rest, _)| {
+            let end = window(rest).find(|piece| !is_wanted(*piece)).unwrap_or(window(rest).end);
+            seat.next(rest.start..end, &is_new)
+        })
     }
 
     /// A piece was asked for: its download has had its turn.
@@ -118,6 +127,15 @@ mod tests {
         assert_eq!(next(0..128), [Some(2), Some(5)]);
         assert_eq!(next(83..128), [Some(90), Some(91)], "it may be on its way");
         assert_eq!(next(83..90), [None, None]);
+    }
+
+    #[test]
+    fn the_pieces_of_others_are_left_to_them_when_little_is_wanted_ahead() {
+        let mut streams = Streams::default();
+        streams.note(0..1000, Lane::Preheat);
+        let (seat, is_others) = (Seat { place: 0, peers: 8 }, |piece| piece < 24 && piece % 8 != 0);
+        assert_eq!(streams.dealt(seat, |piece| piece < 24, is_others), None);
+        assert_eq!(streams.dealt(seat, |_| true, is_others), Some(1));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
 use crate::by_parent::ByParent;
 use crate::parent::Parent;
-use crate::pieces::Pieces;
+use crate::pieces::{PieceState, Pieces};
 use crate::policy::{ALONE, BEHIND_RELAYS, DOWNLOAD_WAITS, GATHERING, GIVEN_UP, LAST, RELAYS, SLOW};
 use crate::streams::{Seat, Streams};
 use crate::tasks::TaskNumber;
@@ -218,7 +218,12 @@ impl Planner {
         };
         let bits = state.holders.get(&seed)?;
         let is_new = |piece| bits.get(piece) && state.waits_in(piece, lane) && state.is_new(piece);
-        if let Some(dealt) = state.streams.dealt(seat, is_new) {
+        let is_wanted = |piece: u32| match state.pieces[piece as usize] {
+            PieceState::Absent => false,
+            PieceState::Wanted(own) | PieceState::Unheld(own) => own <= lane,
+            PieceState::InFlight | PieceState::Present => true,
+        };
+        if let Some(dealt) = state.streams.dealt(seat, is_wanted, is_new) {
             state.dealt_at = Some(now);
             return Some(dealt);
         }
