@@ -60,7 +60,13 @@ impl Site {
             waited.with_context(|| format!("{name} did not reach {at_least}"))
         };
         wait_for(&self.cluster.scheduler, "d7y_scheduler_peers", PEERS)?;
-        self.nodes.iter().try_for_each(|node| wait_for(&node.peer.service, "d7y_peer_parked_descriptors", 1))
+        self.nodes.iter().try_for_each(|node| {
+            wait_for(&node.peer.service, "d7y_peer_parked_descriptors", 1)?;
+            // containerd reconnects to a restarted snapshotter after a pause, and fails its calls until then.
+            let list = || node.node.ctr(&["snapshots", "--snapshotter", "d7y", "ls"]).output();
+            let is_reached = || list().is_ok_and(|output| output.status.success());
+            node.snapshotter.daemon.wait_ready(DEADLINE, is_reached).context("containerd did not reconnect")
+        })
     }
 
     pub fn watch_sessions(&self) -> Result<SessionWatch<'_>> {
