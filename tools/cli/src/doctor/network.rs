@@ -78,8 +78,8 @@ fn gossip(view: GossipView) -> Check {
     }
     let detail = "the running peer has found no other member, so it shares no downloads; check the hosts and ports in \
                   gossip.join, the firewall for UDP, and the cluster secret";
-    let mend = "journalctl -u d7y-peer | grep gossip  # here and on a member, which logs datagrams that have another secret";
-    Check::warning(NAME, detail, Mend::run(mend))
+    let command = "journalctl -u d7y-peer | grep gossip  # here and on a member, which logs datagrams that have another secret";
+    Check::warning(NAME, detail, Mend::run(command))
 }
 
 async fn running_peer(config: &Config) -> Option<StatusView> {
