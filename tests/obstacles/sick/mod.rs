@@ -1,8 +1,8 @@
-//! "Fault scenarios" of docs/explanation/guarantees.md, with every peer and scheduler a process. Each test is named after its row, and
+//! Fault scenarios c1 to c14, with every peer and scheduler a process. Each test is named after its scenario, and
 //! holds both the bytes that are read and what they cost the registry.
 //!
 //! Peers are so patient that none helps itself within a test, unless the test says otherwise: a busy machine adds no request.
-//! Row c10 is in `peer/tests/process`.
+//! Scenario c10 is in `peer/tests/process`.
 
 mod callers;
 mod cluster;

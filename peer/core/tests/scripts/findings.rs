@@ -1,4 +1,4 @@
-//! Faults that were seen in real clusters, one script each. `docs/explanation/guarantees.md` has the test with real peers beside each.
+//! Faults that were seen in real clusters, one script each. `tests/obstacles/sick` has the test with real peers beside each.
 
 use crate::play;
 
