@@ -77,6 +77,8 @@ struct Case {
     alone_since: Option<Moment>,
     /// Since when they have waited for something that no peer holds, whatever else has come meanwhile.
     unheld_since: Moment,
+    /// Since the last report of a wait, every wanted piece has found a holder.
+    has_holders: bool,
     asked: bool,
     /// The time at which it was last seen that the holder is there and lies.
     lied_at: Option<Moment>,
@@ -122,10 +124,15 @@ impl BackToSource {
         }
         let known = case.waits.filter(|(_, seen)| now.since(*seen) < FORGET);
         let since = known.map_or(reader, |(since, _)| if case.have == have { since } else { now });
-        (case.waits, case.have) = (Some((since, now)), have);
+        (case.waits, case.have, case.has_holders) = (Some((since, now)), have, false);
         if now.since(case.ask_again) >= FORGET {
             case.ask_delay = ASK_AFTER;
         }
+    }
+
+    /// Every wanted piece has a holder now, so no peer is asked early: a holder that is asked reads all of the task from its disk.
+    pub fn found_holders(&mut self, task: TaskId) {
+        self.cases.entry(task).and_modify(|case| case.has_holders = true);
     }
 
     /// The holder has not been killed, it lies: nobody comes back with the pieces, so another peer is asked without that wait.
@@ -276,6 +283,7 @@ impl BackToSource {
             waits: None,
             alone_since: None,
             unheld_since: now,
+            has_holders: false,
             asked: false,
             lied_at: None,
             is_forgotten: false,
@@ -416,7 +424,7 @@ impl Case {
     }
 
     fn has_been_unheld(&self, least: Duration, now: Moment) -> bool {
-        now.since(self.unheld_since) >= least || self.lied_at == Some(now)
+        (!self.has_holders && now.since(self.unheld_since) >= least) || self.lied_at == Some(now)
     }
 
     fn asked_another(&mut self, policy: Policy, now: Moment) {

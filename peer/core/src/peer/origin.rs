@@ -76,6 +76,9 @@ impl Core {
         for (id, stock) in stocks {
             self.note_stock(id, stock);
             self.watch_downloads(id);
+            if !self.lacks_holders(id, Lane::Preheat) {
+                self.cases.found_holders(id);
+            }
             match oldest.get(&id) {
                 None if stock.is_whole && self.planner.is_complete(id) => self.let_go(id),
                 None => self.note_wait(id, Lane::Demand, now),
