@@ -72,7 +72,7 @@ measure() {
         await_replicas 2
         echo $(($(date +%s%3N) - began)) >>"$1"
         step "$1, round $round: $(tail -n 1 "$1") ms, $((($(received) - before) / 1000000)) MB received"
-        is "$(layers app | grep -c 'lowerdir=/run/d7y/')" = "$([ "$1" = d7y ] && echo 2 || echo 0)"
+        is "$(layers app | awk '/lowerdir=\/run\/d7y\// { lazy++ } END { print lazy + 0 }')" = "$([ "$1" = d7y ] && echo 2 || echo 0)"
         kubectl annotate "$(kubectl get pods -l app=app --field-selector spec.nodeName=n2 -o name)" controller.kubernetes.io/pod-deletion-cost=-1 >/dev/null
         kubectl scale deployment/app --replicas 1 >/dev/null
         await_replicas 1
