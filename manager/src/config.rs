@@ -80,7 +80,7 @@ pub struct DatabaseConfig {
     /// URL of a database server that several managers can share: `postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full` or
     /// `mysql://...?ssl-mode=verify_identity`. If empty, the manager uses SQLite in `directory`.
     pub url: Secret,
-    /// File that contains the URL.
+    /// File that contains the database's URL, as an alternative to `url`.
     pub url_file: Option<PathBuf>,
 }
 
@@ -89,7 +89,7 @@ pub struct DatabaseConfig {
 pub struct SecretsConfig {
     /// Key that encrypts stored registry credentials: 32 bytes in hex.
     pub key: Secret,
-    /// File that contains the key. If neither is set, the first start creates `secrets.key` in `directory`.
+    /// File that contains that encryption key. Without it and `key`, the first start creates `secrets.key` in `directory`.
     pub key_file: Option<PathBuf>,
 }
 

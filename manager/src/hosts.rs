@@ -201,7 +201,7 @@ impl Hosts {
         };
         self.0.issuing.list_revoked(&self.0.db).await?;
         self.count("joined");
-        tracing::info!(name = host.name, roles = host.roles, %from, "a host has joined");
+        tracing::info!(name = host.name, roles = host.roles, %from, "a host has joined the cluster");
         let by = Actor { name: &host.name, credential, address: Some(from) };
         self.record(by, "Join", json!({ "after": audited_host(&host) })).await?;
         Ok(host)
@@ -290,7 +290,7 @@ impl hosts_server::Hosts for Hosts {
                 }
                 other => other,
             },
-            None => return Err(Status::invalid_argument("specify a host or a token")),
+            None => return Err(Status::invalid_argument("specify a host or a token to revoke")),
         };
         match was_there.map_err(|error| internal(&error))? {
             true => Ok(Response::new(wire::Done {})),

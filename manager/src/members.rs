@@ -136,7 +136,10 @@ impl Members {
         // A manager that stops says nothing about those who were with it.
         let draining = self.tasks.shutdown().has_begun();
         if !draining && let Err(error) = self.manager.db.silence(&member).await {
-            tracing::warn!(name = member.name, "failed to record a disconnection: {error}");
+            tracing::warn!(
+                name = member.name,
+                "failed to record that a scheduler or seed disconnected: {error}"
+            );
         }
         let _ = answers.try_send(Err(Status::unavailable(end)));
     }
@@ -148,23 +151,32 @@ impl Members {
     ) -> Result<member::Model, Status> {
         let first = tokio::time::timeout(REGISTER_TIMEOUT, inbound.message()).await;
         let Ok(Ok(Some(wire::MemberMessage { message: Some(Message::Register(register)) }))) = first else {
-            return Err(Status::invalid_argument("the stream's first message is not Register, or came late"));
+            return Err(Status::invalid_argument(
+                "the scheduler or seed did not register with the manager in time",
+            ));
         };
         let (kind, component) = match register.kind() {
             wire::Kind::Scheduler => (Kind::Scheduler, Component::Scheduler),
             wire::Kind::Seed => (Kind::Seed, Component::Seed),
-            wire::Kind::Unspecified => return Err(Status::invalid_argument("Register.kind is missing")),
+            wire::Kind::Unspecified => {
+                return Err(Status::invalid_argument(
+                    "the caller did not state whether it is a scheduler or a seed",
+                ));
+            }
         };
         if !caller.may_act_as(component) {
             return Err(component.denied());
         }
         if !caller.may_be_named(&register.name) {
-            return Err(Status::permission_denied("the name does not match the caller's certificate"));
+            return Err(Status::permission_denied(
+                "the scheduler's or seed's name does not match its certificate",
+            ));
         }
         let cluster = self.cluster(&register.cluster).await?;
         let seen = caller.address.map(|address| address.ip());
-        let address = advertised(&register.address, seen)
-            .map_err(|error| Status::invalid_argument(format!("Register.address: {error}")))?;
+        let address = advertised(&register.address, seen).map_err(|error| {
+            Status::invalid_argument(format!("the scheduler or seed registered an invalid address: {error}"))
+        })?;
         let (name, version) = (name(register.name)?, register.version.chars().take(64).collect());
         let clock = &self.manager.clock;
         let new = NewMember { kind, cluster_id: cluster.id, name, address, version };
@@ -204,7 +216,10 @@ impl Members {
                     let _ = answers.try_send(Ok(wire::ManagerMessage { message: Some(unnoted) }));
                 }
                 Err(error) => {
-                    tracing::warn!(name = member.name, "failed to record a heartbeat: {error}")
+                    tracing::warn!(
+                        name = member.name,
+                        "failed to record a scheduler's or seed's heartbeat in the database: {error}"
+                    )
                 }
             }
         }

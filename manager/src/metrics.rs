@@ -87,7 +87,11 @@ impl Metrics {
             "Known nodes and seeds that are connected to no scheduler",
             metrics.offline_peers.clone(),
         );
-        registry.register("discoveries", "Discovery requests from peers", metrics.discoveries.clone());
+        registry.register(
+            "discoveries",
+            "Requests from peers for their schedulers, seeds and settings",
+            metrics.discoveries.clone(),
+        );
         registry.register_family("rest_answers", "REST responses by status code", &metrics.answers);
         registry.register_family("logins", "Logins with user and password by outcome", &metrics.logins);
         registry.register_family(

@@ -56,7 +56,11 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
         // Also one that was never synced: nothing was sealed with it.
         None if config.secrets.key_file.is_none() => return Ok(None),
         None => {
-            return Err(failed(io::Error::new(io::ErrorKind::NotFound, "the file contains no key")).into());
+            return Err(failed(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the file contains no key; generate one with `openssl rand -hex 32`",
+            ))
+            .into());
         }
     };
     Vault::new(key.trim()).map(Some).with_context(|| {

@@ -204,7 +204,7 @@ impl Survey {
         match tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await {
             Ok(Ok(census)) => Ok(census.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                Err("its version is older than the manager's".into())
+                Err("the scheduler is older than the manager; upgrade it".into())
             }
             Ok(Err(status)) => Err(said(&status)),
             Err(_) => Err(format!("no answer in {EVERY:?}")),

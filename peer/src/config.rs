@@ -100,8 +100,8 @@ pub struct Config {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SheddingConfig {
-    /// Timer delay above which the peer counts as overloaded, such as 50ms. It then pauses new file downloads of low priority, and next
-    /// those of normal priority. 0s disables load shedding.
+    /// How late the peer's timers may fire, such as 50ms, before it counts as short of CPU. It then pauses new file downloads of low
+    /// priority, and later those of normal priority. 0s disables load shedding.
     pub delay: HumanDuration,
 }
 
@@ -121,8 +121,8 @@ pub struct StoreConfig {
     /// may use half of the file system, up to 100 GiB. With any value, layers are evicted to keep 256 MiB of the file system free. If all
     /// other layers are mounted, a layer that a container needs and no other peer has may exceed the limit.
     pub limit: ByteSize,
-    /// Percent of the file system that the cache, preheats and background downloads leave free, 0 to 90. Keep it 5 above the kubelet's eviction
-    /// threshold, or set 0 on a disk of its own. Default: 20 on a node, 0 on a seed.
+    /// Percent of the file system that the cache, preheats and background downloads leave free, 0 to 90. Keep it 5 points above the kubelet's
+    /// eviction threshold, or set 0 if the cache has its own disk. Default: 20 on a node, 0 on a seed.
     pub keep_free_percent: Option<u8>,
     /// Blob size from which layers are indexed and stored without compression; 0 for never. Their first start is faster and nodes need less
     /// disk, but a seed needs about three times as much for them. Slow links still carry them compressed. Use one value on all peers.
@@ -134,9 +134,9 @@ pub struct StoreConfig {
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ScrubConfig {
-    /// Read rate of the scrub, in bytes per second; 0 disables the scrub.
+    /// Read rate of the periodic check of the cache for disk corruption, in bytes per second; 0 disables the check.
     pub rate: ByteSize,
-    /// Time between the starts of two scrubs of the store.
+    /// Time between the starts of two checks of the cache for disk corruption.
     pub interval: HumanDuration,
 }
 
@@ -237,11 +237,11 @@ pub enum FileTrust {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FetchConfig {
-    /// Fetch the rest of a layer once nothing urgent is left to fetch. Seeds always do.
+    /// Download the unread parts of a layer when no container is waiting for data. Seeds always do.
     pub background: bool,
     /// Time without progress from the cluster after which a node reads the origin itself. At least 1s. The node waits four times as long if
-    /// the scheduler has assigned the origin to another peer. For data that peers had and lost, the node assigned to read it waits a
-    /// quarter of this time.
+    /// the scheduler has told another peer to read the origin. If all peers have lost some data, the node that is chosen to download
+    /// it again waits only a quarter of this time.
     pub origin_fallback_after: HumanDuration,
     /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,

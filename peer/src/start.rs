@@ -434,7 +434,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
             alarm = Some(Instant::now());
         } else if alarm.is_some_and(|last| last.elapsed() >= STORE_CALM) {
             alarm = None;
-            tracing::info!("the store has free space again");
+            tracing::info!("the peer's cache has free space again");
             health.recover("store");
         }
         refused_before = refused;
@@ -473,7 +473,7 @@ async fn look_at_directories(store: &Arc<Store>, health: &Health, lost: bool) ->
         }
         Ok(Ok(())) => {
             if lost {
-                tracing::info!("the store can be written again");
+                tracing::info!("the peer's cache can be written again");
                 health.recover(STORE);
             }
             false

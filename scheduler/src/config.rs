@@ -34,7 +34,7 @@ pub struct Config {
     pub name: String,
     /// The host:port at which peers and the manager reach `server.listen`. If empty, the manager uses the address that the scheduler connects from.
     pub advertise: String,
-    /// Time after the start during which no node is sent to an origin, so that seeds and peers with the content can reconnect.
+    /// Time after the scheduler's start during which it tells no node to read an origin, so that peers with the content can reconnect first.
     pub settle: HumanDuration,
     /// Time from the first peer's connection until this scheduler takes its share of the tasks from other schedulers. All peers must find
     /// it within this time, so keep it above the manager's `discovery.refresh`. It does not delay a cluster's only scheduler.

@@ -15,15 +15,15 @@ use crate::topology;
 pub(crate) enum WireError {
     #[error("{field} has {length} bytes; a SHA-256 digest has 32")]
     Digest { field: &'static str, length: usize },
-    #[error("Announce.peer_id is refused")]
+    #[error("the peer announced an invalid peerId")]
     PeerId(#[from] PeerIdError),
-    #[error("Announce.role is neither node nor seed")]
+    #[error("the peer announced a role that is neither node nor seed")]
     Role,
-    #[error("Announce.address is refused")]
+    #[error("the peer announced an invalid address")]
     Address(#[from] AddressError),
-    #[error("Inventory.state {0} is unknown")]
+    #[error("the peer reported the unknown state {0} for a cached layer or file")]
     State(i32),
-    #[error("Announce came a second time in one session")]
+    #[error("the peer announced itself twice on one connection")]
     SecondAnnounce,
 }
 

@@ -473,7 +473,7 @@ impl State {
     /// A peer that says what no peer may say is faulty and its session ends. One that meets a limit on tasks still
     /// works: it is recommended for less, or finds parents for what is refused as it does without a scheduler.
     fn refuse(&self, to: &PeerId, reason: Refusal) {
-        tracing::warn!(peer = %to, "refused: {reason}");
+        tracing::warn!(peer = %to, "the scheduler refused a peer's message: {reason}");
         let Some(session) = self.sessions.get(to) else { return };
         match reason {
             Refusal::Peers | Refusal::TraceSize => session.outbox.close(reason.into()),

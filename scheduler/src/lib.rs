@@ -58,7 +58,7 @@ use session::Sessions;
 
 pub const DAEMON: Daemon = Daemon {
     name: DaemonName::new("d7y-scheduler"),
-    about: "Chooses the parents of d7y peers and decides which peer reads the origin",
+    about: "Tells d7y peers which other peers to download from, and which peer reads the origin",
     version: env!("CARGO_PKG_VERSION"),
     shorthands: &[],
     actions: &[],

@@ -90,12 +90,12 @@ impl Metrics {
         registry.register_family("peers", "Connected peers", &metrics.peers);
         registry.register_family(
             "zone_peers",
-            "Connected peers by configured or measured zone. Each scheduler numbers the measured zones on its own",
+            "Connected peers by zone. Zones found from round-trip times may have different names on each scheduler",
             &metrics.zone_peers,
         );
         registry.register(
             "quarantined_peers",
-            "Connected peers that are in quarantine",
+            "Connected peers that are quarantined for sending corrupt data",
             metrics.quarantined_peers.clone(),
         );
         registry.register(
@@ -103,32 +103,52 @@ impl Metrics {
             "Peers quarantined because two hosts reported corrupt data from them",
             metrics.quarantines.clone(),
         );
-        registry.register("tasks", "Tasks that at least one peer holds or has open", metrics.tasks.clone());
-        registry.register("open_tasks", "Tasks that at least one peer has open", metrics.open_tasks.clone());
-        registry.register("traces", "Access traces kept", metrics.traces.clone());
-        registry.register("trace_bytes", "Size of all access traces kept", metrics.trace_bytes.clone());
-        registry.register("decisions", "Parent selections made", metrics.decisions.clone());
-        registry.register("assignments_sent", "Assignments queued for peers", metrics.assignments.clone());
+        registry.register(
+            "tasks",
+            "Layers and files that at least one peer has cached or is using",
+            metrics.tasks.clone(),
+        );
+        registry.register("open_tasks", "Layers and files in use on any peer", metrics.open_tasks.clone());
+        registry.register(
+            "traces",
+            "Recorded read orders of images, for prefetching",
+            metrics.traces.clone(),
+        );
+        registry.register("trace_bytes", "Size of images' recorded read orders", metrics.trace_bytes.clone());
+        registry.register(
+            "decisions",
+            "Times that the scheduler chose which peers a peer downloads from",
+            metrics.decisions.clone(),
+        );
+        registry.register(
+            "assignments_sent",
+            "Messages queued for peers that tell them where to download from",
+            metrics.assignments.clone(),
+        );
         registry.register(
             "traces_sent",
-            "Responses to requests for access traces (GetTrace)",
+            "Responses to peers' requests for an image's recorded read order (access trace)",
             metrics.traces_sent.clone(),
         );
-        registry.register_family("sessions_ended", "Sessions that ended", &metrics.sessions_ended);
+        registry.register_family(
+            "sessions_ended",
+            "Connections from peers that ended, by reason",
+            &metrics.sessions_ended,
+        );
         let (waiting, connections) = (&metrics.budget_waiting_peers, &metrics.budget_connections);
         registry.register_family(
             "budget_waiting_peers",
-            "Peers that are waiting for an origin's budget",
+            "Peers that are waiting for their turn under an origin's limits (originBudgets)",
             waiting,
         );
         registry.register_family(
             "budget_connections",
-            "Active downloads from an origin that has a budget",
+            "Active downloads from an origin that is listed in originBudgets",
             connections,
         );
         registry.register(
             "refusals",
-            "Peer events refused because they exceeded a limit",
+            "Messages from peers that were refused because they exceeded a limit",
             metrics.refusals.clone(),
         );
         registry.register("messages_received", "Messages from peers", metrics.messages.clone());

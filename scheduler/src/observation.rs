@@ -47,7 +47,7 @@ impl observation_server::Observation for Observations {
         match tokio::time::timeout(REPORT_TIMEOUT, report).await {
             Ok(report) => Report::decode_bounded(&report.map_err(|_| gone())?)
                 .map(Response::new)
-                .ok_or_else(|| Status::data_loss("the peer's report is malformed")),
+                .ok_or_else(|| Status::data_loss("the peer's status report is malformed")),
             Err(_) => Err(Status::deadline_exceeded("the peer does not answer; run d7y doctor on its host")),
         }
     }

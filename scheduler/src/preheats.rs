@@ -50,7 +50,7 @@ struct Entry {
 /// A request that breaks the contract, or is too much.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PreheatError {
-    #[error("PreheatRequest.{0} is malformed")]
+    #[error("the preheat request's field {0} is malformed")]
     Malformed(&'static str),
     #[error("{MAX_JOBS} preheats are in progress; wait until some have finished")]
     TooMany,

@@ -59,8 +59,8 @@ impl scheduler_server::Scheduler for Sessions {
             return Err(Status::failed_precondition(SessionEnd::SwitchedOff.to_string()));
         }
         let newcomer = self.unannounced.clone().try_acquire_owned();
-        let newcomer =
-            newcomer.map_err(|_| Status::unavailable("too many sessions are being opened; try again"))?;
+        let newcomer = newcomer
+            .map_err(|_| Status::unavailable("too many peers are connecting to the scheduler; try again"))?;
         let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
         let outbox = Arc::new(Outbox::default());
         let is_several = request.metadata().contains_key(SEVERAL_SESSIONS_HEADER);
@@ -119,7 +119,7 @@ impl Sessions {
                     end = self.listen(&member, arrival.inbound, &outbox) => end,
                     _ = schedules.wait_for(|is_on| !is_on) => SessionEnd::SwitchedOff,
                 };
-                tracing::info!(peer = %member.peer, "session ended: {end}");
+                tracing::info!(peer = %member.peer, "a peer's session ended: {end}");
                 // The cluster is not smaller because the scheduler goes.
                 if !matches!(end, SessionEnd::Draining) {
                     self.hub.leave(&member);
@@ -127,7 +127,7 @@ impl Sessions {
                 end
             }
             Err(end) => {
-                tracing::info!(remote = ?arrival.caller.address, "session refused: {end}");
+                tracing::info!(remote = ?arrival.caller.address, "a peer's session was refused: {end}");
                 end
             }
         };

@@ -15,7 +15,7 @@ pub(crate) enum SessionEnd {
     Closed,
     #[error("the connection broke: {0}")]
     Broken(String),
-    #[error("the session's first message is not Announce, or did not come within {0:?}")]
+    #[error("the peer did not announce itself in its first message, within {0:?} of connecting")]
     NoAnnounce(Duration),
     #[error(transparent)]
     Malformed(#[from] WireError),
@@ -37,7 +37,7 @@ pub(crate) enum SessionEnd {
     Taken { peer: PeerId, address: String },
     #[error("the scheduler is shutting down; reconnect later or to another scheduler")]
     Draining,
-    #[error("the switch `schedule` is off; `d7y cluster set NAME --schedule true` turns it on")]
+    #[error("scheduling is off for this cluster; `d7y cluster set NAME --schedule true` turns it on")]
     SwitchedOff,
 }
 

@@ -96,7 +96,7 @@ impl Snapshotter {
         if proven.layer.digest != claimed {
             tracing::warn!(
                 %chain_id, %claimed, proven = %proven.layer.digest, image = own.reference,
-                "an image's config gives a layer an unverified diff id; using another image's layer whose content is verified to have that diff id"
+                "two images have different layers with the same diff id; using the other image's layer, which is verified to match it"
             );
         }
         Ok(Some(proven))

@@ -45,7 +45,7 @@ pub enum SnapshotError {
     )]
     Proving(Sha256Digest),
     #[error(
-        "no image is verified to contain layer {chain_id}; remove {image}, which claimed it first, and pull again"
+        "images disagree about layer {chain_id}, and none could be verified; remove {image}, which claimed it first, and pull again"
     )]
     Unproven { chain_id: Sha256Digest, image: String },
     #[error("cannot start a new container of the private image {image}: {why}")]
@@ -87,9 +87,9 @@ impl From<Status> for ModelError {
 pub enum UnpackError {
     #[error("the peer cannot read the layer's blob")]
     Peer(#[from] ClientError),
-    #[error("the peer could read {received} of its {expected} bytes; the peer's log says why")]
+    #[error("the peer could read only {received} of the layer's {expected} bytes; the peer's log says why")]
     Cut { received: u64, expected: u64 },
-    #[error("containerd rejected the layer")]
+    #[error("containerd failed to unpack the layer")]
     Containerd(#[source] Box<Status>),
     #[error("the layer's tar has the diff id {0}, which differs from the one in the image's config")]
     Misnamed(Sha256Digest),

@@ -203,18 +203,21 @@ impl Metrics {
 
     pub fn register(&self, registry: &mut Registry) {
         registry.register_family("prepares", "Prepare calls for image layers, by outcome", &self.prepares);
-        registry.register_family("reads", "Reads of layer devices by result", &self.reads);
+        registry.register_family(
+            "reads",
+            "Reads of image layer data, by whether it was cached (Hit), was downloaded (Miss) or failed",
+            &self.reads,
+        );
         registry.register_family(
             "read_miss_seconds",
-            "Time to answer a read of missing data, by the source of its last part: origin, seed, node, \
-             another local layer, or shared with another read",
+            "Time that a read waited for missing image data, by where the last of that data came from \
+             (layer: another local layer; shared: another read's download)",
             &self.miss_seconds,
         );
         registry.register("mounted_layers", "Layers mounted now", self.mounted_layers.clone());
         registry.register(
             "stranded_starts",
-            "Mounts that failed because a layer that containerd considers unpacked is invalid, or can be \
-             neither mounted lazily nor unpacked",
+            "Container starts that failed because a lazily pulled layer is invalid, or can be neither mounted nor unpacked",
             self.stranded_starts.clone(),
         );
         registry.register(
@@ -227,7 +230,7 @@ impl Metrics {
             "Layers that were first accepted as lazy, proved to be unsupported, and were then unpacked by containerd",
             self.unpacked_layers.clone(),
         );
-        registry.register_family("mounts", "Layer mounts, by kind of backing", &self.mounts);
+        registry.register_family("mounts", "Layer mounts: directly from disk (Direct), through FUSE (Served), and direct mounts that the kernel refused (Refused)", &self.mounts);
         registry.register_family(
             "vm_containers",
             "Containers in virtual machines, by the form of root file system that they were given",

@@ -128,8 +128,12 @@ impl Snapshotter {
             found => found?,
         };
         self.note(&image, None, What::Resolve, began);
-        let position = position(&image, hints, &parents)
-            .ok_or_else(|| fallback(PrepareOutcome::UnknownImage, "its parent is not the layer below it"))?;
+        let position = position(&image, hints, &parents).ok_or_else(|| {
+            fallback(
+                PrepareOutcome::UnknownImage,
+                "its parent snapshot is not the layer below it in the image",
+            )
+        })?;
         let pulling = self.pulls.asked(image.manifest, position, Instant::now());
         if let Some(outcome) = pulling.left {
             return Err(NotLazy::Fallback(Fallback { outcome, why: Why::Below }));
@@ -371,7 +375,7 @@ impl Snapshotter {
             tracing::info!(
                 image = top.reference,
                 error = cause,
-                "failed to send an access trace to the peer"
+                "failed to send an image's recorded read order (access trace) to the peer"
             );
         }
     }

@@ -282,7 +282,9 @@ fn keep_at_service_manager(session: &Session, is_new: bool) {
     match session.duplicate() {
         // Of one that it keeps already the manager takes no second.
         Ok(descriptor) => manager.store_descriptor(FUSE_DESCRIPTOR, descriptor.as_fd()),
-        Err(error) => tracing::warn!(%error, "failed to pass the FUSE descriptor to systemd"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to pass the FUSE descriptor to systemd; mounts may not survive a restart")
+        }
     }
 }
 
@@ -329,7 +331,9 @@ async fn follow_peer(peer: LocalClient, session: Arc<Session>, layers: Arc<Layer
                     layers.refresh().await;
                 }
                 Err(error) => {
-                    tracing::warn!("failed to store the FUSE descriptor with the peer: {error:#}");
+                    tracing::warn!(
+                        "failed to store the FUSE descriptor with the peer; mounts may not survive a restart: {error:#}"
+                    );
                     tokio::time::sleep(PARK_PAUSE).await;
                     continue;
                 }

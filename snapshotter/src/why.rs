@@ -239,8 +239,12 @@ fn start_view(start: Start, pull: Option<Pull>, names: &Names) -> StartView {
 fn named(what: &What) -> (&'static str, String) {
     match what {
         What::Resolve => ("resolve", String::new()),
-        What::Announce { has_trace: true } => ("announce", "the cluster knows the access trace".into()),
-        What::Announce { has_trace: false } => ("announce", "no access trace is known yet".into()),
+        What::Announce { has_trace: true } => {
+            ("announce", "the image's read order is known and is prefetched".into())
+        }
+        What::Announce { has_trace: false } => {
+            ("announce", "the image's read order is not recorded yet".into())
+        }
         What::Index => ("index", String::new()),
         What::Mount { backing: Backing::Served } => ("mount", "served".into()),
         What::Mount { backing: Backing::Direct } => ("mount", "direct".into()),

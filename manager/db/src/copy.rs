@@ -22,7 +22,7 @@ const ROWS_PER_STATEMENT: usize = 500;
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     #[error(
-        "set database.url or database.urlFile to a PostgreSQL database; rows cannot be copied to another kind"
+        "set database.url or database.urlFile to a PostgreSQL database; --copy-from-sqlite supports no other"
     )]
     NoPostgres,
     #[error("there is no SQLite database at {0}; name the manager's configuration with --config")]

@@ -23,9 +23,11 @@ enum Login {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VaultError {
-    #[error("the key for secrets is not 64 hex digits; generate one with `openssl rand -hex 32`")]
+    #[error("the manager's encryption key is not 64 hex digits; generate one with `openssl rand -hex 32`")]
     Key,
-    #[error("a stored secret cannot be read with this key; restore the key, or store the secret again")]
+    #[error(
+        "a stored secret cannot be read with the manager's key; restore the key, or store the secret again"
+    )]
     Open,
     #[error("the system's random number generator failed")]
     Random,

@@ -113,7 +113,9 @@ impl CarryOn {
                 Ok(jobs) => self.drive_all(jobs),
                 // Another replica may take them over; the pulse tells of the outage.
                 Err(DbError::Unavailable(..)) => self.held.lock().clear(),
-                Err(error) => tracing::error!("failed to claim pending jobs: {}", chain(&error)),
+                Err(error) => {
+                    tracing::error!("failed to claim pending preheat jobs in the database: {}", chain(&error))
+                }
             }
             self.show().await;
             let _ = tokio::time::timeout(CLAIM_EVERY, self.manager.new_job.notified()).await;
@@ -127,8 +129,10 @@ impl CarryOn {
             let horizon = self.manager.clock.steady().minus(settings.keep_for);
             match self.manager.db.prune_jobs(horizon, settings.keep_most).await {
                 Ok(0) | Err(DbError::Unavailable(..)) => {}
-                Ok(jobs) => tracing::info!(jobs, "old jobs were removed"),
-                Err(error) => tracing::error!("cannot remove old jobs: {}", chain(&error)),
+                Ok(jobs) => tracing::info!(jobs, "removed old preheat jobs from the database"),
+                Err(error) => {
+                    tracing::error!("cannot remove old preheat jobs from the database: {}", chain(&error))
+                }
             }
             tokio::time::sleep(PRUNE_EVERY).await;
         }
@@ -186,7 +190,7 @@ impl CarryOn {
                 Err(error) => {
                     tracing::error!(
                         job = id,
-                        "a step of the job failed and will be retried: {}",
+                        "a step of a preheat job failed and will be retried: {}",
                         chain(&error)
                     );
                     IDLE_STEP_EVERY
@@ -428,7 +432,7 @@ impl CarryOn {
         let (state, note) = self.manager.conclude(job, state, note).await?;
         let (now, note) = (self.manager.clock.wall(), note.as_str());
         self.manager.db.end_job(job.id, state, note, (now, self.manager.clock.steady())).await?;
-        tracing::info!(job = job.id, ?state, note, "a job has ended");
+        tracing::info!(job = job.id, ?state, note, "a preheat job has ended");
         self.trace(job, state, (now, note));
         self.tell_end(job).await;
         Ok(())

@@ -124,7 +124,9 @@ fn judge(all: &[Coverage], min_share: Option<u32>, state: JobState, note: &str) 
         None => coverage.reached == 0 && coverage.expected > 0 && state == JobState::Success,
     });
     let shortfall = short.map(|Coverage { reached, expected, .. }| match min_share {
-        Some(percent) => format!("reached {reached} of {expected} in a cluster, and {percent}% are required"),
+        Some(percent) => {
+            format!("reached {reached} of {expected} peers in a cluster, and {percent}% are required")
+        }
         None => format!("reached 0 of {expected} nodes in a cluster"),
     });
     let state = match (short, min_share) {
@@ -201,7 +203,7 @@ mod tests {
             (all, ["Sab", "", "S a"], None, "Success: not reached: b (connected too late)"),
             (all, ["a", "S", "a"], Some(100), "Success: not reached: S (offline)"),
             (all, ["S", "", "S"], None, "Success: no node is known, so only seeds were preheated"),
-            (all, ["S", "", "S"], Some(1), "Failure: reached 0 of 0 in a cluster, and 1% are required"),
+            (all, ["S", "", "S"], Some(1), "Failure: reached 0 of 0 peers in a cluster, and 1% are required"),
             (
                 all,
                 ["S", "a", "S"],
@@ -213,7 +215,7 @@ mod tests {
                 all,
                 ["Sa", "b", "S a"],
                 Some(51),
-                "Failure: reached 1 of 2 in a cluster, and 51% are required; not reached: b (offline)",
+                "Failure: reached 1 of 2 peers in a cluster, and 51% are required; not reached: b (offline)",
             ),
             (all, ["ab", "", "a b!"], None, "Failure: disk"),
             (all, ["ab", "", "a b!"], Some(50), "Success: disk"),

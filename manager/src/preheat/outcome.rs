@@ -29,7 +29,7 @@ pub(super) fn outcome(rows: &[&Placement]) -> Step {
 /// Who keeps a job from its end.
 pub(super) fn unfinished(rows: &[Placement]) -> String {
     match rows.iter().find(|row| row.state != PlacementState::Done) {
-        None => "no peer has been chosen yet".to_owned(),
+        None => "the scheduler has not chosen the peers to preheat yet".to_owned(),
         Some(row) if row.error.is_empty() => format!("peer {} is still downloading, or offline", row.peer),
         Some(row) => format!("peer {}: {}", row.peer, row.error),
     }

@@ -135,7 +135,7 @@ impl Scope {
     fn share(percent: u32) -> Result<Self, String> {
         match percent {
             1..=100 => Ok(Self::Share(percent)),
-            _ => Err("a share must be from 1% to 100%".to_owned()),
+            _ => Err("a share of the nodes must be from 1% to 100%".to_owned()),
         }
     }
 

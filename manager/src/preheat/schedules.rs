@@ -51,7 +51,7 @@ impl Manager {
             {
                 tracing::info!(
                     schedule = row.id,
-                    "the schedule's next run was set by a clock that was ahead"
+                    "moved a scheduled preheat earlier, because the system clock was set back"
                 );
                 self.db.advance_schedule(Timestamp(row.next_at), &schedule::Model { next_at, ..row }).await?;
             }
@@ -117,7 +117,7 @@ async fn every<F: Future<Output = Result<(), DbError>>>(pause: Duration, look: i
     loop {
         match look().await {
             Ok(()) | Err(DbError::Unavailable(..)) => {}
-            Err(error) => tracing::error!("failed to run the schedules: {}", chain(&error)),
+            Err(error) => tracing::error!("failed to run the scheduled preheats: {}", chain(&error)),
         }
         tokio::time::sleep(pause).await;
     }

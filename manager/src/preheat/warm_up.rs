@@ -99,7 +99,7 @@ impl Manager {
             node = self.db.warm_up(cluster.id, &node.peer).await?.unwrap_or(node);
         }
         let Some(wave) = node.wave else {
-            return Ok(all(State::Pending, "waiting for the next wave of nodes"));
+            return Ok(all(State::Pending, "waiting for the manager to start the next batch of warm-ups"));
         };
         let mut report = Vec::new();
         for (image, known) in images.iter().zip(self.progress(&node, wave, &images).await?) {
@@ -172,7 +172,7 @@ impl Manager {
     ) -> Result<wire::WarmUpImage, DbError> {
         let cluster = node.cluster_id;
         if self.room(cluster).await? == 0 {
-            return Ok(said(image, State::Pending, "waiting for the jobs of other nodes"));
+            return Ok(said(image, State::Pending, "waiting for the warm-up jobs of other nodes"));
         }
         let (url, platform, scope) = (image.to_owned(), node.platform.clone(), "all_peers".to_owned());
         let args = PreheatArgs { url, platform, scope, ..PreheatArgs::default() };

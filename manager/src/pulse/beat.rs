@@ -89,7 +89,7 @@ impl Manager {
                 self.health.fail(DATABASE, problem);
             }
             None => {
-                tracing::info!("the database can be written again");
+                tracing::info!("the manager's database can be written again");
                 self.health.recover(DATABASE);
             }
         }

@@ -123,7 +123,7 @@ impl JobRequest {
             ("preheat", "file") => (Kind::File, files::shown(&asked.url), Some(files::tasks(&asked.files)?)),
             _ => {
                 return Err(ApiError::bad(
-                    "the job's type must be preheat, and the type of its args image or file",
+                    "the job's type must be preheat, and args.type must be image or file",
                 ));
             }
         };
@@ -238,7 +238,7 @@ pub(super) async fn end(
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
     app.db.end_job(job.id, JobState::Failure, &format!("cancelled by {by}"), now).await?;
-    tracing::info!(job = id, by, "a job was cancelled");
+    tracing::info!(job = id, by, "a preheat job was cancelled");
     Ok(StatusCode::OK)
 }
 

@@ -26,7 +26,7 @@ impl Right {
     /// Each once.
     pub fn parse(words: &[String]) -> Result<Vec<Self>, String> {
         if words.len() > MAX_RIGHTS {
-            return Err(format!("name at most {MAX_RIGHTS} scopes"));
+            return Err(format!("name at most {MAX_RIGHTS} scopes in the list of permissions"));
         }
         let mut rights = Vec::new();
         for word in words {

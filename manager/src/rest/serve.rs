@@ -119,7 +119,7 @@ impl Server {
         let stream = match self.tasks.shutdown().closing().run_until_cancelled(greeting).await {
             Some(Ok(Ok(stream))) => stream,
             Some(Ok(Err(error))) => {
-                return tracing::debug!(%remote, "failed to establish a connection: {error}");
+                return tracing::debug!(%remote, "failed to accept a connection to the REST API: {error}");
             }
             Some(Err(_)) | None => return,
         };
@@ -154,7 +154,7 @@ impl Server {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%remote, "a connection ended early: {error}");
+            tracing::debug!(%remote, "a connection to the REST API ended early: {error}");
         }
     }
 

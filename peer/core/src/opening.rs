@@ -155,7 +155,8 @@ impl Opening {
                 return Step::Read { replies: REPLIES, is_shared: false };
             }
             let honest = plan.ask.iter().filter(|parent| !self.is_unfit(parent));
-            let verdict = OpenFailure::new(FailureCode::Unavailable, "no peer has the content");
+            let verdict =
+                OpenFailure::new(FailureCode::Unavailable, "no peer has the requested layer or file");
             self.round = Some(Round { left: honest.cloned().collect(), verdict });
         }
         let next = self.round.as_mut().and_then(|round| round.left.pop_front());

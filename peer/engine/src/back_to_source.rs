@@ -66,7 +66,7 @@ impl Engine {
         // The token that it was lent for the layer's metadata may have ended since.
         let grant = if layer.has_spans() { self.grant_for(peer, content).await } else { None };
         let Err(error) = self.upstream.ask_to_read(address, content, first, grant).await else {
-            tracing::debug!(layer = %task, peer = address, "another peer will download the missing pieces");
+            tracing::debug!(layer = %task, peer = address, "another peer will download a layer's missing data from the origin");
             return Consent::SeesToIt;
         };
         tracing::debug!(layer = %task, peer = address, error = chain(&error), "a peer refused or failed to download missing pieces from the origin");
@@ -102,7 +102,7 @@ impl Engine {
     /// Under each of the task's names, until one helps.
     async fn read_again(&self, layer: &Arc<Layer>, pieces: Range<u32>) -> Result<(), OpenFailure> {
         let (_under_way, task) = (self.under_way(), layer.digest());
-        tracing::warn!(layer = %task, "no peer has the requested pieces; reading the origin again");
+        tracing::warn!(layer = %task, "no peer has the requested data; downloading it from the origin again");
         let mut refused = None;
         for name in self.names.of(layer.reference()) {
             let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
@@ -139,7 +139,7 @@ impl Engine {
         match tokio::task::spawn_blocking(check).await {
             Ok(Ok(lost)) => drop(self.refetch(layer, lost).await),
             Ok(Err(error)) => {
-                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a layer");
+                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a cached layer");
             }
             Err(_) => {}
         }

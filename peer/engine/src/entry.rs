@@ -244,7 +244,8 @@ impl Engine {
         }
         if asker == Asker::Peer && !self.config.seed {
             let running = self.openings.running(task).map(Open::Following);
-            let absent = || OpenFailure::new(FailureCode::NotHeld, "this node does not have the content");
+            let absent =
+                || OpenFailure::new(FailureCode::NotHeld, "this node does not have the layer or file");
             return running.ok_or_else(absent);
         }
         if asker == Asker::Peer && self.tasks.shutdown().has_begun() {
@@ -288,7 +289,7 @@ impl Engine {
         };
         let outcome = match obtained {
             Ok(ready) => {
-                tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready");
+                tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready, so its data can be read on demand");
                 self.cluster.announce(task, inventory_state(&ready));
                 self.haves.announce_all(&ready);
                 self.engage(&ready).await;
@@ -299,7 +300,7 @@ impl Engine {
                 Outcome::Ready(ready)
             }
             Err(failure) => {
-                tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to open a layer");
+                tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
                 // What is wrong with the layer itself another reader finds, too: the lease stays, and who asks is told. A node that
                 // is logged in comes back at once and brings a token.
                 let waits_for_token = self.config.seed && failure.code == FailureCode::Unauthorized;
@@ -383,10 +384,10 @@ impl Engine {
             if self.config.seed {
                 let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&known)).await;
             }
-            let problem = "the layer's index was built before 2026-12-19 and cannot be checked against a registry; try again";
+            let problem = "an older d7y version cached this layer, so it cannot be checked against the registry; try again";
             return Err(OpenFailure::new(FailureCode::Unavailable, problem));
         }
-        tracing::info!(layer = %task, registry = content.host(), "verified that another registry has the layer");
+        tracing::info!(layer = %task, registry = content.host(), "verified that the image's registry has a layer that was cached from another registry");
         Ok(known)
     }
 

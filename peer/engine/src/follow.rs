@@ -127,7 +127,9 @@ impl Upstream {
         let id = stream.peer_id().clone();
         self.seeds.heard(&parent.address, &id);
         if id == *self.identity.name() {
-            return Err(gives_up("the parent's address leads back to this peer").into());
+            return Err(
+                gives_up("the address of the peer to download from is this peer's own address").into()
+            );
         }
         reporter.follows([id.to_string()]);
         let mut staged = match begun {
@@ -219,7 +221,7 @@ impl Upstream {
             stream.limit_silence(if is_at_work { SILENT_READER } else { IDLE_TIMEOUT });
             match said {
                 Opened::Staged { .. } if relay.is_none() => {
-                    return Err(gives_up("the parent sent pieces that were assigned to another peer").into());
+                    return Err(gives_up("another peer sent data that this peer did not request").into());
                 }
                 Opened::Staged { number, record, frame } => {
                     let wire_bytes = stream.frame_wire_bytes();
@@ -239,7 +241,10 @@ impl Upstream {
                     reporter.parent_supplied();
                 }
                 Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
-                    return Err(gives_up("the chain of peers that wait for each other is too long").into());
+                    return Err(gives_up(
+                        "the download would pass through too many peers that are all still waiting for it",
+                    )
+                    .into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
                 Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal),
@@ -247,7 +252,7 @@ impl Upstream {
                 // Another peer's pieces begin with the first.
                 Opened::PiecesAt(_) if !staged.staging.is_empty() => {
                     return Err(gives_up(
-                        "the parent redirected to another peer after it had sent some pieces",
+                        "the sending peer redirected to another peer in the middle of a download",
                     )
                     .into());
                 }
@@ -429,7 +434,7 @@ impl Upstream {
             _ => {
                 return Err(OpenFailure::new(
                     FailureCode::Unavailable,
-                    "the parent does not have the content yet",
+                    "the requested peer does not have the layer or file yet",
                 ));
             }
         };
@@ -465,8 +470,7 @@ impl Upstream {
             let is_file = content.is_verbatim();
             if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
             {
-                let problem =
-                    "a parent peer sent the index of different content, or the image's config is wrong";
+                let problem = "another peer sent the metadata of a different layer or file, or the image's config is wrong";
                 return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
             }
             let committed = this.store.commit(&staging, &index, &sealed);

@@ -131,20 +131,24 @@ impl Metrics {
         m.register_traffic(registry);
         registry.register(
             "refused_tickets",
-            "Requests from other peers for a private layer that were refused because the ticket was wrong or missing",
+            "Requests from other peers for a private layer that were refused for lack of a valid proof of registry access",
             m.refused_tickets.clone(),
         );
-        registry.register_family("rejected_chunks", "Chunks that failed verification", &m.rejected_chunks);
+        registry.register_family(
+            "rejected_chunks",
+            "Downloaded chunks that did not match their hash, by source",
+            &m.rejected_chunks,
+        );
         registry.register(
             "hedged_chunks",
-            "Chunks that a waiting read requested from a second parent because the first parent stalled",
+            "Chunks that a container waited for and that were requested from a second peer because the first stalled",
             m.hedged_chunks.clone(),
         );
         m.register_disk(registry);
         registry.register_family(
             "layers_opened",
-            "Layers opened, by outcome. Among the ingested layers, published counts those with an index \
-             in the registry, and without_toc those with an unusable table of contents",
+            "Layers whose index was built from the origin (ingested), received from a peer, or failed. Of the ingested ones, \
+             published had an index in the registry, and without_toc an unusable table of contents",
             &m.layers_opened,
         );
         registry.register(
@@ -165,7 +169,7 @@ impl Metrics {
         );
         registry.register(
             "connected_parents",
-            "Parents with an open connection",
+            "Connected peers from which this peer downloads",
             m.connected_parents.clone(),
         );
         registry.register(
@@ -215,7 +219,7 @@ impl Metrics {
         );
         registry.register(
             "hedged_downloads",
-            "Proxied downloads that requested the rest of the file from the origin because the swarm stalled, failed or was too slow",
+            "Proxied downloads that requested the rest of the file from the origin because other peers stalled, failed or were too slow",
             self.hedged_downloads.clone(),
         );
         registry.register(
@@ -230,7 +234,7 @@ impl Metrics {
         );
         registry.register(
             "origin_refills",
-            "Layers read again from the origin because no parent had the data",
+            "Layers read again from the origin because no other peer had the data",
             self.origin_refills.clone(),
         );
         registry.register(
@@ -268,17 +272,17 @@ impl Metrics {
         );
         registry.register(
             "damaged_chunks",
-            "Corrupt chunks, frames and layer files found on this node's disk. They are repaired or not served",
+            "Corrupt chunks and files found in this node's cache. They are repaired or not served",
             self.damaged_chunks.clone(),
         );
         registry.register(
             "scrubbed_bytes",
-            "Bytes that the scrub read from disk to check for corruption",
+            "Bytes of the cache that were read from disk to check for corruption",
             self.scrubbed_bytes.clone(),
         );
         registry.register(
             "scrub_finished_timestamp_seconds",
-            "Unix time at which the last scrub of the store finished, or 0 before the first",
+            "Unix time at which the last corruption check of the cache finished, or 0 before the first",
             self.scrub_finished.clone(),
         );
     }

@@ -172,7 +172,7 @@ impl Engine {
                     self.access.note_ticket_wanted(content);
                     let Some(kind) = untried.next() else {
                         self.access.forget_key(content);
-                        let problem = "the parent's content differs from the content at this peer's origin";
+                        let problem = "another peer refused this peer's proof of access, because its copy differs from the origin's";
                         return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
                     };
                     let key = reporter.while_working(self.access.key_by(content, *kind)).await;
@@ -252,8 +252,9 @@ impl Engine {
                 Err(failure) => drop(refused.get_or_insert(failure)),
             }
         }
-        Err(refused
-            .unwrap_or_else(|| OpenFailure::new(FailureCode::NotFound, "no origin is known for the content")))
+        Err(refused.unwrap_or_else(|| {
+            OpenFailure::new(FailureCode::NotFound, "no registry or URL is known for the layer or file")
+        }))
     }
 
     /// Tells the core how a read of the origin goes, for as long as it is polled.

@@ -71,7 +71,7 @@ impl Rechecker {
         if let Err(error) = layer.end_recheck() {
             tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to record that a layer is verified; it will be verified again");
         }
-        tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the chunks that were written before the reboot");
+        tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the cached layer data that was written before the reboot");
         self.cluster.announce(layer.digest(), inventory_state(&layer));
         self.fetcher.recount(layer.clone(), self.background && !layer.readable().is_full()).await;
     }

@@ -18,7 +18,7 @@ impl Engine {
         let store = self.store.clone();
         let loaded = tokio::task::spawn_blocking(move || store.load(task)).await.ok()?;
         loaded
-            .inspect_err(|error| tracing::warn!(%task, error = chain(error), "failed to read a small file from the store"))
+            .inspect_err(|error| tracing::warn!(%task, error = chain(error), "failed to read a small file from the peer's cache"))
             .ok()?
     }
 }

@@ -111,7 +111,7 @@ impl Shelf {
         if let Err(full) = self.store.count_beside(others + bytes) {
             tracing::debug!(
                 error = crate::failure::chain(&full),
-                "the cache has no free space to save an image's access trace"
+                "the cache has no free space to save an image's read order for prefetching"
             );
             return Ok(());
         }

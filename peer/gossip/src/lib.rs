@@ -29,7 +29,7 @@ pub enum Rejection {
     Malformed,
     #[error("the datagram was already received, or is too old")]
     Replayed,
-    #[error("the member list is full")]
+    #[error("the list of gossip members is full")]
     Overflow,
 }
 

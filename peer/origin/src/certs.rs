@@ -176,7 +176,7 @@ impl Host {
                     host.client = pairs(item, directory);
                     if host.client.len() > 1 {
                         faults.push(
-                            "several client certificates are listed; only the first is used".to_owned(),
+                            "hosts.toml lists several client certificates; only the first is used".to_owned(),
                         );
                     }
                 }
@@ -186,7 +186,7 @@ impl Host {
                 "dial_timeout" => {
                     host.dial_timeout = item.as_str().and_then(|text| humantime::parse_duration(text).ok());
                 }
-                other => faults.push(format!("{other} is not a known key")),
+                other => faults.push(format!("d7y ignores the unknown key {other} in hosts.toml")),
             }
         }
         host

@@ -98,7 +98,7 @@ impl Gossip {
         metrics: GossipMetrics,
     ) {
         let Self { datagrams, sessions, address, join, view } = self;
-        tracing::info!(%address, ?join, "gossip starts");
+        tracing::info!(%address, ?join, "starting gossip to discover other peers");
         let closing = tasks.shutdown().closing();
         let (resolved, contacts) = watch::channel(Vec::new());
         let resolving = closing.clone().run_until_cancelled_owned(contacts::follow(join, resolved));
@@ -207,7 +207,7 @@ impl Exchange {
             tracing::info!(
                 ?schedulers,
                 members = self.membership.member_count(),
-                "the schedulers have changed"
+                "gossip has chosen other peers to act as schedulers"
             );
             self.known.send_modify(|known| known.schedulers = schedulers);
         }

@@ -94,7 +94,7 @@ impl<'a> SchedulerLink<'a> {
                     self.log_unreachable(&error);
                 }
                 Err(SessionError::Refused(error) | SessionError::Lost(error)) => {
-                    tracing::debug!(scheduler, error, "no scheduler session");
+                    tracing::debug!(scheduler, error, "cannot connect to the scheduler");
                 }
             }
             if was_heard {

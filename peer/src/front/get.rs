@@ -151,7 +151,10 @@ async fn export(services: &Services, wanted: &GetFile) -> Answer {
         Err(refusal) => return refusal,
     };
     let Content::File(file) = task.reference() else {
-        return Answer::failure(Reason::Invalid, "the task is an unpacked layer, not a file; pull its image");
+        return Answer::failure(
+            Reason::Invalid,
+            "this ID names an unpacked layer, not a file; pull its image",
+        );
     };
     if file.is_private || (file.blob().is_some() && !services.engine.access().is_public(&task).await) {
         let problem =

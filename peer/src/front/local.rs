@@ -74,11 +74,16 @@ impl Handler for LocalService {
             Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
                 get::read(&self.services, read).await
             }
-            Some(request::Kind::ReadFile(_)) => Answer::failure(Reason::Invalid, "the range is too long"),
+            Some(request::Kind::ReadFile(_)) => {
+                Answer::failure(Reason::Invalid, "the requested byte range is too long")
+            }
             Some(request::Kind::OfferStarts(_)) => {
                 match descriptor.map(|socket| self.services.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),
-                    _ => Answer::failure(Reason::Invalid, "the OfferStarts request has no socket attached"),
+                    _ => Answer::failure(
+                        Reason::Invalid,
+                        "the snapshotter's request to report container starts has no socket attached",
+                    ),
                 }
             }
             Some(request::Kind::SetColdStarts(cold)) => {
@@ -192,7 +197,9 @@ impl LocalService {
             None => Supply::Shown,
         };
         match supply {
-            Supply::Shown => Answer::failure(Reason::Deadline, "the layer is still being read; try again"),
+            Supply::Shown => {
+                Answer::failure(Reason::Deadline, "the peer is still downloading the layer; try again")
+            }
             Supply::Failed(failure) => refuse(&failure),
             Supply::NotShown(why) => Answer::failure(Reason::Unsupplied, why.to_string()),
         }
@@ -203,7 +210,10 @@ impl LocalService {
         let layer =
             digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.store.layer(digest));
         let Some(layer) = layer else {
-            return Answer::failure(Reason::NotFound, "the layer is not in the store; open it again");
+            return Answer::failure(
+                Reason::NotFound,
+                "the layer is not in the peer's cache; request it again",
+            );
         };
         if range.length > MAX_RANGE_BYTES || range.end() > layer.device_bytes() {
             return Answer::failure(
@@ -304,7 +314,7 @@ impl LocalService {
         let Some(descriptor) = descriptor else {
             return Answer::failure(
                 Reason::Invalid,
-                "the PutDescriptor request has no file descriptor attached",
+                "the request to hold a file descriptor has no descriptor attached",
             );
         };
         match self.fd_store.put(name, descriptor) {
@@ -315,7 +325,7 @@ impl LocalService {
 
     fn unpark(&self, name: &str) -> Answer {
         match self.fd_store.get(name) {
-            None => Answer::failure(Reason::NotFound, "the peer holds no descriptor with this name"),
+            None => Answer::failure(Reason::NotFound, "the peer holds no file descriptor with this name"),
             Some(Err(error)) => Answer::failure(Reason::Internal, chain(&error)),
             Some(Ok(descriptor)) => Answer { descriptor: Some(descriptor), ..done() },
         }
@@ -380,7 +390,7 @@ impl Read {
         let (source, parent) = (source.as_str_name(), parent.as_str());
         match outcome {
             Err(error) => {
-                tracing::warn!(request_id, %layer, offset, bytes, ms, %error, "failed to fetch the data for a read");
+                tracing::warn!(request_id, %layer, offset, bytes, ms, %error, "failed to download image data that a container is reading");
             }
             Ok(_) if self.took >= SLOW_READ => {
                 tracing::info!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited long for image data to be downloaded");

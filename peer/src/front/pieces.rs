@@ -272,18 +272,18 @@ impl<'a> Follower<'a> {
                 return stopping();
             }
             if now.chain.iter().any(|peer| **peer == *self.asker) {
-                return unavailable("this peer is waiting for the layer from the requesting peer");
+                return unavailable("this peer is itself waiting to get the layer from the requesting peer");
             }
             if self.chain != now.chain {
                 self.chain = now.chain.clone();
                 if self.send.send(Opening::Following(now.chain.to_vec())).await.is_err() {
-                    return unavailable("the requester disconnected");
+                    return unavailable("the requesting peer disconnected");
                 }
             }
             if now.supplied && !std::mem::replace(&mut self.supplied, true) {
                 // Who gets pieces sees it by them, and this may be all that another one gets.
                 if self.send.send(Opening::Supplied).await.is_err() {
-                    return unavailable("the requester disconnected");
+                    return unavailable("the requesting peer disconnected");
                 }
             }
             let pieces = now.provenance.as_ref().filter(|_| now.staging.is_some() && now.staged_chunks > 0);
@@ -307,7 +307,7 @@ impl<'a> Follower<'a> {
                 },
             };
             if !passed_on {
-                return unavailable("the requester disconnected");
+                return unavailable("the requesting peer disconnected");
             }
         }
     }
@@ -427,7 +427,7 @@ impl Plea {
                 changed = progress.changed() => if changed.is_err() {
                     return stopping();
                 },
-                () = send.closed() => return unavailable("the requester disconnected"),
+                () = send.closed() => return unavailable("the requesting peer disconnected"),
             }
         }
     }

@@ -216,7 +216,7 @@ impl Proxy {
         let Some(target) = tunnel.with_path_of(request.uri()).filter(|_| is_here) else {
             return self.gateway.refuse(
                 StatusCode::MISDIRECTED_REQUEST,
-                "the request does not match the host of this tunnel",
+                "the request's host differs from the host in its CONNECT request",
             );
         };
         match self.refusal(&target) {

@@ -46,7 +46,7 @@ pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Op
     let (Ok(digest), Some(from)) = (digest_from_wire(&wanted.digest), descriptor) else {
         return Answer::failure(
             Reason::Invalid,
-            "the ImportFile request lacks a digest or a file descriptor",
+            "the request to import a file lacks a digest or a file descriptor",
         );
     };
     let mut file = FileRef::imported(digest);

@@ -305,7 +305,7 @@ impl Preheater {
                 }
             }
             Some(failure) => failure.message,
-            None => return Missing::yet("no peer supplies the missing pieces"),
+            None => return Missing::yet("no peer supplies the rest of the layer or file"),
         };
         Missing { lack: Lack::Lasting, why }
     }

@@ -264,7 +264,7 @@ impl Store {
 
     pub(crate) fn found_damage(&self, layer: &Layer, number: u32) {
         self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(layer = %layer.digest(), chunk = number, "a chunk on disk is corrupt");
+        tracing::warn!(layer = %layer.digest(), chunk = number, "a chunk of a cached layer or file is corrupt on disk");
     }
 
     /// True when layers are kept to be mounted, rather than only to be passed on.

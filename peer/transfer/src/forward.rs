@@ -18,7 +18,8 @@ use crate::throttle::Throttles;
 /// The stream of a connection that opens a task.
 const OPENED: u32 = 0;
 /// For the logs of peers that know no tickets.
-const NO_TICKET: &str = "it is private, and requires a ticket (access.privateContent)";
+const NO_TICKET: &str =
+    "the layer or file is private, and needs proof of access to its origin (access.privateContent)";
 
 /// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
 pub(crate) async fn forward(

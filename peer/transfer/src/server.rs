@@ -201,7 +201,7 @@ impl<P: Provider> Server<P> {
             Accepted::Tcp(socket) => {
                 let (mut stream, caller) = self.identity.accept(socket).await?;
                 if !caller.may_act_as(Component::Peer) {
-                    return Err(WireError::Protocol("not a peer"));
+                    return Err(WireError::Protocol("a certificate without the role of a peer"));
                 }
                 let (admitted, hello, channel) = self.admit(&mut stream, address, place).await?;
                 let (wire, direct) = for_sending(stream, self.limits.kernel_tls)?;

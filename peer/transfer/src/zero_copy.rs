@@ -87,8 +87,9 @@ impl DirectSocket {
             }
             done += written;
             let left = self.records_left.checked_sub(written.div_ceil(TLS_RECORD_BYTES) as u64);
-            self.records_left =
-                left.ok_or_else(|| io::Error::other("the connection's TLS key is used up"))?;
+            self.records_left = left.ok_or_else(|| {
+                io::Error::other("the connection has sent the maximum amount of data for one TLS key")
+            })?;
         }
         Ok(())
     }

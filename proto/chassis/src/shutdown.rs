@@ -19,9 +19,9 @@ use crate::config::HumanDuration;
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ShutdownConfig {
-    /// How long work in flight may take to finish after the first signal.
+    /// How long requests in progress may take to finish after SIGTERM or SIGINT.
     pub drain_timeout: HumanDuration,
-    /// How long tasks may take to end once the drain is over, and each flush after that.
+    /// How long background work may take to stop after `drainTimeout`. Each final write to disk or the network gets this time again.
     pub stop_timeout: HumanDuration,
 }
 

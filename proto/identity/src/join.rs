@@ -72,7 +72,7 @@ pub struct Admission {
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("cannot ask the manager at {0}")]
+    #[error("the request to the manager at {0} failed")]
     Unreachable(String, #[source] io::Error),
     /// In the manager's words.
     #[error("the manager refuses: {0}")]

@@ -74,7 +74,7 @@ impl KernelTls {
 
 fn crypto_info(sequence: u64, secrets: &ConnectionTrafficSecrets) -> io::Result<TlsCryptoInfo> {
     let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else {
-        return Err(io::Error::other("the connection has keys of another cipher"));
+        return Err(io::Error::other("the connection's cipher does not support kernel TLS"));
     };
     // The kernel takes the 12 bytes of the nonce in two parts.
     let (salt, iv) = iv.as_ref().split_at(4);

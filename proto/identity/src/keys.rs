@@ -56,7 +56,7 @@ pub enum IdentityError {
     Unnamed(PathBuf, Component),
     #[error("this host has joined in another role: its certificate does not name {}; join again with a token for this one", .0.name())]
     OtherRole(Component),
-    #[error("this host has since joined as {0}; restart the daemon")]
+    #[error("this host has joined the cluster again as {0}; restart the daemon")]
     Renamed(String),
     #[error("this host has not joined with a token")]
     NotJoined,
@@ -69,7 +69,7 @@ pub enum IdentityError {
          from the host where `d7y cluster init` ran, or use a scheduler"
     )]
     GossipNeedsSecret,
-    #[error("cannot make a certificate")]
+    #[error("cannot make a certificate for this daemon")]
     Certificate(#[source] io::Error),
 }
 

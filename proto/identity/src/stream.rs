@@ -124,7 +124,9 @@ pub(crate) fn explained(error: io::Error) -> io::Error {
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
         )) => "the remote host's certificate is not valid now; renew it, and check the clocks of both hosts",
-        Some(Error::InvalidCertificate(_)) => "the address belongs to another component of d7y",
+        Some(Error::InvalidCertificate(_)) => {
+            "the address belongs to another component of d7y; check the host and port"
+        }
         Some(Error::InvalidMessage(_)) => UNENCRYPTED,
         // It took the greeting for nonsense.
         None if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {

@@ -259,7 +259,7 @@ fn what_is_not_taken_is_said_by_name() {
     let xattrs: Value = (0..2000).map(|n| (format!("user.{n}"), "")).collect();
     let compressed = include_bytes!("foreign/compressed.erofs");
     let table = [
-        (of_toc(&(0..2000).map(far).collect(), 20_000).err(), "has to be decoded"),
+        (of_toc(&(0..2000).map(far).collect(), 20_000).err(), "expands to far more"),
         (of_toc(&json!([{ "name": "a", "type": "dir", "xattrs": xattrs }]), 99).err(), "malformed"),
         (of_rafs(include_bytes!("foreign/encrypted.boot")).err(), "encrypted"),
         (of_rafs(include_bytes!("foreign/files.erofs")).err(), "Nydus v3"),

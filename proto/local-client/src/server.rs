@@ -149,7 +149,9 @@ async fn read_requests<H: Handler>(
         tasks.spawn(async move {
             let answer = match Request::decode(frame.message) {
                 Ok(request) => handler.handle(request, frame.descriptor).await,
-                Err(_) => Answer::failure(Reason::Invalid, "failed to decode the request"),
+                Err(_) => {
+                    Answer::failure(Reason::Invalid, "failed to decode the request on the peer's Unix socket")
+                }
             };
             // It may say no more than that its work has ended with this process. The connection closes, and the caller asks the
             // successor; told of a failure, a snapshotter would leave the layer to containerd.

@@ -92,7 +92,9 @@ fn receive(
         }
     }
     if got.flags.contains(ReturnFlags::CTRUNC) {
-        return Err(std::io::Error::other("more descriptors arrived than one frame may carry"));
+        return Err(std::io::Error::other(
+            "a message on the peer's Unix socket has too many file descriptors",
+        ));
     }
     Ok(got.bytes)
 }

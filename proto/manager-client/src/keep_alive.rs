@@ -49,7 +49,7 @@ pub async fn keep_alive<C: Crowd>(config: ManagerConfig, identity: Identity, mut
     loop {
         let began = Instant::now();
         let ended = stream(&config, &identity, &mut member).await;
-        let why = ended.err().unwrap_or_else(|| "the manager closed the stream".to_owned());
+        let why = ended.err().unwrap_or_else(|| "the manager closed the connection".to_owned());
         // Once for each way of failing that lasts: the log of a night without a manager is one line.
         if !reported || began.elapsed() > FIRST_INTERVAL {
             tracing::warn!(
@@ -143,6 +143,6 @@ async fn welcome(heard: &mut Streaming<ManagerMessage>) -> Result<Duration, Stri
             message: Some(manager_message::Message::Welcome(Welcome { interval_ms })),
         }) => Ok(Duration::from_millis(u64::from(interval_ms.max(10)))),
         Some(_) => Ok(FIRST_INTERVAL),
-        None => Err("the manager closed the stream immediately".to_owned()),
+        None => Err("the manager closed the connection immediately".to_owned()),
     }
 }

@@ -174,14 +174,17 @@ pub enum Lease {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("the cluster has {} peers already", crate::MAX_PEERS)]
+    #[error("the cluster already has its maximum of {} peers", crate::MAX_PEERS)]
     Peers,
-    #[error("the cluster has {} tasks already", crate::MAX_TASKS)]
+    #[error("the scheduler already tracks its maximum of {} layers and files", crate::MAX_TASKS)]
     Tasks,
-    #[error("one peer may report at most {} tasks", crate::MAX_TASKS_PER_PEER)]
+    #[error("one peer may report at most {} cached layers and files", crate::MAX_TASKS_PER_PEER)]
     TasksOfPeer,
-    #[error("one peer may have at most {} tasks open", crate::MAX_OPEN_PER_PEER)]
+    #[error("one peer may have at most {} layers and files in use at once", crate::MAX_OPEN_PER_PEER)]
     OpenTasks,
-    #[error("a trace may have at most {} bytes", crate::MAX_TRACE_BYTES)]
+    #[error(
+        "an image's recorded read order (access trace) may have at most {} bytes",
+        crate::MAX_TRACE_BYTES
+    )]
     TraceSize,
 }

@@ -141,20 +141,17 @@ async fn what_breaks_the_contract_ends_the_session_with_a_clear_status() {
         _ => unreachable!(),
     };
     let table = [
-        (vec![open(&TASK)], "first message is not Announce"),
+        (vec![open(&TASK)], "did not announce itself"),
         (vec![announced(|a| a.peer_id = String::new())], "peer id has 1 to 253"),
         (vec![announced(|a| a.peer_id = "a b".into())], "peer id has 1 to 253"),
         (vec![announced(|a| a.role = 9)], "neither node nor seed"),
         (vec![announced(|a| a.address = "nowhere".into())], "\"nowhere\" is not host:port"),
-        (vec![node(), node()], "second time"),
+        (vec![node(), node()], "itself twice"),
         (vec![node(), open(&[1, 2, 3])], "OpenTask.task has 3 bytes; a SHA-256 digest has 32"),
         (vec![node(), Message::Close(CloseTask { task: vec![0; 33] })], "CloseTask.task has 33 bytes"),
         (vec![node(), Message::GetTrace(GetTrace::default())], "GetTrace.image has 0 bytes"),
         (vec![node(), Message::PublishTrace(PublishTrace::default())], "PublishTrace.image has 0 bytes"),
-        (
-            vec![node(), Message::Inventory(Inventory { task: TASK.to_vec(), state: 77 })],
-            "state 77 is unknown",
-        ),
+        (vec![node(), Message::Inventory(Inventory { task: TASK.to_vec(), state: 77 })], "unknown state 77"),
     ];
     for (messages, expected) in table {
         let mut peer = Peer::open(cluster.addresses.server).await;

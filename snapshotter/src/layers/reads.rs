@@ -110,7 +110,7 @@ enum ReadError {
     Peer(#[source] ClientError),
     #[error("the peer returned {0} bytes instead of the {1} requested")]
     Length(usize, u64),
-    #[error("the read's deadline has passed")]
+    #[error("the image data did not arrive within readDeadline")]
     Deadline,
 }
 
@@ -374,7 +374,7 @@ fn log(wait: &Wait, error: Option<&ReadError>) {
     match error {
         Some(error) => {
             let error = error as &dyn std::error::Error;
-            tracing::error!(%request_id, %layer, offset, bytes, ms, error, "a read failed");
+            tracing::error!(%request_id, %layer, offset, bytes, ms, error, "a read failed on a container's image, so the container gets an I/O error");
         }
         None if *took >= SLOW_READ => {
             tracing::info!(%request_id, %layer, offset, bytes, ms, source, parent, "a read waited long for image data to be downloaded");

@@ -110,7 +110,7 @@ struct State {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    #[error("no mount ids are left; drain the node and restart it")]
+    #[error("the snapshotter has run out of mount ids; drain the node and restart it")]
     NumbersExhausted,
     #[error("cannot record the mounts in {}", path.display())]
     File { path: PathBuf, source: io::Error },

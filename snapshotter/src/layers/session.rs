@@ -156,7 +156,7 @@ async fn take_from_peer(peer: &LocalClient) -> Option<OwnedFd> {
         Err(error) => {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "failed to get the FUSE descriptor from the peer"
+                "failed to get the FUSE descriptor that d7y-peer holds to keep mounts alive"
             );
             None
         }

@@ -549,7 +549,7 @@ impl Layers {
             let deadline = Instant::now() + REFRESH_DEADLINE;
             if let Err(error) = slot.reopen(&self.parts.peer, deadline).await {
                 let cause = &error as &dyn std::error::Error;
-                tracing::warn!(layer = %slot.task, error = cause, "failed to reopen a layer");
+                tracing::warn!(layer = %slot.task, error = cause, "failed to reopen a mounted layer at d7y-peer");
             }
         }
     }

@@ -90,7 +90,9 @@ impl Source {
 pub enum Unresolved {
     #[error("no image in containerd's content store has this chain id")]
     NoImage,
-    #[error("neither a label nor the content store names the image's registry and repository")]
+    #[error(
+        "neither the snapshot's labels nor containerd's content store name the image's registry and repository"
+    )]
     NoSource,
     #[error(
         "image {manifest} has {layers} layers, but overlayfs supports at most {MAX_LAYERS}; rebuild it with fewer"

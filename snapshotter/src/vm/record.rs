@@ -28,7 +28,7 @@ impl GuestRecord {
             let record =
                 fs::read(place.guest_record(id)).ok().and_then(|text| serde_json::from_slice(&text).ok());
             if record.is_none() {
-                tracing::warn!(snapshot = %id, "the record of a container in a virtual machine is damaged");
+                tracing::warn!(snapshot = %id, "the snapshotter's record of a Kata container is damaged");
             }
             Some((id, record?))
         };

@@ -49,7 +49,7 @@ fn a_missed_read_has_one_id_in_all_logs() -> Result<()> {
         wait_until("the peer's log has the reads of the snapshotter's", || {
             Ok(read()?.is_subset(&ids(peer, "a read waited")?))
         })?;
-        let asked = ids(peer, "requesting the data of a waiting read from a parent")?;
+        let asked = ids(peer, "requesting data that a container is waiting for")?;
         wait_until("what parents were asked is what was read", || Ok(asked.is_subset(&read()?)))?;
         wait_until("the parents' logs have the reads that they were asked for", || {
             let [one, two] = parents.map(|parent| ids(parent, "served another peer's read request"));

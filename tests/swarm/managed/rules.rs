@@ -32,7 +32,7 @@ async fn the_switch_schedule_ends_all_sessions_and_refuses_new_ones_by_its_name(
     let endpoint = format!("http://127.0.0.1:{}", found[0]["port"]).parse().unwrap();
     let channel = d7y_identity::channel(&endpoint, &identity, Component::Scheduler).await.unwrap();
     let refusal = SchedulerClient::new(channel).session(tokio_stream::pending()).await.unwrap_err();
-    assert!(refusal.message().contains("the switch `schedule` is off"), "{refusal}");
+    assert!(refusal.message().contains("scheduling is off"), "{refusal}");
 
     site.ask("PATCH", "/api/v1/clusters/1", &json!({ "schedule": true })).await;
     site.wait("/api/v1/peers", |peers| peers[0]["host_name"] == "node").await;

@@ -133,7 +133,7 @@ pub fn logout() -> Result<ExitCode> {
     fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
     let _ = fs::remove_file(path.with_file_name(AUTHORITY_FILE));
     revoked.context(
-        "the login is deleted here, but its token is still valid; revoke it on the console's Tokens page",
+        "the saved login was deleted, but its token is still valid; revoke it on the console's Tokens page",
     )?;
     eprintln!("d7y: you are logged out, and the token is revoked");
     Ok(ExitCode::SUCCESS)

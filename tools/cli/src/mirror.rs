@@ -29,7 +29,7 @@ pub enum OfAll {
 
 #[derive(Subcommand, Debug)]
 pub enum OfOne {
-    /// Print, install or remove the settings with which it pulls whole images through this node's peer
+    /// Print, install or remove the settings that make this program pull whole images through this node's peer
     Config(ConfigArgs),
 }
 
@@ -50,13 +50,13 @@ pub struct ConfigArgs {
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// Also covers nerdctl and Kubernetes, with any snapshotter
+    /// containerd, and so nerdctl and Kubernetes, with any snapshotter
     Containerd,
     /// Only for Docker Hub images; Docker does not support mirrors of other registries
     Docker,
-    /// Also covers Buildah and skopeo
+    /// Podman, Buildah and skopeo
     Podman,
-    /// Uses the same file as Podman
+    /// CRI-O, which uses the same configuration file as Podman
     Crio,
 }
 

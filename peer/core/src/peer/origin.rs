@@ -118,21 +118,21 @@ impl Core {
         }
         let Some(len) = self.tasks.get(&id).map(|task| task.len).filter(|_| !stock.is_whole) else {
             // It has the data, of which nobody can be sent anything.
-            return refuse("this node does not have the compressed chunks either");
+            return refuse("the requested node cannot send the missing chunks");
         };
         if let Some(failure) = self.cases.refusal(id, self.now) {
             return Err(failure);
         }
         if let Some(Run { stage: Stage::Reading { has_resigned: true, .. }, .. }) = self.runs.get(&id) {
-            return refuse("this peer's store has no free space for the content");
+            return refuse("this peer's cache has no free space for the layer or file");
         }
         if self.role == Role::Node && self.directory.is_held_by_somebody(id) {
-            return refuse("this node does not have all of the content either");
+            return refuse("the requested node has only a part of the layer or file");
         }
         if self.cases.is_waiting(id, self.now) {
             // Both want it: one of the two goes.
             return if self.directory.yields_to(asker, id) {
-                refuse("this peer waits for the same pieces")
+                refuse("the requested peer is waiting for the same missing data")
             } else {
                 Ok(())
             };

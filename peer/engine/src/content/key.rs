@@ -53,7 +53,7 @@ pub async fn at_registry(
 ) -> Result<Vec<ChunkHash>, OpenFailure> {
     let blob = blob_of(name)
         .filter(|blob| blob.size > 0)
-        .ok_or_else(|| denied("the request does not specify a blob"))?;
+        .ok_or_else(|| denied("the request does not specify an image layer's blob"))?;
     let mut parts = match name {
         Content::Layer(_) => Samples::key_parts(blob.size),
         Content::File(file) => key_pieces(file),
@@ -77,7 +77,7 @@ pub async fn at_registry(
 
 /// The key of the parts that a registry has sent.
 pub fn of_parts(parts: &[ChunkHash]) -> Result<AccessKey, OpenFailure> {
-    key_from(parts).ok_or_else(|| denied("cannot prove access to the content, because the byte ranges that are compared contain only zeros"))
+    key_from(parts).ok_or_else(|| denied("cannot get a private layer from other peers: the byte ranges that prove registry access contain only zeros"))
 }
 
 /// Whatever else is wrong at the registry, this peer finds out when it reads the origin itself.
@@ -123,7 +123,7 @@ pub async fn at_origin(
         hashes.push(key_piece_hash(read.map_err(|error| denied(&error.to_string()))?));
     }
     key_from(&hashes).ok_or_else(|| {
-        denied("cannot prove access to the file, because its length is unknown or the byte ranges that are compared contain only zeros")
+        denied("cannot get a private file from other peers: its length is unknown, or the byte ranges that prove access to it contain only zeros")
     })
 }
 

@@ -51,7 +51,7 @@ impl Engine {
             self.mirrored_blobs.0.lock().put(content.task(), ());
             return Ok(reader::bytes(self.clone(), content, range));
         }
-        tracing::warn!(blob = %blob.digest, "the disk is below store.keepFreePercent; reading a blob from its registry uncached");
+        tracing::warn!(blob = %blob.digest, "free disk space is below store.keepFreePercent; reading a blob from its registry without caching it");
         let opening = Box::pin(self.origin_reads.origin.open_blob(blob, range.offset));
         let read = UncachedRead {
             engine: self.clone(),

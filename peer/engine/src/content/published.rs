@@ -33,7 +33,7 @@ impl OriginReads {
         {
             return Err(OpenFailure::new(
                 FailureCode::Misnamed,
-                "the published index belongs to another layer",
+                "the index that `d7y image index` published belongs to another layer",
             ));
         }
         // Whoever has come by the index of a private layer has not got the layer by that.

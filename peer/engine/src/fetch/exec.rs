@@ -101,7 +101,7 @@ impl FetchLoop {
             let caller = caller_of(&pieces[0]);
             if let Some(caller) = caller {
                 let (request_id, parent) = (caller.request, client.peer_id());
-                tracing::debug!(%request_id, layer = %pack.layer, chunks = pieces.len(), first = pieces[0], parent, "requesting the data of a waiting read from a parent peer");
+                tracing::debug!(%request_id, layer = %pack.layer, chunks = pieces.len(), first = pieces[0], parent, "requesting data that a container is waiting for from another peer");
             }
             client.get_for(caller, pack, Lane::Demand, pieces)
         })
@@ -152,7 +152,7 @@ impl FetchLoop {
                 tracing::warn!(%address, "a parent peer does not respond; skipping it for a while")
             }
             Fault::SuppliesNothing(task) => {
-                tracing::warn!(layer = %task, %address, "the parent peer that downloads from the origin makes no progress");
+                tracing::warn!(layer = %task, %address, "the peer that downloads from the origin for this node makes no progress");
             }
         }
     }

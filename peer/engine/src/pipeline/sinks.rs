@@ -85,14 +85,14 @@ impl ChunkSink for MissingSink {
         else {
             self.other_chunks = true;
             return if self.is_part {
-                Err(io::Error::other("the data from the origin differs from the chunk in the index"))
+                Err(io::Error::other("the data from the origin does not match its hash in the layer's index"))
             } else {
                 Ok(())
             };
         };
         if number > self.last && !self.other_chunks {
             self.is_done = true;
-            return Err(io::Error::other("nothing is missing any more"));
+            return Err(io::Error::other("stopped reading the origin, because all missing data has arrived"));
         }
         let here = if self.devices { self.layer.readable() } else { self.layer.shareable() };
         if here.get(number) {

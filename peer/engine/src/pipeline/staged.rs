@@ -76,8 +76,12 @@ impl Staged {
     }
 
     fn new(writer: Writer, workers: &Workers) -> Self {
-        let panicked =
-            || Refusal::Broken(OpenFailure::new(FailureCode::Internal, "failed to process a chunk"));
+        let panicked = || {
+            Refusal::Broken(OpenFailure::new(
+                FailureCode::Internal,
+                "failed to process a downloaded chunk of a layer or file",
+            ))
+        };
         let (staging, steps) = (writer.staging.clone(), Ordered::new(workers, panicked));
         let (writer, workers) = (Arc::new(writer), workers.clone());
         Self { staging, is_from_other_zone: false, writer, workers, steps, previous: None, next: 0 }
@@ -143,16 +147,16 @@ impl Staged {
             )));
         }
         if number < self.next {
-            return Err(lie("a parent sent chunks out of order"));
+            return Err(lie("another peer sent a layer's chunks out of order"));
         }
         if number >= Limits::default().chunks {
-            return Err(lie("a parent sent more chunks than a layer may have"));
+            return Err(lie("another peer sent more chunks than a layer may have"));
         }
         let chunk = Chunk::decode(record, self.previous.as_ref())
-            .ok_or_else(|| lie("a parent sent a malformed chunk record"))?;
+            .ok_or_else(|| lie("another peer sent a malformed chunk record"))?;
         // Of a layer one of zeros may be as long as its device; a file's are read into memory.
         if self.staging.reference().is_verbatim() && chunk.bytes() > MAX_CHUNK_BYTES {
-            return Err(lie("a parent sent a piece that exceeds the maximum size"));
+            return Err(lie("another peer sent a piece that exceeds the maximum size"));
         }
         if !may_be_staged(self.staging.reference(), &chunk) {
             let problem = "a parent peer sent more data than the size of the layer or file allows";

@@ -79,7 +79,7 @@ impl SftpPath {
         };
         let socket = SshSocket::of(headers).ok_or_else(no_ssh)?;
         let path = String::from_utf8([b"/", &url.names.join(&b'/')[..]].concat());
-        let path = path.map_err(|_| TreeFault::Absent.at(&url, "names must be UTF-8"))?;
+        let path = path.map_err(|_| TreeFault::Absent.at(&url, "SFTP file names must be UTF-8"))?;
         Ok(Self { url, path, socket, idle })
     }
 
@@ -87,7 +87,7 @@ impl SftpPath {
     async fn session(&self, unclear: TreeFault) -> Result<RawSftpSession, OriginError> {
         let gone = || {
             TreeFault::Unusable
-                .at(&self.url, "the command that runs ssh has ended, or is in another network namespace")
+                .at(&self.url, "the `d7y get` that runs ssh has ended, or is in another network namespace")
         };
         let session = RawSftpSession::new(self.socket.connect().await.ok_or_else(gone)?);
         // The waits are those of `Patience`.

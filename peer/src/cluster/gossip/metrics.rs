@@ -39,9 +39,13 @@ impl GossipMetrics {
             "1 while gossip has chosen this peer to run a scheduler",
             scheduling,
         );
-        registry.register("gossip_sent_bytes", "UDP payload of gossip sent", sent_bytes);
+        registry.register("gossip_sent_bytes", "Bytes of gossip messages sent over UDP", sent_bytes);
         registry.register("gossip_sent_datagrams", "Gossip datagrams sent", sent_datagrams);
-        registry.register("gossip_received_bytes", "UDP payload of gossip received", received_bytes);
+        registry.register(
+            "gossip_received_bytes",
+            "Bytes of gossip messages received over UDP",
+            received_bytes,
+        );
         registry.register_family(
             "gossip_dropped_datagrams",
             "Gossip datagrams received and rejected",

@@ -43,7 +43,7 @@ pub async fn run(
             }
         };
         let term_ends = async { closing.run_until_cancelled(replaced).await.unwrap_or_default() };
-        tracing::info!(address, "this peer starts a scheduler");
+        tracing::info!(address, "gossip has chosen this peer to act as a scheduler");
         let sessions = TcpListener::from_std(listener.try_clone()?)?;
         d7y_scheduler::run_embedded(&config, sessions, identity.clone(), Box::pin(term_ends)).await?;
         tracing::info!("this peer has stopped its scheduler");

@@ -155,7 +155,9 @@ impl Resolved {
                 reason.to_string()
             }
             Sharing::Never(_) if !self.access.has_headers() => return,
-            Sharing::Never(_) | Sharing::SameHeaders => "it may depend on the request's headers".to_owned(),
+            Sharing::Never(_) | Sharing::SameHeaders => {
+                "its content may depend on the request's headers".to_owned()
+            }
         };
         self.notice =
             Some(format!("a file from {} is downloaded without sharing: {reason}", self.file.host()));

@@ -47,7 +47,8 @@ const UNKNOWN: Refusal = (
     StatusCode::NOT_FOUND,
     "the only supported Xet request is /v1/reconstructions, for files that this peer offered through Xet",
 );
-const NO_RANGE: Refusal = (StatusCode::RANGE_NOT_SATISFIABLE, "there is no such range");
+const NO_RANGE: Refusal =
+    (StatusCode::RANGE_NOT_SATISFIABLE, "the requested byte range lies outside the file");
 
 pub struct Tickets(Mutex<LruCache<u128, (Instant, Box<HubFile>)>>);
 

@@ -147,6 +147,6 @@ async fn while_asked<T>(work: impl Future<Output = T>, send: &Feeder) -> Result<
         if let Ok(done) = tokio::time::timeout(WORKING_EVERY, &mut work).await {
             return Ok(done);
         }
-        send.send(Opening::Working).await.map_err(|_| unavailable("the requester disconnected"))?;
+        send.send(Opening::Working).await.map_err(|_| unavailable("the requesting peer disconnected"))?;
     }
 }

@@ -30,7 +30,7 @@ pub struct ApplicationConfig {
     /// Maximum bytes of the application's files in the store: 0 for no limit, or at least 1MiB. The least recently used files are
     /// evicted first.
     pub quota: ByteSize,
-    /// Priority of the application's requests: `low`, `normal` or `high`. A request for `low` or `high` overrides it.
+    /// Priority of the application's requests: `low`, `normal` or `high`. A request that asks for `low` or `high` keeps that.
     #[schemars(with = "String")]
     pub priority: Priority,
 }

@@ -206,7 +206,7 @@ impl Identity {
         });
         if let Ok(Err(error)) = kept.await {
             let file = self.0.config.state_file.display();
-            tracing::warn!(%file, %error, "failed to save the certificate state for the next start");
+            tracing::warn!(%file, %error, "failed to save the renewed certificate and the revoked hosts (cluster.stateFile)");
         }
     }
 }

@@ -146,8 +146,9 @@ impl<'a> Layout<'a> {
             let span = spans.try_fold(last.1.member.span, Span::join).ok_or(TOO_LARGE)?;
             let (recipe, work) = recipe::encode(slices, start, span.range.offset).ok_or(TOO_LARGE)?;
             let left = (self.work_bytes + (data_end - start) * WORK_PER_BYTE).checked_sub(work);
-            self.work_bytes =
-                left.ok_or(BuildError::Metadata("far more data has to be decoded than its files contain"))?;
+            self.work_bytes = left.ok_or(BuildError::Metadata(
+                "its compressed data expands to far more than the size of its files",
+            ))?;
             self.data_bytes += data_end - start;
             if span.range.length.saturating_add(4 + recipe.len() as u64).max(data_end - start)
                 > MAX_SPAN_BYTES

@@ -76,7 +76,7 @@ async fn a_forged_claim_is_settled_once() {
     let base = setting.chain_ids[0];
     let log = || fs::read_to_string(setting.node.path().join("snapshotter.log")).unwrap();
     setting.containerd.view("v1", &base.to_string()).await.unwrap();
-    assert_eq!(log().matches("gives a layer an unverified diff id").count(), 1);
+    assert_eq!(log().matches("layers with the same diff id").count(), 1);
     setting.containerd.view("v2", &base.to_string()).await.unwrap();
-    assert_eq!(log().matches("gives a layer an unverified diff id").count(), 1, "it is settled for good");
+    assert_eq!(log().matches("layers with the same diff id").count(), 1, "it is settled for good");
 }

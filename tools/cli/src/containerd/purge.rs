@@ -53,10 +53,9 @@ pub async fn snapshots(api: &Api, settings: &CriSettings) -> Result<Vec<String>>
             api.label_blob(digest, &label, "").await?;
         }
         let left = remove_all(&api).await.context("cannot remove d7y's snapshots")?;
-        changes.extend(
-            (left > 0)
-                .then(|| format!("leave {left} snapshot records that other programs hold in containerd")),
-        );
+        changes.extend((left > 0).then(|| {
+            format!("keep {left} d7y snapshots in containerd, because other programs still use them")
+        }));
     }
     Ok(changes)
 }

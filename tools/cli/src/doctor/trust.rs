@@ -42,7 +42,7 @@ pub fn check(settings: &Settings, identity: &Identity, running: Option<&StatusVi
             let detail = "no signing key is trusted, so this node rejects other peers' indexes and indexes each layer itself";
             Some(Check::warning(NAME, detail, Mend::run(mend)))
         }
-        None => Some(Check::ok(NAME, "the keys that sign layer indexes are known")),
+        None => Some(Check::ok(NAME, "this node knows the public keys with which seeds sign layer indexes")),
     }
 }
 

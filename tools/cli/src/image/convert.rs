@@ -163,7 +163,7 @@ impl NewImage<'_> {
     fn add(&mut self, was: &str, write: impl FnOnce(&mut Spool) -> Result<Option<NewLayer>>) -> Result<()> {
         let mut blob = Hashed::new(BufWriter::with_capacity(BUFFER_BYTES, scratch()?));
         let Some(NewLayer { diff_id, mut descriptor }) = write(&mut blob)? else {
-            eprintln!("{was} -> no blob of its own");
+            eprintln!("{was} -> no file content, so no blob was pushed");
             return Ok(());
         };
         let pushed = Pushed { digest: blob.digest(), bytes: blob.bytes() };

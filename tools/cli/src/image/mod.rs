@@ -64,7 +64,7 @@ enum Command {
     Tree(Viewed),
     /// Download a whole image, verify every digest, and compare each table of contents with its tar; unpacks into $TMPDIR
     Check(Viewed),
-    /// Push an index and a pack for each layer of an image, so that even its first start downloads only the data that it reads.
+    /// Push an index and a seekable copy of each layer of an image, so that even its first start downloads only the data that it reads.
     /// The image is unchanged, but needs about twice the space in its registry
     Index {
         #[command(flatten)]

@@ -62,8 +62,11 @@ pub fn publish(
     pack.push()?;
     let (pack_bytes, blobs) = (index.pack_bytes(), pack.pushed.iter().map(|part| part.digest).collect());
     let sealed = signer.seal(&LayerIndex { spans: Spans::of_frames(blobs, pack.places), ..index })?;
-    let said =
-        format!("pushed an index of {} and a pack of {}", amount(sealed.len() as u64), amount(pack_bytes));
+    let said = format!(
+        "pushed an index of {} and a seekable copy of {}",
+        amount(sealed.len() as u64),
+        amount(pack_bytes)
+    );
     runtime.block_on(origin.publish(layer, sealed, &pack.pushed)).context(NOT_PUSHED).map(|()| said)
 }
 

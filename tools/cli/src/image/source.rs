@@ -37,7 +37,7 @@ pub trait Source {
     /// The index from the layer's own metadata, or the reason why the layer is read whole.
     fn metadata(&self, layer: &LayerRef) -> Result<Result<LayerIndex, String>> {
         if !layer.format.is_seekable() {
-            return Ok(Err("the layer's format has no chunk digests".into()));
+            return Ok(Err("the layer's format has no digests for its chunks".into()));
         }
         let options = BuildOptions::default();
         let index = match layer.format {

@@ -24,10 +24,10 @@ const REMOVED_MEANWHILE: &str = "an earlier uninstall has just removed d7y from 
 
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Name of the wanted state; a failure halts the agents with the same revision
+    /// Revision of the Helm release; if one node fails, agents with the same revision stop updating
     #[arg(long, value_name = "TEXT", default_value = "1")]
     revision: String,
-    /// Number of nodes that may change at the same time
+    /// Number of nodes that may be updated at the same time
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     parallel: u16,
     /// The peer's settings
@@ -115,7 +115,7 @@ impl<'a> Agent<'a> {
             if membership::read(&host::key_file()).is_some_and(|file| self.membership.is_own(&file))
                 && let Err(error) = self.renew_key().await
             {
-                eprintln!("d7y: cannot confirm this node's membership: {error:#}");
+                eprintln!("d7y: cannot confirm that this node still belongs to the d7y cluster: {error:#}");
             }
             let fault = if state == State::Ready { host::diagnose().await } else { None };
             match fault {
@@ -204,7 +204,9 @@ impl<'a> Agent<'a> {
         let leases = Leases::new(self.release, &node, UNINSTALL);
         self.take_turn(&leases).await?;
         let _changing = self.changing.lock().await;
-        self.status.report(State::Uninstalling, "Switching this node back.").await;
+        self.status
+            .report(State::Uninstalling, "Switching this node back to its previous snapshotter.")
+            .await;
         let report = staging.run(&["uninstall"]).await;
         drop(staging);
         self.persist(|| finish_turn(&leases, &report)).await;
@@ -267,7 +269,11 @@ impl<'a> Agent<'a> {
                 Turn::Taken => return Ok(()),
                 Turn::Busy(holders) => {
                     eprintln!("d7y: waiting for {holders}");
-                    (State::Waiting, "Other nodes are changing; `kubectl get leases` names them.".to_owned())
+                    (
+                        State::Waiting,
+                        "Waiting for other nodes to finish their update; `kubectl get leases` names them."
+                            .to_owned(),
+                    )
                 }
                 Turn::Halted(node) => {
                     (State::Halted, format!("The rollout has stopped, because {node} failed."))

@@ -42,7 +42,7 @@ pub struct Args {
     /// Address of /healthy and /alive
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:4005")]
     listen: SocketAddr,
-    /// Leave the host alone, and write the key of a peer in this pod to PATH
+    /// Install nothing on the host; only write the cluster key for this pod's peer to PATH
     #[arg(long, value_name = "PATH", help_heading = "Mirror mode")]
     mirror: Option<PathBuf>,
     /// Directory whose containerd/certs.d names the mirror while the agent runs

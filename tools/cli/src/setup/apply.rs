@@ -173,7 +173,7 @@ fn leave(switch: &Switch, root: &Path) -> Result<()> {
     let count = switch.containers_in_use().or_else(|_| count_overlays(root))?;
     ensure!(
         count == 0,
-        "{count} containers started on d7y meanwhile; new pods do not use it; run d7y uninstall"
+        "{count} containers started on d7y during the failed setup; new pods do not use it; run d7y uninstall"
     );
     if let Err(error) = switch.purge() {
         progress(format_args!("warning: {error:#}"));

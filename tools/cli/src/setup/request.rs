@@ -70,7 +70,7 @@ pub struct Args {
 pub enum Role {
     Manager,
     Scheduler,
-    /// Reads registries for the whole cluster
+    /// Downloads from registries for the whole cluster
     Seed,
     /// Runs containers
     Node,

@@ -131,7 +131,7 @@ impl Bucket {
                 let path = object
                     .key
                     .strip_prefix(&prefix)
-                    .context("the store lists an object outside of the prefix")?;
+                    .context("the object store lists an object outside of the prefix")?;
                 // Consoles make an empty object `a/` for a folder.
                 if object.key.ends_with('/') {
                     if object.bytes > 0 {

@@ -48,7 +48,7 @@ fn entry(line: &str) -> Result<Found> {
             let (path, rest) = quoted.split_once('"').context("the path has no closing quote")?;
             ensure!(
                 !is_sha256(path),
-                "write a digest without quotes, and a path like it as \"./sha256:...\""
+                "write a digest without quotes; if this is a path, write it as \"./sha256:...\""
             );
             (path, rest)
         }

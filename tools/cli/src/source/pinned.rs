@@ -14,7 +14,7 @@ use crate::source::{self, Download, Source};
 
 /// Files about which the origin is asked at once.
 const SIDE_BY_SIDE: usize = 16;
-const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified that is a strong validator, so two versions could mix; use `d7y get`";
+const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified that identifies its version, so two versions could mix; use `d7y get`";
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {

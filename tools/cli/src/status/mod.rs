@@ -104,7 +104,7 @@ async fn watch(places: &Places, output: Output) -> Result<ExitCode> {
         };
         match stdout.write_all(frame.as_bytes()).and_then(|()| stdout.flush()) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
-            written => written.context("cannot print")?,
+            written => written.context("cannot write to standard output")?,
         }
         tokio::select! {
             _ = interrupted.recv() => return Ok(ExitCode::SUCCESS),

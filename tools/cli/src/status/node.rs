@@ -126,7 +126,7 @@ fn place_in_cluster(peer: &StatusView) -> String {
         text += &format!(" ({} of {})", schedulers.connected, schedulers.listed);
     }
     if let Some(gossip) = peer.gossip {
-        let isolated = if gossip.isolated { " (no other answers)" } else { "" };
+        let isolated = if gossip.isolated { " (no other member answers)" } else { "" };
         text += &format!(", {}{isolated}", counted(gossip.members, "gossip member"));
     }
     if let Some(zone) = &peer.zone {

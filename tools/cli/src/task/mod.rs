@@ -45,7 +45,7 @@ impl Args {
 enum Command {
     /// List the cached layers and files, the most recently used first
     Ls(Shown),
-    /// Show a task's holders, progress on this node, retention and sources
+    /// Show a cached layer or file: which peers have it, its progress on this node, how long it is kept, and its sources
     #[command(visible_alias = "why")]
     Stat {
         #[command(flatten)]

@@ -6,8 +6,7 @@ use d7y_snapshotter::why::{ReadsView, StartView, StepView, WaitView};
 
 use crate::status::table::{aligned, amount, short};
 
-const LIMIT: &str =
-    "d7y counts up to the mount or the last read that waited. It cannot see when the application is ready.";
+const LIMIT: &str = "The time ends at the mount, or at the last read that waited for data. d7y cannot see when the application is ready.";
 
 /// `all` are the remembered starts, among which an earlier container may have pulled the image.
 pub fn text(start: &StartView, title: &str, all: &[StartView], now: SystemTime) -> String {
@@ -27,7 +26,7 @@ pub fn text(start: &StartView, title: &str, all: &[StartView], now: SystemTime) 
 fn virtual_machine(rootfs: &str) -> String {
     let meaning = match rootfs {
         "share" => " (the host's files, by virtio-fs)",
-        "disk" => " (a lazy disk; writes go to a disk of the container's own, if it has one)",
+        "disk" => " (a lazy disk; writes go to the container's writable disk, if it has one)",
         "layerDisk" => " (a lazy disk; writes go to the guest's memory)",
         _ => "",
     };

@@ -44,7 +44,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
         &join(&manager, &[&of_another_cluster(&token)]),
         "is not the manager that created this token",
     );
-    assert_fails(&join("127.0.0.1:1", &[]), "cannot ask the manager");
+    assert_fails(&join("127.0.0.1:1", &[]), "the request to the manager at");
     let pending = std::fs::read_to_string(at("node/cluster.joining")).unwrap();
     assert_eq!(join(&manager, &[]).code, Some(0));
     let (joined, first) = (std::fs::read_to_string(&own).unwrap(), std::fs::read_to_string(&secret).unwrap());

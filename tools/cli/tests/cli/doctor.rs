@@ -108,7 +108,7 @@ async fn gossip_members_schedulers_and_zone_are_shown() {
             1,
             1,
             "warning  gossip ",
-            "a  scheduler connected, 1 gossip member (no other answers), zone z, 0 seeds",
+            "a  scheduler connected, 1 gossip member (no other member answers), zone z, 0 seeds",
         ),
     ];
     for (members, listed, check, head) in table {
