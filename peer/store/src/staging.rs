@@ -39,6 +39,8 @@ pub struct Staging {
     /// The file of the frames. A file has none of its own: its pieces travel as they are.
     pack: Option<Arc<File>>,
     pieces: Mutex<Pieces>,
+    /// Held while a piece is appended or pieces are cut off. A write for a parent that was abandoned may still be running.
+    appending: Mutex<()>,
     /// Of a file.
     proven: Option<File>,
     /// False of what an earlier process has left, until it has been looked at.
@@ -106,6 +108,7 @@ impl Staging {
             bytes: AtomicU64::new(0),
             total_bytes,
             last_use: Mutex::new(Instant::now()),
+            appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
         })
@@ -147,6 +150,7 @@ impl Staging {
             bytes,
             total_bytes,
             last_use,
+            appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
         })
@@ -190,6 +194,7 @@ impl Staging {
             bytes: AtomicU64::new(0),
             total_bytes,
             last_use: Mutex::new(Instant::now()),
+            appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
         };
@@ -228,6 +233,12 @@ impl Staging {
         // Whoever has said that it is small gets no more memory than that.
         if self.keep == Keep::Memory && chunk.device_range().end() > SMALL_FILE_BYTES {
             return Err(StoreError::Full(Shortage::Limit));
+        }
+        let _appending = self.appending.lock();
+        let end = self.pieces.lock().chunks.last().map_or(0, |last| last.device_range().end());
+        if chunk.device_range().offset != end {
+            let problem = "a piece does not continue the pieces that were downloaded before it";
+            return Err(StoreError::Damaged { path: self.directory.clone(), problem });
         }
         let path = || StoreError::io(&self.directory);
         if let Some(pack) = self.pack_for(&chunk) {
@@ -290,7 +301,7 @@ impl Staging {
 
     /// Forgets all pieces from this one on.
     pub fn truncate(&self, count: u32) -> Result<(), StoreError> {
-        let count = count as usize;
+        let (count, _appending) = (count as usize, self.appending.lock());
         let mut pieces = self.pieces.lock();
         let Some(gone) = pieces.chunks.get(count..).filter(|gone| !gone.is_empty()) else { return Ok(()) };
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());

@@ -54,6 +54,7 @@ fn a_disk_that_is_short_evicts_idle_layers() {
             Ok(_) => assert!(std::time::Instant::now() < deadline, "the disk is short"),
             Err(refused) => break refused,
         }
+        staging.truncate(0).unwrap();
     };
     assert!(matches!(refused, StoreError::Full(Shortage::Disk)), "{refused:?}");
     assert!(

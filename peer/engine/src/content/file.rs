@@ -242,7 +242,7 @@ impl OriginReads {
     }
 
     fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {
-        FilePieces::new(self.store.clone(), pieces.staging.clone(), &self.workers, written)
+        FilePieces::new(self.store.clone(), pieces.staging.clone(), pieces.bytes, &self.workers, written)
     }
 
     fn cut_pieces(

@@ -15,6 +15,8 @@ use super::workers::Workers;
 pub struct FilePieces {
     writer: Arc<Appender>,
     steps: Ordered<(), StoreError>,
+    /// The next piece's offset in the file. The store refuses the piece if another writer has appended one there.
+    offset: u64,
 }
 
 struct Appender {
@@ -24,28 +26,33 @@ struct Appender {
 }
 
 impl FilePieces {
-    /// `written` is called after each piece, with the number of pieces that are staged.
+    /// The first piece begins at `offset`. `written` is called after each piece, with the number of pieces that are staged.
     pub fn new(
         store: Arc<Store>,
         staging: Arc<Staging>,
+        offset: u64,
         workers: &Workers,
         written: impl Fn(u32) + Send + Sync + 'static,
     ) -> Self {
-        let panicked =
-            || StoreError::Io { path: "staging".into(), source: io::Error::other("a worker panicked") };
+        let panicked = || StoreError::Io {
+            path: "staging".into(),
+            source: io::Error::other("a thread that writes downloaded data panicked"),
+        };
         Self {
             writer: Arc::new(Appender { store, staging, written: Box::new(written) }),
             steps: Ordered::new(workers, panicked),
+            offset,
         }
     }
 
     /// Queues a piece of whole blocks. Blocks while the byte budget is used up. An error is that of an earlier piece, and ends the file.
     pub fn push(&mut self, data: Bytes) -> Result<(), StoreError> {
         self.steps.block_until(Ordered::has_room)?;
-        let writer = self.writer.clone();
+        let (writer, offset) = (self.writer.clone(), self.offset);
+        self.offset += data.len() as u64;
         self.steps.submit(data.len(), move || {
             let hash = data.iter().any(|byte| *byte != 0).then(|| ChunkHash(*blake3::hash(&data).as_bytes()));
-            move || writer.append(&data, hash)
+            move || writer.append(offset, &data, hash)
         });
         Ok(())
     }
@@ -58,12 +65,11 @@ impl FilePieces {
 
 impl Appender {
     /// A piece of zeros has no hash.
-    fn append(&self, data: &[u8], hash: Option<ChunkHash>) -> Result<(), StoreError> {
+    fn append(&self, offset: u64, data: &[u8], hash: Option<ChunkHash>) -> Result<(), StoreError> {
         let Self { store, staging, written } = self;
         let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
-        let (device_block, pack_offset) = last.map_or((0, 0), |(last, _)| {
-            (last.device_block + last.blocks, last.pack_offset + u64::from(last.frame_bytes))
-        });
+        let pack_offset = last.map_or(0, |(last, _)| last.pack_offset + u64::from(last.frame_bytes));
+        let device_block = (offset / BLOCK_BYTES) as u32;
         let (codec, hash, frame) =
             hash.map_or((Codec::Zero, ChunkHash([0; 32]), &[][..]), |hash| (Codec::Raw, hash, data));
         let (blocks, frame_bytes) = ((data.len() as u64 / BLOCK_BYTES) as u32, frame.len() as u32);

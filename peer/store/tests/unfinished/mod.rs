@@ -49,6 +49,23 @@ fn edit(path: PathBuf, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
+/// A write for a parent that was abandoned can arrive after the next source has cut the file.
+#[test]
+fn a_piece_that_does_not_continue_the_file_is_refused() {
+    let (directory, file) = (tempfile::tempdir().unwrap(), Task::file(1, &[1, 2, 3, 4, 5]));
+    let store = open(directory.path(), ROOMY);
+    begin(&store, &file, 2);
+    let staging = store.stage(&file.content).unwrap();
+    for late in [1, 3] {
+        assert!(
+            matches!(file.pieces[late].push(&store, &staging), Err(StoreError::Damaged { .. })),
+            "{late}"
+        );
+    }
+    drop(staging);
+    assert_eq!(finish(&store, &file), 2);
+}
+
 #[test]
 fn damage_to_a_part_costs_what_lies_behind_it_and_never_the_store() {
     const RECORD: usize = CHUNK_RECORD_BYTES;
