@@ -130,7 +130,7 @@ impl BackToSource {
         }
     }
 
-    /// Every wanted piece has a holder now, so no peer is asked early: a holder that is asked reads all of the task from its disk.
+    /// Every wanted piece has a holder now, so the wait starts no attempt. A holder that is asked would read all of the task from its disk.
     pub fn found_holders(&mut self, task: TaskId) {
         self.cases.entry(task).and_modify(|case| case.has_holders = true);
     }
@@ -251,8 +251,12 @@ impl BackToSource {
     pub fn refusal(&self, task: TaskId, now: Moment) -> Option<OpenFailure> {
         let case = self.cases.get(&task)?;
         let did_not_help = case.delay > self.policy.first_pause_after_a_read() && now < case.not_before;
-        let unknown =
-            || OpenFailure::new(FailureCode::Unavailable, "a recent attempt to read the origin again failed");
+        let unknown = || {
+            OpenFailure::new(
+                FailureCode::Unavailable,
+                "a recent attempt to download missing data from the origin failed",
+            )
+        };
         let failure = || case.failure.as_ref().map_or_else(unknown, |(failure, _)| failure.clone());
         (case.has_changed(now) || did_not_help).then(failure)
     }
@@ -397,7 +401,7 @@ impl Case {
         if self.running.is_some() {
             return None;
         }
-        let waits = self.waits.filter(|_| self.is_waiting(now));
+        let waits = self.waits.filter(|_| self.is_waiting(now) && !self.has_holders);
         let waited = waits.map(|(since, _)| now.since(since));
         let has_waited = |least: Duration| waited.is_some_and(|waited| waited >= least);
         // What this peer's way to the origin gives may not be what another one's does: others are still asked.
@@ -424,7 +428,7 @@ impl Case {
     }
 
     fn has_been_unheld(&self, least: Duration, now: Moment) -> bool {
-        (!self.has_holders && now.since(self.unheld_since) >= least) || self.lied_at == Some(now)
+        now.since(self.unheld_since) >= least || self.lied_at == Some(now)
     }
 
     fn asked_another(&mut self, policy: Policy, now: Moment) {

@@ -47,6 +47,7 @@ mod preheat;
 mod readers;
 mod relay;
 mod retries;
+mod runs;
 mod seeds;
 mod shedding;
 mod spans;

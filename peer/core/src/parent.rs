@@ -99,7 +99,7 @@ impl Parent {
     /// One request is always allowed, however small the window.
     pub fn has_room(&self, lane: Lane, bytes: u64, window: Window) -> bool {
         let outstanding = self.outstanding_bytes[lane as usize];
-        let is_far = || !window.time.is_zero() && self.pace.way > window.time * 2;
+        let is_far = || !window.time.is_zero() && self.pace.way * 2 > window.time;
         let is_filled = || outstanding >= self.pace.delivers_in(self.pace.way.as_secs_f64() * FILL);
         outstanding == 0
             || (is_far() && !is_filled())

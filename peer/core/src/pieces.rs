@@ -8,9 +8,9 @@ use crate::by_parent::ByParent;
 use crate::crowd::Crowd;
 use crate::import::Zone;
 use crate::policy::{
-    BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS,
-    ORDINARY_FRAME_BYTES, READ_AHEAD_FIRST, READ_AHEAD_MOST, SEQUENTIAL_GAP,
+    BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES,
 };
+use crate::runs::SequentialRuns;
 use crate::spans::{SpanState, Unheld};
 use crate::streams::Streams;
 use crate::turn::Turn;
@@ -58,9 +58,9 @@ pub(crate) struct Pieces {
     bulk: Bulk,
     /// While there are any, those are asked for in their order, and no others.
     pub streams: Streams,
-    /// The last time that a piece was asked for.
-    pub asked_at: Moment,
-    /// The same for one that was dealt to this peer.
+    /// The planner's count of requests when a piece was last asked for. Times would tie within one round of planning.
+    pub last_request: u64,
+    /// The last time that a piece was asked for that was dealt to this peer.
     pub dealt_at: Option<Moment>,
     /// The number of nodes among the parents that the scheduler names.
     pub named_nodes: usize,
@@ -68,15 +68,7 @@ pub(crate) struct Pieces {
     cursors: ByParent<u32>,
     /// In which order pieces are fetched that nobody waits for.
     order: Walk,
-    reader: Sequence,
-}
-
-/// The last reader of a task.
-#[derive(Debug, Default)]
-struct Sequence {
-    /// The range in which the next read counts as sequential: from the end of the last one to a little past the read-ahead.
-    expected: Range<u32>,
-    ahead: u32,
+    runs: SequentialRuns,
 }
 
 /// A walk over all pieces in equal steps, which comes to each once. Peers that walk differently have something to trade; if all
@@ -147,14 +139,14 @@ impl Pieces {
             spans: None,
             bulk: Bulk::new(pieces.len() as u32),
             streams: Streams::default(),
-            asked_at: Moment::START,
+            last_request: 0,
             dealt_at: None,
             named_nodes: 0,
             cursors: ByParent::new(),
             order,
             pieces,
             // The first read of a task says nothing about the next.
-            reader: Sequence::default(),
+            runs: SequentialRuns::default(),
         }
     }
 
@@ -298,21 +290,17 @@ impl Pieces {
 
     /// Notes a read and returns the pieces that a sequential reader will want next.
     pub fn read_ahead(&mut self, read: Range<u32>) -> Range<u32> {
-        let sequential = self.reader.expected.contains(&read.start);
-        self.reader.ahead = match sequential {
-            true => (self.reader.ahead * 2).clamp(READ_AHEAD_FIRST, READ_AHEAD_MOST),
-            false => 0,
-        };
-        let mut ahead = read.end..read.end.saturating_add(self.reader.ahead).min(self.len());
+        let count = self.runs.take_next(read.start);
+        let mut ahead = read.end..read.end.saturating_add(count).min(self.len());
         if self.spans.is_some() {
-            let mut left = Some(u64::from(self.reader.ahead) * ORDINARY_FRAME_BYTES);
+            let mut left = Some(u64::from(count) * ORDINARY_FRAME_BYTES);
             let is_too_far = |piece: &u32| {
                 left = left.and_then(|left| left.checked_sub(self.weight(*piece)));
                 left.is_none()
             };
             ahead.end = ahead.clone().find(is_too_far).unwrap_or(ahead.end);
         }
-        self.reader.expected = read.end..ahead.end.saturating_add(SEQUENTIAL_GAP);
+        self.runs.put(ahead.clone(), count);
         ahead
     }
 

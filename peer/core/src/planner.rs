@@ -51,6 +51,8 @@ pub struct Planner {
     in_flight: HashMap<(TaskNumber, u32), InFlight>,
     /// Requested pieces, oldest first. An entry that does not match `in_flight` is stale and skipped.
     asked: VecDeque<((TaskNumber, u32), Moment)>,
+    /// The number of pieces that were requested so far.
+    requests: u64,
     last_urgent: Option<Moment>,
     last_preheat: Option<Moment>,
     hanging: BTreeSet<ParentId>,
@@ -79,6 +81,7 @@ impl Planner {
             parents: ByParent::new(),
             in_flight: HashMap::new(),
             asked: VecDeque::new(),
+            requests: 0,
             last_urgent: None,
             last_preheat: None,
             hanging: BTreeSet::new(),
@@ -350,7 +353,8 @@ impl Planner {
         let Some((key, state)) = self.tasks.by_id(task) else { return };
         state.replace(piece, PieceState::InFlight);
         state.streams.asked(piece);
-        state.asked_at = now;
+        self.requests += 1;
+        state.last_request = self.requests;
         self.in_flight.insert((task, piece), InFlight { lane, wanted: lane, parent, since: now });
         self.asked.push_back(((task, piece), now));
         let chosen = self.parents.get_mut(&parent).expect("chosen from this map");

@@ -414,6 +414,8 @@ pub(crate) const READ_AHEAD_MOST: u32 = 64;
 pub(crate) const ORDINARY_FRAME_BYTES: u64 = 32 << 10;
 /// A demand this little ahead of the last one still counts as sequential: the kernel skips what it has cached.
 pub(crate) const SEQUENTIAL_GAP: u32 = 8;
+/// Sequential readers of one task that have their own read-ahead, such as the threads of a model loader.
+pub(crate) const SEQUENTIAL_RUNS: usize = 8;
 
 /// However small its frame, a piece counts for this much: a background window is then at most the 4096 frames that a
 /// server queues per lane before it stops reading requests, demands among them.
@@ -442,7 +444,7 @@ pub(crate) const RATE_GAIN: f64 = 0.2;
 /// The least time over which a parent's pace is measured: what was decoded together arrives together.
 pub(crate) const PACE_TIME: Duration = Duration::from_millis(20);
 
-/// A parent that is far away (each piece takes longer than twice [`Limits::window_time`]) has this many times as much under way as it delivers while one piece comes: more than that, or it
+/// A parent that is far away (each piece takes longer than half of [`Limits::window_time`]) has this many times as much under way as it delivers while one piece comes: more than that, or it
 /// would never show how much its link holds.
 pub(crate) const FILL: f64 = 1.25;
 /// However long a piece takes.

@@ -57,7 +57,7 @@ impl Tasks {
         for (id, (_, state)) in self.states.iter_mut().filter(|(_, (_, state))| state.has_bulk()) {
             state.advance_streams();
             is_streamed |= !state.streams.is_empty();
-            turns.push((state.asked_at, *id));
+            turns.push((state.last_request, *id));
         }
         if is_streamed {
             turns.sort_unstable();

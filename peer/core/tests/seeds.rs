@@ -119,8 +119,8 @@ fn a_parent_that_is_named_no_more_serves_readers_and_what_nobody_else_has() {
     assert!(rig.asked().contains(&(ParentId(2), 5)));
 }
 
-/// One parent behind a link of 10 bytes per millisecond: the time until all has come, and the most bytes under way at once.
-fn over_a_link(way: Duration) -> (Duration, usize) {
+/// One parent behind a link that carries a piece in `per_piece`: the time until all has come, and the most bytes under way at once.
+fn over_a_link(way: Duration, per_piece: Duration) -> (Duration, usize) {
     let mut rig = Rig::new(0, 1);
     rig.planner.remove_parent(SEED);
     rig.planner.set_holding(TASK, ParentId(1), Bits::all(PIECES));
@@ -129,7 +129,7 @@ fn over_a_link(way: Duration) -> (Duration, usize) {
     for _ in 0..60_000 {
         for (parent, piece) in rig.asked() {
             assert_eq!(parent, ParentId(1));
-            free = free.max(rig.now + way) + Duration::from_millis(10);
+            free = free.max(rig.now + way) + per_piece;
             under_way.push_back((free, piece));
         }
         most = most.max(under_way.len());
@@ -149,8 +149,16 @@ fn over_a_link(way: Duration) -> (Duration, usize) {
 fn a_long_way_is_kept_full_and_a_slow_one_is_not_overfilled() {
     let least = Duration::from_millis(10 * u64::from(PIECES));
     for (way, holds) in [(1, 10), (40, 400), (200, 2000)] {
-        let (took, most) = over_a_link(Duration::from_millis(way));
+        let (took, most) = over_a_link(Duration::from_millis(way), Duration::from_millis(10));
         assert!(took < least * 3 / 2, "{way} ms: {took:?}");
         assert!(most <= holds * 5 / 4 + 300, "{way} ms: {most} bytes");
     }
+}
+
+/// A piece of a large file fills the window alone, and takes a few milliseconds to arrive and be written.
+#[test]
+fn large_pieces_overlap_on_a_fast_link() {
+    let per_piece = Duration::from_millis(2);
+    let (took, _) = over_a_link(Duration::from_millis(5), per_piece);
+    assert!(took < per_piece * PIECES * 2, "{took:?}");
 }

@@ -20,16 +20,19 @@ fn the_leases_holder_is_asked_after_a_second_and_less_and_less_often() {
 /// A holder that is asked reads all of the task from its disk again.
 #[test]
 fn no_peer_is_asked_to_read_once_a_holder_has_appeared() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 has 0 to 0
-        0 ms me has the table
-        0 ms me reads 3
-        400 ms seed-0 has 0 to 16
-        by 500 ms serves 3
-        until 10000 ms never asks seed-0 to read",
-    );
+    for (lease, ms) in [("", 400), ("", 900), (" lease me", 900)] {
+        play(&format!(
+            "node
+            0 ms scheduler names seed-0{lease}
+            0 ms seed-0 has 0 to 0
+            0 ms me has the table
+            0 ms me reads 3
+            {ms} ms seed-0 has 0 to 16
+            by 1000 ms serves 3
+            until 10000 ms never asks seed-0 to read
+            at most 0 times reads the origin"
+        ));
+    }
 }
 
 #[test]

@@ -193,11 +193,11 @@ fn downloads_and_a_preheat_take_turns_at_their_seed() {
         rig.now += Duration::from_millis(15);
         for action in rig.feed(std::mem::take(&mut under_way)) {
             let Action::Get(request) = action else { continue };
-            let piece = request.pieces[0];
-            under_way.push(arrived(request.task, piece));
-            asked.push((request.task, piece));
+            under_way.extend(request.pieces.iter().map(|piece| arrived(request.task, *piece)));
+            asked.extend(request.pieces.iter().map(|piece| (request.task, *piece)));
         }
     }
+    asked.truncate(9);
     let of =
         |number| Vec::from_iter(asked.iter().filter(|(of, _)| *of == task(number)).map(|(_, piece)| *piece));
     assert_eq!((of(0), of(1).len(), of(2)), (vec![0, 1, 2], 3, vec![0, 1, 2]));
