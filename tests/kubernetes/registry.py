@@ -1,6 +1,7 @@
 """The registry's helpers for cluster.sh.
 
-`tokens ADDRESS` runs the token service. `image LAYOUT ENTRYPOINT DIR...` writes an OCI layout with one layer per directory.
+`tokens ADDRESS` runs the token service. `image LAYOUT ENTRYPOINT DIR...` writes an OCI layout with one layer per directory,
+for amd64 or the platform in ARCHITECTURE.
 """
 
 import base64
@@ -8,6 +9,7 @@ import gzip
 import hashlib
 import http.server
 import json
+import os
 import ssl
 import subprocess
 import sys
@@ -82,7 +84,7 @@ def image(layout, entrypoint, *directories):
 
     tars = [subprocess.check_output(["tar", "-c", "--sort=name", "--mtime=@0", "-C", each, "."]) for each in directories]
     config = {
-        "architecture": "amd64",
+        "architecture": os.environ.get("ARCHITECTURE", "amd64"),
         "os": "linux",
         "config": {"Env": ["PATH=/usr/local/bin:/bin"], "Entrypoint": json.loads(entrypoint)},
         "rootfs": {"type": "layers", "diff_ids": ["sha256:" + hashlib.sha256(tar).hexdigest() for tar in tars]},

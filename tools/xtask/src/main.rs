@@ -59,7 +59,7 @@ cargo xtask COMMAND
       --order DAEMON,...     upgrade these first: manager, scheduler, seed, node1-peer, node1-snapshotter, node2-peer, node2-snapshotter
       --old-programs DIR     use the programs in DIR instead of building the last release
   judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
-  nightly                    what is too long for test: audit, test --full, demo, judges, matrix, upgrade-test, chaos and fuzzing (root)
+  nightly                    what is too long for test: audit, test --full, demo, judges, matrix, upgrade-test, dist-test, chaos and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [OPTIONS]             build the release artifacts and their checksums (npm, micromamba)
@@ -69,6 +69,8 @@ cargo xtask COMMAND
       --extra-ca FILE        make the image also trust the certificates in this PEM file
       --quick                for tests: do not compress, and accept programs that need a new glibc
       --output DIR           default target/dist
+  dist-test ARCH             build the release for amd64 or arm64, and run it on glibc 2.28 and in an emulated guest with cgroup v2 (root, npm, micromamba)
+      --programs DIR         test the programs in DIR instead of building them
   tidy                       check what holds the house: crate directions, sizes, circles, promises, documents
   setup                      install what the demo and the tests need (root), and nothing else
 ";
@@ -99,6 +101,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "audit" => deny::audit().map(|()| ExitCode::SUCCESS),
         "console" => console::build().map(|()| ExitCode::SUCCESS),
         "dist" => dist::run(rest).map(|()| ExitCode::SUCCESS),
+        "dist-test" => dist::trial::run(rest).map(|()| ExitCode::SUCCESS),
         "tidy" => tidy::run(),
         "setup" => packages::ensure(packages::BUILD)
             .and_then(|()| setup::for_tests(true))

@@ -7,13 +7,15 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/development.md has them.
-const STEPS: [&str; 10] = [
+const STEPS: [&str; 12] = [
     "audit",
     "test --full --strict",
     "demo",
     "judges",
     "matrix",
     "upgrade-test",
+    "dist-test amd64",
+    "dist-test arm64",
     "chaos --times 20",
     "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
     "chaos --times 3 --fault clock",

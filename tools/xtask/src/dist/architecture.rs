@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
 use super::files;
 use crate::{packages, run, setup};
@@ -14,6 +14,8 @@ const PROFILE: &str = "shipped";
 const GCC: &str = "14.3.0";
 /// The glibc that programs are linked with. It is the newest one of conda-forge that Ubuntu 20.04 can run.
 const SYSROOT: &str = "2.28";
+/// The Rust for a cross build on a machine where rustup cannot add a target. It is older than the workspace's `rust-version`.
+const FALLBACK_RUST: &str = "1.94.0";
 /// gcc's own specs. conda-forge's default ones add the toolchain's directory to the library search path of every program.
 const PLAIN_SPECS: &str = "builtin.specs";
 
@@ -86,31 +88,23 @@ impl Architecture {
         Ok(format!("/usr/{}-linux-gnu/lib", self.machine()).into())
     }
 
-    /// Fails unless Rust has the standard library for this architecture.
-    pub fn check_rust_target(self) -> Result<()> {
-        let target = self.rust_target();
-        let directory =
-            files::output(Command::new("rustc").args(["--print", "target-libdir", "--target", &target]))?;
-        ensure!(
-            Path::new(directory.trim()).exists(),
-            "Rust has no standard library for {}; run: rustup target add {target}",
-            self.name()
-        );
-        Ok(())
-    }
-
     /// Builds what `selection` names, and returns the directory of the programs.
     pub fn build(self, selection: &[&str]) -> Result<PathBuf> {
-        let platform = if self == Self::Amd64 { "linux-64" } else { "linux-aarch64" };
-        let toolchain = [format!("gcc_impl_{platform}={GCC}"), format!("sysroot_{platform}={SYSROOT}")];
-        let bin = setup::conda_environment("toolchains", &toolchain)?.join("bin");
+        run::to_end(self.cargo("build")?.args(["--profile", PROFILE, "--bins"]).args(selection))?;
+        Ok(run::target_dir().join(self.rust_target()).join(PROFILE))
+    }
+
+    /// Returns a cargo command that compiles and links for this architecture. Installs the toolchain if necessary.
+    pub fn cargo(self, subcommand: &str) -> Result<Command> {
+        let bin = self.toolchain()?.join("bin");
         let tool = |name| bin.join(format!("{}-conda-linux-gnu-{name}", self.machine()));
         let target = self.rust_target();
         let suffix = target.replace('-', "_");
         let mut cargo = run::cargo();
-        cargo
-            .args(["build", "--profile", PROFILE, "--locked", "--bins", "--target", &target])
-            .args(selection);
+        cargo.args([subcommand, "--locked", "--target", &target]);
+        if let Some(rustc) = self.fallback_rustc()? {
+            cargo.env("RUSTC", rustc).env_remove("RUSTC_WORKSPACE_WRAPPER").arg("--ignore-rust-version");
+        }
         cargo.env(format!("CC_{suffix}"), tool("gcc")).env(format!("AR_{suffix}"), tool("ar"));
         cargo.env(format!("CARGO_TARGET_{}_LINKER", suffix.to_uppercase()), tool("gcc"));
         if let Some(flag) = self.link_flag(&tool("gcc"))? {
@@ -118,8 +112,40 @@ impl Architecture {
             let given = std::env::var("RUSTFLAGS").unwrap_or_default();
             cargo.env("RUSTFLAGS", format!("{given} -Clink-arg={flag}").trim());
         }
-        run::to_end(&mut cargo)?;
-        Ok(run::target_dir().join(target).join(PROFILE))
+        Ok(cargo)
+    }
+
+    /// Returns the words that go before a program to run it with the toolchain's glibc, under emulation if necessary.
+    pub fn launcher(self) -> Result<Vec<String>> {
+        let (toolchain, triple) = (self.toolchain()?, format!("{}-conda-linux-gnu", self.machine()));
+        let glibc = toolchain.join(&triple).join("sysroot/lib64");
+        let libgcc = toolchain.join("lib/gcc").join(triple).join(GCC);
+        let emulator = (self != Self::of_host()?).then(|| format!("qemu-{}", self.machine()));
+        let loader = format!("{}/ld-{SYSROOT}.so", glibc.display());
+        let libraries = format!("{}:{}", glibc.display(), libgcc.display());
+        Ok(emulator.into_iter().chain([loader, "--library-path".to_owned(), libraries]).collect())
+    }
+
+    fn toolchain(self) -> Result<PathBuf> {
+        let platform = if self == Self::Amd64 { "linux-64" } else { "linux-aarch64" };
+        let packages = [format!("gcc_impl_{platform}={GCC}"), format!("sysroot_{platform}={SYSROOT}")];
+        setup::conda_environment("toolchains", &packages)
+    }
+
+    /// Installs conda-forge's compiler if the machine's Rust has no standard library for this architecture.
+    fn fallback_rustc(self) -> Result<Option<PathBuf>> {
+        let target = self.rust_target();
+        let libraries =
+            files::output(Command::new("rustc").args(["--print", "target-libdir", "--target", &target]))?;
+        if Path::new(libraries.trim()).exists() {
+            return Ok(None);
+        }
+        eprintln!(
+            "Rust has no standard library for {}, so this build uses conda-forge's Rust {FALLBACK_RUST}. To use your own, run: rustup target add {target}",
+            self.name()
+        );
+        let packages = [format!("rust={FALLBACK_RUST}"), format!("rust-std-{target}={FALLBACK_RUST}")];
+        Ok(Some(setup::conda_environment("toolchains", &packages)?.join("bin/rustc")))
     }
 
     /// The flag, if any, with which `gcc` adds no library search path. A trial link finds a fault before the long build does.

@@ -1,7 +1,7 @@
 //! `cargo xtask dist`: builds the programs and packs them for release.
 //!
 //! [`Options`] is the command line. [`Architecture`] builds the programs with an old glibc, and [`Programs`] strips and checks them.
-//! The modules `tarball`, `linux` (.deb and .rpm) and `image` each write one kind of artifact.
+//! The modules `tarball`, `linux` (.deb and .rpm) and `image` each write one kind of artifact, and `trial` runs the result.
 
 mod architecture;
 mod files;
@@ -10,6 +10,7 @@ mod linux;
 mod options;
 mod programs;
 mod tarball;
+pub mod trial;
 
 use std::fs;
 use std::path::Path;
@@ -68,7 +69,6 @@ fn programs(options: &Options, work: &Path) -> Result<Vec<Programs>> {
     if let Some(built) = options.programs() {
         return Ok(vec![strip(built)?]);
     }
-    options.architectures().iter().try_for_each(|architecture| architecture.check_rust_target())?;
     run::step("build the console", console::build)?;
     let packages: Vec<&str> = sbom::PROGRAMS.iter().flat_map(|(package, _)| ["-p", package]).collect();
     let build = |architecture: &Architecture| {

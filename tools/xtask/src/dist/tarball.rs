@@ -5,13 +5,14 @@ use std::path::Path;
 
 use anyhow::Result;
 
+use super::architecture::Architecture;
 use super::files::{self, VERSION};
 use super::options::Options;
 use super::programs::Programs;
 use crate::run;
 
 pub fn write(programs: &Programs, options: &Options, made: &Path) -> Result<()> {
-    let (staging, name) = (programs.staging("tarball")?, name(programs));
+    let (staging, name) = (programs.staging("tarball")?, name(programs.architecture()));
     let top = staging.join(&name);
     programs.install(&top.join("bin"))?;
     for unit in fs::read_dir(run::workspace().join("deploy/systemd"))? {
@@ -24,13 +25,15 @@ pub fn write(programs: &Programs, options: &Options, made: &Path) -> Result<()> 
 }
 
 pub fn write_symbols(programs: &Programs, options: &Options, made: &Path) -> Result<()> {
-    let (staging, name) = (programs.staging("symbols-tarball")?, format!("{}-symbols", name(programs)));
+    let (staging, name) =
+        (programs.staging("symbols-tarball")?, format!("{}-symbols", name(programs.architecture())));
     fs::rename(programs.symbols(), staging.join(&name))?;
     archive(&staging, &name, options, made)
 }
 
-fn name(programs: &Programs) -> String {
-    format!("d7y-{VERSION}-linux-{}", programs.architecture().machine())
+/// The name of the tarball's top directory, and of its file without the extension.
+pub fn name(architecture: Architecture) -> String {
+    format!("d7y-{VERSION}-linux-{}", architecture.machine())
 }
 
 fn archive(staging: &Path, name: &str, options: &Options, made: &Path) -> Result<()> {

@@ -1,0 +1,100 @@
+#!/bin/bash
+# Runs at each boot of run.sh's guest. The first boot sets up d7y and starts containers lazily. The second has no registry.
+set -Eeuo pipefail
+REGISTRY=localhost:5000
+trap 'echo "FAILED at node.sh:$LINENO (from ${BASH_LINENO[*]}): $BASH_COMMAND"' ERR
+trap '[ $? = 0 ] || journalctl --no-pager -b -n 60 -u "d7y*"' EXIT
+
+step() { printf '%4d s  %s\n' "$SECONDS" "$*"; }
+
+is() { test "$@" || { echo "expected: $*" >&2 && return 1; }; }
+
+# Repeats a command until it succeeds. run.sh has the deadline.
+await() { until "$@" &>/dev/null; do sleep 1; done; }
+
+# pull NAME: calls the CRI's PullImage, as the kubelet does. Debian has no crictl, and this ctr does not pull lazily.
+pull() {
+    local name=$REGISTRY/$1:1 length
+    length=$(printf '\\x00\\x00\\x00\\x00\\x%02x\\x0a\\x%02x\\x0a\\x%02x' $((${#name} + 4)) $((${#name} + 2)) ${#name})
+    printf '%b%s' "$length" "$name" | curl -sS --http2-prior-knowledge --unix-socket /run/d7y/images.sock -H 'content-type: application/grpc' \
+        -H 'te: trailers' --data-binary @- -D /run/reply -o /dev/null http://localhost/runtime.v1.ImageService/PullImage
+    grep -q '^grpc-status: 0' /run/reply || { cat /run/reply && return 1; }
+}
+
+# reads NAME: a container of the image is on d7y's layers and in a systemd scope, and reads the right bytes.
+reads() {
+    ctr -n k8s.io run --rm --snapshotter d7y --runc-systemd-cgroup --cgroup "system.slice:app:$1" "$REGISTRY/app:1" "$1" /bin/busybox sh -ec "
+        busybox grep -q ' / overlay .*lowerdir=/run/d7y/' /proc/mounts
+        busybox grep -qx '0::/system.slice/app-$1.scope' /proc/self/cgroup
+        busybox sha256sum -s -c /sums" </dev/null
+}
+
+erofs_mounts() { grep -c ' /run/d7y/.* erofs ' /proc/mounts || true; }
+
+# threads UNIT NAME: counts the unit's threads whose name begins so.
+threads() { cat "/proc/$(systemctl show -P MainPID "$1")"/task/*/comm 2>/dev/null | grep -c "^$2"; }
+
+first_boot() {
+    local image unit
+    step "Start a registry and containerd with the systemd cgroup driver"
+    printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /var/lib/registry}}\nhttp: {addr: "127.0.0.1:5000"}\n' >/run/registry.yaml
+    systemd-run --quiet --unit registry docker-registry serve /run/registry.yaml
+    await curl -sf $REGISTRY/v2/
+    for image in pause app; do skopeo copy -q --insecure-policy --dest-tls-verify=false oci:/input/images/$image docker://$REGISTRY/$image:1; done
+    cat >/etc/containerd/config.toml <<END
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+  sandbox_image = "$REGISTRY/pause:1"
+  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+    runtime_type = "io.containerd.runc.v2"
+    options = {SystemdCgroup = true}
+END
+    systemctl enable --quiet --now containerd
+
+    step "d7y setup"
+    /input/programs/d7y setup
+
+    step "A container starts lazily on EROFS"
+    pull pause
+    pull app
+    reads first
+    is "$(erofs_mounts)" -ge 2
+
+    step "The snapshotter takes its number of threads from cpu.max"
+    is "$(threads d7y-snapshotter d7y-fuse-)" = 3
+    for unit in d7y-peer d7y-snapshotter; do
+        systemctl set-property $unit CPUQuota=200%
+        systemctl restart $unit
+        is "$(cat /sys/fs/cgroup/system.slice/$unit.service/cpu.max)" = '200000 100000'
+    done
+    is "$(threads d7y-snapshotter d7y-fuse-)" = 2
+    await ctr -n k8s.io snapshots --snapshotter d7y ls
+    echo 3 >/proc/sys/vm/drop_caches
+    reads restarted
+
+    step "d7y doctor starts a trial sandbox"
+    d7y doctor >/run/doctor || { cat /run/doctor && false; }
+    grep 'a trial pod sandbox started' /run/doctor || { cat /run/doctor && false; }
+
+    step "Choose the FUSE driver, and reboot"
+    echo 'driver: fuse' >/etc/d7y/snapshotter.yaml
+    touch /rebooted
+    sync
+    echo b >/proc/sysrq-trigger
+}
+
+second_boot() {
+    step "A container starts on FUSE while the registry is down"
+    systemctl start containerd
+    reads rebooted
+    is "$(erofs_mounts)" = 0
+    echo "The scenario has passed."
+}
+
+step "Linux $(uname -rm), pages of $(getconf PAGESIZE) bytes, $(containerd --version)"
+is "$(stat -fc %T /sys/fs/cgroup)" = cgroup2fs
+ip link add lan type bridge
+ip addr add 192.0.2.11/24 dev lan
+ip link set lan up
+ip route add default dev lan
+if [ -e /rebooted ]; then second_boot; else first_boot; fi
