@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::Options;
 use super::recorder::{Recorder, Step};
@@ -77,7 +77,16 @@ pub fn round(
     round_trip.map_or(Ok(()), |delay| clients.try_for_each(|host| add_round_trip(host, delay)))?;
     let (nginx, source, output) = (nginx(lab, &web)?, web.dir.join("source"), lab.dir().join("output"));
     let site = Site { lab, cluster, nodes, web, nginx, dragonfly, source, output, bytes: options.mib << 20 };
-    options.ways.iter().try_for_each(|way| site.measure(*way, recorder))
+    options.ways.iter().try_for_each(|way| {
+        let before = site.cluster.seed.host.received_bytes()?;
+        site.measure(*way, recorder)?;
+        let received = site.cluster.seed.host.received_bytes()? - before;
+        ensure!(
+            received >= site.bytes / 2,
+            "{way:?} bypassed the cluster: the seed received {received} bytes"
+        );
+        Ok(())
+    })
 }
 
 impl Site<'_> {
@@ -118,7 +127,7 @@ impl Site<'_> {
                 run(self.d7y(first, &["mount", &url])?.arg(&directory))?;
                 let mut copy = command("dd", ["bs=1M", "status=none"]);
                 copy.args(
-                    [("if", &directory.join("Mount")), ("of", &self.output)]
+                    [("if", &directory.join("Mount.bin")), ("of", &self.output)]
                         .map(|(name, path)| format!("{name}={}", path.display())),
                 );
                 time("d7y mount", &mut copy).and(run(&mut command("umount", [&directory])))
@@ -138,7 +147,8 @@ impl Site<'_> {
 
     /// Writes a new file, because peers would reuse the pieces of an earlier one. Returns its path at the web server.
     fn publish(&self, way: Way) -> Result<String> {
-        let path = format!("files/{way:?}");
+        // The proxy's default rule selects files by their extension.
+        let path = format!("files/{way:?}.bin");
         let published = self.web.dir.join(&path);
         make_dir(published.parent().unwrap_or(Path::new(".")))?;
         let mut file = File::create(&published)?;
