@@ -50,7 +50,7 @@ async fn what_containerd_cannot_unpack_either_is_refused_until_it_can() {
     let table = [
         (None, Code::Unavailable, "the registry does not answer"),
         (Some(other), Code::FailedPrecondition, "unexpected commit digest"),
-        (Some(cut), Code::Unavailable, "1000 of its"),
+        (Some(cut), Code::Unavailable, "1000 of the layer's"),
     ];
     for (blob, code, says) in table {
         *setting.peer.blobs.lock() = blob.into_iter().map(|blob| (layer, blob)).collect();
