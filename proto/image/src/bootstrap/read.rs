@@ -67,7 +67,9 @@ pub fn layer_tree(index: &LayerIndex) -> Result<Tree, ReadError> {
         }
     }
     for nid in &index.implied {
-        let at = directories.get(nid).ok_or(ReadError::Index("an implied directory is not a directory"))?;
+        let at = directories
+            .get(nid)
+            .ok_or(ReadError::Index("an inode that is listed as a parent directory has another type"))?;
         if let NodeKind::Directory { implied, .. } = &mut tree.nodes[*at].kind {
             *implied = true;
         }
@@ -120,9 +122,9 @@ impl<'i> Reader<'i> {
     fn read_node(&mut self, nid: u64) -> Result<NodeId, ReadError> {
         let refuse = |what| ReadError::Inode { nid, what };
         let at = usize::try_from(nid).ok().and_then(|nid| nid.checked_mul(NID_BYTES));
-        let at = at.filter(|at| *at >= BLOCK).ok_or(refuse("it lies outside the image"))?;
+        let at = at.filter(|at| *at >= BLOCK).ok_or(refuse("it is outside the EROFS image"))?;
         let raw = self.image.get(at..).and_then(|rest| rest.get(..INODE_BYTES));
-        let raw = Fields(raw.ok_or(refuse("it lies outside the image"))?);
+        let raw = Fields(raw.ok_or(refuse("it is outside the EROFS image"))?);
         let (format, mode) = (raw.u16(0), raw.u16(4));
         if format & INODE_EXTENDED == 0 || format >> 4 != 0 {
             return Err(refuse("it is not an extended inode"));

@@ -81,7 +81,7 @@ impl<'a> Blob<'a> {
         let (record, stored, decoded) = (self.record, self.record.u64(120), self.record.u64(128));
         *budget = budget
             .checked_sub(stored.max(decoded))
-            .ok_or(BuildError::Metadata("the tables of its blobs are larger than 256 MiB"))?;
+            .ok_or(BuildError::Metadata("its blobs' chunk tables exceed the limit of 256 MiB"))?;
         let blob = if self.has(SEPARATE) { Sha256Digest(record.array(168)) } else { self.digest };
         let bytes = read_metadata(read, blob, ByteRange::new(record.u64(112), stored + HEADER_BYTES))?;
         let (stored, header) = bytes.split_at(stored as usize);

@@ -42,7 +42,7 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let number = || unsigned(value).ok_or("a number of a sparse map is malformed");
+        let number = || unsigned(value).ok_or("a sparse file's list of data regions has a malformed number");
         match name {
             b"name" => self.name = Some(value.to_vec()).filter(|name| !name.is_empty()),
             b"size" | b"realsize" => self.size = Some(number()?),
@@ -55,7 +55,7 @@ impl Records {
                 let numbers = value.split(|byte| *byte == b',').map(unsigned).collect::<Option<_>>();
                 self.numbers = match value {
                     [] => Vec::new(),
-                    _ => numbers.ok_or("a number of a sparse map is malformed")?,
+                    _ => numbers.ok_or("a sparse file's list of data regions has a malformed number")?,
                 };
                 self.has_map = true;
             }
@@ -117,7 +117,7 @@ impl TextMap {
 
     pub(super) fn is_complete(&self) -> Result<bool, &'static str> {
         if self.malformed {
-            return Err("a number of a sparse map is malformed");
+            return Err("a sparse file's list of data regions has a malformed number");
         }
         if self.bytes > MAX_EXTENSION_BYTES {
             return Err("a sparse map of more than 1 MiB");

@@ -71,7 +71,7 @@ fn decoded(archive: &Path) -> Result<Box<dyn Read>> {
 fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Result<()> {
     let held = enter(top, path.parent().context("the file's path has no parent directory")?)?;
     let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
-    let path = directory.join(path.file_name().context("the file's path has no name")?);
+    let path = directory.join(path.file_name().context("the path in the layer has no file name")?);
     let mode = Permissions::from_mode(entry.header().mode()? & 0o777);
     let mut draft = tempfile::Builder::new().prefix(".d7y-get-").permissions(mode).tempfile_in(directory)?;
     ensure!(io::copy(entry, &mut draft)? == entry.size(), "the layer ends in the middle of this file");
