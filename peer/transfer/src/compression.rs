@@ -25,9 +25,11 @@ const SAMPLE_TIME: Duration = Duration::from_millis(20);
 const SLOW_BYTES_PER_SECOND: f64 = 20e6;
 /// The weight of a new sample in the rate of the current choice.
 const GAIN: f64 = 0.25;
-/// After a trial of raw chunks has lost, this many times as many samples pass before the next one, up to the second number.
-const BACKOFF: u32 = 8;
-const MAX_PAUSE_SAMPLES: u32 = 512;
+/// Raw chunks must be this many times as fast: a short sample profits from buffers and bursts, and others need the link too.
+const RAW_MARGIN: f64 = 1.25;
+/// The samples between two trials of the other coding. The pause doubles with each lost trial. The longest is about 1.3 s of transfer.
+const FIRST_PAUSE_SAMPLES: u32 = 16;
+const MAX_PAUSE_SAMPLES: u32 = 64;
 
 /// Compresses `data` into `out`. Returns the length, or `None` if the result would not be shorter.
 pub(crate) fn compress(data: &[u8], out: &mut [u8]) -> Option<usize> {
@@ -71,26 +73,21 @@ pub(crate) fn decode(header: Header, payload: Bytes) -> Result<(Header, Bytes), 
 /// Decides for one connection whether to ask for compressed chunks.
 ///
 /// It measures content per second while requests are open, so the link, both processors and any rate limit all count. It begins with
-/// compression, tries raw chunks if the wire is fast, and keeps whichever delivers more.
+/// compression, tries the other coding now and then, and keeps whichever delivers more. Trials never end, because one sample can be
+/// slow for a passing reason, such as a busy processor.
 #[derive(Debug)]
 pub(crate) struct Chooser {
-    mode: Mode,
+    /// `Coding::Zstd`, or `Coding::Stored` for raw chunks.
+    chosen: Coding,
+    /// Content bytes per second with the chosen coding; `None` before the first sample.
+    rate: Option<f64>,
+    /// The samples until the next trial; `None` during a trial.
+    pause: Option<u32>,
+    /// The pause that follows the next lost trial.
+    next_pause: u32,
     sample: Sample,
     /// The time of the last answer, or of the first request after the connection was idle.
     busy_since: Instant,
-    /// Content bytes per second with compression; `None` before the first sample.
-    compressed_rate: Option<f64>,
-    /// The pause that follows the next lost trial, in samples.
-    next_pause: u32,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Mode {
-    /// With the number of samples until raw chunks may be tried.
-    Compressed(u32),
-    Trial,
-    /// With the content bytes per second.
-    Raw(f64),
 }
 
 #[derive(Debug, Default)]
@@ -102,13 +99,23 @@ struct Sample {
 
 impl Chooser {
     pub fn new(now: Instant) -> Self {
-        let (mode, sample) = (Mode::Compressed(0), Sample::default());
-        Self { mode, sample, busy_since: now, compressed_rate: None, next_pause: BACKOFF }
+        Self {
+            chosen: Coding::Zstd,
+            rate: None,
+            pause: Some(0),
+            next_pause: FIRST_PAUSE_SAMPLES,
+            sample: Sample::default(),
+            busy_since: now,
+        }
     }
 
     /// The coding to put in a request.
     pub fn wanted(&self) -> Coding {
-        if matches!(self.mode, Mode::Compressed(_)) { Coding::Zstd } else { Coding::Stored }
+        match (self.pause, self.chosen) {
+            (Some(_), chosen) => chosen,
+            (None, Coding::Zstd) => Coding::Stored,
+            (None, _) => Coding::Zstd,
+        }
     }
 
     /// Notes a request on a connection that had none open.
@@ -133,40 +140,31 @@ impl Chooser {
         self.sample.time += took;
         if self.sample.content_bytes >= SAMPLE_BYTES && self.sample.time >= SAMPLE_TIME {
             let sample = std::mem::take(&mut self.sample);
-            self.mode = self.after(&sample);
+            self.sampled(&sample);
         }
     }
 
-    fn after(&mut self, sample: &Sample) -> Mode {
+    fn sampled(&mut self, sample: &Sample) {
         let per_second = |bytes: u64| bytes as f64 / sample.time.as_secs_f64();
         let rate = per_second(sample.content_bytes);
-        let average = |old: f64| old + GAIN * (rate - old);
-        let is_better = |raw: f64| self.compressed_rate.is_none_or(|compressed| raw > compressed);
-        match self.mode {
-            Mode::Compressed(pause) => {
-                self.compressed_rate = Some(self.compressed_rate.map_or(rate, average));
-                match pause == 0 && per_second(sample.wire_bytes) >= SLOW_BYTES_PER_SECOND {
-                    true => Mode::Trial,
-                    false => Mode::Compressed(pause.saturating_sub(1)),
-                }
-            }
-            Mode::Trial if is_better(rate) => {
-                self.next_pause = BACKOFF;
-                Mode::Raw(rate)
-            }
-            Mode::Trial => {
-                let pause = self.next_pause;
-                self.next_pause = (pause * BACKOFF).min(MAX_PAUSE_SAMPLES);
-                Mode::Compressed(pause)
-            }
-            Mode::Raw(old) if is_better(average(old)) && rate >= SLOW_BYTES_PER_SECOND => {
-                Mode::Raw(average(old))
-            }
-            Mode::Raw(_) => {
-                self.compressed_rate = None;
-                Mode::Compressed(0)
-            }
+        let Some(pause) = self.pause else { return self.end_trial(rate) };
+        let is_slow = per_second(sample.wire_bytes) < SLOW_BYTES_PER_SECOND;
+        self.rate = Some(self.rate.map_or(rate, |old| old + GAIN * (rate - old)));
+        let is_trial_due =
+            if self.chosen == Coding::Zstd { pause == 0 && !is_slow } else { pause == 0 || is_slow };
+        self.pause = (!is_trial_due).then(|| pause.saturating_sub(1));
+    }
+
+    fn end_trial(&mut self, tried: f64) {
+        let known = self.rate.unwrap_or_default();
+        let (raw, compressed) = if self.chosen == Coding::Zstd { (tried, known) } else { (known, tried) };
+        let is_raw_better = raw >= SLOW_BYTES_PER_SECOND && raw > compressed * RAW_MARGIN;
+        let better = if is_raw_better { Coding::Stored } else { Coding::Zstd };
+        if better != self.chosen {
+            (self.chosen, self.rate, self.next_pause) = (better, Some(tried), FIRST_PAUSE_SAMPLES);
         }
+        self.pause = Some(self.next_pause);
+        self.next_pause = (2 * self.next_pause).min(MAX_PAUSE_SAMPLES);
     }
 }
 
@@ -178,15 +176,20 @@ mod tests {
 
     /// The share of 1 GiB that travels raw after each change of the link's rate. Rates are in MB/s, and chunks shrink to a third.
     fn raw_shares(codec: f64, links: &[f64]) -> Vec<f64> {
+        raw_shares_with(|_| codec, links)
+    }
+
+    /// The same with a codec whose rate depends on the chunk's number.
+    fn raw_shares_with(codec: impl Fn(u32) -> f64, links: &[f64]) -> Vec<f64> {
         let mut now = Instant::now();
         let mut chooser = Chooser::new(now);
         let mut share = |link: &f64| {
             let mut raw = 0;
-            for _ in 0..8192 {
+            for chunk in 0..8192 {
                 let is_raw = chooser.wanted() != Coding::Zstd;
                 let (coding, wire_bytes, rate) = match is_raw {
                     true => (Coding::Raw, CHUNK_BYTES, *link),
-                    false => (Coding::Zstd, CHUNK_BYTES / 3, codec.min(3.0 * link)),
+                    false => (Coding::Zstd, CHUNK_BYTES / 3, codec(chunk).min(3.0 * link)),
                 };
                 now += Duration::from_secs_f64(f64::from(CHUNK_BYTES) / rate / 1e6);
                 chooser.arrived(coding, wire_bytes, CHUNK_BYTES, now);
@@ -206,16 +209,20 @@ mod tests {
             ("2 Gbit/s and a slow processor", 100.0, &[250.0], 0.98..=1.0),
             ("10 Gbit/s", 350.0, &[1250.0], 0.98..=1.0),
             ("a fast link that becomes slow", 350.0, &[1250.0, 62.5], 0.0..=0.02),
-            (
-                "a slow link that becomes fast",
-                350.0,
-                &[62.5, 1250.0, 1250.0, 1250.0, 1250.0, 1250.0],
-                1.0..=1.0,
-            ),
+            ("a slow link that becomes fast", 350.0, &[62.5, 1250.0, 1250.0], 0.98..=1.0),
         ];
         for (link, codec, rates, expected) in table {
             let shares = raw_shares(codec, rates);
             assert!(expected.contains(shares.last().unwrap()), "{link}: {shares:?}");
+        }
+    }
+
+    #[test]
+    fn compression_returns_after_it_was_slow_for_a_moment() {
+        for slow_chunks in [20, 200, 400] {
+            let codec = |chunk| if chunk < slow_chunks { 70.0 } else { 350.0 };
+            let shares = raw_shares_with(codec, &[125.0]);
+            assert!(shares[0] < 0.25, "{slow_chunks}: {shares:?}");
         }
     }
 
