@@ -1,15 +1,14 @@
-//! The sending half of a server connection: a queue for each lane, one socket.
+//! The answers of a server connection: a queue for each lane, from which batches are read for the socket.
 
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_identity::{Party, Quota, Quotas, Share};
 use d7y_types::Lane;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinHandle;
 
 use crate::cancelled::Cancelled;
 use crate::codec::{Coding, HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
@@ -17,14 +16,12 @@ use crate::compression::{MAX_DECODED_BYTES, compress};
 use crate::credit::{Credit, cost};
 use crate::provider::{Provider, Region, UnderWay};
 use crate::serving::Serving;
-use crate::throttle::Throttle;
-use crate::wire::Writer;
-use crate::zero_copy::{self, DirectSocket};
+use crate::zero_copy;
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
 const QUEUE_FRAMES: usize = 4096;
 /// Bytes in memory that a connection may have queued: haves, bits, parts of an index. A client that reads nothing
-/// costs this much and one batch.
+/// costs this much and a few batches.
 const QUEUE_BYTES: usize = 1 << 20;
 /// Frames are read from disk in batches of about this size, between which a higher lane may overtake.
 const BATCH_BYTES: usize = 256 << 10;
@@ -97,10 +94,20 @@ pub(crate) struct Lanes {
 
 pub(crate) struct LaneReceivers {
     queues: [mpsc::Receiver<Queued>; Lane::COUNT],
+    /// The frames of each lane's next batch, which have left the queue.
+    chosen: [Vec<Queued>; Lane::COUNT],
+    /// Batches with their lanes, in the order in which they will be sent.
+    started: Vec<(usize, Reading)>,
     batches: Share,
     demanded: Share,
     cancelled: Cancelled,
     credit: Credit,
+}
+
+/// A batch that is read from disk and compressed on the blocking pool, unless all its frames are in memory.
+enum Reading {
+    Done(Filled),
+    Running(JoinHandle<Filled>),
 }
 
 pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) {
@@ -110,6 +117,8 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
     let (cancelled, credit) = (Cancelled::default(), Credit::default());
     let receivers = LaneReceivers {
         queues: [one.1, two.1, three.1, four.1],
+        chosen: Default::default(),
+        started: Vec::new(),
         batches: of_hosts.batches.share(party),
         demanded: of_hosts.demanded.share(party),
         cancelled: cancelled.clone(),
@@ -155,111 +164,90 @@ impl Lanes {
 }
 
 impl LaneReceivers {
-    /// The first frame of the highest lane that has one, and that lane.
-    async fn next(&mut self) -> Option<(usize, Queued)> {
-        let [demand, prefetch, preheat, background] = &mut self.queues;
-        tokio::select! {
-            biased;
-            Some(out) = demand.recv() => Some((0, out)),
-            Some(out) = prefetch.recv() => Some((1, out)),
-            Some(out) = preheat.recv() => Some((2, out)),
-            Some(out) = background.recv() => Some((3, out)),
-            else => None,
+    /// The next batch of the highest lane, ready to be sent. `None` when all senders are gone.
+    ///
+    /// Up to `batches` are read at once, counting this one. A higher lane overtakes those that were read ahead. While `takes_regions` returns true, long
+    /// frames stay in the page cache.
+    pub async fn next_batch(
+        &mut self,
+        batches: usize,
+        takes_regions: impl Fn() -> bool,
+    ) -> Result<Option<Filled>, WireError> {
+        // Only a connection that holds no quota waits for some, so connections cannot block each other for ever.
+        if self.started.is_empty() {
+            let Some(lane) = self.wait_for_lane().await else { return Ok(None) };
+            let bytes = self.choose(lane);
+            let quota = if bytes > FREE_BYTES { Some(self.share(lane).wait_for(bytes).await) } else { None };
+            self.start(lane, Filled::new(bytes, takes_regions(), quota));
         }
-    }
-
-    /// The first frame of this lane or a higher one.
-    fn try_next(&mut self, lowest: usize) -> Option<Queued> {
-        self.queues[..=lowest].iter_mut().find_map(|lane| lane.try_recv().ok())
-    }
-}
-
-/// The socket of a connection, and the limits on writing to it.
-pub(crate) struct Output {
-    pub writer: Writer,
-    pub direct: Option<DirectSocket>,
-    /// The connection fails when it takes no byte for this long.
-    pub stall: Duration,
-    pub upload: Throttle,
-}
-
-impl Output {
-    /// Under an upload limit frames are copied, so that they can be paid for in portions.
-    fn takes_regions(&self) -> bool {
-        self.direct.is_some() && self.upload.portion() == usize::MAX
-    }
-
-    async fn send(&mut self, filled: &Filled) -> Result<(), WireError> {
-        if !filled.regions.is_empty() {
-            return self.write(&filled.buffer, &filled.regions).await;
+        while let Some(lane) = self.waiting_lane().filter(|lane| self.place(*lane) < batches) {
+            let bytes = self.choose(lane);
+            let Some(quota) = self.share(lane).try_take(bytes) else { break };
+            self.start(lane, Filled::new(bytes, takes_regions(), Some(quota)));
         }
-        for portion in filled.buffer.chunks(self.upload.portion()) {
-            self.upload.pay(portion.len()).await;
-            self.write(portion, &[]).await?;
-        }
-        Ok(())
-    }
-
-    async fn write(&mut self, mut buffer: &[u8], regions: &[(usize, Region)]) -> Result<(), WireError> {
-        if let Some(direct) = &mut self.direct {
-            direct.send(std::mem::take(&mut buffer), regions, self.stall).await?;
-        }
-        write_all(&mut self.writer, buffer, self.stall).await
-    }
-}
-
-/// Sends until all senders are gone or the socket fails.
-pub(crate) async fn write_lanes(
-    mut lanes: LaneReceivers,
-    mut output: Output,
-    provider: Arc<impl Provider>,
-) -> Result<(), WireError> {
-    while let Some((lane, first)) = lanes.next().await {
-        let mut bytes = first.0.size();
-        let mut batch = vec![first];
-        // A demand does not wait for the disk to give what others asked for.
-        while bytes < BATCH_BYTES {
-            let Some(more) = lanes.try_next(lane) else { break };
-            bytes += more.0.size();
-            batch.push(more);
-        }
-        let share = if lane == Lane::Demand as usize { &lanes.demanded } else { &lanes.batches };
-        let _room = if bytes > FREE_BYTES { Some(share.wait_for(bytes).await) } else { None };
-        let stored = batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_)));
-        let filled = Filled::new(bytes, output.takes_regions());
-        let filled = match stored {
-            false => fill(batch, filled, &lanes.cancelled),
-            true => {
-                let cancelled = lanes.cancelled.clone();
-                let filling = tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled));
-                filling.await.map_err(std::io::Error::from)?
-            }
+        let filled = match self.started.remove(0).1 {
+            Reading::Done(filled) => filled,
+            Reading::Running(reading) => reading.await.map_err(std::io::Error::from)?,
         };
-        filled.refunds.iter().for_each(|bytes| lanes.credit.grant(*bytes));
-        output.send(&filled).await?;
-        drop(filled.marks);
-        provider.uploaded(filled.stored_bytes);
-        for (serving, frame_bytes) in filled.servings {
-            serving.answered(frame_bytes).iter().for_each(|served| provider.served(served));
-        }
+        filled.refunds.iter().for_each(|bytes| self.credit.grant(*bytes));
+        Ok(Some(filled))
     }
-    Ok(output.writer.shutdown().await?)
-}
 
-async fn write_all(
-    socket: &mut (impl AsyncWrite + Unpin),
-    mut buffer: &[u8],
-    stall: Duration,
-) -> Result<(), WireError> {
-    while !buffer.is_empty() {
-        let written = tokio::time::timeout(stall, socket.write(buffer)).await;
-        match written.map_err(|_| WireError::Stalled)?? {
-            0 => return Err(std::io::Error::from(std::io::ErrorKind::WriteZero).into()),
-            n => buffer = &buffer[n..],
+    async fn wait_for_lane(&mut self) -> Option<usize> {
+        if let Some(lane) = self.waiting_lane() {
+            return Some(lane);
         }
+        let [demand, prefetch, preheat, background] = &mut self.queues;
+        let (lane, first) = tokio::select! {
+            biased;
+            Some(out) = demand.recv() => (0, out),
+            Some(out) = prefetch.recv() => (1, out),
+            Some(out) = preheat.recv() => (2, out),
+            Some(out) = background.recv() => (3, out),
+            else => return None,
+        };
+        self.chosen[lane].push(first);
+        Some(lane)
     }
-    let flushed = tokio::time::timeout(stall, socket.flush()).await;
-    Ok(flushed.map_err(|_| WireError::Stalled)??)
+
+    /// The highest lane with frames that are not being read yet.
+    fn waiting_lane(&mut self) -> Option<usize> {
+        (0..Lane::COUNT).find(|&lane| {
+            if self.chosen[lane].is_empty() {
+                self.chosen[lane].extend(self.queues[lane].try_recv());
+            }
+            !self.chosen[lane].is_empty()
+        })
+    }
+
+    /// Fills up the lane's next batch, and returns its size.
+    fn choose(&mut self, lane: usize) -> usize {
+        let mut bytes = self.chosen[lane].iter().map(|(outgoing, _)| outgoing.size()).sum();
+        while bytes < BATCH_BYTES {
+            let Ok(more) = self.queues[lane].try_recv() else { break };
+            bytes += more.0.size();
+            self.chosen[lane].push(more);
+        }
+        bytes
+    }
+
+    fn share(&self, lane: usize) -> &Share {
+        if lane == Lane::Demand as usize { &self.demanded } else { &self.batches }
+    }
+
+    /// The number of started batches that are sent before a new one of this lane.
+    fn place(&self, lane: usize) -> usize {
+        self.started.partition_point(|(started, _)| *started <= lane)
+    }
+
+    fn start(&mut self, lane: usize, filled: Filled) {
+        let (batch, cancelled) = (std::mem::take(&mut self.chosen[lane]), self.cancelled.clone());
+        let reading = match batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_))) {
+            true => Reading::Running(tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled))),
+            false => Reading::Done(fill(batch, filled, &cancelled)),
+        };
+        self.started.insert(self.place(lane), (lane, reading));
+    }
 }
 
 impl Outgoing {
@@ -272,7 +260,7 @@ impl Outgoing {
     }
 }
 
-struct Filled {
+pub(crate) struct Filled {
     /// As long as all frames are; up to `end` it is filled.
     buffer: Buffer,
     end: usize,
@@ -285,6 +273,7 @@ struct Filled {
     marks: Vec<UnderWay>,
     /// Credit that was spent on pieces which the disk did not give: the client never takes them.
     refunds: Vec<u32>,
+    _quota: Option<Quota>,
 }
 
 /// A frame that the disk no longer gives is answered as missing: the receiver asks another peer. So is one that the receiver
@@ -312,7 +301,7 @@ fn fill(batch: Vec<Queued>, mut filled: Filled, cancelled: &Cancelled) -> Filled
 }
 
 impl Filled {
-    fn new(bytes: usize, takes_regions: bool) -> Self {
+    fn new(bytes: usize, takes_regions: bool, quota: Option<Quota>) -> Self {
         let (regions, servings, marks, refunds) = Default::default();
         Self {
             buffer: Buffer::new(bytes),
@@ -323,6 +312,21 @@ impl Filled {
             servings,
             marks,
             refunds,
+            _quota: quota,
+        }
+    }
+
+    /// The bytes to send, and the regions to insert at offsets in them.
+    pub fn parts(&self) -> (&[u8], &[(usize, Region)]) {
+        (&self.buffer, &self.regions)
+    }
+
+    /// Reports the frames as handed to the socket.
+    pub fn sent(self, provider: &impl Provider) {
+        drop(self.marks);
+        provider.uploaded(self.stored_bytes);
+        for (serving, frame_bytes) in self.servings {
+            serving.answered(frame_bytes).iter().for_each(|served| provider.served(served));
         }
     }
 
@@ -392,5 +396,28 @@ mod tests {
         };
         assert!(!is_queued(FREE_BYTES + 1));
         assert_eq!((0..100).take_while(|_| is_queued(FREE_BYTES)).count(), FREE_FRAMES);
+    }
+
+    #[tokio::test]
+    async fn higher_lanes_overtake_batches_that_were_read_ahead() {
+        let (lanes, mut receivers) =
+            lanes(&Memory::default(), &Party::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
+        let queue = async |lane, mark| {
+            lanes.send(lane, Header::new(Kind::Have, 0, 0, BATCH_BYTES), &vec![mark; BATCH_BYTES]).await
+        };
+        let mut next = async || {
+            let filled = receivers.next_batch(3, || false).await.unwrap().unwrap();
+            (filled.parts().0[HEADER_BYTES], receivers.started.len())
+        };
+        for mark in 1..=3 {
+            queue(Lane::Background, mark).await;
+        }
+        assert_eq!(next().await, (1, 2));
+        queue(Lane::Prefetch, 4).await;
+        queue(Lane::Demand, 5).await;
+        assert_eq!(
+            [next().await, next().await, next().await, next().await],
+            [(5, 3), (4, 2), (2, 1), (3, 0)]
+        );
     }
 }

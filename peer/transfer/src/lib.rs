@@ -93,6 +93,7 @@ mod serving;
 mod silence;
 mod throttle;
 mod ticket;
+mod upload;
 mod wire;
 mod zero_copy;
 

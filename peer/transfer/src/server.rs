@@ -14,13 +14,14 @@ use crate::codec::{Coding, Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError
 use crate::connection::{Hello, Undecided, read_hello, send_hello};
 use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
-use crate::lanes::{Lanes, Memory, Output, Stored, lanes, write_lanes};
+use crate::lanes::{Lanes, Memory, Stored, lanes};
 use crate::paced::Paced;
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
 use crate::throttle::Throttle;
 use crate::ticket::{Channel, Ticket};
+use crate::upload::{Output, write_lanes};
 use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter, for_sending};
 use crate::zero_copy::DirectSocket;
 

@@ -113,6 +113,12 @@ impl Share {
         Quota { of: self.clone(), amount: amount as usize }
     }
 
+    /// `None` if the amount is not free now.
+    pub fn try_take(&self, amount: usize) -> Option<Quota> {
+        let mut quota = Quota { of: self.clone(), amount: 0 };
+        quota.grow_to(amount).then_some(quota)
+    }
+
     fn is_below_its_part(&self) -> bool {
         let Some((all, own)) = self.0.split_last().filter(|(last, _)| last.key == Key::All) else {
             return true;
