@@ -18,6 +18,7 @@ use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::{Table, table_key};
 use crate::version::Version;
+use crate::write_behind::WriteBehind;
 use crate::written::Written;
 
 mod recheck;
@@ -65,6 +66,7 @@ pub struct Layer {
     writing: [Mutex<()>; WRITERS],
     pub(crate) duplicates: Duplicates,
     pub(crate) written: Written,
+    write_behind: WriteBehind,
     pub(crate) version: Version,
     /// While it is being sent.
     shared_index: Mutex<Weak<Vec<u8>>>,
@@ -131,6 +133,7 @@ impl Layer {
             writing: Default::default(),
             duplicates: Duplicates::default(),
             written: Written::default(),
+            write_behind: WriteBehind::in_pauses(),
             version: Version::default(),
             shared_index: Mutex::default(),
             reused_bytes: AtomicU64::new(0),
@@ -345,6 +348,9 @@ impl Layer {
             return Ok(());
         }
         form.write(bytes, offset).map_err(StoreError::io(form.path(&self.directory)))?;
+        if self.is_uncompressed() {
+            self.write_behind.wrote(&form.file, bytes.len() as u64);
+        }
         self.vouch(form, number, bytes.len() as u64)
     }
 

@@ -1,43 +1,65 @@
-//! Starts the writeback of a large layer while it is being indexed.
+//! Starts the writeback of a large layer before the kernel would.
 //!
-//! Otherwise gigabytes of dirty pages reach the disk at once, just when the container starts, and every other request to that
-//! disk waits for them. The disk is idle while the layer is inflated, so it does this work then.
+//! Otherwise gigabytes of dirty pages reach the disk at once, and every other request to that disk waits for them. So does the end of any
+//! container, because unmounting an overlay syncs the whole file system. The disk is idle while a layer is inflated, so it does this work
+//! then. During a fast download the processors are the limit, so the writeback waits for a pause.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::time::Duration;
 
 use nix::libc;
+use parking_lot::Mutex;
 
 const STEP_BYTES: u64 = 32 << 20;
+/// A download pauses when a step takes longer than this, which is below 1 Gbit/s.
+const PAUSE: Duration = Duration::from_millis(300);
 
-/// A thread of its own starts the writeback, because that blocks while a slow disk's queue is full. The thread ends with this.
+/// The writeback of one file. A short-lived thread starts it, because that blocks while a slow disk's queue is full.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBehind {
+    pause: Duration,
     written_bytes: AtomicU64,
-    thread: OnceLock<SyncSender<Arc<File>>>,
+    thread: Mutex<Option<SyncSender<()>>>,
 }
 
 impl WriteBehind {
-    /// Notes a write to `file`. Never blocks.
+    /// Unlike the default, this starts no writeback while the steps follow each other quickly.
+    pub fn in_pauses() -> Self {
+        Self { pause: PAUSE, ..Self::default() }
+    }
+
+    /// Notes a write to `file`. Never waits for the disk.
     pub fn wrote(&self, file: &Arc<File>, bytes: u64) {
         let before = self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before / STEP_BYTES < (before + bytes) / STEP_BYTES {
-            // A request that is still queued covers these pages too.
-            let _ = self.thread.get_or_init(spawn).try_send(file.clone());
+        if before / STEP_BYTES == (before + bytes) / STEP_BYTES {
+            return;
+        }
+        let mut thread = self.thread.lock();
+        // A step that is still queued covers these pages too.
+        if thread.as_ref().is_none_or(|steps| steps.try_send(()) == Err(TrySendError::Disconnected(()))) {
+            let ((send, steps), file, pause) = (sync_channel(1), file.clone(), self.pause);
+            // Errors need no handling: the kernel writes the pages later in any case, and `Layer::write_out` reports a failed write.
+            let work = move || in_pauses(&steps, pause, || drop(start_writeback(&file)));
+            let _ = std::thread::Builder::new().name("write-behind".into()).spawn(work);
+            *thread = Some(send);
         }
     }
 }
 
-/// Errors need no handling: the kernel writes the pages later in any case, and [`crate::Layer::write_out`] reports a failed write.
-fn spawn() -> SyncSender<Arc<File>> {
-    let (send, files) = sync_channel::<Arc<File>>(1);
-    let work = move || files.iter().for_each(|file| drop(start_writeback(&file)));
-    let _ = std::thread::Builder::new().name("write-behind".into()).spawn(work);
-    send
+/// Calls `start` when no step has come for `pause`, and ends unless one has come meanwhile.
+fn in_pauses(steps: &Receiver<()>, pause: Duration, mut start: impl FnMut()) {
+    loop {
+        while steps.recv_timeout(pause).is_ok() {}
+        start();
+        if steps.try_recv().is_err() {
+            return;
+        }
+    }
 }
 
 /// Unlike `fdatasync`, this neither flushes the disk's cache nor consumes the file's writeback error.
@@ -57,7 +79,7 @@ mod tests {
     #[test]
     fn each_step_requests_writeback_and_a_busy_disk_blocks_no_writer() -> io::Result<()> {
         let (send, requests) = sync_channel(1);
-        let behind = WriteBehind { thread: send.into(), ..WriteBehind::default() };
+        let behind = WriteBehind { thread: Some(send).into(), ..WriteBehind::default() };
         let file = Arc::new(tempfile::tempfile()?);
         behind.wrote(&file, STEP_BYTES - 1);
         assert_eq!(requests.try_iter().count(), 0);
@@ -65,5 +87,19 @@ mod tests {
         assert_eq!(requests.try_iter().count(), 1);
         (&*file).write_all(b"dirty")?;
         start_writeback(&file)
+    }
+
+    #[test]
+    fn steps_in_a_row_share_one_writeback_and_a_step_during_it_gets_another() {
+        let (send, steps) = sync_channel(3);
+        (0..3).for_each(|_| send.send(()).unwrap());
+        let mut starts = 0;
+        in_pauses(&steps, Duration::ZERO, || {
+            starts += 1;
+            if starts == 1 {
+                send.send(()).unwrap();
+            }
+        });
+        assert_eq!(starts, 2);
     }
 }
