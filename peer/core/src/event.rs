@@ -52,6 +52,8 @@ pub enum LinkEvent {
     Lost,
     /// The parent has said something; the other events of a standing link imply it.
     Heard,
+    /// A frame has arrived, with this length on the wire.
+    Received(u32),
     /// All that it holds of a task; nothing when it does not know the task.
     Holds(TaskId, Option<Bits>),
     /// Pieces that it holds besides.

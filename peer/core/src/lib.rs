@@ -34,6 +34,7 @@ mod event;
 mod handover;
 mod hedge;
 mod import;
+mod link_speed;
 mod links;
 mod opening;
 mod owed;

@@ -8,7 +8,8 @@ use crate::by_parent::ByParent;
 use crate::crowd::Crowd;
 use crate::import::Zone;
 use crate::policy::{
-    BROKEN_PROMISES, CANDIDATES, DENIED_PART, MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES,
+    BROKEN_PROMISES, CANDIDATES, DENIED_PART, GROUP_PIECE_BYTES, GROUP_PIECES, GROUPS_FROM_PIECES,
+    MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES,
 };
 use crate::runs::SequentialRuns;
 use crate::spans::{SpanState, Unheld};
@@ -288,10 +289,19 @@ impl Pieces {
         true
     }
 
-    /// Notes a read and returns the pieces that a sequential reader will want next.
-    pub fn read_ahead(&mut self, read: Range<u32>) -> Range<u32> {
+    /// The pieces around a read that are worth fetching with it on a fast link. Only parents are asked for them, never the origin.
+    pub fn group_of(&self, read: &Range<u32>) -> Range<u32> {
+        let group =
+            read.start - read.start % GROUP_PIECES..read.end.next_multiple_of(GROUP_PIECES).min(self.len());
+        let is_cheap = |piece| self.weight(piece) <= GROUP_PIECE_BYTES && !self.is_nowhere(piece);
+        let is_large_layer = self.len() >= GROUPS_FROM_PIECES && self.spans.is_none();
+        if is_large_layer && group.clone().all(is_cheap) { group } else { read.clone() }
+    }
+
+    /// Notes a read and returns the pieces that a sequential reader will want next, at least up to `least_end`.
+    pub fn read_ahead(&mut self, read: &Range<u32>, least_end: u32) -> Range<u32> {
         let count = self.runs.take_next(read.start);
-        let mut ahead = read.end..read.end.saturating_add(count).min(self.len());
+        let mut ahead = read.end..read.end.saturating_add(count).max(least_end).min(self.len());
         if self.spans.is_some() {
             let mut left = Some(u64::from(count) * ORDINARY_FRAME_BYTES);
             let is_too_far = |piece: &u32| {

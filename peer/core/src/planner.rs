@@ -8,10 +8,11 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 use self::choice::{Choice, Terms, choose};
 use crate::by_parent::ByParent;
 use crate::hedge::Hedge;
+use crate::link_speed::LinkSpeed;
 use crate::owed::Owed;
 use crate::parent::{Parent, Window, guess};
 use crate::pieces::{PieceState, Pieces};
-use crate::policy::{BEHIND_RELAYS, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
+use crate::policy::{BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
 use crate::tasks::{TaskNumber, Tasks};
 use crate::turn::Turn;
 use crate::{Bits, plan};
@@ -66,6 +67,7 @@ pub struct Planner {
     alone_until: Option<Moment>,
     /// The end of the next wait for relays.
     crowd_until: Option<Moment>,
+    speed: LinkSpeed,
     hedge: Hedge,
     owed: Owed,
     /// This peer's name: peers fetch different pieces first, so that they have something to trade.
@@ -90,6 +92,7 @@ impl Planner {
             flight_time: Duration::ZERO,
             alone_until: None,
             crowd_until: None,
+            speed: LinkSpeed::default(),
             hedge: Hedge::default(),
             owed: Owed::default(),
             me,
@@ -184,7 +187,10 @@ impl Planner {
         }
         // A download has its own window, which is traded.
         if let Some(read) = read.filter(|_| lane == Lane::Demand && state.streams.is_empty()) {
-            for piece in state.read_ahead(read) {
+            let has_capacity =
+                self.speed.is_fast(now) && self.queues[Lane::Prefetch as usize].len() < GROUP_BACKLOG;
+            let group = if has_capacity { state.group_of(&read) } else { read.clone() };
+            for piece in state.read_ahead(&read, group.end).chain((group.start..read.start).rev()) {
                 if state.want(piece, Lane::Prefetch) {
                     self.queues[Lane::Prefetch as usize].push_back((id, piece));
                 }
@@ -215,6 +221,12 @@ impl Planner {
     pub fn heard(&mut self, parent: ParentId) {
         self.unanswered = None;
         self.parents.update(parent, Parent::answered);
+    }
+
+    /// The parent has answered with a frame of this length on the wire.
+    pub fn received(&mut self, parent: ParentId, wire_bytes: u32, now: Moment) {
+        self.heard(parent);
+        self.speed.received(wire_bytes, now);
     }
 
     /// Parents that are connected and do not answer: the caller lets go of them.

@@ -1,10 +1,14 @@
 //! Every wait, limit and factor by which a peer decides when to ask whom, each with its reason. What carries the decisions out
 //! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
+mod read_ahead;
+
 use std::ops::Range;
 use std::time::Duration;
 
 use d7y_types::{FailureCode, Lane, OpenFailure};
+
+pub(crate) use self::read_ahead::*;
 
 /// The waits that follow from the one that is configured (`fetch.originFallbackAfter`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -405,17 +409,6 @@ pub(crate) const FIRST_READS: usize = 16;
 
 /// Pieces that wait for a parent's window and are passed over in one call. More would cost time on every arrival.
 pub(crate) const LOOK_PAST: usize = 8;
-
-/// Read-ahead behind a sequential reader starts at this many pieces and doubles.
-pub(crate) const READ_AHEAD_FIRST: u32 = 4;
-/// About 4 MiB of ordinary pieces: at 100 Mbit/s a tenth of a second of link, which hides the round trips.
-pub(crate) const READ_AHEAD_MOST: u32 = 64;
-/// Pieces of other formats may have MiBs: of those, read-ahead takes so much for each.
-pub(crate) const ORDINARY_FRAME_BYTES: u64 = 32 << 10;
-/// A demand this little ahead of the last one still counts as sequential: the kernel skips what it has cached.
-pub(crate) const SEQUENTIAL_GAP: u32 = 8;
-/// Sequential readers of one task that have their own read-ahead, such as the threads of a model loader.
-pub(crate) const SEQUENTIAL_RUNS: usize = 8;
 
 /// However small its frame, a piece counts for this much: a background window is then at most the 4096 frames that a
 /// server queues per lane before it stops reading requests, demands among them.

@@ -69,6 +69,7 @@ impl Core {
             LinkEvent::Lost => self.drop_link(link),
             _ if !self.connected.contains_key(&link) => {}
             LinkEvent::Heard => self.planner.heard(link),
+            LinkEvent::Received(wire_bytes) => self.planner.received(link, wire_bytes, self.now),
             LinkEvent::Holds(id, bits) => {
                 self.planner.announced(link);
                 let Some(task) = self.tasks.get_mut(&id) else { return };

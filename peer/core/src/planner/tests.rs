@@ -1,3 +1,5 @@
+mod groups;
+
 use d7y_types::Sha256Digest;
 use d7y_types::rendezvous::NameHash;
 

@@ -29,7 +29,7 @@ impl FetchLoop {
         let event = match said {
             Said::Frame { pack, number, frame, wire_bytes } => {
                 self.verify(link, pack, number, Received { frame, wire_bytes: wire_bytes.into() });
-                LinkEvent::Heard
+                LinkEvent::Received(wire_bytes)
             }
             Said::Missing { pack, number } if self.entry_of(pack).is_some() => {
                 LinkEvent::Missing(pack.layer, number)

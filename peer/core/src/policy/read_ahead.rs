@@ -1,0 +1,28 @@
+//! The limits on pieces that are fetched because a reader has missed one nearby.
+
+use std::time::Duration;
+
+/// Read-ahead behind a sequential reader starts at this many pieces and doubles.
+pub(crate) const READ_AHEAD_FIRST: u32 = 4;
+/// About 4 MiB of ordinary pieces: at 100 Mbit/s a tenth of a second of link, which hides the round trips.
+pub(crate) const READ_AHEAD_MOST: u32 = 64;
+/// Pieces of other formats may have MiBs: of those, read-ahead takes so much for each.
+pub(crate) const ORDINARY_FRAME_BYTES: u64 = 32 << 10;
+/// A demand this little ahead of the last one still counts as sequential: the kernel skips what it has cached.
+pub(crate) const SEQUENTIAL_GAP: u32 = 8;
+/// Sequential readers of one task that have their own read-ahead, such as the threads of a model loader.
+pub(crate) const SEQUENTIAL_RUNS: usize = 8;
+
+/// On a fast link, a miss fetches the aligned group of this many chunks. A start of TensorFlow touches 5,900 chunks, scattered over its
+/// libraries. Replayed with groups of 16 it waits for 530 of them, and fetches 1.4 times as many.
+pub(crate) const GROUP_PIECES: u32 = 16;
+/// That holds for layers of at least this many chunks, about 256 MiB: a smaller one has few misses.
+pub(crate) const GROUPS_FROM_PIECES: u32 = 4096;
+/// Longer pieces are those of a file, where a group would be many megabytes.
+pub(crate) const GROUP_PIECE_BYTES: u64 = 128 << 10;
+/// No group is fetched while this many pieces wait in the prefetch lane: an access trace is being replayed, or the link is behind.
+pub(crate) const GROUP_BACKLOG: usize = 256;
+/// A link is fast if it has carried this many bytes within this time, which is 800 Mbit/s. It then counts as fast for the third value.
+pub(crate) const FAST_LINK_BYTES: u64 = 10_000_000;
+pub(crate) const FAST_LINK_TIME: Duration = Duration::from_millis(100);
+pub(crate) const FAST_LINK_LASTS: Duration = Duration::from_secs(30);
