@@ -44,7 +44,7 @@ impl WriteBehind {
         if thread.as_ref().is_none_or(|steps| steps.try_send(()) == Err(TrySendError::Disconnected(()))) {
             let ((send, steps), file, pause) = (sync_channel(1), file.clone(), self.pause);
             // Errors need no handling: the kernel writes the pages later in any case, and `Layer::write_out` reports a failed write.
-            let work = move || in_pauses(&steps, pause, || drop(start_writeback(&file)));
+            let work = move || start_after_steps(&steps, pause, || drop(start_writeback(&file)));
             let _ = std::thread::Builder::new().name("write-behind".into()).spawn(work);
             *thread = Some(send);
         }
@@ -52,7 +52,7 @@ impl WriteBehind {
 }
 
 /// Calls `start` when no step has come for `pause`, and ends unless one has come meanwhile.
-fn in_pauses(steps: &Receiver<()>, pause: Duration, mut start: impl FnMut()) {
+fn start_after_steps(steps: &Receiver<()>, pause: Duration, mut start: impl FnMut()) {
     loop {
         while steps.recv_timeout(pause).is_ok() {}
         start();
@@ -94,7 +94,7 @@ mod tests {
         let (send, steps) = sync_channel(3);
         (0..3).for_each(|_| send.send(()).unwrap());
         let mut starts = 0;
-        in_pauses(&steps, Duration::ZERO, || {
+        start_after_steps(&steps, Duration::ZERO, || {
             starts += 1;
             if starts == 1 {
                 send.send(()).unwrap();

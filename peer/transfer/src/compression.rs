@@ -73,7 +73,7 @@ pub(crate) fn decode(header: Header, payload: Bytes) -> Result<(Header, Bytes), 
 /// Decides for one connection whether to ask for compressed chunks.
 ///
 /// It measures content per second while requests are open, so the link, both processors and any rate limit all count. It begins with
-/// compression, tries the other coding now and then, and keeps whichever delivers more. Trials never end, because one sample can be
+/// compression, tries the other coding now and then, and keeps whichever delivers more. Trials are repeated, because one sample can be
 /// slow for a passing reason, such as a busy processor.
 #[derive(Debug)]
 pub(crate) struct Chooser {
@@ -149,7 +149,8 @@ impl Chooser {
         let rate = per_second(sample.content_bytes);
         let Some(pause) = self.pause else { return self.end_trial(rate) };
         let is_slow = per_second(sample.wire_bytes) < SLOW_BYTES_PER_SECOND;
-        self.rate = Some(self.rate.map_or(rate, |old| old + GAIN * (rate - old)));
+        let has_collapsed = is_slow && self.chosen != Coding::Zstd;
+        self.rate = Some(self.rate.filter(|_| !has_collapsed).map_or(rate, |old| old + GAIN * (rate - old)));
         let is_trial_due =
             if self.chosen == Coding::Zstd { pause == 0 && !is_slow } else { pause == 0 || is_slow };
         self.pause = (!is_trial_due).then(|| pause.saturating_sub(1));
@@ -202,13 +203,14 @@ mod tests {
 
     #[test]
     fn chunks_travel_raw_only_where_the_link_is_faster_than_the_codec() {
-        let table: [(_, _, &[_], _); 7] = [
+        let table: [(_, _, &[_], _); 8] = [
             ("100 Mbit/s", 350.0, &[12.5], 0.0..=0.0),
             ("500 Mbit/s", 350.0, &[62.5], 0.0..=0.01),
             ("2 Gbit/s", 350.0, &[250.0], 0.0..=0.02),
             ("2 Gbit/s and a slow processor", 100.0, &[250.0], 0.98..=1.0),
             ("10 Gbit/s", 350.0, &[1250.0], 0.98..=1.0),
             ("a fast link that becomes slow", 350.0, &[1250.0, 62.5], 0.0..=0.02),
+            ("a fast link that collapses", 350.0, &[1250.0, 5.0], 0.0..=0.001),
             ("a slow link that becomes fast", 350.0, &[62.5, 1250.0, 1250.0], 0.98..=1.0),
         ];
         for (link, codec, rates, expected) in table {

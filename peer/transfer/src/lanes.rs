@@ -166,7 +166,8 @@ impl Lanes {
 impl LaneReceivers {
     /// The next batch of the highest lane, ready to be sent. `None` when all senders are gone.
     ///
-    /// Up to `batches` are read at once, counting this one. A higher lane overtakes those that were read ahead. While `takes_regions` returns true, long
+    /// Up to `batches` are read at once, counting this one. A higher lane overtakes those that were read ahead, unless its quota is used up.
+    /// While `takes_regions` returns true, long
     /// frames stay in the page cache.
     pub async fn next_batch(
         &mut self,
@@ -182,8 +183,11 @@ impl LaneReceivers {
         }
         while let Some(lane) = self.waiting_lane().filter(|lane| self.place(*lane) < batches) {
             let bytes = self.choose(lane);
-            let Some(quota) = self.share(lane).try_take(bytes) else { break };
-            self.start(lane, Filled::new(bytes, takes_regions(), Some(quota)));
+            let quota = self.share(lane).try_take(bytes);
+            if quota.is_none() && bytes > FREE_BYTES {
+                break;
+            }
+            self.start(lane, Filled::new(bytes, takes_regions(), quota));
         }
         let filled = match self.started.remove(0).1 {
             Reading::Done(filled) => filled,
@@ -419,5 +423,28 @@ mod tests {
             [next().await, next().await, next().await, next().await],
             [(5, 3), (4, 2), (2, 1), (3, 0)]
         );
+    }
+
+    #[tokio::test]
+    async fn without_quota_nothing_is_read_ahead_and_short_frames_still_overtake() {
+        let (memory, party) = (Memory::default(), Party::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
+        let (lanes, mut receivers) = lanes(&memory, &party);
+        let _neighbours = [
+            memory.batches.take(&party, HOST_BATCH_BYTES - 2 * (HEADER_BYTES + BATCH_BYTES)).unwrap(),
+            memory.demanded.take(&party, HOST_BATCH_BYTES).unwrap(),
+        ];
+        let queue = async |lane, mark, bytes| {
+            lanes.send(lane, Header::new(Kind::Have, 0, 0, bytes), &vec![mark; bytes]).await
+        };
+        let mut next = async || {
+            let filled = receivers.next_batch(3, || false).await.unwrap().unwrap();
+            (filled.parts().0[HEADER_BYTES], receivers.started.len())
+        };
+        for mark in 1..=3 {
+            queue(Lane::Background, mark, BATCH_BYTES).await;
+        }
+        assert_eq!(next().await, (1, 1));
+        queue(Lane::Demand, 4, 1).await;
+        assert_eq!([next().await, next().await, next().await], [(4, 2), (2, 1), (3, 0)]);
     }
 }

@@ -23,7 +23,7 @@
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
-//! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and are not being sent yet are answered by Missing |
+//! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and have not been read from disk yet are answered by Missing |
 //! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
 //! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read |
@@ -62,7 +62,7 @@
 //! waits for credit. A client keeps twice as much granted as its caller takes in a round trip and 150 ms, from 256 KiB to 64 MiB; of a
 //! file always 64 MiB. One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!
-//! Memory: a server holds at most 1 MiB of answers and one batch of frames per connection, and stops reading requests
+//! Memory: a server holds at most 1 MiB of answers per connection and one batch of frames (on a fast link, four for each lane), and stops reading requests
 //! when more would come, or when all connections of that host hold 32 MiB of answers and 64 MiB of batches;
 //! a client that takes no byte for [`ServerLimits::stall`] is cut off. A client accepts only
 //! chunks that it asked for.

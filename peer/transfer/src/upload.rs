@@ -19,8 +19,10 @@ use crate::zero_copy::DirectSocket;
 /// The batches of one lane that a connection reads at once on a fast link.
 static BATCHES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).clamp(2, 4));
-/// A link is fast if the socket took the last batch at this rate, 2 Gbit/s.
+/// A link is fast while the socket takes batches at this rate, 2 Gbit/s. A slower one counts too while compression cannot fill it.
 const FAST_BYTES_PER_SECOND: f64 = 250e6;
+/// The rate is measured over this many bytes, which is several times what a socket takes at once from any link.
+const SAMPLE_BYTES: usize = 1 << 20;
 
 /// Sends until all senders are gone or the socket fails.
 pub(crate) async fn write_lanes(
@@ -31,12 +33,16 @@ pub(crate) async fn write_lanes(
     let (is_direct, upload, mut batches) = (output.direct.is_some(), output.upload.clone(), 1);
     // Under an upload limit frames are copied, so that they can be paid for in portions.
     let takes_regions = || is_direct && upload.portion() == usize::MAX;
+    let (mut bytes, mut sending) = (0, Duration::ZERO);
     while let Some(filled) = lanes.next_batch(batches, takes_regions).await? {
         let (began, (buffer, regions)) = (Instant::now(), filled.parts());
         output.send(buffer, regions).await?;
-        let bytes = buffer.len() + regions.iter().map(|(_, region)| region.length as usize).sum::<usize>();
-        let is_fast = bytes as f64 > began.elapsed().as_secs_f64() * FAST_BYTES_PER_SECOND;
-        batches = if is_fast { *BATCHES } else { 1 };
+        sending += began.elapsed();
+        bytes += buffer.len() + regions.iter().map(|(_, region)| region.length as usize).sum::<usize>();
+        if bytes >= SAMPLE_BYTES {
+            batches = if bytes as f64 > sending.as_secs_f64() * FAST_BYTES_PER_SECOND { *BATCHES } else { 1 };
+            (bytes, sending) = (0, Duration::ZERO);
+        }
         filled.sent(&*provider);
     }
     Ok(output.writer.shutdown().await?)

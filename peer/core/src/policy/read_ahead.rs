@@ -14,15 +14,17 @@ pub(crate) const SEQUENTIAL_GAP: u32 = 8;
 pub(crate) const SEQUENTIAL_RUNS: usize = 8;
 
 /// On a fast link, a miss fetches the aligned group of this many chunks. A start of TensorFlow touches 5,900 chunks, scattered over its
-/// libraries. Replayed with groups of 16 it waits for 530 of them, and fetches 1.4 times as many.
+/// libraries. Replayed with groups of 16 it waits for 530 of them, and fetches 1.4 times as many. Several misses in one group
+/// count as a sequential reader, whose read-ahead then grows.
 pub(crate) const GROUP_PIECES: u32 = 16;
-/// That holds for layers of at least this many chunks, about 256 MiB: a smaller one has few misses.
+/// Groups are fetched only in layers of at least this many chunks, about 256 MiB: a smaller one has few misses.
 pub(crate) const GROUPS_FROM_PIECES: u32 = 4096;
 /// Longer pieces are those of a file, where a group would be many megabytes.
 pub(crate) const GROUP_PIECE_BYTES: u64 = 128 << 10;
 /// No group is fetched while this many pieces wait in the prefetch lane: an access trace is being replayed, or the link is behind.
 pub(crate) const GROUP_BACKLOG: usize = 256;
-/// A link is fast if it has carried this many bytes within this time, which is 800 Mbit/s. It then counts as fast for the third value.
+/// A link is fast if requested frames of this many bytes have arrived within [`FAST_LINK_TIME`], which is 800 Mbit/s.
 pub(crate) const FAST_LINK_BYTES: u64 = 10_000_000;
 pub(crate) const FAST_LINK_TIME: Duration = Duration::from_millis(100);
+/// The time for which the link then counts as fast.
 pub(crate) const FAST_LINK_LASTS: Duration = Duration::from_secs(30);
