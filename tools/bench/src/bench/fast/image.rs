@@ -15,6 +15,7 @@ use crate::rig::client::{self, Started, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::command::command;
 use crate::rig::daemon::Daemon;
+use crate::rig::delay::add_round_trip;
 use crate::rig::host::Link;
 use crate::rig::image::Image;
 use crate::rig::lab::Lab;
@@ -33,8 +34,17 @@ pub fn round(lab: &Lab, reference: &str, options: &Options, recorder: &mut Recor
     let containerd = lab.places.containerd_2().context("containerd 2 is not built; it needs Go")?;
     let (image, cluster) = (Image::import(lab, reference)?, Cluster::start(lab, Link(options.rate))?);
     let (client, seed) = (client::usual(&lab.places), &cluster.seed.service.daemon);
-    let node = |name, extra| {
-        cluster.node(lab, name, Link(options.rate), &Extra { containerd: containerd.clone(), ..extra })
+    let node = |name, extra| -> Result<D7yNode> {
+        let node = cluster.node(
+            lab,
+            name,
+            Link(options.rate),
+            &Extra { containerd: containerd.clone(), ..extra },
+        )?;
+        if let Some(millis) = options.round_trip {
+            add_round_trip(&node.node.host, Duration::from_millis(millis))?;
+        }
+        Ok(node)
     };
     let (plain, first) = (node("plain", Extra::default())?, node("first", Extra::default())?);
     let second = node("second", Extra::on_demand())?;

@@ -45,6 +45,9 @@ pub struct Options {
     /// Rate of every link for the images, in Mbit/s [default: unlimited]
     #[arg(long, requires = "image")]
     rate: Option<u32>,
+    /// Round-trip time that is added to the nodes' connections for the images, in milliseconds
+    #[arg(long, value_name = "MS", requires = "image")]
+    round_trip: Option<u64>,
     /// Also write the ratios to this SVG file, after each round
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
