@@ -27,6 +27,8 @@ gossip:
 existingSecret: ""
 
 # The `origin` section of the manager, the seeds and the nodes' peers: registries, mirrors and proxies.
+# A file named here, such as a caFile, must exist on every node, and in the manager's and the seeds' pods (see `extraVolumes`).
+# Otherwise those pods do not start.
 origin: {}
 
 persistence:
