@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, RANGE, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use url::Url;
@@ -137,8 +137,19 @@ impl Hub {
         headers: &HeaderMap,
         body: Option<&Bytes>,
     ) -> Result<(Url, Response<Incoming>), OriginError> {
+        let mut linked: Vec<(HeaderName, HeaderValue)> = Vec::new();
         for _ in 0..=MAX_REDIRECTS {
-            let answer = self.send(&method, url.as_str(), headers, body).await?;
+            let mut answer = self.send(&method, url.as_str(), headers, body).await?;
+            // A hub may keep large files on its own host. Only its redirect then names the commit and the digest.
+            match link_of(answer.headers()) {
+                Some(link) => linked = link,
+                None if answer.status().as_u16() < 400 => {
+                    for (name, value) in &linked {
+                        answer.headers_mut().entry(name).or_insert_with(|| value.clone());
+                    }
+                }
+                None => {}
+            }
             match location(&url, answer.headers()) {
                 Ok(next) if is_redirect(answer.status()) && self.path_of(&next).is_some() => url = next,
                 _ => return Ok((url, answer)),
@@ -269,6 +280,13 @@ fn headers(authorization: Option<&HeaderValue>) -> HeaderMap {
 
 fn digest_of(entity_tag: &HeaderValue) -> Option<Sha256Digest> {
     format!("sha256:{}", entity_tag.to_str().ok()?.trim_matches('"')).parse().ok()
+}
+
+/// The headers with which a hub describes a file in Git LFS. `None` unless they include its sha256, against which the bytes are verified.
+fn link_of(said: &HeaderMap) -> Option<Vec<(HeaderName, HeaderValue)>> {
+    digest_of(said.get("x-linked-etag")?)?;
+    let names = ["x-repo-commit", "x-linked-etag", "x-linked-size"].map(HeaderName::from_static);
+    Some(names.into_iter().filter_map(|name| Some((name.clone(), said.get(name)?.clone()))).collect())
 }
 
 fn file_of(url: Url, answer: &Response<Incoming>, authorization: Option<&HeaderValue>) -> Option<HubFile> {

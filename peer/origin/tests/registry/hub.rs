@@ -69,6 +69,21 @@ async fn a_small_file_is_read_at_the_hub_and_private_where_a_token_was_shown() {
 }
 
 #[tokio::test]
+async fn a_large_file_on_the_hubs_own_host_keeps_the_commit_and_digest_of_its_redirect() {
+    let serving = |first: fn() -> Reply| {
+        Server::start(move |it| if it.target == PATH { first() } else { Reply::new(200, "weights") })
+    };
+    let server = serving(|| large("/storage/ab")).await;
+    let found = resolve(&server, Some(&TOKEN)).await.unwrap();
+    assert_eq!((&*found.file.url, found.file.digest), (&*server.url("/storage/ab"), Some(DIGEST)));
+    assert!(found.pin(PATH).unwrap().contains(COMMIT) && found.access.has_headers());
+
+    // Without a digest, nothing shows that the target is the file.
+    let server = serving(|| Reply::redirect(302, "/login").with("x-repo-commit", COMMIT)).await;
+    assert_eq!(resolve(&server, None).await.err(), Some(200));
+}
+
+#[tokio::test]
 async fn a_hub_cannot_have_this_machine_read() {
     let inner = Server::start(file).await;
     let to = inner.url("/secret");
