@@ -24,6 +24,9 @@ step "A Deployment starts lazily on both nodes"
 deploy first first
 first=$(containers first)
 is "$(layers first | grep -c 'lowerdir=/run/d7y/')" = 2
+# In the agent's pod, these commands describe the node.
+has '^ok +containerd.config' kubectl -n d7y exec daemonset/d7y-node -- d7y doctor --no-sandbox
+has 'first-.*registry.test/first' kubectl -n d7y exec daemonset/d7y-node -- d7y why first
 
 # On a busy machine, a node would otherwise give up on the seed after 10 s and read the registry itself.
 step "helm upgrade, with other settings for the nodes' peers"
@@ -46,6 +49,8 @@ uninstall
 for node in n1 n2; do is -z "$(condition $node status)"; done
 reads app app
 reads old old
+# The manager is gone, so other checks fail.
+await has '^warning +uninstall' bash -c 'cluster on n1 d7y doctor || true'
 is "$(containers old) $(containers first) $(containers app)" = "$old $first $app"
 
 step "Start the same image without d7y, and delete the pods that use d7y"

@@ -12,6 +12,9 @@ env:
   - name: {{ $name }}
     valueFrom: {fieldRef: {fieldPath: {{ quote $field }}}}
   {{- end }}
+  {{- if ne .Values.mode "mirror" }}
+  - {name: D7Y_AGENT_POD, value: "1"}
+  {{- end }}
 resources: {{ toJson .Values.node.resources }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end -}}

@@ -148,11 +148,11 @@ pub fn main(version: &'static str) -> ExitCode {
         command()
     };
     let known = known.version(version).mut_subcommand("get", |get| get.version(version));
-    let matches = known.get_matches_from(words);
-    let done = match resource::Call::meant(&matches) {
+    let matches = known.get_matches_from(&words);
+    let done = kubernetes::host::forward(&words).and_then(|()| match resource::Call::meant(&matches) {
         Some((call, matches)) => call.run(matches),
         None => run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command),
-    };
+    });
     source::end_ssh();
     done.and_then(|code| printing::check().map(|()| code)).unwrap_or_else(|error| {
         eprintln!("d7y: {error:#}");

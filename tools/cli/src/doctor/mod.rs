@@ -111,7 +111,14 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         && args.containerd_config == Path::new(crate::containerd::DEFAULT_CONFIG);
     let layout = has_default_paths.then(|| Record::layout_in_use(Path::new("/"))).flatten();
     let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout));
-    let report = Report::new(runtime.block_on(examine(&args, &ThisMachine)));
+    let mut checks = runtime.block_on(examine(&args, &ThisMachine));
+    if has_default_paths && crate::setup::uninstall::is_pending() {
+        // These would advise `d7y setup`, which cancels the uninstall.
+        checks.retain(|check| !is_about_containerd(check));
+        let detail = "d7y is being uninstalled: new pods no longer use it, and it is removed when its last container is gone";
+        checks.push(Check::warning("uninstall", detail, Mend::run("journalctl -u d7y-uninstall")));
+    }
+    let report = Report::new(checks);
     let form = if args.output == Output::Json { Form::Json } else { Form::Text };
     form.print(&serde_json::to_value(&report)?, &report.text())?;
     Ok(ExitCode::from(report.exit_code()))
@@ -133,9 +140,7 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
     let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout.clone()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut checks = runtime.block_on(examine(&args, &ThisMachine));
-    checks.retain(|check| {
-        layout.is_some() || !(check.name.starts_with("containerd.") || check.name == "kubelet.images")
-    });
+    checks.retain(|check| layout.is_some() || !is_about_containerd(check));
     let problem = |Check { name, state, detail, mend }| {
         Some(Problem {
             name,
@@ -144,6 +149,10 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
         })
     };
     Ok(checks.into_iter().filter_map(problem).collect())
+}
+
+fn is_about_containerd(check: &Check) -> bool {
+    check.name.starts_with("containerd.") || check.name == "kubelet.images"
 }
 
 /// What containerd is to be told of containers with user namespaces on this machine.

@@ -13,6 +13,23 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// The mount namespace is last, because entering it replaces `/proc`.
 const NAMESPACES: [&str; 5] = ["cgroup", "ipc", "uts", "net", "mnt"];
 
+/// The chart sets this in the agent's pod.
+const IN_AGENT_POD: &str = "D7Y_AGENT_POD";
+/// Commands that describe a node. In the pod they would see the pod's files, and report faults that the node does not have.
+const ABOUT_THE_NODE: [&str; 3] = ["doctor", "status", "why"];
+
+/// In the agent's pod, replaces this process with the host's `d7y` if the command is about the node.
+pub fn forward(words: &[OsString]) -> Result<()> {
+    let is_about_the_node = words.get(1).is_some_and(|word| ABOUT_THE_NODE.iter().any(|name| word == name));
+    if is_about_the_node && std::env::var_os(IN_AGENT_POD).is_some() {
+        let error = exec(&[&["d7y".into()], &words[1..]].concat());
+        return Err(error.context(
+            "cannot run this on the node; if d7y is not installed there, `kubectl describe node` says why",
+        ));
+    }
+    Ok(())
+}
+
 /// Replaces this process, which must have one thread. Returns only if that fails.
 pub fn exec(words: &[OsString]) -> anyhow::Error {
     let Some((program, arguments)) = words.split_first() else {

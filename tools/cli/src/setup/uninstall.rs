@@ -24,7 +24,7 @@ const DIRECTORIES: [&str; 5] = ["/run/d7y", "/var/lib/private/d7y", "/var/lib/d7
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example:\n  d7y uninstall --dry-run")]
 pub struct Args {
-    /// Confirm that the manager's database and the cluster's secret on this host are deleted
+    /// Confirm that the manager's database and the cluster's secret are deleted. A single machine without other hosts does not need this
     #[arg(long)]
     delete_cluster: bool,
     /// Print what would change, and change nothing
@@ -42,6 +42,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let mut report = Report::new(args.dry_run);
     let done = if args.finish { finish(&mut report) } else { begin(args, &mut report) };
     report.finish(done, args.output)
+}
+
+/// True while an uninstall waits for the last container.
+pub fn is_pending() -> bool {
+    let record = Record::load(Path::new("/")).ok().flatten();
+    unit_path().exists() && record.is_some_and(|record| record.stage == Stage::Draining)
 }
 
 fn begin(args: &Args, report: &mut Report) -> Result<()> {

@@ -103,14 +103,17 @@ impl Node {
 fn head(peer: &StatusView) -> String {
     let seeds = peer.parents.iter().filter(|parent| parent.role == Role::Seed).count();
     let nodes = peer.parents.len() - seeds;
+    // A peer connects to others only when it downloads, so having no connection is normal.
+    let connections = match peer.parents.is_empty() {
+        true => String::new(),
+        false => format!(", connected to {} and {}", counted(seeds, "seed"), counted(nodes, "node")),
+    };
     let store = &peer.store;
     let used = store.kept_bytes as f64 / store.limit_bytes.max(1) as f64;
     format!(
-        "{}  {}, {} and {} to fetch from\ncache  {} of {} ({}) in {}, {} evicted\n",
+        "{}  {}{connections}\ncache  {} of {} ({}) in {}, {} evicted\n",
         peer.peer_id,
         place_in_cluster(peer),
-        counted(seeds, "seed"),
-        counted(nodes, "node"),
         amount(store.kept_bytes),
         amount(store.limit_bytes),
         percent(used),

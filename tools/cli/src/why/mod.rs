@@ -112,7 +112,8 @@ fn select<'a>(starts: &'a [StartView], args: &Args, names: &Names) -> Result<Vec
 }
 
 fn is_container(start: &StartView, name: &str, names: &Names) -> bool {
-    let own = own_key(start);
+    // kubectl prints pods so.
+    let (own, name) = (own_key(start), name.strip_prefix("pod/").unwrap_or(name));
     // Such as the 12 digits that `nerdctl ps` prints.
     let begins_id = is_id(own) && name.len() >= MIN_ID_DIGITS && own.starts_with(name);
     let known = names.of_container(own);
@@ -175,6 +176,7 @@ mod tests {
             (None, false, vec!["default/9/web"]),
             (None, true, vec!["default/9/web", "default/6/web-old"]),
             (Some("web"), true, vec!["default/9/web"]),
+            (Some("pod/web"), true, vec!["default/9/web"]),
             (Some("default/6/web-old"), true, vec!["default/6/web-old"]),
             (Some("app:1"), false, vec!["default/6/web-old"]),
             (Some("app"), false, vec!["default/9/web"]),
