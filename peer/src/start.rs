@@ -418,7 +418,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
     let mut lost = false;
     loop {
         tokio::time::sleep(STORE_WATCH).await;
-        d7y_chassis::buffers::release_unused();
+        crate::care::memory::release_unused();
         metrics.kept(&store.usage());
         metrics.asked_of_origins(&origin.stats(), origin.budgets().waited());
         lost = look_at_directories(&store, &health, lost).await;

@@ -3,5 +3,6 @@
 pub mod dedup;
 pub mod erofs_cache;
 pub mod load;
+pub mod memory;
 pub mod scrub;
 pub mod written;

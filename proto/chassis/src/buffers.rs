@@ -26,10 +26,10 @@ pub struct Buffer {
     len: usize,
 }
 
-/// Frees the pool's buffers if none was requested since the last call.
-pub fn release_unused() {
+/// Frees the pool's buffers if none was requested since the last call. Returns true if there were any, which is once after each transfer.
+pub fn release_unused() -> bool {
     let unused = pool().take_if_idle();
-    drop(unused);
+    !unused.is_empty()
 }
 
 impl Buffer {
