@@ -50,7 +50,8 @@ for node in n1 n2; do is -z "$(condition $node status)"; done
 reads app app
 reads old old
 # The manager is gone, so other checks fail.
-await has '^warning +uninstall' bash -c 'cluster on n1 d7y doctor || true'
+await has '^warning +uninstall' bash -c 'cluster on n1 d7y doctor >log/doctor; cat log/doctor'
+is "$(grep -c -- '-> d7y setup$' log/doctor)" = 0
 is "$(containers old) $(containers first) $(containers app)" = "$old $first $app"
 
 step "Start the same image without d7y, and delete the pods that use d7y"

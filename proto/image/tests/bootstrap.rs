@@ -125,7 +125,7 @@ fn broken_rules_are_named() {
         ("4 KiB blocks", 1024 + 12, vec![9]),
         ("4 KiB blocks", 1024 + 80, vec![0xff]),
         ("lie elsewhere", 1024 + 86, vec![2]),
-        ("outside the image", 1024 + 14, vec![0xff, 0xff]),
+        ("outside the EROFS image", 1024 + 14, vec![0xff, 0xff]),
         ("extended inode", at(file), vec![0]),
         ("no file type", at(pipe) + 4, vec![0, 0]),
         ("invalid nanosecond field", at(file) + 40, vec![0xff; 4]),

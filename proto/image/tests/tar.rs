@@ -274,7 +274,7 @@ fn broken_archives_are_refused() {
         ("4,096 bytes", plain(&[Item::symlink("l", vec![b'a'; 4097])])),
         ("without its size", plain(&[file.clone().pax("GNU.sparse.map", "0,3")])),
         ("alternate", plain(&[file.clone().pax("GNU.sparse.numbytes", "1")])),
-        ("sparse map is malformed", plain(&[file.clone().pax("GNU.sparse.map", "0,x")])),
+        ("has a malformed number", plain(&[file.clone().pax("GNU.sparse.map", "0,x")])),
         ("no length", plain(&[file.clone().pax("GNU.sparse.size", "9").pax("GNU.sparse.map", "0")])),
         ("out of order", plain(&[file.clone().pax("GNU.sparse.size", "2").pax("GNU.sparse.map", "0,3")])),
         ("disagree", plain(&[file.clone().pax("GNU.sparse.size", "9").pax("GNU.sparse.map", "0,2")])),

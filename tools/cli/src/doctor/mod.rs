@@ -113,8 +113,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout));
     let mut checks = runtime.block_on(examine(&args, &ThisMachine));
     if has_default_paths && crate::setup::uninstall::is_pending() {
-        // These would advise `d7y setup`, which cancels the uninstall.
-        checks.retain(|check| !is_about_containerd(check));
+        // That containerd and the kubelet no longer use d7y is no fault, and `d7y setup` would cancel the uninstall.
+        checks.retain(|check| !(is_about_containerd(check) && check.mend == Some(Mend::run("d7y setup"))));
         let detail = "d7y is being uninstalled: new pods no longer use it, and it is removed when its last container is gone";
         checks.push(Check::warning("uninstall", detail, Mend::run("journalctl -u d7y-uninstall")));
     }

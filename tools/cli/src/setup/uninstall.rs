@@ -24,7 +24,7 @@ const DIRECTORIES: [&str; 5] = ["/run/d7y", "/var/lib/private/d7y", "/var/lib/d7
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example:\n  d7y uninstall --dry-run")]
 pub struct Args {
-    /// Confirm that the manager's database and the cluster's secret are deleted. A single machine without other hosts does not need this
+    /// Confirm that the manager's database and the cluster's secret are deleted. Not needed after a plain `d7y setup` of one machine
     #[arg(long)]
     delete_cluster: bool,
     /// Print what would change, and change nothing

@@ -103,12 +103,12 @@ async fn what_the_running_peer_was_told_counts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn gossip_members_schedulers_and_zone_are_shown() {
     let table = [
-        (4, 3, "ok       gossip ", "a  scheduler connected (1 of 3), 4 gossip members, zone z, 0 seeds"),
+        (4, 3, "ok       gossip ", "a  scheduler connected (1 of 3), 4 gossip members, zone z\n"),
         (
             1,
             1,
             "warning  gossip ",
-            "a  scheduler connected, 1 gossip member (no other member answers), zone z, 0 seeds",
+            "a  scheduler connected, 1 gossip member (no other member answers), zone z\n",
         ),
     ];
     for (members, listed, check, head) in table {
