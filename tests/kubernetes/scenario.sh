@@ -51,7 +51,7 @@ reads app app
 reads old old
 # The manager is gone, so other checks fail.
 await has '^warning +uninstall' bash -c 'cluster on n1 d7y doctor >log/doctor; cat log/doctor'
-is "$(grep -c -- '-> d7y setup$' log/doctor)" = 0
+is "$(grep -c -- '-> d7y setup$' log/doctor || true)" = 0
 is "$(containers old) $(containers first) $(containers app)" = "$old $first $app"
 
 step "Start the same image without d7y, and delete the pods that use d7y"
