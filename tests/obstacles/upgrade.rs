@@ -3,7 +3,7 @@
 mod privileged {
     use std::process::{Command, Stdio};
 
-    const RELEASES: [&str; 2] = ["75fd835", "7c55f28"];
+    const RELEASES: [&str; 3] = ["75fd835", "7c55f28", "1ee44634"];
 
     fn check(case: &str) {
         if !nix::unistd::geteuid().is_root() {

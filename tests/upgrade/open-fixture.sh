@@ -51,9 +51,15 @@ public_image_offline() {
         start snapshotter
         wait_for ctr snapshots usage "$key"
     done
-    # On disk this image cannot be told from a public one that was read with a login.
-    new_container unclassified private
-    cmp unclassified/secret <(content secret)
+    if [[ $release = @(75fd835|7c55f28) ]]; then
+        # On disk this image cannot be told from a public one that was read with a login.
+        new_container unclassified private
+        cmp unclassified/secret <(content secret)
+    else
+        # Later releases have recorded that it is private, and its proof of access has lapsed.
+        attempts=0
+        wait_for is_refused
+    fi
 }
 
 # Called in a loop, because the snapshotter starts a container when a busy peer does not answer within 250 ms.
@@ -73,7 +79,9 @@ private_image_revoked() {
 }
 
 format_markers() {
-    expect 'the markers of the fixture' '1 1' "$(markers)"
+    local stored='2 2'
+    [[ $release != @(75fd835|7c55f28) ]] || stored='1 1'
+    expect 'the markers of the fixture' "$stored" "$(markers)"
     # Both daemons meet these faults after they have read their marker.
     mv /var/lib/d7y/peer/signing.key .
     mkdir /var/lib/d7y/peer/signing.key
@@ -84,7 +92,7 @@ format_markers() {
         timeout 120 "d7y-$name" --config "/etc/d7y/$name.yaml" 2>"logs/$name" || code=$?
         if ((code == 0 || code == 124)); then fail "the $name did not refuse to start"; fi
     done
-    expect 'the markers after refused starts' '1 1' "$(markers)"
+    expect 'the markers after refused starts' "$stored" "$(markers)"
     rmdir /var/lib/d7y/peer/signing.key
     mv signing.key /var/lib/d7y/peer/
     umount /dev/fuse

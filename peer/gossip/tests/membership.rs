@@ -163,3 +163,14 @@ fn replay_to_another_member_or_after_a_restart_changes_nothing() {
         assert_eq!(receiver.member_count(), 1);
     }
 }
+
+/// The file has the datagrams that member 1 of that release sent to member 0, in hex: a welcome, then SWIM messages.
+#[test]
+fn datagrams_of_release_1ee44634_are_accepted() {
+    let mut first = member(0, 10, 1);
+    for line in include_str!("../../../tests/compat/gossip-1.txt").lines() {
+        let bytes = (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap());
+        assert_eq!(first.receive(&bytes.collect::<Vec<_>>(), NOW), Ok(()), "{line}");
+    }
+    assert!(first.knows(address(1)));
+}

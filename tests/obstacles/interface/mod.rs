@@ -3,6 +3,7 @@
 //! The same code describes both sides as `Facts`. A recorded fact that is gone or has another type fails the test; a new
 //! fact passes. `tests/compat/README.md` says how to record the next release.
 
+mod chart;
 mod commands;
 mod facts;
 mod http;
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use d7y_bench::rig::command::{command, output};
 
-use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
+use crate::daemon::{MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
 use facts::Facts;
 
 /// Names the checkout of a release. The tests then record that release before they compare.
@@ -43,9 +44,12 @@ fn rest_routes_are_kept() {
 
 #[test]
 fn http_routes_are_kept() {
-    // The last release does not know the last setting, `store.keepFreePercent`.
-    let peer = || Daemon { settings: &PEER.settings[..PEER.settings.len() - 1], ..PEER };
-    check("http", |tree| http::describe(&tree.programs(), vec![peer(), SCHEDULER, MANAGER]));
+    check("http", |tree| http::describe(&tree.programs(), vec![PEER, SCHEDULER, MANAGER]));
+}
+
+#[test]
+fn chart_values_are_kept() {
+    check("chart", |tree| chart::describe(&tree.read("deploy/helm/values.schema.json")));
 }
 
 #[test]
@@ -116,10 +120,13 @@ impl Tree {
         if *self == Self::today() { d7y_tests::built().binaries.clone() } else { self.0.join("target/debug") }
     }
 
-    /// A generated reference page, which another test compares with the code. Release 7c55f28 has them in `docs`.
+    /// A generated reference page, which another test compares with the code.
     fn page(&self, name: &str) -> String {
-        let read = |directory| fs::read_to_string(self.0.join(directory).join(name));
-        read("docs/reference").or_else(|_| read("docs")).unwrap_or_else(|error| panic!("{name}: {error}"))
+        self.read(&format!("docs/reference/{name}"))
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.0.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
     fn protos(&self) -> PathBuf {
