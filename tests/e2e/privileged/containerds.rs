@@ -7,6 +7,7 @@ use d7y_bench::rig::client::{Cri, Nerdctl, PAUSE, Started, VOLUME, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::compare::{self, Tree};
+use d7y_bench::rig::disk::Disk;
 use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
@@ -58,7 +59,7 @@ fn the_kubelet_starts_lazily_and_frees_the_disk_on_containerd_1() -> Result<()> 
 }
 
 fn serves_the_kubelet(lab: &Lab, containerd: Containerd) -> Result<()> {
-    kubelet::small_disk(lab, NODE)?;
+    Disk::mount(lab, NODE)?;
     let (site, node) = starts_lazily(lab, containerd, by_cri)?;
     kubelet::frees_the_disk(lab, &site.cluster, &node)
 }

@@ -8,17 +8,13 @@ use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::client::{Client, Cri, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::places::make_dir;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::images::{Data, Files};
 use crate::reads::Readers;
 use crate::stage::{SOON, metric, push, start_with, wait_complete, wait_until};
 
-/// A hundredth of it is more than an image, and a fifth of it more than d7y leaves free by itself.
-const DISK_BYTES: u64 = 2 << 30;
 const IMAGE_BYTES: usize = 4 << 20;
 /// One runs, one stays.
 const IMAGES: u32 = 4;
@@ -30,15 +26,6 @@ const TOO_MUCH_BYTES: u64 = 6 << 20;
 struct Thresholds {
     high: u64,
     low: u64,
-}
-
-/// Gives a host that is still to come a file system of its own.
-pub fn small_disk(lab: &Lab, host: &str) -> Result<()> {
-    let (disk, dir) = (lab.dir().join("disk.img"), lab.dir().join(host));
-    make_dir(&dir)?;
-    File::create(&disk)?.set_len(DISK_BYTES)?;
-    run(command("mkfs.ext4", ["-q", "-m", "0", "-O", "^has_journal"]).arg(&disk))?;
-    run(command("mount", ["-o", "loop"]).arg(&disk).arg(&dir))
 }
 
 /// Images come, others fill the disk, and the kubelet has containerd remove images: that makes room at once, and no

@@ -7,6 +7,7 @@ pub mod bench;
 pub mod chaos;
 pub mod demo;
 pub mod dice;
+pub mod histories;
 pub mod matrix;
 pub mod measure;
 pub mod own_disk;

@@ -9,7 +9,8 @@ use d7y_bench::bench::{
     warm, warm_start,
 };
 use d7y_bench::rig::interrupt;
-use d7y_bench::{chaos, demo, matrix, upgrade};
+use d7y_bench::rig::places::Places;
+use d7y_bench::{chaos, demo, histories, matrix, upgrade};
 
 #[derive(Parser, Debug)]
 #[command(about = "Starts d7y clusters on this machine and measures them")]
@@ -21,6 +22,7 @@ enum Command {
     Fast(fast::Options),
     Files(files::Options),
     Flood(flood::Options),
+    Histories(histories::Options),
     Idle(idle::Options),
     Image(image::Options),
     Manager(manager::Options),
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
         Command::Fast(options) => fast::run(&options),
         Command::Files(options) => files::run(&options),
         Command::Flood(options) => flood::run(&options),
+        Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
         Command::Idle(options) => idle::run(&options),
         Command::Image(options) => image::run(&options),
         Command::Manager(options) => manager::run(&options),

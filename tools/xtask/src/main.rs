@@ -50,6 +50,13 @@ cargo xtask COMMAND
       --fault F,...          instead of kill: stop, drip, partition, corrupt, lie, clock
       --seed S               repeat an earlier run's order and times
       --process NAME         this one alone
+  histories [OPTIONS]        apply the same random operations and faults to a d7y node and an overlayfs node, and compare them (root, go)
+      --minutes N            start new histories for so long; default one history
+      --seed S               repeat an earlier history
+      --replay STEPS         play the steps that a failure has printed
+      --driver erofs|fuse    default each in turn
+      --containerd 1|2       default each in turn
+      --programs DIR         test the programs in DIR
   matrix [OPTIONS]           each image format with both drivers against umoci and containerd, and random reads under faults (root, go, micromamba)
       --layers N             generated ones, default 300
       --real [NAME,...]      images of Debian packages, default all eight
@@ -59,7 +66,7 @@ cargo xtask COMMAND
       --order DAEMON,...     upgrade these first: manager, scheduler, seed, node1-peer, node1-snapshotter, node2-peer, node2-snapshotter
       --old-programs DIR     use the programs in DIR instead of building the last release
   judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
-  nightly                    what is too long for test: audit, test --full, demo, judges, matrix, upgrade-test, dist-test, chaos and fuzzing (root)
+  nightly                    what is too long for test: audit, test --full, demo, judges, matrix, upgrade-test, dist-test, chaos, histories and fuzzing (root)
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [OPTIONS]             build the release artifacts and their checksums (npm, micromamba)
@@ -92,7 +99,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
     };
     match command.as_str() {
         "demo" if rest.iter().any(|arg| arg == "--kubernetes") => rig::kubernetes_demo(rest),
-        "demo" | "bench" | "chaos" | "matrix" => rig::run(command, rest),
+        "demo" | "bench" | "chaos" | "histories" | "matrix" => rig::run(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(&test::Plan::parse(rest)?),
         "judges" => judges::run(rest),

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::run;
 
 /// Commands of this program, as docs/development.md has them.
-const STEPS: [&str; 12] = [
+const STEPS: [&str; 13] = [
     "audit",
     "test --full --strict",
     "demo",
@@ -19,6 +19,7 @@ const STEPS: [&str; 12] = [
     "chaos --times 20",
     "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
     "chaos --times 3 --fault clock",
+    "histories --minutes 60",
     "fuzz --seconds 300",
 ];
 

@@ -106,6 +106,9 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         Some("soak" | "spread") => packages::ensure(&["iptables"])?,
         _ => {}
     }
+    if command == "histories" {
+        containerd();
+    }
     if command == "matrix" {
         packages::ensure(&["python3"])?;
         nydus();

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
@@ -24,6 +25,25 @@ pub fn output(command: &mut Command) -> Result<String> {
         bail!("{} ended with {}: {}", shown(command), output.status, tail(&stderr));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// As [`output`], for a command without environment variables of its own. After `limit` it is interrupted as by Ctrl-C.
+///
+/// # Errors
+/// The command fails or is interrupted. The error has the tail of its standard error, and not its command line.
+pub fn output_within(limited: &Command, limit: Duration) -> Result<String> {
+    /// The exit code of `timeout` after it has sent its signal.
+    const INTERRUPTED: i32 = 124;
+    let mut timeout =
+        command("timeout", ["--signal=INT", "--kill-after=5", &limit.as_secs_f64().to_string()]);
+    timeout.arg(limited.get_program()).args(limited.get_args()).stdin(Stdio::null());
+    let output = timeout.output().with_context(|| format!("cannot start {}", shown(limited)))?;
+    let stderr = tail(&String::from_utf8_lossy(&output.stderr));
+    match output.status.code() {
+        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        Some(INTERRUPTED) | None => bail!("the command did not finish within {limit:?}: {stderr}"),
+        Some(code) => bail!("exit code {code}: {stderr}"),
+    }
 }
 
 /// As [`output`], for commands whose output says nothing.

@@ -18,7 +18,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Barrier, watch};
+use tokio::sync::{Barrier, Notify, watch};
 
 use self::body::counted;
 
@@ -130,6 +130,8 @@ struct Shared {
     rule: Mutex<Option<Rule>>,
     /// The length of the outage, while there is one.
     outage: watch::Sender<Option<Duration>>,
+    /// Ends the open connections.
+    breaker: Notify,
     upstream: SocketAddr,
     http: Client<HttpConnector, Incoming>,
 }
@@ -153,6 +155,7 @@ impl Counter {
             clients: Mutex::default(),
             rule: Mutex::default(),
             outage: watch::Sender::new(None),
+            breaker: Notify::new(),
             upstream,
             http: Client::builder(TokioExecutor::new()).build_http(),
         });
@@ -176,6 +179,11 @@ impl Counter {
     /// True during an [`Answer::Outage`].
     pub fn is_down(&self) -> bool {
         self.shared.outage.borrow().is_some()
+    }
+
+    /// Closes all open connections, with the responses that are under way.
+    pub fn break_connections(&self) {
+        self.shared.breaker.notify_waiters();
     }
 
     /// Replaces the rule for new requests; `None` passes everything.
@@ -225,7 +233,7 @@ async fn accept(listener: TcpListener, shared: &Arc<Shared>) {
 
 async fn connection(stream: TcpStream, client: IpAddr, shared: Arc<Shared>) {
     let _ = stream.set_nodelay(true);
-    let service = service_fn(move |request| {
+    let service = service_fn(|request| {
         let shared = shared.clone();
         let is_down = shared.outage.borrow().is_some();
         async move {
@@ -233,7 +241,10 @@ async fn connection(stream: TcpStream, client: IpAddr, shared: Arc<Shared>) {
         }
     });
     // Clients hang up as they like; there is nobody to tell.
-    let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    tokio::select! {
+        _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service) => {}
+        () = shared.breaker.notified() => {}
+    }
 }
 
 type Reply = Response<BoxBody<Bytes, BoxedError>>;

@@ -14,6 +14,7 @@ pub mod convert;
 pub mod counter;
 pub mod daemon;
 pub mod delay;
+pub mod disk;
 pub mod group;
 pub mod host;
 pub mod hostile;

@@ -93,16 +93,32 @@ impl Node {
     /// # Errors
     /// It does not come up; the error has the tail of its log.
     pub fn start(lab: &Lab, host: Host, d7y: Option<&D7y<'_>>) -> Result<Self> {
+        let build = d7y.map(|d7y| d7y.containerd.clone()).unwrap_or_default();
+        Self::start_with(lab, host, build, d7y.map(|d7y| d7y.registry), d7y.map(|d7y| d7y.snapshotter))
+    }
+
+    /// Starts a containerd without d7y, whose CRI plugin can pull from the registry.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub fn plain(lab: &Lab, host: Host, build: &Containerd, registry: &str) -> Result<Self> {
+        Self::start_with(lab, host, build.clone(), Some(registry), None)
+    }
+
+    fn start_with(
+        lab: &Lab,
+        host: Host,
+        build: Containerd,
+        registry: Option<&str>,
+        snapshotter: Option<&config::Snapshotter<'_>>,
+    ) -> Result<Self> {
         let dir = host.dir.join("containerd");
         make_dir(&dir)?;
-        let build = d7y.map(|d7y| d7y.containerd.clone()).unwrap_or_default();
-        let config = config::Containerd { dir: &dir, build: &build, registry: d7y.map(|d7y| d7y.registry) };
+        let config = config::Containerd { dir: &dir, build: &build, registry };
         let file = dir.join("config.toml");
         std::fs::write(&file, config.text()).context("cannot write containerd's configuration")?;
-        if let Some(d7y) = d7y {
-            config.write_hosts(d7y.registry)?;
-            introduce(lab, d7y.containerd, d7y.snapshotter, &file)?;
-        }
+        registry.map_or(Ok(()), |registry| config.write_hosts(registry))?;
+        snapshotter.map_or(Ok(()), |snapshotter| introduce(lab, &build, snapshotter, &file))?;
         let (state, socket) = (config.state(), config.socket());
         let containerd = launch(lab, &host, &build, &file)?;
         let node = Self { containerd, namespace: lab.id().to_owned(), build, state, socket, host };

@@ -166,9 +166,23 @@ impl Second {
     /// # Errors
     /// It has none of this digest.
     pub fn blob(&self, digest: &str) -> Result<Vec<u8>> {
+        std::fs::read(self.blob_file(digest)).with_context(|| format!("the second registry has no {digest}"))
+    }
+
+    pub fn blob_file(&self, digest: &str) -> PathBuf {
         let hex = digest.trim_start_matches("sha256:");
-        let path = format!("data/docker/registry/v2/blobs/sha256/{hex:.2}/{hex}/data");
-        std::fs::read(self.storage.join(path)).with_context(|| format!("the second registry has no {digest}"))
+        self.storage.join(format!("data/docker/registry/v2/blobs/sha256/{hex:.2}/{hex}/data"))
+    }
+
+    /// The digest of the manifest that a tag names.
+    ///
+    /// # Errors
+    /// The registry has no such tag.
+    pub fn tagged(&self, repository: &str, tag: &str) -> Result<String> {
+        let link =
+            format!("data/docker/registry/v2/repositories/{repository}/_manifests/tags/{tag}/current/link");
+        std::fs::read_to_string(self.storage.join(link))
+            .with_context(|| format!("the second registry has no {repository}:{tag}"))
     }
 }
 

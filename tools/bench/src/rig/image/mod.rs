@@ -44,13 +44,20 @@ impl Image {
         self.layout.join("blobs").join(digest.replace(':', "/"))
     }
 
+    /// `sha256:...` of the config, by which the CRI knows the image.
+    ///
+    /// # Errors
+    /// The manifest has no config.
+    pub fn id(&self) -> Result<String> {
+        Ok(json(&self.blob(&self.digest))?["config"]["digest"].as_str().context("no config")?.to_owned())
+    }
+
     /// `sha256:...` of each layer's tar, the lowest first.
     ///
     /// # Errors
     /// The layout's JSON is not what the image specification says.
     pub fn diff_ids(&self) -> Result<Vec<String>> {
-        let blob = |digest: &str| json(&self.blob(digest));
-        let config = blob(blob(&self.digest)?["config"]["digest"].as_str().context("no config")?)?;
+        let config = json(&self.blob(&self.id()?))?;
         serde_json::from_value(config["rootfs"]["diff_ids"].clone()).context("a config without diff ids")
     }
 

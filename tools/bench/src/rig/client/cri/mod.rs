@@ -1,6 +1,6 @@
 //! containerd's CRI plugin, asked as the kubelet asks it: a pod of one container in the node's own network.
 //!
-//! The pod's pause image ([`PAUSE`]) has to be in the lab's registry, and the node one that was started with d7y.
+//! The pod's pause image ([`PAUSE`]) has to be in the lab's registry, and the node must know that registry.
 
 mod wire;
 
@@ -21,14 +21,14 @@ use tonic_prost::ProstCodec;
 use super::api::{block_on, connect};
 use super::{Client, Started, Wanted, lines_of};
 use crate::rig::daemon::LOOK_AGAIN;
-use crate::rig::node::Node;
+use crate::rig::node::{Node, Snapshotter};
 use wire::{
     AuthConfig, Call, ContainerConfig, ContainerMetadata, CreateContainerRequest, IdMapping,
     ImageFsInfoRequest, ImageSpec, ImageStatusRequest, LinuxContainerConfig, LinuxContainerSecurityContext,
     LinuxPodSandboxConfig, LinuxSandboxSecurityContext, ListImagesRequest, Mount, NamespaceMode,
     NamespaceOption, PodSandboxConfig, PodSandboxMetadata, PullImageRequest, RemoveImageRequest,
     RemovePodSandboxRequest, RunPodSandboxRequest, StartContainerRequest, StatusRequest,
-    StopPodSandboxRequest, UserNamespace,
+    StopContainerRequest, StopPodSandboxRequest, UserNamespace,
 };
 
 pub use crate::rig::config::PAUSE;
@@ -53,6 +53,8 @@ pub struct Cri {
     pub if_not_present: bool,
     /// The handler of the pod's RuntimeClass. Empty for the default runtime.
     pub handler: &'static str,
+    /// The time after which a call is cancelled.
+    pub deadline: Option<Duration>,
 }
 
 /// Where a container has its image volume.
@@ -76,7 +78,7 @@ impl Client for Cri {
     }
 
     fn pull(&self, node: &Node, image: &Wanted) -> Result<()> {
-        block_on(async {
+        self.finish(async {
             Runtime::connect(node.socket()).await?;
             self.pull_at(node, image).await
         })
@@ -89,7 +91,7 @@ impl Client for Cri {
         // No fifo: a restarted containerd opens it once more, and would wait for a reader.
         File::create(&path)?;
         let pod = pod(node, container, self.namespaces());
-        let (pod_id, id) = block_on(async {
+        let (pod_id, id) = self.finish(async {
             let mut runtime = Runtime::connect(node.socket()).await?;
             for image in std::iter::once(image).chain(&self.volume) {
                 self.pull_at(node, image).await?;
@@ -99,10 +101,10 @@ impl Client for Cri {
         let log = Log { file: File::open(&path)?, ended: Arc::default() };
         let ended = log.ended.clone();
         let lines = lines_of(log, message);
-        let socket = node.socket().to_path_buf();
+        let (socket, cri) = (node.socket().to_path_buf(), self.clone());
         let end = move || {
             // Whatever refuses to go is ended with the lab.
-            let _ = block_on(end(socket, pod_id));
+            let _ = cri.finish(async { Runtime::connect(&socket).await?.end(pod_id).await });
             ended.store(true, Ordering::SeqCst);
         };
         let (rootfs, log) = (node.rootfs_in(NAMESPACE, &id), node.containerd.log().to_path_buf());
@@ -115,7 +117,7 @@ impl Cri {
     /// # Errors
     /// The plugin's; so for all of these.
     pub fn images(&self, node: &Node) -> Result<Vec<CriImage>> {
-        block_on(async {
+        self.finish(async {
             Ok(Runtime::connect(node.socket()).await?.call(ListImagesRequest {}).await?.images)
         })
     }
@@ -123,7 +125,7 @@ impl Cri {
     /// By its id.
     pub fn remove_image(&self, node: &Node, id: &str) -> Result<()> {
         let image = Some(ImageSpec { image: id.to_owned() });
-        block_on(async {
+        self.finish(async {
             Runtime::connect(node.socket()).await?.call(RemoveImageRequest { image }).await.map(drop)
         })
     }
@@ -141,6 +143,23 @@ impl Cri {
 }
 
 impl Cri {
+    /// Kills a container, and leaves its pod.
+    ///
+    /// # Errors
+    /// The plugin's.
+    pub fn stop(&self, node: &Node, id: &str) -> Result<()> {
+        let stop = StopContainerRequest { container_id: id.to_owned() };
+        self.finish(async { Runtime::connect(node.socket()).await?.call(stop).await.map(drop) })
+    }
+
+    fn finish<T: Send>(&self, work: impl Future<Output = Result<T>> + Send) -> Result<T> {
+        let Some(limit) = self.deadline else { return block_on(work) };
+        block_on(async {
+            let finished = tokio::time::timeout(limit, work).await;
+            finished.with_context(|| format!("the call did not finish within {limit:?}"))?
+        })
+    }
+
     async fn image_service(&self, node: &Node) -> Result<Runtime> {
         let socket = match self.secret {
             Some(_) => node.host.dir.join("images.sock"),
@@ -152,7 +171,10 @@ impl Cri {
     async fn pull_at(&self, node: &Node, image: &Wanted) -> Result<()> {
         let auth =
             self.secret.map(|(user, word)| AuthConfig { username: user.into(), password: word.into() });
-        let mut images = self.image_service(node).await?;
+        let mut images = match image.snapshotter {
+            Snapshotter::D7y => self.image_service(node).await?,
+            Snapshotter::Overlayfs => Runtime::connect(node.socket()).await?,
+        };
         if self.if_not_present
             && images.call(ImageStatusRequest { image: Some(spec(image)) }).await?.image.is_some()
         {
@@ -218,14 +240,6 @@ impl Read for Log {
     }
 }
 
-/// Kills and removes a pod with all that is in it.
-async fn end(socket: PathBuf, pod: String) -> Result<()> {
-    let mut runtime = Runtime::connect(&socket).await?;
-    runtime.call(StopPodSandboxRequest { pod_sandbox_id: pod.clone() }).await?;
-    runtime.call(RemovePodSandboxRequest { pod_sandbox_id: pod }).await?;
-    Ok(())
-}
-
 struct Runtime(Grpc<Channel>);
 
 impl Runtime {
@@ -259,9 +273,23 @@ impl Runtime {
             config: Some(config),
             sandbox_config: Some(pod.clone()),
         };
-        let container_id = self.call(create).await?.container_id;
-        self.call(StartContainerRequest { container_id: container_id.clone() }).await?;
-        Ok((pod_id, container_id))
+        let started = async {
+            let container_id = self.call(create).await?.container_id;
+            self.call(StartContainerRequest { container_id: container_id.clone() }).await?;
+            Ok((pod_id.clone(), container_id))
+        };
+        let started = started.await;
+        if started.is_err() {
+            // The pod would keep its name from the next attempt.
+            let _ = self.end(pod_id).await;
+        }
+        started
+    }
+
+    /// Kills and removes a pod with all that is in it.
+    async fn end(&mut self, pod: String) -> Result<()> {
+        self.call(StopPodSandboxRequest { pod_sandbox_id: pod.clone() }).await?;
+        self.call(RemovePodSandboxRequest { pod_sandbox_id: pod }).await.map(drop)
     }
 
     async fn call<C: Call>(&mut self, message: C) -> Result<C::Answer> {

@@ -226,6 +226,18 @@ impl Call for StartContainerRequest {
     const METHOD: &'static str = "/runtime.v1.RuntimeService/StartContainer";
 }
 
+/// Without a timeout, the container is killed at once.
+#[derive(Clone, PartialEq, Message)]
+pub struct StopContainerRequest {
+    #[prost(string, tag = "1")]
+    pub container_id: String,
+}
+
+impl Call for StopContainerRequest {
+    type Answer = Empty;
+    const METHOD: &'static str = "/runtime.v1.RuntimeService/StopContainer";
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub struct StopPodSandboxRequest {
     #[prost(string, tag = "1")]
