@@ -104,6 +104,8 @@ struct Case {
     stands_until: Moment,
     /// The time at which another peer agreed to go back to source.
     agreed: Option<Moment>,
+    /// The last moment at which a reader waited, here or at a peer that asked.
+    reader_seen: Option<Moment>,
 }
 
 impl BackToSource {
@@ -269,6 +271,15 @@ impl BackToSource {
         self.ask_anew(task, now);
     }
 
+    /// A reader waits. An incomplete image keeps trying during an outage, and the first reader afterwards must not wait out that back-off.
+    pub fn reader_waits(&mut self, task: TaskId, now: Moment) {
+        let case = self.case(task, now);
+        let is_first = case.reader_seen.replace(now).is_none_or(|seen| now.since(seen) >= FORGET);
+        if is_first && case.failure.is_some() {
+            self.begin_anew(task, now);
+        }
+    }
+
     /// The lease has moved: the silence of its last holder says nothing of the next one.
     pub fn ask_anew(&mut self, task: TaskId, now: Moment) {
         let Some(case) = self.cases.get_mut(&task) else { return };
@@ -303,6 +314,7 @@ impl BackToSource {
             failure: None,
             stands_until: now,
             agreed: None,
+            reader_seen: None,
         })
     }
 }

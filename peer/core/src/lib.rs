@@ -26,6 +26,7 @@ mod back_to_source;
 mod bits;
 mod bulk;
 mod by_parent;
+mod completion;
 mod crowd;
 mod delivery;
 mod detours;
@@ -59,6 +60,7 @@ mod turn;
 
 pub use action::{Action, Charge, Errand, Fault, Order};
 pub use bits::Bits;
+pub use completion::Completion;
 pub use delivery::{Await, Delivery, Stall};
 pub use detours::{Detour, Detours, Miss};
 pub use event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};

@@ -5,6 +5,7 @@
 
 mod downloads;
 mod origin;
+mod owed;
 mod parents;
 mod reads;
 mod tables;
@@ -78,6 +79,7 @@ struct Task {
     stale: BTreeSet<ParentId>,
     spans: SpanTable,
     downloads: downloads::Downloads,
+    owed: Option<owed::OwedLayer>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,6 +206,7 @@ impl Core {
                 self.seek(id);
                 self.planner.want_rest(id, now);
             }
+            TaskEvent::Owed => self.owed(id),
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
             TaskEvent::Download { reader, lane, pieces } => self.download(id, reader, lane, pieces),
             TaskEvent::Renewed => self.cases.begin_anew(id, now),

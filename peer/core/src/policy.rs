@@ -1,6 +1,7 @@
 //! Every wait, limit and factor by which a peer decides when to ask whom, each with its reason. What carries the decisions out
 //! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
+mod completion;
 mod read_ahead;
 
 use std::ops::Range;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use d7y_types::{FailureCode, Lane, OpenFailure};
 
+pub use self::completion::*;
 pub(crate) use self::read_ahead::*;
 
 /// The waits that follow from the one that is configured (`fetch.originFallbackAfter`).

@@ -79,6 +79,9 @@ impl Core {
             if !self.lacks_holders(id, Lane::Preheat) {
                 self.cases.found_holders(id);
             }
+            if oldest.contains_key(&id) && self.lacks_holders(id, Lane::Preheat) {
+                self.cases.reader_waits(id, now);
+            }
             match oldest.get(&id) {
                 None if stock.is_whole && self.planner.is_complete(id) => self.let_go(id),
                 None => self.note_wait(id, Lane::Demand, now),
@@ -88,7 +91,13 @@ impl Core {
             self.fill(id);
         }
         self.planner.take_forgotten(now).into_iter().for_each(|id| self.cases.remind(id, now));
-        self.cases.given_up(now).into_iter().for_each(|(id, failure)| self.refuse(id, &failure));
+        for (id, failure) in self.cases.given_up(now) {
+            // The wait of an incomplete image is older than its readers. They get their own time for a holder to return.
+            let is_owed = self.tasks.get(&id).is_some_and(|task| task.owed.is_some());
+            if !is_owed || oldest.get(&id).is_some_and(|since| now.since(*since) >= self.policy.patience) {
+                self.refuse(id, &failure);
+            }
+        }
         self.cases.due(now).into_iter().for_each(|(id, reason)| self.begin_run(id, reason));
     }
 
@@ -120,6 +129,9 @@ impl Core {
             // It has the data, of which nobody can be sent anything.
             return refuse("the requested node cannot send the missing chunks");
         };
+        if first.is_some() {
+            self.cases.reader_waits(id, self.now);
+        }
         if let Some(failure) = self.cases.refusal(id, self.now) {
             return Err(failure);
         }
@@ -422,7 +434,7 @@ impl Core {
         self.directory.seeds.of(id, self.now).into_iter().chain(before).collect()
     }
 
-    fn lacks_holders(&self, id: TaskId, lane: Lane) -> bool {
+    pub(super) fn lacks_holders(&self, id: TaskId, lane: Lane) -> bool {
         self.planner.has_unheld(id, lane) && !self.planner.is_supplied(id, self.now)
     }
 

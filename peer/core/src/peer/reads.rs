@@ -29,6 +29,7 @@ impl Core {
             stale: BTreeSet::new(),
             spans: SpanTable::Absent,
             downloads: Default::default(),
+            owed: None,
         };
         self.tasks.entry(id).or_insert(task);
         self.planner.add_task(id, frame_bytes, present);

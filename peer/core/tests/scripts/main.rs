@@ -22,6 +22,7 @@ mod handovers;
 mod incident;
 mod liars;
 mod origins;
+mod owed;
 mod parents;
 mod several_tasks;
 mod spans;

@@ -5,6 +5,7 @@ mod answers;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use d7y_peer_core::policy::COMPLETION_EVERY;
 use d7y_peer_core::{
     Action, Arrival, Bits, Consent, Core, Errand, Event, Headway, Layout, Lease, LinkEvent, Order, Parent,
     ParentId, Plan, Policy, ReaderId, Refusal, Seed, Seeds, SessionState, Sign, Stock, TaskEvent,
@@ -54,6 +55,8 @@ enum Cue {
     /// The opening at this peer goes on.
     Opening(String),
     Table,
+    /// The check of incomplete images, which repeats itself.
+    Owed,
     /// A first read goes on, and so many bytes have come.
     Intake(u64),
     OriginRead(Result<(), OpenFailure>),
@@ -196,7 +199,12 @@ impl Stage {
             }
             ["wants", "all"] => self.tell(TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect())),
             ["has", "another", "image"] => self.tell(TaskEvent::Renewed),
+            ["has", "an", "image"] => {
+                self.later(SOON, TaskEvent::RestWanted);
+                self.cue(SOON, Cue::Owed);
+            }
             ["has", "no", "room"] => self.is_full = true,
+            ["has", "room"] => self.is_full = false,
             ["keeps", what] => self.is_broken = what == "nothing",
             ["evicts"] => self.tell(TaskEvent::Evicted),
             _ => panic!("nobody {does:?}"),
@@ -285,8 +293,16 @@ impl Stage {
                 from.into_iter().for_each(|link| self.feed(Event::Link(link, LinkEvent::Heard)));
                 let arrival =
                     if self.is_full && arrival == Arrival::Kept { Arrival::Uncached } else { arrival };
-                self.here.extend((arrival == Arrival::Kept).then_some(piece));
+                if arrival == Arrival::Kept && self.here.insert(piece) && self.stock().is_whole {
+                    self.say("has all");
+                }
                 self.tell(TaskEvent::Arrived { piece, from, arrival });
+            }
+            Cue::Owed => {
+                if !self.is_full {
+                    self.tell(TaskEvent::Owed);
+                }
+                self.cue(COMPLETION_EVERY, Cue::Owed);
             }
             Cue::Opening(name) => self.open_at(&name),
             Cue::Intake(bytes) => self.take_in(bytes),

@@ -1,0 +1,25 @@
+//! The waits of the download that makes every pulled image complete.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// The rest of an image waits for idle moments for this many times `fetch.originFallbackAfter`, by default 30 s, which covers most starts.
+/// It then moves to the lane of preheats, which gets a share of the link however busy containers are.
+pub(crate) const YIELDS_TIMES: u32 = 3;
+/// An image of which nothing has arrived for this many times as long, by default 60 s, is at risk even without a known cause.
+pub(crate) const AT_RISK_TIMES: u32 = 6;
+
+/// The interval between checks of incomplete images. The core counts a wait only while it is reported every two seconds.
+pub const COMPLETION_EVERY: Duration = Duration::from_secs(1);
+/// A layer of which nothing has arrived for this long is stalled: it is opened again, or filled from a local blob.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// The pause between two attempts at a stalled layer doubles within these limits. Each attempt may cost the registry requests.
+pub(crate) const COMPLETION_PAUSE: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(300);
+/// The pause after an attempt that downloaded data in vain grows by the factor within these limits, so a day costs at most six downloads.
+pub(crate) const WASTED_PAUSE: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(24 * 3600);
+pub(crate) const WASTED_FACTOR: u32 = 8;
+/// The least such pause when the layer itself was corrupt or unsupported.
+pub(crate) const BAD_LAYER_PAUSE: Duration = Duration::from_secs(3600);
+
+/// A blob for containerd is kept if it is at most this part of the store. A seed needs three more such parts for the unpacked layer.
+pub const COPIED_PART: u64 = 4;
