@@ -116,6 +116,7 @@ pub(crate) enum Trouble {
     NoSeed,
     PeersOffline,
     Unhealthy,
+    ImagesAtRisk,
     UntrustedSeed,
     DamagedDisk,
     VersionSkew,
@@ -362,6 +363,7 @@ pub(crate) fn problems_of(peer: &Peer) -> Vec<Problem> {
     let damaged = if vitals.damaged_chunks > 0 { vitals.damaged_chunks.to_string() } else { String::new() };
     [
         (Trouble::Unhealthy, &vitals.unhealthy),
+        (Trouble::ImagesAtRisk, &vitals.images_at_risk),
         (Trouble::UntrustedSeed, &vitals.untrusted_seed),
         (Trouble::DamagedDisk, &damaged),
     ]

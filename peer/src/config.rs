@@ -116,12 +116,13 @@ impl Default for SheddingConfig {
 pub struct StoreConfig {
     /// Directory for chunks and indexes, on a local file system with sparse files. Each peer needs its own.
     pub directory: PathBuf,
-    /// Maximum size of the store in bytes, including indexes and access traces. The least recently used layers are evicted first. With 0, a
-    /// node keeps the layers of its images until the images are removed; other content (preheated layers, files, and everything on a seed)
-    /// may use half of the file system, up to 100 GiB. With any value, layers are evicted to keep 256 MiB of the file system free. If all
-    /// other layers are mounted, a layer that a container needs and no other peer has may exceed the limit.
+    /// Maximum size of the store in bytes, including indexes and access traces. The least recently used layers are evicted first, and those of
+    /// the node's images last. With 0, a node keeps the layers of its images until the images are removed; other content (preheated layers,
+    /// files, and everything on a seed) may use half of the file system, up to 100 GiB. With any value, that other content is evicted to keep
+    /// 256 MiB of the file system free. If all other layers are mounted, a layer that a container needs and no other peer has may exceed the limit.
     pub limit: ByteSize,
-    /// Percent of the file system that the cache, preheats and background downloads leave free, 0 to 90. Keep it 5 points above the kubelet's
+    /// Percent of the file system that the cache and preheats leave free, 0 to 90. The layers of the node's images may use it.
+    /// Keep it 5 points above the kubelet's
     /// eviction threshold, or set 0 if the cache has its own disk. Default: 20 on a node, 0 on a seed.
     pub keep_free_percent: Option<u8>,
     /// Blob size from which layers are indexed and stored without compression; 0 for never. Their first start is faster and nodes need less
@@ -237,7 +238,8 @@ pub enum FileTrust {
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FetchConfig {
-    /// Download the unread parts of a layer when no container is waiting for data. Seeds always do.
+    /// Download the unread parts of every image, so that it becomes complete. With false, a node fetches only what containers read, and
+    /// depends on its seed or registry for as long as it has the image. Seeds always download everything.
     pub background: bool,
     /// Time without progress from the cluster after which a node reads the origin itself. At least 1s. The node waits four times as long if
     /// the scheduler has told another peer to read the origin. If all peers have lost some data, the node that is chosen to download

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use d7y_peer_engine::completion::{Completer, Incomplete};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -50,5 +51,38 @@ impl Overview {
         }
         let listed = sessions.values().map(|count| (*count).max(1)).sum();
         *self.schedulers.lock() = SchedulersView { connected: sessions.values().sum(), listed };
+    }
+}
+
+/// An incomplete layer of one of this node's images, whose download is stuck.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RiskView {
+    /// `sha256:...`
+    pub digest: String,
+    /// The layer's registry and repository.
+    pub repository: String,
+    pub cause: String,
+}
+
+impl RiskView {
+    pub(crate) fn all(completer: &Completer) -> Vec<Self> {
+        let view = |layer: &Incomplete| {
+            let (digest, repository) = (layer.task.to_string(), layer.repository.clone());
+            Some(Self { digest, repository, cause: layer.risk.clone()? })
+        };
+        completer.incomplete().iter().filter_map(view).collect()
+    }
+
+    /// One sentence about all of them, or `None` if there are none.
+    pub fn summary(layers: &[Self]) -> Option<String> {
+        let Self { repository, cause, .. } = layers.first()?;
+        let others = layers.iter().any(|layer| layer.repository != *repository);
+        let images = if others {
+            format!("images of {repository} and others")
+        } else {
+            format!("an image of {repository}")
+        };
+        Some(format!("{images} cannot be downloaded completely: {cause}"))
     }
 }

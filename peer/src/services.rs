@@ -5,6 +5,7 @@ use std::sync::Arc;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::Origin;
 use d7y_peer_engine::cluster::Cluster;
+use d7y_peer_engine::completion::Completer;
 use d7y_peer_engine::entry::{Engine, EngineParts};
 use d7y_peer_engine::metrics::Metrics;
 use d7y_peer_engine::rates::Rates;
@@ -16,6 +17,7 @@ use crate::overview::Overview;
 /// The daemon creates each of these at its start, and gives the engine its own handles to those that it needs.
 pub struct Services {
     pub engine: Arc<Engine>,
+    pub completer: Arc<Completer>,
     pub store: Arc<Store>,
     pub origin: Arc<Origin>,
     pub trust: Arc<Trust>,
@@ -33,10 +35,10 @@ impl Services {
         let (cluster, metrics) = (parts.cluster.clone(), parts.metrics.clone());
         let (rates, tasks) = (parts.rates.clone(), parts.tasks.clone());
         let (engine, fetch_loop) = Engine::new(parts);
-        let overview = Overview::default();
-        (
-            Arc::new(Self { engine, store, origin, trust, cluster, overview, metrics, rates, tasks }),
-            fetch_loop,
-        )
+        // Before anything is counted towards the store's limit, which the layers of images are not.
+        let (completer, overview) = (Completer::new(&engine), Overview::default());
+        let services =
+            Self { engine, completer, store, origin, trust, cluster, overview, metrics, rates, tasks };
+        (Arc::new(services), fetch_loop)
     }
 }

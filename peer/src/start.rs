@@ -39,7 +39,6 @@ use crate::reloadable::Reloadable;
 use crate::services::Services;
 use d7y_peer_engine::entry::{EngineConfig, EngineParts};
 use d7y_peer_engine::failure::chain;
-use d7y_peer_engine::images::Images;
 use d7y_peer_engine::logins::Logins;
 use d7y_peer_engine::metrics::Metrics;
 use d7y_peer_engine::seeds::SeedBook;
@@ -153,8 +152,6 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     };
     let doors = doors.open(&config, &services)?;
     let views = status::views(&config, &peer_id, &services, gossip.as_ref().map(Gossip::view));
-    // Before anything is counted towards the limit: what images have is not.
-    let images = Images::of(&services.engine);
     let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
@@ -170,8 +167,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
     let (of_node, checks) = (tasks.clone(), Default::default());
-    let service =
-        LocalService { peer_id, services, images, traces, logins, tasks: of_node, fd_store, spans, checks };
+    let service = LocalService { peer_id, services, traces, logins, tasks: of_node, fd_store, spans, checks };
     serve_node(&tasks, local, users, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
@@ -181,6 +177,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
 fn start_maintenance(tasks: &Tasks, config: &Config, services: &Arc<Services>, reloadable: &Reloadable) {
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
     supervise(tasks, "inventory", services.engine.clone().keep_inventory());
+    supervise(tasks, "completion", services.completer.clone().run());
     supervise(tasks, "proofs", services.engine.clone().keep_proofs());
     supervise(tasks, "dedup", crate::care::dedup::run(services.clone()));
     supervise(tasks, "scrub", Scrubber::new(services.clone(), scrub).run());

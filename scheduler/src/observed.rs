@@ -37,6 +37,7 @@ impl Observed {
             version: clip(&vitals.version, MAX_WORD_CHARS),
             untrusted_seed: clip(&vitals.untrusted_seed, MAX_WORD_CHARS),
             unhealthy: clip(&vitals.unhealthy, MAX_SENTENCE_CHARS),
+            images_at_risk: clip(&vitals.images_at_risk, MAX_SENTENCE_CHARS),
             cold_starts: vitals.cold_starts.iter().copied().take(Vitals::COLD_START_CLASSES).collect(),
             ..vitals
         });

@@ -8,6 +8,8 @@ use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::config::ContainerdConfig;
+
 /// How long the peer may take to take note of an image.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Images remembered; the one announced longest ago goes first.
@@ -23,6 +25,7 @@ pub struct Announced {
 /// Tells the peer once about each image that is about to be used, and once more after the peer restarted.
 pub struct Announcer {
     peer: LocalClient,
+    containerd: ContainerdConfig,
     images: Mutex<BTreeMap<Sha256Digest, Image>>,
 }
 
@@ -33,16 +36,17 @@ struct Image {
 }
 
 impl Announcer {
-    pub fn new(peer: LocalClient) -> Self {
-        Self { peer, images: Mutex::default() }
+    pub fn new(peer: LocalClient, containerd: ContainerdConfig) -> Self {
+        Self { peer, containerd, images: Mutex::default() }
     }
 
-    /// `layers` has the bottom layer first.
+    /// `layers` has the bottom layer first. `pulled_into` is the namespace, if the image is being pulled.
     pub async fn announce(
         &self,
         manifest: Sha256Digest,
         reference: &str,
         layers: &[LayerRef],
+        pulled_into: Option<&str>,
     ) -> Result<Announced, ClientError> {
         let cell = self.remember(manifest);
         let announce = async || {
@@ -50,6 +54,7 @@ impl Announcer {
                 manifest_digest: manifest.0.to_vec(),
                 reference: reference.into(),
                 layers: layers.iter().map(layer_to_wire).collect(),
+                wants_blobs: pulled_into.is_some_and(|name| self.containerd.fetches_layers_in(name)),
             };
             let has_trace = self.peer.open_image(image, DEADLINE).await?;
             Ok(Announced { has_trace })

@@ -84,9 +84,9 @@ pub enum SociIndexes {
 pub struct ContainerdConfig {
     /// containerd's socket, used to find the image of a layer in the content store. Without it, no layer is mounted lazily.
     pub socket: Option<PathBuf>,
-    /// containerd namespaces in which every pulled image also gets its layer blobs, as with `d7y image fetch`. Use it on nodes
-    /// that export, push or build images.
-    pub fetch_layers_in: Vec<String>,
+    /// containerd namespaces in which every pulled image also gets its layer blobs, which `tag`, `save`, `commit` and `push` need. Default: all
+    /// but `k8s.io`, or none if the peer has `fetch.background: false`. `[]` turns it off.
+    pub fetch_layers_in: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
@@ -226,9 +226,19 @@ impl Config {
     }
 }
 
+impl ContainerdConfig {
+    /// Pods need no blobs, so the kubelet's namespace gets them only if it is listed.
+    pub(crate) fn fetches_layers_in(&self, namespace: &str) -> bool {
+        match &self.fetch_layers_in {
+            Some(listed) => listed.iter().any(|name| name == namespace),
+            None => namespace != "k8s.io",
+        }
+    }
+}
+
 impl Default for ContainerdConfig {
     fn default() -> Self {
-        Self { socket: Some("/run/containerd/containerd.sock".into()), fetch_layers_in: Vec::new() }
+        Self { socket: Some("/run/containerd/containerd.sock".into()), fetch_layers_in: None }
     }
 }
 
@@ -292,7 +302,9 @@ impl Validate for Config {
                 ));
             }
         }
-        if self.containerd.socket.is_none() && !self.containerd.fetch_layers_in.is_empty() {
+        if self.containerd.socket.is_none()
+            && self.containerd.fetch_layers_in.iter().flatten().next().is_some()
+        {
             faults.push(Fault::new("containerd.fetchLayersIn", "requires containerd.socket"));
         }
         let run_bytes = self.run_directory.as_os_str().len();

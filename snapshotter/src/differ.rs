@@ -10,7 +10,8 @@ use containerd_client::services::v1::diff_client::DiffClient;
 use containerd_client::services::v1::introspection_client::IntrospectionClient;
 use containerd_client::services::v1::leases_client::LeasesClient;
 use containerd_client::services::v1::{
-    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, PluginsRequest, WriteAction, WriteContentRequest,
+    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, ListRequest, PluginsRequest, WriteAction,
+    WriteContentRequest,
 };
 use containerd_client::types::{self, Descriptor};
 use d7y_proto::snapshots::Mount;
@@ -81,6 +82,17 @@ impl Differ {
     pub async fn end(&self, lease: &Lease<'_>) -> Result<(), Status> {
         let delete = lease.request(DeleteRequest { id: lease.id.clone(), sync: false })?;
         LeasesClient::new(self.0.clone()).delete(delete).await.map(drop)
+    }
+
+    /// Deletes the leases of a namespace whose ids begin with `prefix`.
+    pub async fn end_all(&self, namespace: &str, prefix: &str) -> Result<(), Status> {
+        let list = in_namespace(namespace, ListRequest::default());
+        let list = list.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let leases = LeasesClient::new(self.0.clone()).list(list).await?.into_inner().leases;
+        for id in leases.into_iter().map(|lease| lease.id).filter(|id| id.starts_with(prefix)) {
+            self.end(&Lease { namespace, id }).await?;
+        }
+        Ok(())
     }
 
     pub async fn has(&self, lease: &Lease<'_>, blob: Sha256Digest) -> Result<bool, Status> {

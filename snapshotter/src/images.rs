@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use d7y_types::Sha256Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::blobs::AwaitedBlobs;
 use crate::keys::is_container;
 use crate::layers::Layers;
 use crate::meta::{Filters, Kind, Snapshot, Store, visible};
@@ -29,6 +30,12 @@ pub struct ImageLayerView {
     /// `tar`, `estargz`, `zstd:chunked`, `soci`, `nydus` or `erofs`.
     #[serde(default)]
     pub format: String,
+    /// The size of its blob in the registry.
+    #[serde(default)]
+    pub blob_bytes: u64,
+    /// Its blob is on the way to containerd's content store.
+    #[serde(default)]
+    pub awaits_blob: bool,
     pub mounted: bool,
     /// What the kernel asked of it through FUSE since the snapshotter started, in bytes. Neither the page cache nor a
     /// direct mount asks.
@@ -37,7 +44,7 @@ pub struct ImageLayerView {
 }
 
 /// An image is known by its topmost layer; layers below may be shared, and keep the name of whoever brought them first.
-pub fn view(store: &Store, layers: &Layers) -> Vec<ImageView> {
+pub(crate) fn view(store: &Store, layers: &Layers, awaited: &AwaitedBlobs) -> Vec<ImageView> {
     let rows = store.list(&Filters::default());
     let below: HashSet<&str> =
         rows.iter().filter(|row| row.remote.is_some()).map(|row| row.parent.as_str()).collect();
@@ -52,7 +59,7 @@ pub fn view(store: &Store, layers: &Layers) -> Vec<ImageView> {
             images.entry(image).or_insert_with(Vec::new).push(row.name.clone());
         }
     }
-    let shown = Shown { store, layers, mounted };
+    let shown = Shown { store, layers, awaited, mounted };
     images.into_iter().filter_map(|(top, containers)| shown.image(&top, containers)).collect()
 }
 
@@ -64,6 +71,7 @@ fn topmost_remote(store: &Store, name: &str) -> Option<String> {
 struct Shown<'a> {
     store: &'a Store,
     layers: &'a Layers,
+    awaited: &'a AwaitedBlobs,
     mounted: HashSet<Sha256Digest>,
 }
 
@@ -83,6 +91,14 @@ impl Shown<'_> {
         let layer = &row.remote.as_ref()?.layer;
         let (digest, format) = (layer.task(), layer.format.to_string());
         let (mounted, read_bytes) = (self.mounted.contains(&digest), self.layers.read_bytes(digest));
-        Some(ImageLayerView { digest: digest.to_string(), format, mounted, read_bytes })
+        let awaits_blob = self.awaited.has(layer.digest);
+        Some(ImageLayerView {
+            digest: digest.to_string(),
+            format,
+            blob_bytes: layer.size,
+            awaits_blob,
+            mounted,
+            read_bytes,
+        })
     }
 }

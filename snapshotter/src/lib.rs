@@ -22,6 +22,7 @@ mod format;
 pub mod fuzzing;
 mod guest_mounts;
 mod id_maps;
+mod image_layers;
 mod image_service;
 pub mod images;
 mod keys;

@@ -138,7 +138,7 @@ impl Snapshotter {
         if let Some(outcome) = pulling.left {
             return Err(NotLazy::Fallback(Fallback { outcome, why: Why::Below }));
         }
-        let (layer, proven) = match self.find_layer(&image, position, pulling).await {
+        let (layer, proven) = match self.find_layer(&new.name, &image, position, pulling).await {
             Err(NotLazy::Fallback(fallback)) => {
                 let format = image.layers[position].as_ref().map(|layer| layer.format);
                 if let (Some(format), Why::Itself(why)) =
@@ -219,6 +219,7 @@ impl Snapshotter {
     /// and with it its diff id, is known.
     async fn find_layer(
         &self,
+        key: &str,
         image: &Image,
         position: usize,
         pulling: Pulling,
@@ -240,7 +241,8 @@ impl Snapshotter {
             return Ok((LayerRef { format: Format::NydusBlob, ..layer.clone() }, false));
         }
         let began = Instant::now();
-        let announced = self.announcer.announce(image.manifest, &image.reference, &layers).await;
+        let announced =
+            self.announcer.announce(image.manifest, &image.reference, &layers, namespace_of(key)).await;
         let announced = announced.map_err(|error| refused(&error))?;
         self.note(image, None, What::Announce { has_trace: announced.has_trace }, began);
         let began = Instant::now();
@@ -312,7 +314,7 @@ impl Snapshotter {
         if self.waits.trace.is_zero() || self.recorder.is_done(top.manifest) {
             return Backing::Direct;
         }
-        match self.announcer.announce(top.manifest, &top.reference, &layers).await {
+        match self.announcer.announce(top.manifest, &top.reference, &layers, None).await {
             Ok(announced) if announced.has_trace => Backing::Direct,
             _ => Backing::Served,
         }
@@ -339,7 +341,7 @@ impl Snapshotter {
     }
 
     async fn trace(&self, key: &str, top: RemoteLayer, layers: Vec<LayerRef>) {
-        let announced = self.announcer.announce(top.manifest, &top.reference, &layers).await;
+        let announced = self.announcer.announce(top.manifest, &top.reference, &layers, None).await;
         let wanted = announced.is_ok_and(|announced| !announced.has_trace);
         let handed_over = if wanted { self.watch_start(key, &top).await } else { u64::MAX };
         let touched = self.recorder.touched(top.manifest);

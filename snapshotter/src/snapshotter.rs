@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use d7y_chassis::obstacle::DirectoryLock;
 use d7y_chassis::{Spans, Tasks};
 use d7y_fuse::mounts::{IdMappedMounts, Stacked};
-use d7y_peer_client::{LinkState, LocalClient};
+use d7y_peer_client::{LinkState, LocalClient, digest_from_wire};
 use d7y_proto::local::Status;
 use d7y_proto::snapshots::Mount;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use crate::announce::Announcer;
+use crate::blobs::LocalBlobs;
 use crate::denied::Denied;
 use crate::differ::{Differ, Unpackings};
 use crate::error::SnapshotError;
@@ -58,6 +59,8 @@ pub struct Snapshotter {
     pub(crate) resolver: Option<Resolver>,
     /// As the resolver.
     pub(crate) differ: Option<Arc<Differ>>,
+    /// As the resolver.
+    pub(crate) local_blobs: Option<Arc<LocalBlobs>>,
     pub(crate) unpackings: Unpackings,
     pub(crate) peer: LocalClient,
     pub(crate) announcer: Announcer,
@@ -307,8 +310,7 @@ impl Snapshotter {
     }
 
     fn layers_of_images(&self) -> BTreeSet<Sha256Digest> {
-        let rows = self.store.list(&Filters::default());
-        rows.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task())).collect()
+        crate::image_layers::by_task(&self.store).into_keys().collect()
     }
 
     /// Unmounts the layers that nothing needs any more, from time to time: containerd asks for it only when something was
@@ -342,11 +344,12 @@ impl Snapshotter {
     /// How often the peer lacked room. What it keeps of each layer is noted: containerd and through it the kubelet ask every
     /// few seconds for the usage of each snapshot, and clean up by the answers.
     fn take_in(&self, status: &Status) -> u64 {
-        let stored = status.layers.iter().filter_map(|layer| {
-            let digest = <[u8; 32]>::try_from(&layer.digest[..]).ok().map(Sha256Digest)?;
-            Some((digest, layer.kept_bytes))
-        });
+        let task = |raw: &Vec<u8>| digest_from_wire(raw).ok();
+        let stored = status.layers.iter().filter_map(|layer| Some((task(&layer.digest)?, layer.kept_bytes)));
         *self.stored.lock() = stored.collect();
+        if let Some(blobs) = &self.local_blobs {
+            blobs.set_stalled(status.stalled_layers.iter().filter_map(task).collect());
+        }
         status.lacked_room
     }
 

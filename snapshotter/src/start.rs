@@ -25,16 +25,17 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
 use crate::announce::Announcer;
-use crate::blobs::Blobs;
+use crate::blobs::{AwaitedBlobs, BlobKeeper, Blobs, LocalBlobs};
 use crate::config::Config;
 use crate::daemon::DAEMON;
 use crate::differ::Differ;
 use crate::format::RootFormat;
+use crate::image_layers;
 use crate::image_service::ImageService;
 use crate::images;
 use crate::layers::{
-    Connection, Disks, DisksParts, FUSE_DESCRIPTOR, Failures, KeptFor, LayerFilesystem, Layers, LayersParts,
-    Pins, Reader, Registry, earlier, id_mapped_mounts,
+    Connection, Disks, DisksParts, FUSE_DESCRIPTOR, Failures, LayerFilesystem, Layers, LayersParts, Reader,
+    Registry, earlier, id_mapped_mounts,
 };
 use crate::lost;
 use crate::meta::{MetaError, Store};
@@ -91,7 +92,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     // After the last step that can refuse the start, and before the first request that mounts a layer.
     format.raise()?;
 
-    fetch_layers(&config, &tasks, &peer);
+    let awaited = keep_images(&config, &tasks, &snapshotter);
     let image_peer = peer.clone();
     let layers = Arc::clone(&snapshotter.layers);
     let (starts, named) = (Arc::clone(&snapshotter.starts), Arc::clone(&layers));
@@ -99,16 +100,12 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     let left = Arc::clone(&snapshotter.left);
     let views = Views::default()
         .with("/starts", move || why::view(&starts, &named))
-        .with("/images", move || images::view(&rows, &mounted))
+        .with("/images", move || images::view(&rows, &mounted, &awaited))
         .with("/left", move || left.view());
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
     supervise(&tasks, "pins", {
         let (layers, peer) = (Arc::clone(&layers), peer.clone());
-        async move { layers.pins().tell(&peer).await }
-    });
-    supervise(&tasks, "layers of images", {
-        let (layers, peer) = (Arc::clone(&snapshotter.image_layers), peer.clone());
-        async move { layers.tell(&peer).await }
+        async move { layers.pins().tell(&peer, |tasks, deadline| peer.pin_layers(tasks, deadline)).await }
     });
     supervise(
         &tasks,
@@ -132,11 +129,26 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn fetch_layers(config: &Config, tasks: &Tasks, peer: &LocalClient) {
-    let namespaces = config.containerd.fetch_layers_in.clone();
-    if let Some(containerd) = config.containerd.socket.as_ref().filter(|_| !namespaces.is_empty()) {
-        supervise(tasks, "layers for containerd", Blobs::new(containerd, peer.clone()).keep(namespaces));
+/// Spawns the tasks that make images complete, at the peer and in containerd's content store.
+fn keep_images(config: &Config, tasks: &Tasks, snapshotter: &Snapshotter) -> Arc<AwaitedBlobs> {
+    let mut awaited = Arc::default();
+    let (peer, store, list) =
+        (snapshotter.peer.clone(), &snapshotter.store, Arc::clone(&snapshotter.image_layers));
+    if let Some(containerd) = &config.containerd.socket {
+        let (blobs, layers) = (Blobs::new(containerd, peer.clone()), Arc::clone(&snapshotter.layers));
+        let keeper = BlobKeeper::new(blobs, config.containerd.clone(), Arc::clone(store), layers);
+        awaited = keeper.awaited();
+        supervise(tasks, "blobs for containerd", keeper.run());
     }
+    if let Some(blobs) = snapshotter.local_blobs.clone() {
+        let store = Arc::clone(store);
+        supervise(tasks, "local blobs", async move { blobs.offer_stalled(&store).await });
+    }
+    let store = Arc::clone(store);
+    supervise(tasks, "layers of images", async move {
+        list.tell(&peer, |tasks, deadline| image_layers::send(&peer, &store, tasks, deadline)).await
+    });
+    awaited
 }
 
 /// Where it is told what the snapshotter does, and what makes it the only one.
@@ -190,20 +202,22 @@ async fn take_over(
     let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
     keep_at_service_manager(&session, is_new);
     let content = config.containerd.socket.clone().map(ContainerdContent::new);
+    let differ = config.containerd.socket.clone().map(Differ::new).map(Arc::new);
     let snapshotter = Snapshotter {
         store,
         layers,
         disks,
         guests,
         runtimes: config.containerd.socket.clone().map(|socket| Runtimes::new(socket, config.vm.clone())),
-        image_layers: Arc::new(Pins::new(KeptFor::Images)),
+        image_layers: Arc::default(),
         place,
         id_mapped,
         resolver: content.map(|content| Resolver::new(Arc::new(content)).with_soci(config.soci_indexes)),
-        differ: config.containerd.socket.clone().map(Differ::new).map(Arc::new),
+        local_blobs: differ.clone().map(|differ| Arc::new(LocalBlobs::new(differ, peer.clone()))),
+        differ,
         unpackings: Default::default(),
         peer: peer.clone(),
-        announcer: Announcer::new(peer.clone()),
+        announcer: Announcer::new(peer.clone(), config.containerd.clone()),
         pulls: Pulls::default(),
         left: Arc::default(),
         denied: Arc::default(),

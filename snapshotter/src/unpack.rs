@@ -15,9 +15,12 @@ use std::time::Instant;
 
 use d7y_chassis::OnEnd;
 use d7y_peer_client::ClientError;
+use d7y_proto::local::Reason;
 use d7y_proto::snapshots::Mount;
+use d7y_types::Sha256Digest;
 use futures_util::FutureExt;
 
+use crate::blobs;
 use crate::differ::{Differ, Lease, Unpacking};
 use crate::error::{SnapshotError, UnpackError};
 use crate::layers::{DeviceError, LayerError, Mounted};
@@ -35,11 +38,23 @@ impl Snapshotter {
         mut chain: Chained,
         deadline: Instant,
     ) -> Result<Mounted, SnapshotError> {
+        let mut offered = Vec::new();
         loop {
             let within = deadline.saturating_duration_since(Instant::now());
             match self.mount_chain(&chain, within).await {
                 Err(SnapshotError::Layer(LayerError::Device(refused))) if refused.is_of_content() => {
                     self.unpack_refused(key, &chain, refused, deadline).await?;
+                }
+                Err(SnapshotError::Layer(LayerError::Device(DeviceError::Peer { layer, source })))
+                    if source.reason() != Reason::Deadline && !offered.contains(&layer) =>
+                {
+                    offered.push(layer);
+                    let source = match self.offer_local_blob(&chain, layer, deadline).await {
+                        Some(Ok(())) => continue,
+                        Some(Err(late @ ClientError::Deadline(_))) => late,
+                        _ => source,
+                    };
+                    return Err(LayerError::Device(DeviceError::Peer { layer, source }).into());
                 }
                 mounted => return mounted,
             }
@@ -47,6 +62,20 @@ impl Snapshotter {
                 *row = self.store.get(&row.name)?;
             }
         }
+    }
+
+    /// A loaded archive may have brought the blob of a layer that the peer cannot get.
+    async fn offer_local_blob(
+        &self,
+        chain: &[Arc<Snapshot>],
+        task: Sha256Digest,
+        deadline: Instant,
+    ) -> Option<Result<(), ClientError>> {
+        let layer = chain.iter().filter_map(|row| row.remote.as_ref()).find(|it| it.layer.task() == task)?;
+        self.local_blobs
+            .as_ref()?
+            .offer(&layer.layer, deadline.saturating_duration_since(Instant::now()))
+            .await
     }
 
     async fn unpack_refused(
@@ -127,7 +156,7 @@ impl Snapshotter {
         let lease = Lease { namespace: namespace_of(key).unwrap_or_default(), id: format!("d7y-{}", row.id) };
         differ.begin(&lease).await?;
         if !differ.has(&lease, layer).await? {
-            let blob = self.peer.read_blob(&remote.layer, self.waits.start).await?;
+            let blob = self.peer.read_blob(&remote.layer, self.waits.start.max(blobs::ANSWER)).await?;
             differ.store(&lease, &remote.layer, blob).await?;
         }
         let below = self

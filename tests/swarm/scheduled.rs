@@ -444,6 +444,7 @@ async fn a_trace_recorded_on_one_node_is_replayed_on_another() {
         manifest_digest: vec![9; 32],
         reference: "registry.example/app:1".into(),
         layers: vec![d7y_peer_client::layer_to_wire(&reference)],
+        wants_blobs: false,
     };
     assert!(!one.client.open_image(image(), SOON).await.unwrap(), "nobody knows a trace yet");
     one.client.open_layer(&reference, SOON).await.unwrap();

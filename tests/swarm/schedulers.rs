@@ -271,7 +271,8 @@ async fn a_trace_outlives_its_owner_and_reaches_a_new_one() {
     let c = scheduler("c").await;
     let next = node(&cluster, "next", &[b.address, c.address]).await;
     let layers = vec![d7y_peer_client::layer_to_wire(&reference)];
-    let image = OpenImage { manifest_digest, reference: "registry.example/app:1".into(), layers };
+    let image =
+        OpenImage { manifest_digest, reference: "registry.example/app:1".into(), layers, wants_blobs: false };
     // A lookup gives up after 300 ms, which a loaded machine can exceed.
     let found = async {
         while !next.client.open_image(image.clone(), SOON).await.unwrap() || c.metric("traces").await == 0.0 {

@@ -9,6 +9,11 @@ groups:
         expr: increase(d7y_snapshotter_stranded_starts_total[10m]) > 0
         labels: {severity: critical}
         annotations: {summary: "Containers on {{ $labels.instance }} could not get their layers. Run d7y doctor on that node."}
+      - alert: D7yImagesAtRisk
+        expr: d7y_peer_image_layers_at_risk > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Images on {{ $labels.instance }} cannot be downloaded completely, so containers may get I/O errors. Run d7y status on that node."}
       - alert: D7yNodeNotReady
         # This metric comes from kube-state-metrics.
         expr: kube_node_status_condition{condition="D7yReady", status="false"} == 1

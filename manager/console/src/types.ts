@@ -17,6 +17,7 @@ export type Trouble =
   | "no_seed"
   | "peers_offline"
   | "unhealthy"
+  | "images_at_risk"
   | "untrusted_seed"
   | "damaged_disk"
   | "version_skew";

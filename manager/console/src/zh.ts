@@ -35,6 +35,9 @@ export const zh = {
   "Nodes download from registries directly. Start d7y-peer with role: seed.": "节点将自行回源。请以 role: seed 启动 d7y-peer。",
   Unhealthy: "不健康",
   "Run d7y doctor on its host.": "请在其主机上运行 d7y doctor。",
+  "Images are at risk": "镜像存在风险",
+  "Their downloads are stuck, so containers may get I/O errors. Run d7y status on its host.":
+    "镜像下载已停滞，容器可能遇到 I/O 错误。请在该主机上运行 d7y status。",
   "Does not trust a seed": "不信任种子节点",
   "This node indexes layers itself, so containers start more slowly. Run d7y doctor on its host to find the missing key.":
     "该节点需自行解析镜像层，启动较慢。在其主机上运行 d7y doctor 可查看缺少的密钥。",

@@ -41,7 +41,6 @@ impl Engine {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(range).map_err(unreadable)?;
-        let _waiting = self.store.waited_for(layer.digest());
         self.bring(layer, chunks, async |wanted| self.fetcher.ensure(layer, wanted, caller).await).await
     }
 
@@ -122,7 +121,6 @@ impl Engine {
             return Ok(());
         }
         self.engage(layer).await;
-        let _waiting = self.store.waited_for(layer.digest());
         let deadline = self.config.policy().refetch_within();
         let fetched = tokio::time::timeout(deadline, self.fetcher.ensure(layer, lost.data, None)).await;
         fetched.map_err(|_| FetchError::Deadline)?.map(drop)

@@ -63,7 +63,7 @@ impl Dedup {
     /// layer here.
     pub async fn look_and_take(&self, layer: &Arc<Layer>) {
         self.look(layer).await;
-        if !self.background && !layer.with_duplicates().is_empty() {
+        if !layer.with_duplicates().is_empty() {
             self.take_soon(layer);
         }
     }

@@ -19,7 +19,7 @@ use crate::access::PrivateContent;
 use crate::blocklist::Blocklist;
 use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
-use crate::content::{MirroredBlobs, OriginReads, containerd_can_pull, is_guarded};
+use crate::content::{OriginReads, RecentTasks, containerd_can_pull, is_guarded};
 use crate::decoding::Decoding;
 use crate::dedup::Dedup;
 use crate::failure::OpenFailure;
@@ -82,7 +82,8 @@ pub struct Engine {
     pub(crate) rates: Arc<Rates>,
     pub(crate) priorities: Priorities,
     pub(crate) blocklist: Blocklist,
-    pub(crate) mirrored_blobs: MirroredBlobs,
+    /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
+    pub(crate) mirrored_blobs: RecentTasks,
     pub(crate) sequential_reads: SequentialReads,
 }
 
@@ -140,6 +141,7 @@ impl Engine {
             workers: context.workers.clone(),
             fetcher: fetcher.clone(),
             access: access.clone(),
+            wanted_blobs: Arc::default(),
         };
         let rechecker = rechecker(&context, &upstream, &tasks);
         let this = Arc::new(Self {
@@ -163,7 +165,7 @@ impl Engine {
             rates,
             priorities: Priorities::default(),
             blocklist: Blocklist::default(),
-            mirrored_blobs: MirroredBlobs::default(),
+            mirrored_blobs: RecentTasks::default(),
             sequential_reads: SequentialReads::default(),
         });
         (this.clone(), this.fetch_loop(context).run(inbox, known_seeds))
@@ -453,6 +455,7 @@ fn origin_reads(config: &EngineConfig, ranges: Ranges, upstream: &Upstream) -> O
         zstd_level,
         layer_connections,
         devices: !config.seed,
+        blob_copy: None,
     }
 }
 

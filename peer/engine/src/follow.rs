@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::Access;
 use crate::clock;
-use crate::content::is_guarded;
+use crate::content::{RecentTasks, is_guarded};
 use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain};
 use crate::fetch::Fetcher;
@@ -61,6 +61,8 @@ pub struct Upstream {
     pub workers: Workers,
     pub fetcher: Fetcher,
     pub access: Arc<Access>,
+    /// The layers whose blobs will be requested too.
+    pub wanted_blobs: Arc<RecentTasks>,
 }
 
 /// The proofs with which a task is opened at a parent.
@@ -173,7 +175,7 @@ impl Upstream {
 
     async fn open_in_zone(&self, content: &Content) -> Open {
         let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
-        Open { zone, ..Open::new(content) }
+        Open { zone, keep_blob: self.wanted_blobs.has(content.task()), ..Open::new(content) }
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.

@@ -2,7 +2,7 @@ use std::collections::HashMap;
 
 use d7y_store::Layer;
 use d7y_transfer::{HaveLog, HaveReader};
-use d7y_types::PackId;
+use d7y_types::{PackId, TaskId};
 use parking_lot::Mutex;
 
 /// Chunk numbers that a slow listener may fall behind; beyond that it learns by asking.
@@ -27,6 +27,12 @@ impl Haves {
         let shareable = layer.shareable();
         let here = (0..shareable.len()).filter(|number| shareable.get(*number));
         here.for_each(|number| self.announce(layer.pack(), number));
+    }
+
+    /// The tasks that another peer follows. A peer follows a task from its first request until it closes the connection, which it does
+    /// when it lacks nothing more.
+    pub fn followed(&self) -> Vec<TaskId> {
+        self.0.lock().iter().filter(|(_, log)| log.reader_count() > 0).map(|(pack, _)| pack.layer).collect()
     }
 
     pub fn follow(&self, pack: PackId) -> HaveReader {

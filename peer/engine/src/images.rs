@@ -15,6 +15,7 @@ use d7y_store::{Layer, Store};
 use d7y_types::Sha256Digest;
 use tokio::sync::Mutex;
 
+use crate::content::blob_task_of;
 use crate::entry::Engine;
 use crate::failure::chain;
 
@@ -46,10 +47,7 @@ pub struct Dropped(Vec<Weak<Layer>>);
 impl Images {
     pub fn of(engine: &Arc<Engine>) -> Arc<Self> {
         let openings = engine.clone();
-        let is_coming = move |layer| {
-            openings.openings.running(layer).is_some_and(|progress| progress.borrow().outcome.is_none())
-        };
-        Arc::new(Self::open(engine.store.clone(), is_coming))
+        Arc::new(Self::open(engine.store.clone(), move |layer| openings.is_opening(layer)))
     }
 
     fn open(store: Arc<Store>, is_coming: impl Fn(Sha256Digest) -> bool + Send + Sync + 'static) -> Self {
@@ -82,6 +80,15 @@ impl Images {
         .await
     }
 
+    /// Notes a layer that has reached the store for an image, which may have been removed meanwhile.
+    pub async fn adopt(self: &Arc<Self>, layer: Sha256Digest) {
+        self.in_turn(move |images, of_images| {
+            of_images.ever.insert(layer);
+            images.drop_removed(of_images)
+        })
+        .await;
+    }
+
     /// Drops what was mounted when its last image was removed, and is not any more.
     pub async fn look_again(self: &Arc<Self>) {
         self.in_turn(Self::drop_removed).await;
@@ -98,7 +105,7 @@ impl Images {
 
     fn drop_removed(&self, OfImages { now, ever }: &mut OfImages) -> Dropped {
         let Some(now) = now else { return Dropped(Vec::new()) };
-        let mut dropped = Vec::new();
+        let (mut dropped, known) = (Vec::new(), ever.len());
         let removed: Vec<_> = ever.difference(now).copied().collect();
         for digest in &removed {
             let Some(layer) = self.store.layer(*digest) else {
@@ -113,6 +120,7 @@ impl Images {
                     tracing::info!(layer = %digest, bytes, "removed a layer that no image uses any more");
                     ever.remove(digest);
                     dropped.push(Arc::downgrade(&layer));
+                    dropped.extend(self.drop_blob(&layer));
                 }
                 Ok(false) => {
                     tracing::debug!(layer = %digest, "keeping a layer that no image uses because it is mounted")
@@ -122,10 +130,16 @@ impl Images {
                 }
             }
         }
-        if !removed.is_empty() {
+        if ever.len() < known {
             self.remember(ever);
         }
         Dropped(dropped)
+    }
+
+    /// Drops the copy of a layer's blob that was fetched for containerd.
+    fn drop_blob(&self, layer: &Layer) -> Option<Weak<Layer>> {
+        let blob = self.store.layer(blob_task_of(layer.reference())?).filter(|blob| !blob.is_retained())?;
+        self.store.drop_damaged(&blob).ok()?.then(|| Arc::downgrade(&blob))
     }
 
     /// Without this file they stay until the store has no room.

@@ -18,6 +18,7 @@ impl Engine {
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
+            self.store.set_lacked(self.haves.followed());
             let held = self.store.layers();
             let gone = self
                 .cluster

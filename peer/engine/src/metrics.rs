@@ -112,6 +112,8 @@ pub struct Metrics {
     pub origin_budget_wait: Counter<f64, AtomicU64>,
     pub shed_priorities: Gauge,
     pub waiting_reads: Gauge,
+    pub incomplete_image_layers: Gauge,
+    pub image_layers_at_risk: Gauge,
     pub store_limit_bytes: Gauge<u64, AtomicU64>,
     pub connected_parents: Gauge,
     pub scheduler_connected: Gauge,
@@ -260,6 +262,16 @@ impl Metrics {
     }
 
     fn register_disk(&self, registry: &mut Registry) {
+        registry.register(
+            "incomplete_image_layers",
+            "Layers of this node's images that are not fully downloaded yet",
+            self.incomplete_image_layers.clone(),
+        );
+        registry.register(
+            "image_layers_at_risk",
+            "Incomplete layers of this node's images whose download is stuck. `d7y status` names the cause",
+            self.image_layers_at_risk.clone(),
+        );
         registry.register(
             "evicted_layers",
             "Layers evicted from the store to free space",

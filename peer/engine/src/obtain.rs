@@ -189,7 +189,7 @@ impl Engine {
     }
 
     /// Notes that a task which was read from its origin is public, where it is. A seed asks now: the registry may be away when a node comes.
-    async fn note_access(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
+    pub(crate) async fn note_access(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
         self.access.note_used_urls(name);
         if self.access.was_anonymous(name) {
             self.access.mark_public(ready).await;
@@ -226,7 +226,8 @@ impl Engine {
                 refused.get_or_insert(failure);
                 continue;
             }
-            let (reads, replies) = self.first_read(content, reporter, replies);
+            let (mut reads, replies) = self.first_read(content, reporter, replies);
+            reads.blob_copy = self.begin_blob_copy(&name.content);
             let work = async {
                 let _slot = self.slots.opening(&name.content).await;
                 let _under_way = self.under_way();

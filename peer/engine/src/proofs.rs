@@ -279,7 +279,7 @@ impl Engine {
         }
     }
 
-    async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
+    pub(crate) async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
         let (store, layer, place) = (self.store.clone(), layer.clone(), place(name));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_proven(&layer, &place)).await {
             tracing::debug!(

@@ -11,6 +11,7 @@ use d7y_store::{Layer, Tenure};
 
 use crate::config::Config;
 use crate::daemon::DAEMON;
+use crate::overview::RiskView;
 use crate::services::Services;
 use d7y_peer_engine::metrics::{BySource, Source};
 
@@ -54,6 +55,7 @@ impl Observed {
             unhealthy: self.health.check().err().unwrap_or_default(),
             untrusted_seed: doubted.map(|(_, address)| address).unwrap_or_default(),
             damaged_chunks: metrics.damaged_chunks.get(),
+            images_at_risk: RiskView::summary(&RiskView::all(&self.services.completer)).unwrap_or_default(),
             cold_starts: self.services.cluster.starts.cold(),
         }
     }

@@ -1,6 +1,6 @@
 //! The peer's interface for the snapshotter and the tools of this node.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,19 +10,18 @@ use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_proto::local::{
     CheckAccess, Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin,
-    RangePresent, ReadBlob, Reason, RecordTrace, Request, Source, Status, request, response,
+    RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
 };
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
 
-use crate::front::blob;
 use crate::front::fd_store::FdStore;
-use crate::front::{get, tasks};
+use crate::front::get::{self, refuse};
+use crate::front::{images, tasks};
 use crate::services::Services;
 use d7y_peer_engine::clock;
-use d7y_peer_engine::failure::{OpenFailure, chain, reason};
+use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::{Brought, FetchError, Giver};
-use d7y_peer_engine::images::Images;
 use d7y_peer_engine::logins::Logins;
 use d7y_peer_engine::openings::{self, Asker, Open, Outcome, Supply};
 use d7y_peer_engine::proofs::Private;
@@ -44,7 +43,6 @@ const SLOW_READ: Duration = Duration::from_secs(1);
 pub struct LocalService {
     pub peer_id: Arc<str>,
     pub services: Arc<Services>,
-    pub images: Arc<Images>,
     pub traces: Arc<Traces>,
     pub logins: Arc<Logins>,
     pub tasks: Tasks,
@@ -65,8 +63,11 @@ impl Handler for LocalService {
             Some(request::Kind::RecordTrace(trace)) => self.record(trace).await,
             Some(request::Kind::PinLayers(pin)) => self.pin(&pin.digests),
             Some(request::Kind::GetStatus(_)) => self.status(),
-            Some(request::Kind::SetImageLayers(images)) => self.set_image_layers(&images.digests).await,
-            Some(request::Kind::ReadBlob(read)) => self.read_blob(read).await,
+            Some(request::Kind::SetImageLayers(layers)) => images::set_layers(&self.services, layers).await,
+            Some(request::Kind::ReadBlob(read)) => images::read_blob(&self.services, read).await,
+            Some(request::Kind::OfferBlob(offer)) => {
+                images::take_blob(&self.services, offer, descriptor).await
+            }
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
             Some(request::Kind::GetFile(wanted)) => {
                 get::get(&self.services, &self.checks, wanted, get::Requester::Owner).await
@@ -112,8 +113,11 @@ impl LocalService {
             return Answer::failure(Reason::Invalid, "the image has a layer or digest that is malformed");
         };
         let mut opens = Vec::new();
-        for layer in &layers {
-            if let Ok(open) = self.services.engine.open(&layer.into(), Asker::Local).await {
+        for layer in layers.into_iter().map(Content::from) {
+            if image.wants_blobs {
+                self.services.engine.want_blob(&layer);
+            }
+            if let Ok(open) = self.services.engine.open(&layer, Asker::Local).await {
                 opens.push(open);
             }
         }
@@ -264,28 +268,15 @@ impl LocalService {
     fn pin(&self, digests: &[Vec<u8>]) -> Answer {
         let digests: Vec<_> = digests.iter().filter_map(|raw| digest_from_wire(raw).ok()).collect();
         self.services.store.pin(digests.iter().copied());
-        let (services, images) = (self.services.clone(), self.images.clone());
+        let services = self.services.clone();
         self.tasks.spawn("engage pinned layers", OnEnd::Expected, async move {
             for layer in digests.into_iter().filter_map(|digest| services.store.layer(digest)) {
                 // What is mounted does not rest: its index may be damaged when it is needed.
                 let _ = services.engine.wake(&layer).await;
                 services.engine.engage(&layer).await;
             }
-            images.look_again().await;
             Ok::<_, std::convert::Infallible>(())
         });
-        done()
-    }
-
-    /// A seed has its layers for others.
-    async fn set_image_layers(&self, digests: &[Vec<u8>]) -> Answer {
-        let Ok(layers) = digests.iter().map(|raw| digest_from_wire(raw)).collect::<Result<BTreeSet<_>, _>>()
-        else {
-            return Answer::failure(Reason::Invalid, "a digest is malformed");
-        };
-        if !self.services.engine.is_seed() {
-            self.images.have(layers).await.closed().await;
-        }
         done()
     }
 
@@ -297,16 +288,6 @@ impl LocalService {
             _ => {
                 Answer::failure(Reason::Invalid, "the login is malformed, or is not for the image's registry")
             }
-        }
-    }
-
-    async fn read_blob(&self, read: ReadBlob) -> Answer {
-        let Some(Ok(layer)) = read.layer.map(layer_from_wire) else {
-            return Answer::failure(Reason::Invalid, "the layer reference is malformed");
-        };
-        match blob::blob(&self.services, layer).await {
-            Ok(stream) => Answer { descriptor: Some(stream), ..done() },
-            Err(failure) => refuse(&failure),
         }
     }
 
@@ -342,7 +323,7 @@ impl LocalService {
     }
 
     fn status(&self) -> Answer {
-        let usage = self.services.store.usage();
+        let (usage, incomplete) = (self.services.store.usage(), self.services.completer.incomplete());
         let layer_status = |layer: Arc<Layer>| LayerStatus {
             digest: layer.digest().0.to_vec(),
             chunks: layer.chunk_count(),
@@ -358,6 +339,12 @@ impl LocalService {
             store_bytes: usage.kept_bytes,
             store_limit_bytes: usage.limit_bytes,
             lacked_room: usage.lacked_room,
+            stalled_layers: incomplete
+                .iter()
+                .filter(|it| it.is_stalled)
+                .map(|it| it.task.0.to_vec())
+                .collect(),
+            on_demand: !self.services.completer.is_enabled(),
         }))
     }
 }
@@ -472,8 +459,4 @@ fn in_time(range: ByteRange, layer: Sha256Digest, origin: Option<OpenFailure>) -
     let nobody =
         format!("timed out fetching {} bytes of layer {layer} from parents and the origin", range.length);
     origin.map_or(nobody.clone(), |origin| format!("{nobody}; last origin error: {origin}"))
-}
-
-fn refuse(failure: &OpenFailure) -> Answer {
-    Answer::failure(reason(failure), failure.message.clone())
 }

@@ -1,11 +1,11 @@
 //! The peer's servers: for the node's own snapshotter and tools, for other peers, and for people who look at it.
 
-mod blob;
 pub mod doors;
 pub mod fd_store;
 mod gateway;
 pub mod get;
 mod hub;
+mod images;
 pub mod local;
 pub mod mirror;
 pub mod pieces;

@@ -60,6 +60,9 @@ impl Provider for Uploads {
             if let Some(grant) = &open.grant {
                 services.engine.take_grant(&open.content, grant);
             }
+            if open.keep_blob {
+                services.engine.want_blob(&open.content);
+            }
             let plea = Plea { asker: asker.peer_id.clone(), first: open.first_wanted() };
             let pass = Pass::new(&services, &open, asker.channel);
             let last = match open_within_share(&services, &open.content, &asker.party).await {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::config::{Config, Role};
-pub use crate::overview::{GossipView, SchedulersView};
+pub use crate::overview::{GossipView, RiskView, SchedulersView};
 use crate::services::Services;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub struct StatusView {
     pub gossip: Option<GossipView>,
     /// `topology.zone`, or else the zone that a scheduler named for the latest download.
     pub zone: Option<String>,
+    #[serde(default)]
+    pub layers_at_risk: Vec<RiskView>,
 }
 
 /// A seed that gives indexes signed with a key that this node does not trust: they are of no use here.
@@ -155,5 +157,6 @@ fn status(sources: &Sources) -> StatusView {
         schedulers: Some(services.overview.schedulers()),
         gossip: sources.gossip.as_ref().map(|view| *view.borrow()),
         zone: sources.configured_zone.clone().or_else(|| services.overview.assigned_zone()),
+        layers_at_risk: RiskView::all(&services.completer),
     }
 }

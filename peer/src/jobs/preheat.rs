@@ -248,10 +248,10 @@ impl Preheater {
     /// Checked before a layer is opened, because a node that reads a layer from its registry stores all of it.
     async fn fits_above_floor(&self, content: &Content) -> bool {
         let store = self.services.store.clone();
-        let Some(bytes) = content.bytes().filter(|_| !store.has(content.task())) else { return true };
-        // A small layer is kept both compressed and unpacked, and a large one only unpacked.
-        let least = if content.is_verbatim() { bytes } else { bytes.saturating_mul(2) };
-        let least = least.max(store.expected_bytes(content).unwrap_or(0));
+        if content.bytes().is_none() || store.has(content.task()) {
+            return true;
+        }
+        let least = store.least_bytes(content);
         tokio::task::spawn_blocking(move || store.make_room_above_floor(least)).await.unwrap_or(true)
     }
 

@@ -70,7 +70,6 @@ pub use room::{RESERVE_BYTES, Shortage, file_system_bytes, free_bytes};
 pub use scrub::{Scrub, Scrubbed};
 pub use segment::SMALL_FILE_BYTES;
 pub use staging::Staging;
-pub use store::images::WaitedFor;
 pub use store::outlook::Tenure;
 pub use store::scratch::Scratch;
 pub use store::small::Page;

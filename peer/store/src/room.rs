@@ -1,6 +1,6 @@
 //! The store's share of its disk, and the room that is left there for others.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,9 +30,7 @@ pub enum Shortage {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Idle {
     pub unused_for: Duration,
-    /// Also those that `OfImages` spares.
-    pub of_images: bool,
-    /// Only the cache: no layer that an image has, spared or not.
+    /// Only the cache: no layer that an image has, even if it counts towards the limit.
     pub only_cache: bool,
     /// Larger ones stay.
     pub most_bytes: u64,
@@ -58,8 +56,7 @@ impl Default for Short {
 impl Short {
     pub fn lets_go(&self, shortage: Shortage) -> Idle {
         let unused_for = if shortage == Shortage::Limit { Duration::ZERO } else { *self.spared.lock() };
-        let (of_images, only_cache) = (shortage == Shortage::Disk, shortage == Shortage::Floor);
-        Idle { unused_for, of_images, only_cache, most_bytes: u64::MAX }
+        Idle { unused_for, only_cache: shortage != Shortage::Limit, most_bytes: u64::MAX }
     }
 }
 
@@ -111,8 +108,8 @@ pub(crate) struct OfImages {
     pub bytes: Arc<AtomicU64>,
     /// The part of the file system that the cache leaves free, or 0.
     pub keep_free_percent: AtomicU64,
-    /// The number of containers' reads that wait for each layer.
-    pub waited_for: Mutex<HashMap<Sha256Digest, usize>>,
+    /// The tasks that other peers still lack.
+    pub lacked: Mutex<HashSet<Sha256Digest>>,
 }
 
 impl OfImages {

@@ -417,7 +417,7 @@ impl Store {
 
 mod commit;
 mod evict;
-pub(crate) mod images;
+mod images;
 pub(crate) mod outlook;
 mod quotas;
 pub(crate) mod scratch;

@@ -137,14 +137,44 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
         let layer = fixture(3);
         let stored = commit(&store, &layer, 0);
         let keep = || store.keep(&stored, 0, &layer.frames[0], &layer.data[0]);
-        for images in [vec![], vec![stored.digest()]] {
-            store.set_images(images.into_iter().chain([of_image.digest()]));
-            assert!(matches!(keep(), Err(StoreError::Full(Shortage::Floor))), "no container waits for it");
-        }
+        assert!(matches!(keep(), Err(StoreError::Full(Shortage::Floor))), "it is cache");
         assert!(!store.make_room_above_floor(100 << 20));
-        let _waiting = store.waited_for(stored.digest());
-        keep().expect("a container's layer is still stored");
+        store.set_images([stored.digest(), of_image.digest()]);
+        keep().expect("an image's layer is stored below the floor");
+
+        leave_free(1);
+        assert!(store.holds(&of_image), "a full disk takes no image away");
+        assert_eq!(store.room_for_images(), (0, Shortage::Disk));
     }
+}
+
+#[test]
+fn eviction_takes_the_cache_first_then_what_peers_lack_then_images() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), 1 << 30);
+    let layers = [1, 2, 3].map(|name| commit(&store, &fixture(name), 4));
+    store.set_images([layers[0].digest()]);
+    store.set_lacked([layers[1].digest()]);
+    for held in [[true, true, false], [true, false, false], [false; 3]] {
+        store.set_limit(store.usage().kept_bytes - 1);
+        store.count_beside(0).unwrap();
+        assert_eq!(layers.each_ref().map(|layer| store.holds(layer)), held);
+    }
+}
+
+#[test]
+fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, image) = (open(directory.path(), 1 << 30), fixture(1));
+    let layer = commit(&store, &image, 0);
+    commit(&store, &fixture(2), 4).retain().unwrap();
+    store.set_images([layer.digest()]);
+    store.set_limit(1);
+    assert_eq!(store.room_for_images(), (0, Shortage::Limit));
+    store.spare_images(true);
+    let missing = layer.missing_chunks();
+    store.keep(&layer, 0, &image.frames[0], &image.data[0]).unwrap();
+    assert_eq!(layer.missing_chunks(), missing - 1);
 }
 
 /// The floor is above the free space of any disk here.

@@ -19,7 +19,7 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |

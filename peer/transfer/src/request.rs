@@ -22,6 +22,8 @@ pub struct Open {
     pub zone: Option<String>,
     /// The asker is to be sent no pieces ahead of the index.
     pub index_only: bool,
+    /// The asker will request the layer's blob too, so a peer that reads the layer from its registry keeps a copy.
+    pub keep_blob: bool,
     /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
     pub ticket: Option<Ticket>,
 }
@@ -67,6 +69,8 @@ struct Asked<C> {
     zone: Option<String>,
     #[serde(default, rename = "indexOnly", skip_serializing_if = "std::ops::Not::not")]
     index_only: bool,
+    #[serde(default, rename = "keepBlob", skip_serializing_if = "std::ops::Not::not")]
+    keep_blob: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ticket: Option<Ticket>,
 }
@@ -82,6 +86,7 @@ impl Open {
             relay: None,
             zone: None,
             index_only: false,
+            keep_blob: false,
             ticket: None,
         }
     }
@@ -104,6 +109,7 @@ impl Open {
             relay,
             zone,
             index_only: self.index_only,
+            keep_blob: self.keep_blob,
             ticket: self.ticket,
         };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
@@ -130,7 +136,7 @@ impl Request {
         match header.kind {
             Kind::Open => {
                 let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay, zone, index_only, ticket } = asked
+                let Asked { content, grant, relay, zone, index_only, keep_blob, ticket } = asked
                     .map_err(|_| WireError::Protocol("a request that does not specify a layer or file"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose =
@@ -143,6 +149,7 @@ impl Request {
                     relay,
                     zone: zone.filter(|zone| is_zone_name(zone)),
                     index_only,
+                    keep_blob,
                     ticket,
                 })))
             }

@@ -1,4 +1,5 @@
 mod files;
+mod images;
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -238,28 +239,9 @@ impl LocalClient {
         self.done(request::Kind::PinLayers(local::PinLayers { digests }), deadline).await
     }
 
-    /// Tells which layers the images of this node have; returns when the space of those that have gone is free.
-    pub async fn set_image_layers(
-        &self,
-        layers: impl IntoIterator<Item = Sha256Digest>,
-        deadline: Duration,
-    ) -> Result<(), ClientError> {
-        let digests = layers.into_iter().map(|layer| layer.0.to_vec()).collect();
-        self.done(request::Kind::SetImageLayers(local::SetImageLayers { digests }), deadline).await
-    }
-
     /// Tells the numbers of cold starts: `SetColdStarts` in `local.proto`.
     pub async fn set_cold_starts(&self, counts: Vec<u64>, deadline: Duration) -> Result<(), ClientError> {
         self.done(request::Kind::SetColdStarts(local::SetColdStarts { counts }), deadline).await
-    }
-
-    /// The blob of a layer as its origin has it, unverified, through a stream socket. A failure in the middle ends the stream.
-    pub async fn read_blob(&self, layer: &LayerRef, deadline: Duration) -> Result<UnixStream, ClientError> {
-        let kind = request::Kind::ReadBlob(local::ReadBlob { layer: Some(layer_to_wire(layer)) });
-        let (_, descriptor) = self.exchange(Request { kind: Some(kind) }, None, deadline).await?;
-        let stream = std::os::unix::net::UnixStream::from(descriptor.ok_or(ClientError::Malformed)?);
-        let stream = stream.set_nonblocking(true).and_then(|()| UnixStream::from_std(stream));
-        stream.map_err(ClientError::Descriptor)
     }
 
     /// Tells how the repository of an image is opened.

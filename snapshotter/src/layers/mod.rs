@@ -48,7 +48,7 @@ pub use disks::{Disk, DiskError, Disks, DisksParts};
 pub use error::LayerError;
 pub use filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 pub use needs::Needs;
-pub use pins::{KeptFor, Pins};
+pub use pins::Pins;
 pub use reads::{Failures, Reader, Source};
 pub use registry::{Backing, MountId, MountKey, MountRecord, Registry, RegistryError};
 pub use session::{Connection, Driver, FUSE_DESCRIPTOR, SessionError, id_mapped_mounts};

@@ -2,7 +2,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use d7y_peer_client::{ClientError, LocalClient};
-use d7y_proto::local::Reason;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -12,18 +11,8 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 /// Between attempts, while the peer refuses.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Why the peer has to keep a layer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeptFor {
-    /// It is mounted, and is never to be evicted.
-    Mounts,
-    /// An image of this node has it. When no image has it any more, the peer drops it, unless it is mounted.
-    Images,
-}
-
 /// The layers that the peer has to keep for one reason, told to it until it agrees, and again after each reconnect.
 pub struct Pins {
-    kept_for: KeptFor,
     wanted: Mutex<BTreeSet<Sha256Digest>>,
     /// Counts the changes of `wanted`.
     version: watch::Sender<u64>,
@@ -31,12 +20,13 @@ pub struct Pins {
     agreed: watch::Sender<u64>,
 }
 
-impl Pins {
-    pub fn new(kept_for: KeptFor) -> Self {
-        let (version, agreed) = (watch::Sender::new(0), watch::Sender::new(0));
-        Self { kept_for, wanted: Mutex::default(), version, agreed }
+impl Default for Pins {
+    fn default() -> Self {
+        Self { wanted: Mutex::default(), version: watch::Sender::new(0), agreed: watch::Sender::new(0) }
     }
+}
 
+impl Pins {
     pub fn add(&self, layers: impl IntoIterator<Item = Sha256Digest>) {
         let mut wanted = self.wanted.lock();
         let before = wanted.len();
@@ -73,8 +63,11 @@ impl Pins {
         tokio::time::timeout_at(deadline.into(), wait).await.is_ok_and(|waited| waited.is_ok())
     }
 
-    /// Keeps the peer informed; never ends.
-    pub async fn tell(&self, peer: &LocalClient) {
+    /// Keeps the peer informed with `send`, which gets the layers and a deadline. Never ends.
+    pub async fn tell<F>(&self, peer: &LocalClient, send: impl Fn(BTreeSet<Sha256Digest>, Duration) -> F)
+    where
+        F: Future<Output = Result<(), ClientError>>,
+    {
         let (mut version, mut link) = (self.version.subscribe(), peer.link());
         loop {
             let (telling, layers) = {
@@ -82,15 +75,7 @@ impl Pins {
                 let wanted = self.wanted.lock();
                 (*version.borrow_and_update(), wanted.clone())
             };
-            let told = match self.kept_for {
-                KeptFor::Mounts => peer.pin_layers(layers, ATTEMPT).await,
-                KeptFor::Images => match peer.set_image_layers(layers, ATTEMPT).await {
-                    // An older peer does not know the request.
-                    Err(ClientError::Refused { reason: Reason::Invalid, .. }) => Ok(()),
-                    told => told,
-                },
-            };
-            match told {
+            match send(layers, ATTEMPT).await {
                 Ok(()) => {
                     self.agreed.send_replace(telling);
                     tokio::select! {

@@ -19,7 +19,7 @@ use crate::layers::device::{Device, DeviceError, DeviceSlot};
 use crate::layers::error::LayerError;
 use crate::layers::filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 use crate::layers::needs::{Needs, needs_mount};
-use crate::layers::pins::{KeptFor, Pins};
+use crate::layers::pins::Pins;
 use crate::layers::prepared::{Prepared, path_of_descriptor, prepare};
 use crate::layers::reads::Source;
 use crate::layers::registry::{Backing, MountId, MountKey, MountRecord, Registry};
@@ -129,7 +129,7 @@ struct Standing {
 impl Layers {
     pub fn new(parts: LayersParts) -> Self {
         let (slots, entries, decided) = Default::default();
-        Self { parts, pins: Pins::new(KeptFor::Mounts), slots, entries, decided }
+        Self { parts, pins: Pins::default(), slots, entries, decided }
     }
 
     pub fn pins(&self) -> &Pins {

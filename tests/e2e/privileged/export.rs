@@ -23,7 +23,7 @@ use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without};
 use super::status::d7y;
 use crate::images::Data;
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, node, options, push, start, start_with, wait_until,
+    SOON, UNLIMITED, in_lab, layer_bytes, node, push, start, start_with, wait_until, with_nerdctl,
 };
 
 const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
@@ -87,7 +87,7 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         let data = Data::summing(lab, "data", 4, 400_000)?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let wanted = push(&cluster, &data.image)?;
-        let mut lazy = node(&cluster, lab, "node", &[], &[])?;
+        let mut lazy = node(&cluster, lab, "node", &[], &["containerd.fetchLayersIn=[]"])?;
         let (_running, line) = start(&lazy, &wanted, "first")?;
         ensure!(line == data.sum(), "the container read {line}");
         let (image, namespace) = (wanted.reference.to_string(), lazy.node.namespace.clone());
@@ -139,17 +139,16 @@ fn is_mounted(node: &Node, image: &str) -> Result<()> {
 }
 
 #[test]
-fn namespaces_that_ask_for_it_get_layers_by_themselves_and_from_the_swarm() -> Result<()> {
+fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
     on_containerd_2(|lab, containerd| {
         let data = Data::summing(lab, "data", 4, 400_000)?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let wanted = push(&cluster, &data.image)?;
         let (image, layers) = (wanted.reference.to_string(), data.image.layers.len());
-        let snapshotter = options(&[&format!("containerd.fetchLayersIn=[\"{}\"]", lab.id())]);
-        let extra = Extra { containerd, snapshotter, ..Extra::default() };
+        let extra = Extra { containerd, ..Extra::default() };
         let pull = |name| {
             let node = cluster.node(lab, name, UNLIMITED, &extra)?;
-            for namespace in ["other", lab.id()] {
+            for namespace in [lab.id(), "k8s.io"] {
                 let pull = ["--namespace", namespace, "images", "pull", "--plain-http", "--snapshotter=d7y"];
                 output(node.node.ctr(&pull).arg(&image))?;
             }
@@ -157,14 +156,12 @@ fn namespaces_that_ask_for_it_get_layers_by_themselves_and_from_the_swarm() -> R
             wait_until("containerd has the layers", || {
                 Ok(blobs_in(&node.node, lab.id(), &data.image)? == layers)
             })?;
-            ensure!(blobs_in(&node.node, "other", &data.image)? == 0, "another namespace has them");
+            ensure!(blobs_in(&node.node, "k8s.io", &data.image)? == 0, "the namespace of pods has them");
             Ok(node)
         };
-        let (_first, sent) = (pull("first")?, layer_bytes(&cluster, &data.image));
-        let second = pull("second")?;
-        let sent = layer_bytes(&cluster, &data.image) - sent;
-        // busybox's layer may be too small to be shared.
-        ensure!(sent < data.image.layers[1].1, "the registry has sent {sent} bytes for the second node");
+        let (_first, second) = (pull("first")?, pull("second")?);
+        let sent = layer_bytes(&cluster, &data.image);
+        ensure!(sent == data.image.blob_bytes(), "the registry has sent {sent} bytes");
 
         collect_garbage(&second.node)?;
         leaves(lab, &second.node, &image, &data.image)?;
@@ -172,6 +169,29 @@ fn namespaces_that_ask_for_it_get_layers_by_themselves_and_from_the_swarm() -> R
         let names = output(&mut second.node.ctr(&["images", "ls", "-q"]))?;
         output(second.node.ctr(&["images", "rm", "--sync"]).args(names.lines()))?;
         ensure!(blobs_in(&second.node, lab.id(), &data.image)? == 0, "they outlive the image");
+        Ok(())
+    })
+}
+
+#[test]
+fn moved_tag_does_not_change_the_image_that_nerdctl_saves() -> Result<()> {
+    with_nerdctl(|lab, client| {
+        let (old, new) = (Data::summing(lab, "old", 24, 400_000)?, Data::summing(lab, "new", 1, 1000)?);
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let (wanted, node) = (push(&cluster, &old.image)?, node(&cluster, lab, "node", &[], &[])?);
+        client.pull(&node.node, &wanted)?;
+        let has_blobs = || blobs_in(&node.node, lab.id(), &old.image);
+        wait_until("containerd has the layers", || Ok(has_blobs()? == old.image.layers.len()))?;
+        cluster.registry.push_as(&new.image, "app", &old.image.tag)?;
+
+        let nerdctl = Nerdctl::new(lab.places.nerdctl().context("nerdctl")?);
+        let (image, file) = (wanted.reference.to_string(), lab.dir().join("saved.tar").display().to_string());
+        for words in [&["tag", &image, "kept:1"][..], &["save", "--output", &file, "kept:1"]] {
+            output(nerdctl.command(&node.node).arg("--snapshotter=d7y").args(words))?;
+        }
+        let saved = output(Command::new("tar").args(["-tf", &file]))?;
+        ensure!(saved.contains(&old.image.layers[1].0.replace(':', "/")), "another image was saved: {saved}");
+        ensure!(layer_bytes(&cluster, &old.image) == old.image.blob_bytes(), "a layer was downloaded twice");
         Ok(())
     })
 }

@@ -1,4 +1,4 @@
-//! A node whose disk is fuller than `store.keepFreePercent` allows stores only what containers wait for, and fails nothing.
+//! A node whose disk is fuller than `store.keepFreePercent` allows stores only its images, and fails nothing.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::places::make_dir;
 
 use crate::images::{noise, over_busybox};
-use crate::stage::{UNLIMITED, in_lab, metric, node, push, start, wait_until, warm};
+use crate::stage::{UNLIMITED, in_lab, node, push, start, wait_complete, warm};
 use crate::tar::Tar;
 
 /// One percent of it is 20 MiB, and the cache that is never given up is half of that.
@@ -19,7 +19,7 @@ const DISK_BYTES: u64 = 2 << 30;
 const FILE_BYTES: usize = 24 << 20;
 
 #[test]
-fn a_disk_below_the_floor_stays_above_the_kubelets_threshold_and_fails_no_pull() -> Result<()> {
+fn a_disk_below_the_floor_takes_images_and_no_cache() -> Result<()> {
     in_lab(|lab| {
         let content = noise(7, FILE_BYTES);
         let image = over_busybox(lab, "large", Content::Tar(&Tar::default().file(b"noise", &content).end()))?;
@@ -47,12 +47,9 @@ fn a_disk_below_the_floor_stays_above_the_kubelets_threshold_and_fails_no_pull()
             .arg(node.peer.service.config_file()))?;
         ensure!(is_safe()?, "a download has filled the disk");
 
-        let refused = || metric(&node.peer.service, "d7y_peer_store_full_total", &[]);
-        let before = refused()?;
         let (started, line) = start(&node, &wanted, "first")?;
         ensure!(line == "up", "the container said {line}");
-        wait_until("background downloads are refused", || Ok(refused()? > before))?;
-        ensure!(is_safe()?, "background downloads have filled the disk");
+        wait_complete(&node.peer, &image)?;
         ensure!(fs::read(started.rootfs.join("noise"))? == content, "the container read other bytes");
         Ok(())
     })

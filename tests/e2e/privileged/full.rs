@@ -7,7 +7,6 @@ use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::cluster::D7yNode;
 use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::http;
-use d7y_bench::rig::image::Image;
 use d7y_bench::rig::places::make_dir;
 
 use crate::images::Data;
@@ -47,11 +46,10 @@ fn a_full_disk_costs_the_cache_and_no_read() -> Result<()> {
         ensure!(alarms(&node)? == 1, "{} alarms", alarms(&node)?);
 
         fs::remove_file(&filler)?;
+        wait_complete(&node.peer, &data.image).context("without another read")?;
         wait_until("the alarm is taken back", || Ok(is_healthy(&node)))?;
         drop_caches();
-        Readers::start(&first.rootfs, data.files()).finish(SOON)?;
-        let read = Image { layers: vec![data.image.layers[1].clone()], ..data.image };
-        wait_complete(&node.peer, &read).context("what was read again is kept now")
+        Readers::start(&first.rootfs, data.files()).finish(SOON)
     })
 }
 

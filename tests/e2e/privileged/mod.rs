@@ -4,6 +4,7 @@ mod absent;
 mod bad;
 mod chaos;
 mod cleanup;
+mod complete;
 mod console;
 mod containerds;
 mod convert;

@@ -18,7 +18,7 @@ pub fn d7y(lab: &Lab, node: &D7yNode, words: &[&str]) -> Result<Output> {
     command.output().context("cannot start d7y")
 }
 
-fn json(output: &Output) -> Result<serde_json::Value> {
+pub fn json(output: &Output) -> Result<serde_json::Value> {
     serde_json::from_slice(&output.stdout)
         .with_context(|| format!("{}", String::from_utf8_lossy(&output.stderr)))
 }

@@ -86,9 +86,11 @@ pub fn local() -> Seeds {
             manifest_digest: digest.clone(),
             reference: "registry.example/app:1".into(),
             layers: vec![layer.clone()],
+            wants_blobs: true,
         }),
+        request::Kind::OfferBlob(local::OfferBlob { layer: Some(layer.clone()) }),
         request::Kind::OpenLayer(local::OpenLayer {
-            layer: Some(layer),
+            layer: Some(layer.clone()),
             deadline_ms: 1,
             supply_deadline_ms: 2,
         }),
@@ -105,7 +107,10 @@ pub fn local() -> Seeds {
         request::Kind::RecordTrace(local::RecordTrace { manifest_digest: digest.clone(), runs }),
         request::Kind::PinLayers(local::PinLayers { digests: vec![digest.clone()] }),
         request::Kind::GetStatus(local::GetStatus {}),
-        request::Kind::SetImageLayers(local::SetImageLayers { digests: vec![digest.clone()] }),
+        request::Kind::SetImageLayers(local::SetImageLayers {
+            digests: vec![digest.clone()],
+            layers: vec![layer.clone()],
+        }),
         request::Kind::ReadBlob(local::ReadBlob { layer: None }),
     ];
     let failure = local::Failure { reason: local::Reason::Misnamed.into(), message: "no".into() };

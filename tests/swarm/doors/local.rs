@@ -71,7 +71,9 @@ async fn what_is_malformed_is_refused_as_invalid() {
         Kind::ReadBlob(ReadBlob::default()),
         Kind::RecordTrace(RecordTrace { manifest_digest: short.clone(), runs: Vec::new() }),
         // Taken in part, the list would have the layers of images dropped.
-        Kind::SetImageLayers(SetImageLayers { digests: vec![digest, short] }),
+        Kind::SetImageLayers(SetImageLayers { digests: vec![digest, short], layers: Vec::new() }),
+        Kind::SetImageLayers(SetImageLayers { digests: Vec::new(), layers: vec![Layer::default()] }),
+        Kind::OfferBlob(Default::default()),
         Kind::PutLogin(PutLogin::default()),
         Kind::PutDescriptor(PutDescriptor { name: "fuse".into() }),
         Kind::OfferStarts(OfferStarts {}),

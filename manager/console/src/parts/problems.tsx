@@ -22,6 +22,10 @@ export const TROUBLES: Record<Trouble, [string, string]> = {
     t("Preheats do not reach them. Run d7y doctor on each host. If one was removed on purpose, forget it on the Peers page."),
   ],
   unhealthy: [t("Unhealthy"), t("Run d7y doctor on its host.")],
+  images_at_risk: [
+    t("Images are at risk"),
+    t("Their downloads are stuck, so containers may get I/O errors. Run d7y status on its host."),
+  ],
   untrusted_seed: [
     t("Does not trust a seed"),
     t("This node indexes layers itself, so containers start more slowly. Run d7y doctor on its host to find the missing key."),

@@ -28,6 +28,8 @@ pub enum Stream {
     /// A blob that comes over several connections.
     Ranges(BoxStream<'static, Result<Bytes, OriginError>>),
     Peers(Parts),
+    /// A blob that is on this host already, or whose download is counted elsewhere.
+    Local(Parts),
 }
 
 impl From<BlobStream> for Stream {
@@ -100,6 +102,22 @@ impl Parts {
 }
 
 impl Stream {
+    pub fn local(rest: BoxStream<'static, io::Result<Bytes>>, expected: u64) -> Self {
+        Self::Local(Parts { first: None, rest, received: 0, expected, is_alive: Box::new(|| true) })
+    }
+
+    /// The same bytes, which are also sent to `copy` for as long as it takes them.
+    pub fn copied_to(self, copy: mpsc::Sender<Bytes>) -> Self {
+        let next = |(mut stream, copy): (Self, mpsc::Sender<Bytes>)| async move {
+            let part = stream.next().await?;
+            if let Ok(bytes) = &part {
+                let _ = copy.send(bytes.clone()).await;
+            }
+            Some((part, (stream, copy)))
+        };
+        Self::Ranges(futures_util::stream::unfold((self, copy), next).boxed())
+    }
+
     pub fn parts(self) -> BoxStream<'static, io::Result<Bytes>> {
         let next = async |mut stream: Self| Some((stream.next().await?.map_err(io::Error::other), stream));
         futures_util::stream::unfold(self, next).boxed()
@@ -110,7 +128,7 @@ impl Stream {
             Self::Blob(blob) => blob.next().await,
             Self::File(file) => file.next().await,
             Self::Ranges(ranges) => ranges.next().await,
-            Self::Peers(parts) => parts.next().await,
+            Self::Peers(parts) | Self::Local(parts) => parts.next().await,
         }
     }
 }
@@ -179,13 +197,16 @@ impl OriginReads {
         let work = meter.spawn_blocking(move || work(body));
         // What comes through peers is counted and paid for where it is received.
         let from_peers = matches!(stream, Stream::Peers(_));
+        let is_local = matches!(stream, Stream::Local(_));
         loop {
             let part = meter.waiting(stream.next()).await;
             if let Some(Ok(bytes)) = &part
                 && from_peers
             {
                 self.metrics.tally.received(task, Source::node, bytes.len() as u64);
-            } else if let Some(Ok(bytes)) = &part {
+            } else if let Some(Ok(bytes)) = &part
+                && !is_local
+            {
                 meter.received(bytes.len() as u64);
                 self.metrics.received(Source::origin, bytes.len() as u64);
                 self.metrics.tally.received(task, Source::origin, bytes.len() as u64);

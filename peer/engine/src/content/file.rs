@@ -141,6 +141,27 @@ impl OriginReads {
         unreachable!("the last reply ends it")
     }
 
+    /// Stores a file whose bytes another read downloads. Leaves nothing behind if they end early or have another digest.
+    pub(super) async fn store_copy(
+        &self,
+        file: &FileRef,
+        copy: Stream,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let staging = stage(&self.store, &file.clone().into()).await?;
+        let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
+        let store = move |body| {
+            staging.truncate(0).map_err(kept_not)?;
+            let mut pieces = FileRead::resume(staging.clone())?;
+            reports.staging(&staging);
+            let read = this.read_pieces(&mut pieces, &reference, body, &reports);
+            let wrong = || OpenFailure::new(FailureCode::Unavailable, "the copy does not match its digest");
+            let stored = read.and_then(|()| this.finish(pieces, &reference)?.ok_or_else(wrong));
+            stored.inspect_err(|_| drop(staging.truncate(0)))
+        };
+        self.pump(file.task(), copy, &reporter.meter, store).await
+    }
+
     /// Takes in a file of this machine that is said to be `file`. Blocks; ends early once it is given up, and leaves nothing behind then.
     pub fn import(
         &self,

@@ -13,7 +13,7 @@ use d7y_store::{Bitmap, Layer, StoreError};
 use d7y_types::{FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
-use crate::content::body::{Body, Parts, Stream};
+use crate::content::body::{Body, Stream};
 use crate::content::{OriginReads, parallel, stage};
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
@@ -64,15 +64,31 @@ impl OriginReads {
         }
     }
 
-    /// Builds them from what peers pass on of the blob. What is wrong with that is not the layer's fault.
-    pub async fn read_from_peers(
+    /// Builds them from a copy of the blob, which peers pass on or this host has. A fault of the copy is not the layer's.
+    pub(super) async fn read_copy(
         &self,
         layer: &LayerRef,
         reporter: &Reporter,
-        parts: Parts,
+        copy: Stream,
     ) -> Result<Arc<Layer>, OpenFailure> {
-        let built = self.read_reply(layer, reporter, Box::pin(async { Ok(Stream::Peers(parts)) })).await?;
+        let built = self.read_reply(layer, reporter, Box::pin(async { Ok(copy) })).await?;
         built.map_err(|error| failure::of_build(&error))
+    }
+
+    /// Stores the missing chunks of a layer from a copy of its blob.
+    pub(super) async fn fill_from_copy(
+        &self,
+        layer: &Arc<Layer>,
+        name: &LayerRef,
+        fetcher: &Fetcher,
+        copy: Stream,
+    ) -> Result<(), OpenFailure> {
+        let Some(sink) = self.missing_sink(layer, fetcher, layer.chunk_count())? else { return Ok(()) };
+        match self.read_reply_again(sink, name, copy).await? {
+            ReadAgain { other_chunks: true, .. } => Err(changed()),
+            ReadAgain { built: Err(error), is_done: false, .. } => Err(failure::of_build(&error)),
+            ReadAgain { .. } => Ok(()),
+        }
     }
 
     async fn read_reply(
@@ -125,7 +141,8 @@ impl OriginReads {
         }
         for reply in 1.. {
             let Some(sink) = self.missing_sink(layer, fetcher, end)? else { break };
-            let ReadAgain { built, other_chunks, is_done } = self.read_reply_again(sink, name, reply).await?;
+            let blob = self.open_reply(name, reply).await?.into();
+            let ReadAgain { built, other_chunks, is_done } = self.read_reply_again(sink, name, blob).await?;
             let failure = match built {
                 _ if is_done || self.wanted(layer).is_full() => break,
                 // The digest was right: whoever made the index cut the same layer up differently.
@@ -197,16 +214,15 @@ impl OriginReads {
         &self,
         mut sink: MissingSink,
         name: &LayerRef,
-        reply: u32,
+        blob: Stream,
     ) -> Result<ReadAgain, OpenFailure> {
         let (this, reference) = (self.clone(), name.clone());
-        let blob = self.open_reply(name, reply).await?;
         let options = self.options_for(name, sink.is_uncompressed());
         let work = move |body| {
             let built = this.build(&reference, body, &mut sink, &options)?;
             Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
         };
-        self.pump(name.task(), blob.into(), &Meter::default(), work).await
+        self.pump(name.task(), blob, &Meter::default(), work).await
     }
 
     /// The bitmap of the form in which this peer keeps layers: seeds pass frames on, nodes mount the unpacked data.
@@ -217,13 +233,15 @@ impl OriginReads {
     /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections.
     async fn open_first(&self, layer: &LayerRef, reply: u32) -> Result<Stream, OpenFailure> {
         let connections = if reply == 1 { self.layer_connections } else { 1 };
-        match parallel::open(&self.origin, layer, connections)
-            .await
-            .map_err(|error| failure::of_origin(&error))?
-        {
-            Some(ranges) => Ok(Stream::Ranges(ranges)),
-            None => self.open_reply(layer, reply).await.map(Stream::from),
-        }
+        let ranges = parallel::open(&self.origin, layer, connections).await;
+        let stream = match ranges.map_err(|error| failure::of_origin(&error))? {
+            Some(ranges) => Stream::Ranges(ranges),
+            None => self.open_reply(layer, reply).await?.into(),
+        };
+        Ok(match &self.blob_copy {
+            Some(copy) if reply == 1 => stream.copied_to(copy.clone()),
+            _ => stream,
+        })
     }
 
     /// After a bad reply the registry itself is asked, past its mirrors.

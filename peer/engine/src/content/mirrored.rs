@@ -1,39 +1,18 @@
 //! A registry's blob for a client of the mirror: through the swarm, or straight from the registry when the disk is too full to cache it.
 
 use std::io;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_origin::BlobStream;
-use d7y_types::{ByteRange, Content, FileRef, LayerRef, Sha256Digest, TaskId};
+use d7y_types::{ByteRange, Content, FileRef, LayerRef, Sha256Digest};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use lru::LruCache;
-use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use crate::entry::Engine;
 use crate::metrics::Source;
 use crate::reader;
-
-/// The mirror's most recent blobs that are remembered. For an older one, a node checks a seed's verdict with a read of its own.
-const MAX_BLOBS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
-
-/// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
-pub struct MirroredBlobs(Mutex<LruCache<TaskId, ()>>);
-
-impl Default for MirroredBlobs {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_BLOBS)))
-    }
-}
-
-impl MirroredBlobs {
-    pub fn has(&self, task: TaskId) -> bool {
-        self.0.lock().contains(&task)
-    }
-}
 
 impl Engine {
     /// The bytes of a blob in a range. The stream ends with an error when a whole blob has the wrong digest.
@@ -48,7 +27,7 @@ impl Engine {
             || self.openings.is_running(content.task())
             || tokio::task::spawn_blocking(move || store.make_room_above_floor(size)).await?;
         if is_cached {
-            self.mirrored_blobs.0.lock().put(content.task(), ());
+            self.mirrored_blobs.add(content.task());
             return Ok(reader::bytes(self.clone(), content, range));
         }
         tracing::warn!(blob = %blob.digest, "free disk space is below store.keepFreePercent; reading a blob from its registry without caching it");

@@ -1,29 +1,34 @@
 //! Origin reads for each kind of content: the only modules that know what a layer or a file is.
 
+mod blob_copy;
 mod body;
 mod file;
 pub mod key;
 mod layer;
 mod local;
+mod local_blob;
 mod mirrored;
 mod parallel;
 mod published;
 pub mod ranges;
+mod recent;
 mod seekable;
 mod shared_blob;
 
 pub use body::{IsAlive, Parts};
 pub use local::{is_guarded, is_local, plain_file};
-pub use mirrored::MirroredBlobs;
+pub use recent::RecentTasks;
 pub use shared_blob::containerd_can_pull;
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use d7y_image::LayerIndex;
 use d7y_origin::Origin;
 use d7y_store::{Layer, Staging, Store, StoreError};
-use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
+use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef, LayerRef, TaskId};
+use tokio::sync::mpsc;
 
 use crate::content::ranges::Ranges;
 use crate::failure::{self, OpenFailure};
@@ -49,6 +54,8 @@ pub struct OriginReads {
     pub layer_connections: usize,
     /// True when this peer's layers are mounted, rather than only passed on.
     pub devices: bool,
+    /// Receives a copy of the registry's first response for a layer.
+    pub blob_copy: Option<mpsc::Sender<Bytes>>,
 }
 
 /// The pieces that are read again first, and the loop that hears of each.
@@ -164,6 +171,12 @@ pub fn blob_of(content: &Content) -> Option<LayerRef> {
         Content::Layer(layer) => Some(layer.clone()),
         Content::File(file) => file.blob(),
     }
+}
+
+/// The task under which the cluster shares a layer's blob as a file.
+pub fn blob_task_of(content: &Content) -> Option<TaskId> {
+    let Content::Layer(layer) = content else { return None };
+    Some(FileRef::of_blob(layer).task())
 }
 
 /// True when the content's digest in its index is a diff id that was checked.

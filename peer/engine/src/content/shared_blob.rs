@@ -4,15 +4,15 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_peer_core::policy::{SHARED_FROM_BYTES, SHARED_PART};
+use d7y_peer_core::policy::{COPIED_PART, SHARED_FROM_BYTES, SHARED_PART};
 use d7y_store::Layer;
-use d7y_types::{ByteRange, Content, FailureCode, FileRef, LayerRef, Sha256Digest, TaskId};
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, LayerRef, Sha256Digest, TaskId, registry_host};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
 
 use crate::content::body::Stream;
-use crate::content::{IsAlive, Parts};
+use crate::content::{IsAlive, Parts, blob_of};
 use crate::entry::Engine;
 use crate::failure::{OpenFailure, of_origin};
 use crate::inherited::Inheritance;
@@ -55,7 +55,7 @@ impl Engine {
             let _slot = self.slots.shared.acquire(&layer.registry, &layer.repository).await;
             let blob = Content::File(FileRef::of_blob(layer));
             let parts = self.parts_of(layer).await?;
-            let failure = match self.origin_reads.read_from_peers(layer, reporter, parts).await {
+            let failure = match self.origin_reads.read_copy(layer, reporter, Stream::Peers(parts)).await {
                 Ok(ready) => {
                     if self.is_public_blob(&blob).await {
                         self.access.mark_public(&ready).await;
@@ -77,6 +77,7 @@ impl Engine {
 
     /// A layer's blob as it is: of the cluster where this node may have that, else of its registry. The digest is for the caller to check.
     pub async fn blob(self: &Arc<Self>, layer: LayerRef) -> Result<BlobParts, OpenFailure> {
+        let layer = self.as_opened(layer);
         if !self.may_share(&layer).await {
             return self.blob_of_registry(&layer).await;
         }
@@ -90,6 +91,19 @@ impl Engine {
             }
         };
         Ok(stream::once(later).try_flatten().boxed())
+    }
+
+    /// The same blob with its registry spelled as when the layer was opened. containerd's labels omit the port, and a peer that kept the
+    /// blob under the other spelling would first have to ask the registry for it.
+    fn as_opened(&self, layer: LayerRef) -> LayerRef {
+        let opened = self.store.layer(layer.task()).and_then(|here| blob_of(here.reference()));
+        let is_same = |opened: &LayerRef| {
+            opened.repository == layer.repository && opened.registry == registry_host(&layer.registry)
+        };
+        match opened.filter(is_same) {
+            Some(LayerRef { registry, .. }) => LayerRef { registry, ..layer },
+            None => layer,
+        }
     }
 
     async fn blob_of_registry(&self, layer: &LayerRef) -> Result<BlobParts, OpenFailure> {
@@ -106,7 +120,9 @@ impl Engine {
     async fn may_share(self: &Arc<Self>, layer: &LayerRef) -> bool {
         // The seed would get the same bad replies again for the blob.
         let failure = self.openings.failure(layer.task());
-        if !self.is_worth_sharing(layer) || failure.is_some_and(|it| it.code == FailureCode::BadReply) {
+        if !(self.keeps_blob_of(layer) || self.is_worth_sharing(layer))
+            || failure.is_some_and(|it| it.code == FailureCode::BadReply)
+        {
             return false;
         }
         // Of other formats the task does not show that anybody has had the blob.
@@ -137,6 +153,12 @@ impl Engine {
     /// It lies on this disk beside the layer.
     fn is_worth_sharing(&self, layer: &LayerRef) -> bool {
         (SHARED_FROM_BYTES..=self.store.usage().limit_bytes / SHARED_PART).contains(&layer.size)
+    }
+
+    /// True when a node has said that it will request the blob, and the blob fits into this store beside its layer.
+    pub(super) fn keeps_blob_of(&self, layer: &LayerRef) -> bool {
+        self.upstream.wanted_blobs.has(layer.task())
+            && layer.size <= self.store.usage().limit_bytes / COPIED_PART
     }
 
     async fn parts_of(self: &Arc<Self>, layer: &LayerRef) -> Option<Parts> {

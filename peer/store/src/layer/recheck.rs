@@ -21,6 +21,18 @@ impl Layer {
         (0..if any { self.chunk_count() } else { 0 }).filter(is_claimed).collect()
     }
 
+    /// The number of chunks that are not on the device. Those that an earlier boot wrote count as present until they are hashed.
+    pub fn missing_chunks(&self) -> u32 {
+        self.chunk_count().saturating_sub(self.device.bits.count() + self.device.claims.count())
+    }
+
+    /// An estimate of the disk space that the missing chunks will take. Frames add about a third to the device.
+    pub fn missing_bytes(&self) -> u64 {
+        let on_device =
+            self.device_bytes / u64::from(self.chunk_count().max(1)) * u64::from(self.missing_chunks());
+        if self.pack.is_some() { on_device + on_device / 3 } else { on_device }
+    }
+
     /// All chunks are confirmed or withdrawn.
     pub fn end_recheck(&self) -> Result<(), StoreError> {
         let mut forms = self.forms();

@@ -34,6 +34,12 @@ impl Store {
         Some(if expands { bytes.saturating_mul(3) } else { bytes })
     }
 
+    /// The least space that a task will take on a node, before its index is known. A small layer is kept both compressed and unpacked.
+    pub fn least_bytes(&self, content: &Content) -> u64 {
+        let bytes = content.bytes().unwrap_or(0).saturating_mul(if content.is_verbatim() { 1 } else { 2 });
+        bytes.max(self.expected_bytes(content).unwrap_or(0))
+    }
+
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
     pub fn stage(&self, content: impl Into<Content>) -> Result<Arc<Staging>, StoreError> {
         match content.into() {

@@ -21,11 +21,10 @@ impl Store {
     /// Each task has open files and some memory, however small it is.
     pub(super) fn keep_few(&self, user: Sha256Digest) -> Result<(), StoreError> {
         let _evicting = self.evicting.lock();
-        let any =
-            Idle { unused_for: Duration::ZERO, of_images: true, only_cache: false, most_bytes: u64::MAX };
+        let any = Idle { unused_for: Duration::ZERO, only_cache: false, most_bytes: u64::MAX };
         // Not those that somebody is about to read.
         let unused_for = IN_USE.min(*self.short.spared.lock());
-        for which in [Idle { unused_for, of_images: false, most_bytes: SMALL_BYTES, ..any }, any] {
+        for which in [Idle { unused_for, most_bytes: SMALL_BYTES, ..any }, any] {
             while self.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
                 && self.evict_one(Some(user), which)?.is_some()
             {}
@@ -74,7 +73,7 @@ impl Store {
 
     /// Room for a chunk, within the limit and on the disk.
     pub(crate) fn make_room(&self, bytes: u64, user: Sha256Digest) -> Result<(), StoreError> {
-        self.evict_until(Some(user), || self.shortage(bytes))
+        self.evict_until(Some(user), || self.shortage(bytes, user))
     }
 
     /// Evicts until so many bytes more are within the limit.
@@ -108,8 +107,8 @@ impl Store {
         self.leave_room_for_pods();
     }
 
-    fn shortage(&self, bytes: u64) -> Option<Shortage> {
-        if self.exceeds_limit(bytes) {
+    fn shortage(&self, bytes: u64, user: Sha256Digest) -> Option<Shortage> {
+        if self.exceeds_limit(bytes) && !self.images.spares(user) {
             return Some(Shortage::Limit);
         }
         self.free.is_short(&self.options.directory, bytes).then_some(Shortage::Disk)
@@ -154,7 +153,7 @@ impl Store {
     ) -> Result<Option<u64>, StoreError> {
         let is_before_layers = |segment: u64| {
             let oldest = self.oldest(&self.layers.lock(), user, which);
-            oldest.is_none_or(|layer| self.images.spares(layer.digest()) || segment <= layer.last_use())
+            oldest.is_none_or(|layer| self.eviction_class(layer.digest()) > 0 || segment <= layer.last_use())
         };
         if !self.segments.oldest(which.unused_for).is_some_and(is_before_layers) {
             return self.evict_one(user, which);
@@ -201,14 +200,20 @@ impl Store {
         let pinned = self.pinned.lock();
         let idle =
             layers.values().filter(|layer| Some(layer.digest()) != user && !pinned.contains(&layer.digest()));
-        // What images have goes last.
-        let is_spared = |layer: &Arc<Layer>| self.images.spares(layer.digest());
         idle.filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
-            .filter(|layer| which.of_images || !is_spared(layer))
+            .filter(|layer| !self.images.spares(layer.digest()))
             .filter(|layer| !(which.only_cache && self.images.has(layer.digest())))
-            .min_by_key(|layer| (is_spared(layer), layer.last_use.place()))
             .filter(|layer| !layer.last_use.is_within(which.unused_for))
+            .min_by_key(|layer| (self.eviction_class(layer.digest()), layer.last_use.place()))
             .cloned()
+    }
+
+    /// Lower classes are evicted first: the plain cache, then tasks that other peers still lack, then the layers of this node's images.
+    fn eviction_class(&self, task: Sha256Digest) -> u8 {
+        match self.images.has(task) {
+            true => 2,
+            false => self.images.lacked.lock().contains(&task).into(),
+        }
     }
 
     /// Deletes what `layers` does not have any more; has it again when its name cannot be taken away. `naming` is held.

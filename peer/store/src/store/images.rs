@@ -1,44 +1,26 @@
 //! Layers that images of this node have.
 //!
-//! containerd lists such an image as pulled, and whoever starts it may have no registry any more. So where no limit is
-//! set they count towards none, and go only when the disk itself is short, as any other snapshotter would keep them: the kubelet, or
-//! a user, frees space by removing the image. Everything else is a cache, which the kubelet cannot remove. By default it evicts pods
-//! when less than 15 % of the disk is free, so the cache is evicted earlier, whatever the limit is.
+//! containerd lists such an image as pulled, and its registry may be gone by the time it is started. These layers therefore have the same
+//! right to the disk as containerd's own: only a configured limit evicts them, and the kubelet or a user frees space by removing the image.
+//! Everything else is a cache, which the kubelet cannot remove. By default it evicts pods when less than 15 % of the disk is free, so the
+//! cache is evicted earlier, whatever the limit is.
 
-use std::collections::hash_map::Entry;
 use std::sync::atomic::Ordering;
 
 use d7y_types::{Content, Sha256Digest};
 
 use super::Store;
 use crate::error::StoreError;
+use crate::layer::Layer;
 use crate::room::{RESERVE_BYTES, Shortage, Space};
 
 /// A sweep frees this much more than the floor, so that the next one is not due at once.
 const SWEEP_PERCENT: u64 = 2;
-/// This far below the floor, only data that a container waits for is stored. The cache that is in use may fill the space in between.
+/// This far below the floor, only the layers of images are stored. The cache that is in use may fill the space in between.
 const REFUSAL_PERCENT: u64 = 3;
 /// A cache of 1/200 of the disk, at most 1 GiB, is never given up for the floor. It lets a peer work on a disk that others have filled.
 const LEAST_CACHE_PART: u64 = 200;
 const LEAST_CACHE_BYTES: u64 = 1 << 30;
-
-/// The result of [`Store::waited_for`].
-#[derive(Debug)]
-pub struct WaitedFor<'a> {
-    store: &'a Store,
-    layer: Sha256Digest,
-}
-
-impl Drop for WaitedFor<'_> {
-    fn drop(&mut self) {
-        if let Entry::Occupied(mut readers) = self.store.images.waited_for.lock().entry(self.layer) {
-            *readers.get_mut() -= 1;
-            if *readers.get() == 0 {
-                readers.remove();
-            }
-        }
-    }
-}
 
 impl Store {
     /// The layers that images of this node have. Replaces the earlier set.
@@ -83,12 +65,24 @@ impl Store {
         }
     }
 
-    /// Marks a layer as waited for by a container until the result is dropped. Its chunks are stored below the floor meanwhile.
-    pub fn waited_for(&self, layer: Sha256Digest) -> Option<WaitedFor<'_>> {
-        (self.floor_percent() > 0).then(|| {
-            *self.images.waited_for.lock().entry(layer).or_default() += 1;
-            WaitedFor { store: self, layer }
-        })
+    /// The tasks that other peers still lack, which are evicted after the rest of the cache. Replaces the earlier set.
+    pub fn set_lacked(&self, tasks: impl IntoIterator<Item = Sha256Digest>) {
+        *self.images.lacked.lock() = tasks.into_iter().collect();
+    }
+
+    /// The bytes that the layers of images can still get by evicting the cache, and the bound that they would reach. Asks the file system.
+    pub fn room_for_images(&self) -> (u64, Shortage) {
+        let stays = |layer: &Layer| self.is_needed(layer.digest()) || layer.is_retained();
+        let staying: u64 = self.layers().iter().filter(|it| stays(it)).map(|it| it.kept_bytes()).sum();
+        let free = Space::of(self.directory()).map_or(u64::MAX, |space| space.free_bytes);
+        let cache =
+            self.usage().kept_bytes.saturating_sub(staying + self.staged_bytes.load(Ordering::Relaxed));
+        let on_disk = free.saturating_add(cache).saturating_sub(RESERVE_BYTES);
+        let to_limit = self.limit_bytes.load(Ordering::Relaxed).saturating_sub(staying);
+        match self.images.are_spared() || on_disk < to_limit {
+            true => (on_disk, Shortage::Disk),
+            false => (to_limit, Shortage::Limit),
+        }
     }
 
     /// Evicts idle cache until `bytes` more fit above the floor. False when they do not. Asks the file system.
@@ -136,12 +130,12 @@ impl Store {
         if content.is_verbatim() {
             return !content.is_blob() && self.can_give_up_cache(space);
         }
-        let is_large = || match self.images.has(task) {
-            true => self.usage().kept_bytes > least_cache_bytes(space),
-            false => self.can_give_up_cache(space),
-        };
-        let is_waited_for = self.images.waited_for.lock().contains_key(&task);
-        !is_waited_for && is_large()
+        !self.is_needed(task) && self.can_give_up_cache(space)
+    }
+
+    /// True for a layer that an image has, or that is mounted.
+    fn is_needed(&self, task: Sha256Digest) -> bool {
+        self.images.has(task) || self.pinned.lock().contains(&task)
     }
 
     /// Returns the bytes that are free afterwards.

@@ -13,7 +13,7 @@ pub enum Tenure {
     Mounted,
     /// By `d7y task pin`.
     Pinned,
-    /// It goes with its image, or when the disk is full.
+    /// It goes with its image.
     Image,
     /// About so many bytes of other content can come before it goes, unless it is used meanwhile. Quotas and the number of tasks are
     /// left out of account.

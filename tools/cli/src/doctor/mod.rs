@@ -41,6 +41,8 @@ use crate::output::{Form, Output};
 pub const DEFAULT_SNAPSHOTTER: &str = "/etc/d7y/snapshotter.yaml";
 
 const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
+/// The name of the check that warns of images whose download is stuck.
+pub const IMAGES_AT_RISK: &str = "images.complete";
 const DEFAULT_KUBELET: &str = "/var/lib/kubelet/config.yaml";
 
 /// Exit codes: 0 if no check failed (there may be warnings), 1 otherwise.

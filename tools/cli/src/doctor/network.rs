@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
 use d7y_peer::Config;
-use d7y_peer::status::{GossipView, StatusView};
+use d7y_peer::status::{GossipView, RiskView, StatusView};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -40,8 +40,19 @@ pub async fn check(settings: &Settings, identity: &Identity) -> Vec<Check> {
     for seed in config.seeds.iter().chain(&seeds).collect::<BTreeSet<_>>() {
         checks.push(reach("seed", seed, "d7y-peer", (identity, Component::Seed)).await);
     }
+    checks.extend(running.as_ref().and_then(images_at_risk));
     checks.extend(trust::check(settings, identity, running.as_ref()));
     checks
+}
+
+/// Containers of such an image get I/O errors when they read data that no peer or registry supplies.
+fn images_at_risk(peer: &StatusView) -> Option<Check> {
+    let detail = RiskView::summary(&peer.layers_at_risk)?;
+    Some(Check::warning(
+        super::IMAGES_AT_RISK,
+        detail,
+        Mend::run("d7y status  # lists each image with its cause"),
+    ))
 }
 
 /// Flags and the manager may have told the running peer more than its configuration file does.

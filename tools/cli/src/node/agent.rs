@@ -2,7 +2,7 @@
 
 use std::future::pending;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_chassis::Backoff;
@@ -20,6 +20,8 @@ use crate::kubernetes::release::Release;
 const UNINSTALL: &str = "uninstall";
 /// The first and the longest pause before a step is tried again. A thousand waiting nodes send about 150 requests a second.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(20));
+/// The interval between Events about images at risk. Kubernetes keeps an Event for an hour.
+const WARN_EVERY: Duration = Duration::from_secs(1800);
 const REMOVED_MEANWHILE: &str = "an earlier uninstall has just removed d7y from this host; starting again";
 
 #[derive(clap::Args, Debug)]
@@ -109,6 +111,7 @@ impl<'a> Agent<'a> {
         }
         self.status.report(state, &report.message()).await;
         settled.send_replace(Some(state));
+        let mut warned: Option<Instant> = None;
         loop {
             sleep(interval).await;
             // After a failed upgrade, the earlier version still runs with its key.
@@ -117,8 +120,15 @@ impl<'a> Agent<'a> {
             {
                 eprintln!("d7y: cannot confirm that this node still belongs to the d7y cluster: {error:#}");
             }
-            let fault = if state == State::Ready { host::diagnose().await } else { None };
-            match fault {
+            let found = if state == State::Ready { host::diagnose().await } else { Default::default() };
+            // Not the node's condition: one image that its registry has deleted would hold up the DaemonSet's upgrade.
+            if let Some(risk) =
+                found.images_at_risk.filter(|_| warned.is_none_or(|at| at.elapsed() >= WARN_EVERY))
+            {
+                self.status.warn("ImagesAtRisk", &risk).await;
+                warned = Some(Instant::now());
+            }
+            match found.fault {
                 Some(fault) => self.status.report(State::Unhealthy, &fault).await,
                 None => self.status.report(state, &report.message()).await,
             }

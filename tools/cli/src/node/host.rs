@@ -167,20 +167,41 @@ pub fn remove_keys(with_index_key: bool) {
     let _ = file.parent().map(fs::remove_dir);
 }
 
-/// Returns the failed checks, or `None` if the node is healthy.
-pub async fn diagnose() -> Option<String> {
+/// The findings of `d7y doctor` that the agent reports.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// The failed checks, or `None` if the node is healthy.
+    pub fault: Option<String>,
+    pub images_at_risk: Option<String>,
+}
+
+impl Diagnosis {
+    fn of(is_healthy: bool, report: &Value) -> Self {
+        let details = |key: &str, value: &str| {
+            let checks =
+                report["checks"].as_array().into_iter().flatten().filter(|check| check[key] == value);
+            checks.filter_map(|check| check["detail"].as_str()).collect::<Vec<_>>().join("; ")
+        };
+        Self {
+            fault: (!is_healthy)
+                .then(|| format!("`d7y doctor` fails on this node: {}", details("state", "failed"))),
+            images_at_risk: Some(details("name", crate::doctor::IMAGES_AT_RISK))
+                .filter(|text| !text.is_empty()),
+        }
+    }
+}
+
+pub async fn diagnose() -> Diagnosis {
     let doctor = output_of("d7y", &["doctor", "-o", "json", "--no-sandbox"]);
-    let output = match tokio::time::timeout(DOCTOR_TIMEOUT, doctor).await {
-        Ok(Ok(output)) if output.status.success() => return None,
-        Ok(Ok(output)) => output,
-        Ok(Err(error)) => return Some(format!("cannot run `d7y doctor`: {error:#}")),
-        Err(_) => return Some("`d7y doctor` did not finish".to_owned()),
+    let fault = match tokio::time::timeout(DOCTOR_TIMEOUT, doctor).await {
+        Ok(Ok(output)) => {
+            let report = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            return Diagnosis::of(output.status.success(), &report);
+        }
+        Ok(Err(error)) => format!("cannot run `d7y doctor`: {error:#}"),
+        Err(_) => "`d7y doctor` did not finish".to_owned(),
     };
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let checks = report["checks"].as_array().into_iter().flatten();
-    let details =
-        checks.filter(|check| check["state"] == "failed").filter_map(|check| check["detail"].as_str());
-    Some(format!("`d7y doctor` fails on this node: {}", details.collect::<Vec<_>>().join("; ")))
+    Diagnosis { fault: Some(fault), images_at_risk: None }
 }
 
 /// Returns true when the peer has the cluster's warm-up images.
@@ -200,4 +221,19 @@ async fn output_of(program: &str, arguments: &[&str]) -> Result<std::process::Ou
 
 fn on_host(path: &str) -> PathBuf {
     Path::new(ROOT).join(path.trim_start_matches('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn images_at_risk_are_no_fault_of_the_node() {
+        let risk = serde_json::json!({ "name": "images.complete", "state": "warning", "detail": "stuck" });
+        let other = serde_json::json!({ "name": "seed", "state": "warning", "detail": "away" });
+        for (checks, expected) in [(vec![&other], None), (vec![&other, &risk], Some("stuck".to_owned()))] {
+            let found = Diagnosis::of(true, &serde_json::json!({ "checks": checks }));
+            assert_eq!(found, Diagnosis { fault: None, images_at_risk: expected });
+        }
+    }
 }

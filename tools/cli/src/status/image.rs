@@ -17,8 +17,12 @@ pub struct Status {
     /// The image's names in containerd. Read only when the reference has no tag, or a name was not found.
     pub tags: Vec<String>,
     pub containers: Vec<String>,
-    /// Of the uncompressed data of all layers whose index is here.
+    /// The part of the image's data that is on this node, from 0 to 1. It is 1 only for a complete image.
     pub present: f64,
+    /// The reason why the image is not becoming complete, if its download is stuck.
+    pub at_risk: Option<String>,
+    /// containerd does not have all blobs yet, which `save`, `tag`, `commit` and `push` need.
+    pub awaits_blobs: bool,
     pub layers: Vec<LayerStatus>,
     /// What containerd pulled of it because d7y could not supply it; the layers above go with it.
     pub left: Vec<LeftView>,
@@ -29,6 +33,8 @@ pub struct Status {
 pub struct LayerStatus {
     pub digest: String,
     format: String,
+    #[serde(skip)]
+    blob_bytes: u64,
     pub mounted: bool,
     /// What the kernel asked of it since the snapshotter started.
     pub read_bytes: u64,
@@ -94,17 +100,21 @@ impl Status {
             .map(|layer| LayerStatus {
                 digest: layer.digest.clone(),
                 format: layer.format.clone(),
+                blob_bytes: layer.blob_bytes,
                 mounted: layer.mounted,
                 read_bytes: layer.read_bytes,
                 peer: peer.layers.iter().find(|known| known.digest == layer.digest).cloned(),
             })
             .collect();
+        let risk = peer.layers_at_risk.iter().find(|risk| layers.iter().any(|it| it.digest == risk.digest));
         Self {
             reference: image.reference.clone(),
             manifest: image.manifest.clone(),
             tags: names.tags(&image.manifest).to_vec(),
             containers: image.containers.clone(),
-            present: present(layers.iter().filter_map(|layer| layer.peer.as_ref())),
+            present: present(&layers),
+            awaits_blobs: image.layers.iter().any(|layer| layer.awaits_blob),
+            at_risk: risk.map(|risk| risk.cause.clone()),
             layers,
             left: Vec::new(),
         }
@@ -117,6 +127,19 @@ impl Status {
 
     pub fn name(&self) -> String {
         Known { reference: &self.reference, manifest: &self.manifest, tags: &self.tags }.shown()
+    }
+
+    /// One line if the image is at risk, and one if its blobs are still missing.
+    pub fn warnings(&self) -> String {
+        let name = self.name();
+        let risk = self
+            .at_risk
+            .iter()
+            .map(|cause| format!("at risk: {name} cannot be downloaded completely: {cause}\n"));
+        let blobs = format!(
+            "not ready to save, tag or push: {name} has no blobs yet; `d7y image fetch` waits for them\n"
+        );
+        risk.chain(self.awaits_blobs.then_some(blobs)).collect()
     }
 
     pub fn text(&self) -> String {
@@ -155,28 +178,32 @@ impl Status {
             some => some.join(", "),
         };
         format!(
-            "{}\n{}\n{} of its data is on this node; containers: {containers}\n{}\n{}\nREAD counts the bytes that \
+            "{}\n{}\n{} of its data is on this node; containers: {containers}\n{}{}\n{}\nREAD counts the bytes that \
              the kernel requested since the snapshotter started, without page cache hits and direct \
              mounts.\nFROM counts the bytes transferred since the peer started. REUSED counts the bytes \
              taken from other layers on this node.\n",
             self.name(),
             self.manifest,
             percent(self.present),
+            self.warnings(),
             left_text(&self.left),
             table.text()
         )
     }
 }
 
-/// The part of the layers' data that is here, from 0 to 1.
-pub fn present<'a>(layers: impl Iterator<Item = &'a LayerView>) -> f64 {
-    let (here, all) = layers.fold((0.0, 0.0), |(here, all), layer| {
-        let bytes = layer.device_bytes as f64;
-        (here + bytes * share(layer), all + bytes)
+/// A layer without an index counts as absent, with the size of its blob.
+fn present(layers: &[LayerStatus]) -> f64 {
+    let (here, all) = layers.iter().fold((0.0, 0.0), |(here, all), layer| {
+        let (bytes, share) =
+            layer.peer.as_ref().map_or((layer.blob_bytes, 0.0), |it| (it.device_bytes, share(it)));
+        let bytes = bytes.max(1) as f64;
+        (here + bytes * share, all + bytes)
     });
     if all > 0.0 { here / all } else { 0.0 }
 }
 
+/// A layer without file data has no chunks, and is complete.
 pub fn share(layer: &LayerView) -> f64 {
-    f64::from(layer.chunks_present) / f64::from(layer.chunks.max(1))
+    if layer.chunks == 0 { 1.0 } else { f64::from(layer.chunks_present) / f64::from(layer.chunks) }
 }

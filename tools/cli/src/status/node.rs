@@ -153,7 +153,7 @@ fn image_table(images: &[Status]) -> String {
             image.containers.len().to_string(),
         ]);
     }
-    table.text()
+    table.text() + &images.iter().map(Status::warnings).collect::<String>()
 }
 
 fn downloads(peer: &StatusView) -> String {

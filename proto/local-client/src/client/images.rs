@@ -1,0 +1,48 @@
+//! The calls about the layers of this node's images, and about their blobs.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_proto::layer_to_wire;
+use d7y_proto::local::{self, Request, request};
+use d7y_types::{LayerRef, Sha256Digest};
+use tokio::net::UnixStream;
+
+use super::{ClientError, LocalClient};
+
+impl LocalClient {
+    /// Tells which layers the images of this node have, and which of them the peer is to complete. Returns when the space of those that
+    /// have gone is free.
+    pub async fn set_image_layers(
+        &self,
+        tasks: impl IntoIterator<Item = Sha256Digest>,
+        readable: &[LayerRef],
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        let digests = tasks.into_iter().map(|task| task.0.to_vec()).collect();
+        let layers = readable.iter().map(layer_to_wire).collect();
+        self.done(request::Kind::SetImageLayers(local::SetImageLayers { digests, layers }), deadline).await
+    }
+
+    /// The blob of a layer as its origin has it, unverified, through a stream socket. A failure in the middle ends the stream.
+    /// The peer may take 30 s to answer.
+    pub async fn read_blob(&self, layer: &LayerRef, deadline: Duration) -> Result<UnixStream, ClientError> {
+        let kind = request::Kind::ReadBlob(local::ReadBlob { layer: Some(layer_to_wire(layer)) });
+        let (_, descriptor) = self.exchange(Request { kind: Some(kind) }, None, deadline).await?;
+        let stream = std::os::unix::net::UnixStream::from(descriptor.ok_or(ClientError::Malformed)?);
+        let stream = stream.set_nonblocking(true).and_then(|()| UnixStream::from_std(stream));
+        stream.map_err(ClientError::Descriptor)
+    }
+
+    /// Has the peer complete a layer from a file that holds its blob.
+    pub async fn offer_blob(
+        &self,
+        layer: &LayerRef,
+        blob: File,
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        let kind = request::Kind::OfferBlob(local::OfferBlob { layer: Some(layer_to_wire(layer)) });
+        self.exchange(Request { kind: Some(kind) }, Some(Arc::new(blob.into())), deadline).await.map(drop)
+    }
+}

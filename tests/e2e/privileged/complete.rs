@@ -1,0 +1,139 @@
+//! Every pulled image becomes complete without help, and is reported as at risk while it cannot.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use d7y_bench::rig::client::{Api, Client, Wanted};
+use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::counter::{Answer, Rule};
+use d7y_bench::rig::lab::Lab;
+use d7y_bench::rig::node::{Node, Snapshotter};
+use http::StatusCode;
+use serde_json::Value;
+
+use super::status::{d7y, json};
+use crate::images::Data;
+use crate::reads::Readers;
+use crate::stage::{SOON, UNLIMITED, in_lab, metric, node, options, push, start, wait_complete, wait_until};
+
+/// As on a node that only runs pods, no blob reaches containerd by itself.
+const NO_BLOBS: &str = "containerd.fetchLayersIn=[]";
+/// Shortens the wait before an image is reported as at risk.
+const IMPATIENT: &str = "fetch.originFallbackAfter=3s";
+
+/// Applies an answer to the image's data layer.
+fn for_data_layer(data: &Data, answer: impl Fn() -> Answer + Send + Sync + 'static) -> Option<Rule> {
+    let layer = data.image.layers[1].0.clone();
+    Some(Arc::new(move |asked| if asked.blob.as_ref() == Some(&layer) { answer() } else { Answer::Pass }))
+}
+
+/// The pull succeeds while the data layer downloads. The registry then loses that layer, and the seed its download.
+fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted) -> Result<D7yNode> {
+    let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
+    cluster.registry.counter.set_rule(for_data_layer(data, stall));
+    let node = node(cluster, lab, "node", &[IMPATIENT], &[NO_BLOBS])?;
+    Api.pull(&node.node, wanted)?;
+    ensure!(metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])? == 2);
+    cluster.registry.counter.set_rule(for_data_layer(data, not_found));
+    cluster.seed.service.daemon.kill()?;
+    cluster.seed.service.restart(lab)?;
+    Ok(node)
+}
+
+fn not_found() -> Answer {
+    Answer::Refuse(StatusCode::NOT_FOUND, Vec::new())
+}
+
+fn image_status(lab: &Lab, node: &D7yNode) -> Result<Value> {
+    json(&d7y(lab, node, &["image", "status", "-o", "json", "app"])?)
+}
+
+fn layers_at_risk(node: &D7yNode) -> Result<u64> {
+    metric(&node.peer.service, "d7y_peer_image_layers_at_risk", &[])
+}
+
+/// Exports the image from a node without d7y.
+fn archive(lab: &Lab, wanted: &Wanted) -> Result<PathBuf> {
+    let plain = Node::start(lab, lab.host("plain", UNLIMITED)?, None)?;
+    Api.pull(&plain, &Wanted { snapshotter: Snapshotter::Overlayfs, ..wanted.clone() })?;
+    let file = lab.dir().join("image.tar");
+    run(plain.ctr(&["images", "export"]).arg(&file).arg(wanted.reference.to_string()))?;
+    Ok(file)
+}
+
+#[test]
+fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<()> {
+    in_lab(|lab| {
+        let data = Data::summing(lab, "data", 4, 400_000)?;
+        let mut cluster = Cluster::managed(lab, UNLIMITED)?;
+        let wanted = push(&cluster, &data.image)?;
+        let mut node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
+        node.peer.service.daemon.kill()?;
+        node.peer.service.restart(lab)?;
+
+        let names_cause = |risk: &Value| risk.as_str().is_some_and(|cause| cause.contains("no such blob"));
+        wait_until("the status names the cause", || Ok(names_cause(&image_status(lab, &node)?["atRisk"])))?;
+        let status = image_status(lab, &node)?;
+        ensure!(status["present"].as_f64() < Some(1.0) && layers_at_risk(&node)? == 1, "{status}");
+        for (verb, words) in [("status", "at risk: "), ("doctor", "images.complete")] {
+            let text = String::from_utf8(d7y(lab, &node, &[verb])?.stdout)?;
+            ensure!(text.contains(words) && text.contains("cannot be downloaded completely"), "{text}");
+        }
+        let manager = cluster.manager.as_ref().context("a cluster with a manager")?;
+        let (login, url) = (
+            format!("root:{}", manager.password()),
+            format!("http://{}/api/v1/live/overview", manager.rest()),
+        );
+        let overview = || output(&mut command("curl", ["-sS", "--noproxy", "*", "-u", &login, &url]));
+        wait_until("the console shows it", || Ok(overview()?.contains("images_at_risk")))?;
+
+        cluster.registry.counter.set_rule(None);
+        wait_until("the image is complete", || Ok(image_status(lab, &node)?["present"] == 1.0))?;
+        wait_until("the risk has ended", || Ok(layers_at_risk(&node)? == 0))?;
+        cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
+        cluster.seed.service.daemon.kill()?;
+        let (_started, line) = start(&node, &wanted, "app")?;
+        ensure!(line == data.sum(), "the container read {line}");
+        Ok(())
+    })
+}
+
+#[test]
+fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
+    in_lab(|lab| {
+        let data = Data::summing(lab, "data", 4, 400_000)?;
+        let mut cluster = Cluster::start(lab, UNLIMITED)?;
+        let wanted = push(&cluster, &data.image)?;
+        let archive = archive(lab, &wanted)?;
+        let node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
+        let refused = start(&node, &wanted, "before").err().context("it started without its layer")?;
+        ensure!(format!("{refused:#}").contains("no such blob"), "{refused:#}");
+
+        output(node.node.ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
+        let (_started, line) = start(&node, &wanted, "after")?;
+        ensure!(line == data.sum(), "the container read {line}");
+        wait_complete(&node.peer, &data.image)
+    })
+}
+
+#[test]
+fn loaded_archive_completes_a_layer_under_a_running_container() -> Result<()> {
+    in_lab(|lab| {
+        let data = Data::idle(lab, "data", 4, 400_000)?;
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let wanted = push(&cluster, &data.image)?;
+        let archive = archive(lab, &wanted)?;
+        let mut node = node(&cluster, lab, "node", &["fetch.background=false"], &[NO_BLOBS])?;
+        let held = Api.hold(&node.node, &wanted, "held")?;
+        cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
+        cluster.seed.service.daemon.kill()?;
+        node.peer.service.restart_with(lab, &options(&["fetch.background=true"]))?;
+        ensure!(node.peer.share_present(&data.image)? < 1.0, "nothing is missing");
+
+        output(node.node.ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
+        Readers::start(&held.rootfs, data.files()).finish(SOON)
+    })
+}
