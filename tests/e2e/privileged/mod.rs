@@ -38,5 +38,6 @@ mod status;
 mod switch;
 mod systemd;
 mod users;
+mod verifiers;
 mod vm;
 mod why;

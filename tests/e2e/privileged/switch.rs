@@ -52,9 +52,9 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     let wanted = push(&cluster, &data.image)?;
     cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
     let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
-    let (config, line) = (node.node.config_file(), "disable_snapshot_annotations = false");
+    let (config, line) = (node.node.config_file(), "disable_snapshot_annotations =");
     let text =
-        std::fs::read_to_string(&config)?.replace(line, &format!("{line}\ndiscard_unpacked_layers = true"));
+        std::fs::read_to_string(&config)?.replace(line, &format!("discard_unpacked_layers = true\n{line}"));
     std::fs::write(&config, text)?;
     containerd_command(lab, &node, &["config", "--undo"])?;
     restart(lab, &mut node)?;
@@ -158,7 +158,7 @@ fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Resu
     })
 }
 
-fn restart(lab: &Lab, node: &mut D7yNode) -> Result<()> {
+pub fn restart(lab: &Lab, node: &mut D7yNode) -> Result<()> {
     node.node.containerd.stop(SOON)?;
     node.node.restart(lab)
 }

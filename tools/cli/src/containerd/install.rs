@@ -40,13 +40,15 @@ pub struct Prepared {
 }
 
 impl Installation {
-    pub fn prepare(self) -> Result<Prepared> {
+    pub fn prepare(mut self) -> Result<Prepared> {
         // A link stays one: what it points to is replaced.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let old = read(&path)?;
         let mut document = Document::parse(old.as_deref().unwrap_or_default())
             .context("containerd's configuration is not valid TOML")?;
-        if old.is_none() || !self.is_in_effect(&path) {
+        let effective = self.checked_by.as_ref().and_then(|program| dump(program, &path).ok());
+        self.stanza = self.stanza.beside(effective.as_ref().unwrap_or(&document));
+        if old.is_none() || !effective.is_some_and(|effective| self.is_in(effective)) {
             self.stanza.apply(&mut document)?;
             if let Some(program) = &self.checked_by {
                 in_effect(&check(program, &path, &document.to_string())?)?;
@@ -82,10 +84,7 @@ impl Installation {
     }
 
     /// Whether containerd has all of it already, from the file or from what that imports.
-    fn is_in_effect(&self, path: &Path) -> bool {
-        let Some(Ok(mut effective)) = self.checked_by.as_ref().map(|program| dump(program, path)) else {
-            return false;
-        };
+    fn is_in(&self, mut effective: Document) -> bool {
         self.stanza.apply(&mut effective).is_ok() && effective.changes().is_empty()
     }
 }

@@ -7,6 +7,7 @@ pub mod images;
 mod install;
 pub mod kubelet;
 mod layout;
+pub mod pulls;
 pub mod purge;
 mod record;
 pub mod repair;

@@ -6,12 +6,13 @@ use anyhow::{Context, Result, bail, ensure};
 use toml_edit::{Array, Item, Value};
 
 use super::document::Document;
+use super::pulls::{self, ANNOTATIONS_EXPORT, DISABLE_ANNOTATIONS};
 use super::version::Version;
 
 /// containerd's name for d7y.
 pub const NAME: &str = "d7y";
-const CRI_1: &str = "io.containerd.grpc.v1.cri";
-const CRI_2: &str = "io.containerd.cri.v1.images";
+pub const CRI_1: &str = "io.containerd.grpc.v1.cri";
+pub const CRI_2: &str = "io.containerd.cri.v1.images";
 const TRANSFER: &str = "io.containerd.transfer.v1.local";
 const UNPACK: &[&str] = &["plugins", TRANSFER, "unpack_config"];
 pub const PROXY: &[&str] = &["proxy_plugins", NAME];
@@ -38,6 +39,8 @@ pub enum UserNamespaces {
 pub struct Stanza {
     containerd: Version,
     user_namespaces: UserNamespaces,
+    /// None leaves the setting as it is.
+    disable_annotations: Option<bool>,
     socket: String,
     root: String,
     platform: String,
@@ -109,7 +112,14 @@ impl Stanza {
     pub fn new(containerd: Version, socket: &Path, root: &Path) -> Result<Self> {
         ensure!(containerd >= OLDEST, "containerd {containerd} is too old: d7y needs {OLDEST} or newer");
         let (socket, root, platform) = (absolute(socket)?, absolute(root)?, platform()?);
-        Ok(Self { containerd, user_namespaces: UserNamespaces::Unknown, socket, root, platform })
+        let disable_annotations = pulls::disable_annotations(containerd, &Document::empty());
+        let user_namespaces = UserNamespaces::Unknown;
+        Ok(Self { containerd, user_namespaces, disable_annotations, socket, root, platform })
+    }
+
+    /// Adapts the stanza to the way in which a containerd with these settings pulls.
+    pub fn beside(self, effective: &Document) -> Self {
+        Self { disable_annotations: pulls::disable_annotations(self.containerd, effective), ..self }
     }
 
     pub fn with(self, user_namespaces: UserNamespaces) -> Self {
@@ -142,11 +152,13 @@ impl Stanza {
         if self.is_2() {
             document.set(&["proxy_plugins", NAME, "exports", "root"], self.root.as_str())?;
             document
-                .set(&["proxy_plugins", NAME, "exports", "enable_remote_snapshot_annotations"], "true")?;
+                .set(&["proxy_plugins", NAME, "exports", ANNOTATIONS_EXPORT], "true")?;
         }
         for images in self.images(document) {
             document.set(&[images, &["snapshotter"]].concat(), NAME)?;
-            document.set(&[images, &["disable_snapshot_annotations"]].concat(), false)?;
+            if let Some(disable) = self.disable_annotations {
+                document.set(&[images, &[DISABLE_ANNOTATIONS]].concat(), disable)?;
+            }
         }
         if self.is_2() {
             self.unpack(document)?;
@@ -259,7 +271,7 @@ pub fn deselect(document: &mut Document, before: &Document) -> Result<()> {
     for images in IMAGES {
         if snapshotter(document, images) == Some(NAME) {
             document.restore(&[images, &["snapshotter"]].concat(), before)?;
-            document.restore(&[images, &["disable_snapshot_annotations"]].concat(), before)?;
+            document.restore(&[images, &[DISABLE_ANNOTATIONS]].concat(), before)?;
         }
     }
     Ok(())

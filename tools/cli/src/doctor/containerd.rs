@@ -9,11 +9,13 @@ use super::check::{Check, Mend};
 use super::machine::{Machine, PluginState};
 use super::settings::{Settings, is_forbidden};
 use super::{Args, DEFAULT_SNAPSHOTTER, kata, pods};
+use crate::containerd::pulls::{self, DISABLE_ANNOTATIONS};
 use crate::containerd::{self, Document, NAME as PLUGIN, Registries, Stanza, UserNamespaces, Version};
 
 const VERSION: &str = "containerd.version";
 const CONFIG: &str = "containerd.config";
 const REGISTRIES: &str = "containerd.registries";
+const VERIFIERS: &str = "containerd.verifiers";
 const RUNNING: &str = "containerd.running";
 const KUBELET: &str = "kubelet.images";
 
@@ -102,13 +104,51 @@ fn versioned(
     let registries = effective.as_ref().ok().and_then(|effective| registries(args, settings, effective));
     let kata =
         effective.as_ref().map(|effective| kata::check(effective, settings, machine)).unwrap_or_default();
-    let configured = effective.and_then(|effective| configured(args, settings, &stanza, effective));
+    let verifiers = effective.as_ref().ok().and_then(|effective| verifiers(args, settings, version, effective));
+    let configured =
+        effective.and_then(|effective| configured(args, settings, &stanza.beside(&effective), effective));
     let configured = configured.unwrap_or_else(|error| {
         let (path, program) = (args.containerd_config.display(), args.containerd.display());
         let mend = Mend::run(format!("sudoedit {path} && {program} --config {path} config dump"));
         Check::failed(CONFIG, format!("{error:#}"), mend)
     });
-    [found, configured].into_iter().chain(registries).chain(kata).collect()
+    [found, configured].into_iter().chain(verifiers).chain(registries).chain(kata).collect()
+}
+
+/// Whether the images of pods pass containerd's image verifiers. Nothing if there are none.
+fn verifiers(args: &Args, settings: &Settings, version: Version, effective: &Document) -> Option<Check> {
+    let directory = pulls::verifiers(effective)?;
+    let (directory, config) = (directory.display(), &args.containerd_config);
+    let restart = format!("systemctl restart {}", args.containerd_unit());
+    if version < pulls::TRANSFER_SINCE {
+        let detail = format!(
+            "containerd {version} does not call the image verifiers in {directory} for pods; {} does",
+            pulls::TRANSFER_SINCE
+        );
+        let mend = Mend::run(format!("apt-get install --only-upgrade containerd && {restart}"));
+        return Some(Check::warning(VERIFIERS, detail, mend));
+    }
+    if let Some((key, value)) = pulls::bypass(effective) {
+        let detail = format!(
+            "pods' images bypass the image verifiers in {directory}, because {key} makes containerd pull without its transfer service"
+        );
+        let mend = match pulls::disable_annotations(version, effective) {
+            Some(true) => install(args, settings),
+            _ => Mend::set(format!("{key} = {value}"), config, install(args, settings).to_string()),
+        };
+        return Some(Check::failed(VERIFIERS, detail, mend));
+    }
+    // containerd creates its socket when it starts.
+    let modified = |path: &Path| std::fs::metadata(path).and_then(|found| found.modified()).ok();
+    let started = settings.snapshotter.containerd.socket.as_deref().and_then(modified);
+    if started.is_some_and(|started| modified(config) > Some(started)) {
+        let detail = format!(
+            "{} has changed since containerd started, so pods' images may still bypass the image verifiers in {directory}",
+            config.display()
+        );
+        return Some(Check::warning(VERIFIERS, detail, Mend::run(restart)));
+    }
+    Some(Check::ok(VERIFIERS, format!("pods' images pass the image verifiers in {directory}")))
 }
 
 /// The peer pulls for containerd: what containerd knows of registries it must know, too.
@@ -145,7 +185,10 @@ fn registries(args: &Args, settings: &Settings, effective: &Document) -> Option<
 fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: Document) -> Result<Check> {
     let path = args.containerd_config.display();
     stanza.apply(&mut effective)?;
-    if let [first, rest @ ..] = effective.changes() {
+    // Local pulls are lazy too. They matter only with verifiers, which have their own check.
+    let is_needed = |key: &str, new: Option<&str>| !(key.ends_with(DISABLE_ANNOTATIONS) && new == Some("true"));
+    let changes = effective.changes().iter().filter(|change| is_needed(&change.key, change.new.as_deref()));
+    if let [first, rest @ ..] = &changes.collect::<Vec<_>>()[..] {
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         let new = first.new.as_deref().unwrap_or_default();
         let detail = format!("{path} should set {} = {new}{more}", first.key);

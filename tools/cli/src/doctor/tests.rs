@@ -7,6 +7,7 @@ mod machine;
 mod pods;
 mod registries;
 mod site;
+mod verifiers;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -449,6 +450,7 @@ async fn each_bad_state_is_named_with_what_mends_it() {
         registries::ROWS,
         pods::ROWS,
         kata::ROWS,
+        verifiers::ROWS,
     ];
     for row in tables.into_iter().flatten() {
         let (report, found, expected) = row.look(&site).await;

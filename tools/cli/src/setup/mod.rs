@@ -87,7 +87,9 @@ fn check(request: &Request<'_>, plan: &Plan, report: &mut Report) -> Result<()> 
         }
         std::thread::sleep(POLL_INTERVAL);
     };
-    let (failures, warnings): (Vec<_>, Vec<_>) = problems.into_iter().partition(|problem| problem.is_failure);
+    // Setup has corrected d7y's own setting. Verifiers that are still bypassed would be so without d7y.
+    let is_fatal = |problem: &doctor::Problem| problem.is_failure && problem.name != "containerd.verifiers";
+    let (failures, warnings): (Vec<_>, Vec<_>) = problems.into_iter().partition(is_fatal);
     // The plan has already said why the kubelet is not configured.
     let warnings = warnings.iter().filter(|problem| problem.name != "kubelet.images");
     warnings.for_each(|problem| report.warn(&problem.text));

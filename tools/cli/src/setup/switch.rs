@@ -35,6 +35,13 @@ pub fn restore() -> Result<ExitCode> {
         for edit in Edit::needed(switch.configuration_edits(stage, &mut Vec::new())?)? {
             Journal::default().apply(&edit)?;
             eprintln!("d7y: restored its settings: {edit}");
+            // Before the kubelet's start, containerd already runs with its old file. The next `d7y setup` restarts it.
+            if let Some(running) = edit.service.filter(|service| systemd::is_active(service)) {
+                let mut state = State::load();
+                state.to_restart.retain(|service| *service != running);
+                state.to_restart.push(running);
+                state.save(&mut Journal::default())?;
+            }
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -183,6 +190,8 @@ impl Switch {
         let Layout { config, drop_in, program, unit, .. } = &self.layout;
         let stanza = self.stanza()?.with(doctor::user_namespaces_of(&self.snapshotter));
         if let Some(drop_in) = drop_in {
+            // The distribution may not have generated its own file yet.
+            let stanza = stanza.beside(&self.effective().unwrap_or_else(|_| Document::empty()));
             let content = match stage {
                 Stage::Selected => Content::Text(stanza.alone()),
                 Stage::Draining => Content::Text(stanza.plugin_alone()?),

@@ -33,15 +33,7 @@ impl Host {
     /// A kubeadm node, with d7y's programs in /staging. Its containerd prints its configuration file unchanged.
     fn new() -> Self {
         let host = Self(tempfile::tempdir().unwrap());
-        let script =
-            "#!/bin/sh\nif [ \"$1\" = --version ]; then echo containerd c 1.7.27; else cat \"$2\"; fi\n";
-        host.write("script", script);
-        fs::create_dir_all(host.at("usr/bin")).unwrap();
-        // A file that this process has written may still be open in another test's child, and then cannot be run.
-        let mut install = std::process::Command::new("install");
-        assert!(
-            install.arg(host.at("script")).arg(host.at("usr/bin/containerd")).status().unwrap().success()
-        );
+        host.install_containerd("1.7.27");
         for unit in ["containerd", "kubelet"] {
             host.write(&format!("usr/lib/systemd/system/{unit}.service"), "");
         }
@@ -49,6 +41,18 @@ impl Host {
         host.write(KUBELET, "kind: KubeletConfiguration\n");
         host.programs("staging");
         host
+    }
+
+    fn install_containerd(&self, version: &str) {
+        let script = format!("if [ \"$1\" = --version ]; then echo containerd c {version}; else cat \"$2\"; fi");
+        self.install("usr/bin/containerd", &script);
+    }
+
+    fn install(&self, path: &str, script: &str) {
+        self.write("script", &format!("#!/bin/sh\n{script}\n"));
+        // A file that this process has written may still be open in another test's child, and then cannot be run.
+        let mut install = std::process::Command::new("install");
+        assert!(install.arg("-D").arg(self.at("script")).arg(self.at(path)).status().unwrap().success());
     }
 
     fn programs(&self, directory: &str) {
@@ -355,6 +359,17 @@ fn rewritten_files_are_restored_and_an_uninstall_leaves_the_originals() {
     assert_eq!(originals(), before);
     assert_eq!(fs::read_dir(host.at("etc/containerd")).unwrap().count(), 1);
     assert!(!host.at("etc/systemd/system/kubelet.service.d").exists());
+}
+
+#[test]
+fn an_upgrade_corrects_the_setting_that_bypassed_image_verifiers() {
+    let (host, journal) = (Host::new(), &mut Journal::default());
+    host.install_containerd("2.2.0");
+    host.set_up(NODE, journal);
+    let wanted = host.read(CONFIG);
+    host.write(CONFIG, &wanted.replace("annotations = true", "annotations = false"));
+    assert_eq!(host.set_up(NODE, journal), ["containerd"]);
+    assert_eq!(host.read(CONFIG), wanted);
 }
 
 #[test]

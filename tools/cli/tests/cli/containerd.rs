@@ -281,6 +281,40 @@ fn only_containerd_2_is_told_of_idmapped_mounts() {
     }
 }
 
+/// `disable_snapshot_annotations = false` keeps pulls away from the transfer service, and so from image verifiers.
+#[test]
+fn annotations_are_enabled_only_where_pulls_are_local_anyway() {
+    let images = "version = 3\n[plugins.\"io.containerd.cri.v1.images\"]\n";
+    let old = "version = 2\n[plugins.\"io.containerd.grpc.v1.cri\".containerd]\n";
+    let (off, on) = ("disable_snapshot_annotations = true", "disable_snapshot_annotations = false");
+    let nydus = format!(
+        "{on}\n[plugins.\"io.containerd.cri.v1.runtime\".containerd.runtimes.kata]\nsnapshotter = \"nydus\"\n\
+         [proxy_plugins.nydus]\ntype = \"snapshot\""
+    );
+    let exported = format!("{nydus}\nexports.enable_remote_snapshot_annotations = \"true\"");
+    for (version, table, lines, expected) in [
+        ("2.0", images, "", on),
+        ("2.1", images, "", off),
+        ("2.4", images, on, off),
+        ("2.4", old, on, off),
+        ("2.4", images, "max_concurrent_downloads = 3\nregistry.mirrors = {}", off),
+        ("2.4", images, "max_concurrent_downloads = 8", on),
+        ("2.4", images, "use_local_image_pull = true", on),
+        ("2.4", images, "image_pull_with_sync_fs = true", on),
+        ("2.4", images, "registry.configs.\"r.example\".auth.username = \"u\"", on),
+        ("2.4", old, "discard_unpacked_layers = true", on),
+        ("2.4", images, &nydus, on),
+        ("2.4", images, &exported, off),
+    ] {
+        let node = Node::new(version, &format!("{table}{lines}\n"));
+        assert_eq!(node.d7y("--write").code, Some(0));
+        let after = node.text();
+        let mut found: Vec<_> = after.lines().filter(|line| line.starts_with("disable_snapshot")).collect();
+        found.dedup();
+        assert_eq!(found, [expected], "{version}:\n{after}");
+    }
+}
+
 #[test]
 fn a_link_to_the_file_stays_a_link() {
     let node = Node::new("2.2", "version = 3\n");
