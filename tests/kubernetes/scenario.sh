@@ -5,18 +5,19 @@ source "$(dirname "$0")/steps.sh"
 
 step "Push d7y's image, and start a Deployment without d7y"
 publish
-for image in old system first app; do make_image $image; done
-await kubectl -n kube-system run system --image registry.test/system:1 --overrides '{"spec": {"nodeName": "n1"}}' --command -- sleep inf
+for image in old first app; do make_image $image; done
 deploy old old
-kubectl -n kube-system wait --for condition=Ready pod/system --timeout "${TIMEOUT}s" >/dev/null
 old=$(containers old)
+untag old
 
 step "helm install d7y CHART -n d7y --create-namespace"
 release install
 rolled_out
 for node in n1 n2; do is "$(condition $node status)" = True; done
-# The switch copies the images of kube-system, and does not remove them.
-has registry.test/system:1 cluster on n1 ctr -n k8s.io images ls -q
+# The nodes have discarded the image's blobs, and the registry has deleted it.
+deploy kept old
+reads kept old
+kubectl delete deployment kept >/dev/null
 await_swarm n1 n2
 has '^n1 +node +valid' in_manager d7y cluster hosts
 
@@ -44,7 +45,19 @@ reads app app
 await served_once app
 served_once app
 
-step "helm uninstall"
+step "An uninstall that cannot keep an image changes nothing"
+snapshots=/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs/snapshots
+state() { cluster on n1 bash -c 'cat /etc/containerd/config.toml; systemctl show -P MainPID containerd; ctr -n k8s.io images ls -q'; }
+before=$(state)
+cluster on n1 chattr +i $snapshots
+fails 'cannot keep the image' cluster on n1 d7y uninstall
+cluster on n1 chattr -i $snapshots
+is "$(state)" = "$before"
+has 'keep the image registry.test/app:1' cluster on n1 d7y uninstall --dry-run
+has 'Using d7y: .*pod default/app-' cluster on n1 d7y uninstall --dry-run
+
+step "helm uninstall, after the registry has deleted an image that pods use"
+untag app
 uninstall
 for node in n1 n2; do is -z "$(condition $node status)"; done
 reads app app

@@ -97,6 +97,9 @@ make_image() {
     cluster push "$1:1" "images/$1"
 }
 
+# untag NAME: deletes the repository from the registry.
+untag() { rm -r "registry/docker/registry/v2/repositories/$1"; }
+
 # deploy NAME IMAGE [REPLICAS]: runs registry.test/IMAGE:1 on that many different nodes.
 deploy() {
     kubectl apply -f - >/dev/null <<END

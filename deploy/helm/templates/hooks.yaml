@@ -38,7 +38,7 @@ kind: Job
 metadata:
   {{- $metadata | nindent 2 }}
   {{- include "d7y.hook" (list .events 0) | nindent 2 }}
-    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-output-log-policy: {{ ternary "hook-succeeded,hook-failed" "hook-failed" (eq .name "uninstall") }}
 spec:
   backoffLimit: {{ .retries }}
   template:

@@ -1,10 +1,11 @@
 //! A node changes its snapshotter in both directions under running pods, and recovers when containerd or the FUSE connection lost track.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Cri, PAUSE};
+use d7y_bench::rig::client::{Client, Cri, PAUSE, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::run;
 use d7y_bench::rig::counter::Answer;
@@ -44,12 +45,15 @@ mod nightly {
     }
 }
 
-/// With discarded layers, a private image, and a pause image that no registry has any more.
+/// With discarded layers and private images, which the registry deletes while they have containers.
 fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
+    let old = Data::summing(lab, "old", 2, 50_000)?;
     let cluster = Cluster::start(lab, UNLIMITED)?;
     cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
     let wanted = push(&cluster, &data.image)?;
+    let reference = cluster.registry.push(&old.image.layout, &old.image.tag, "old")?.parse()?;
+    let deleted = Wanted { reference, ..wanted.clone() };
     cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
     let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
     let (config, line) = (node.node.config_file(), "disable_snapshot_annotations =");
@@ -59,19 +63,23 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     containerd_command(lab, &node, &["config", "--undo"])?;
     restart(lab, &mut node)?;
     let cri = Cri { secret: Some(SECRET), if_not_present: true, ..Cri::default() };
-    let run_pod = |node: &D7yNode, name: &str| {
-        let (started, line) = start_with(&cri, node, &wanted, name)?;
+    let run_pod = |node: &D7yNode, (wanted, data): (&Wanted, &Data), name: &str| {
+        let (started, line) = start_with(&cri, node, wanted, name)?;
         ensure!(line == data.sum(), "{name} read {line}");
         Ok(started)
     };
-    let before = run_pod(&node, "before")?;
-    let private = closed_without(BASIC);
-    cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
-        match asked.path.starts_with("/v2/pause/") {
-            true => Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()),
-            false => private(asked),
-        }
-    })));
+    let before = run_pod(&node, (&deleted, &old), "before")?;
+    cri.pull(&node.node, &wanted)?;
+    let delete_all_but = |repository: &'static str| {
+        let private = closed_without(BASIC);
+        cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
+            match asked.path == "/v2/" || asked.path.starts_with(&format!("/v2/{repository}/")) {
+                true => private(asked),
+                false => Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()),
+            }
+        })));
+    };
+    delete_all_but("app");
 
     node.introduce(lab)?;
     restart(lab, &mut node)?;
@@ -79,26 +87,56 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     repair(lab, &node)?;
     let found = Found::by(lab, &cluster, &node)?;
     ensure!([found.state("containerd.images")?, found.state("containerd.sandbox")?] == ["ok", "ok"]);
-    let lazy = run_pod(&node, "lazy")?;
-    Readers::start(&before.rootfs, data.files()).finish(SOON)?;
+    run_pod(&node, (&deleted, &old), "kept")?.end();
+    // This image had no container, so it is pulled again.
+    let lazy = run_pod(&node, (&wanted, &data), "lazy")?;
+    Readers::start(&before.rootfs, old.files()).finish(SOON)?;
     let prepared =
         |node: &D7yNode| metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")]);
     let lazy_layers = prepared(&node)?;
-    ensure!(lazy_layers == data.image.layers.len() as u64, "{lazy_layers} layers are lazy");
+    let own_layers = data.image.layers.iter().filter(|layer| !old.image.layers.contains(layer)).count();
+    ensure!(lazy_layers == own_layers as u64, "{lazy_layers} layers are lazy");
 
     // Only d7y has the pause image now, as on a node that pulled it after the switch.
     let pause_id = &pause.diff_ids()?[0];
     before.end();
     let remove = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "overlayfs", "rm", pause_id];
     run(&mut node.node.ctr(&remove))?;
+    delete_all_but("none");
     containerd_command(lab, &node, &["config", "--undo", "--keep-plugin"])?;
     restart(lab, &mut node)?;
     repair(lab, &node)?;
     drop_caches();
     Readers::start(&lazy.rootfs, data.files()).finish(SOON)?;
-    run_pod(&node, "after")?;
-    ensure!(prepared(&node)? == lazy_layers, "the new pod did not use overlayfs");
-    Ok(())
+    let after = run_pod(&node, (&wanted, &data), "after")?;
+    let on_overlayfs = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "overlayfs", "info", &after.id];
+    run(&mut node.node.ctr(&on_overlayfs))
+}
+
+/// The container's record names only the tag, which a later pull has given to another image.
+#[test]
+fn an_image_whose_tag_has_moved_on_the_node_is_kept_by_its_id() -> Result<()> {
+    in_lab(|lab| {
+        let (pause, first) = (pause(lab)?, Data::summing(lab, "app", 2, 50_000)?);
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let wanted = push(&cluster, &first.image)?;
+        let mut node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        let (cri, ids) = (Cri::default(), |node: &D7yNode| {
+            let images = Cri::default().images(&node.node)?;
+            anyhow::Ok(images.into_iter().map(|image| image.id).collect::<BTreeSet<_>>())
+        });
+        let _running = start_with(&cri, &node, &wanted, "app")?;
+        let in_use = ids(&node)?;
+        Data::remove(lab, "app")?;
+        cri.pull(&node.node, &push(&cluster, &Data::summing(lab, "app", 3, 50_000)?.image)?)?;
+        containerd_command(lab, &node, &["config", "--undo", "--keep-plugin"])?;
+        restart(lab, &mut node)?;
+        repair(lab, &node)?;
+        ensure!(ids(&node)?.is_superset(&in_use), "the container's image is gone");
+        ensure!(Found::by(lab, &cluster, &node)?.state("containerd.images")? == "ok");
+        Ok(())
+    })
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use containerd_client::Client;
-use containerd_client::services::v1::snapshots::StatSnapshotRequest;
+use containerd_client::services::v1::snapshots::{StatSnapshotRequest, UsageRequest};
 use containerd_client::services::v1::{
     Container, CreateRequest, DeleteRequest, Info, ListContainersRequest, ListContentRequest,
     ListNamespacesRequest, ReadContentRequest, UpdateRequest,
@@ -59,6 +59,10 @@ impl Api {
 
     pub fn client(&self) -> Client {
         self.channel.clone().into()
+    }
+
+    pub fn namespace(&self) -> &str {
+        &self.namespace
     }
 
     pub fn is_kubernetes(&self) -> bool {
@@ -147,6 +151,14 @@ impl Api {
             Info { digest: digest.into(), labels: [(key.into(), value.into())].into(), ..Info::default() };
         let update = self.request(UpdateRequest { info: Some(info), update_mask });
         found(self.client().content().update(update).await).map(drop)
+    }
+
+    /// The disk space of a snapshot without its parents, in bytes.
+    pub async fn snapshot_bytes(&self, snapshotter: &str, key: &str) -> Result<u64> {
+        let usage = self.request(UsageRequest { snapshotter: snapshotter.into(), key: key.into() });
+        let usage = found(self.client().snapshots().usage(usage).await);
+        let usage = usage.with_context(|| format!("the snapshotter {snapshotter} does not answer"))?;
+        Ok(usage.map_or(0, |usage| usage.into_inner().size.unsigned_abs()))
     }
 
     pub async fn has_snapshot(&self, snapshotter: &str, key: &str) -> Result<bool> {

@@ -22,8 +22,8 @@ pub const SNAPSHOT_LABEL: &str = "containerd.io/gc.ref.snapshot.";
 /// On a manifest that came from a registry.
 const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
 const PINNED_LABEL: &str = "io.cri-containerd.pinned";
-/// On a container of a pod.
-const NAMESPACE_LABEL: &str = "io.kubernetes.pod.namespace";
+/// The CRI plugin's own record of a container, in JSON.
+const CRI_EXTENSION: &str = "io.cri-containerd.container.metadata";
 /// Indexes within indexes.
 const MAX_INDEX_DEPTH: usize = 4;
 /// The CRI plugin hears of a new image by an event, a moment after containerd lists it.
@@ -84,8 +84,7 @@ pub async fn list(api: &Api) -> Result<Vec<Image>> {
 pub async fn stranded<'a>(api: &Api, images: &'a [Image], settings: &CriSettings) -> Result<Vec<&'a Image>> {
     let mut found = Vec::new();
     for image in images {
-        let is_for_a_runtime = image.snapshotters.iter().any(|name| settings.of_runtimes.contains(name));
-        if !is_for_a_runtime && !image.can_start(api, &settings.snapshotter).await? {
+        if !image.is_for_a_runtime(settings) && !image.can_start(api, &settings.snapshotter).await? {
             found.push(image);
         }
     }
@@ -105,12 +104,18 @@ pub async fn forgotten<'a>(api: &Api, images: &'a [Image]) -> Result<Vec<&'a Ima
     Ok(found)
 }
 
-/// The names of the images that containers in `kube-system` use. Init containers count, because they run again after a reboot.
-pub async fn of_system_pods(api: &Api) -> Result<HashSet<String>> {
-    let mut containers = api.containers().await?;
-    containers
-        .retain(|container| container.labels.get(NAMESPACE_LABEL).is_some_and(|name| name == "kube-system"));
-    Ok(containers.into_iter().map(|container| container.image).collect())
+/// The names and ids of the images that containers use. Exited containers count, because they may be started again.
+pub async fn in_use(api: &Api) -> Result<HashSet<String>> {
+    let mut used = HashSet::new();
+    for container in api.containers().await? {
+        let record = container.extensions.get(CRI_EXTENSION).map(|record| serde_json::from_slice(&record.value));
+        let record: Value = record.and_then(Result::ok).unwrap_or_default();
+        // A later pull may have moved the container's tag to another image, so the id is needed.
+        let volumes = items(&record["Metadata"]["Config"]["mounts"]).map(|mount| &mount["image"]["image"]);
+        let ids = volumes.chain([&record["Metadata"]["ImageRef"]]).filter_map(Value::as_str);
+        used.extend(ids.map(str::to_owned).chain([container.image]));
+    }
+    Ok(used)
 }
 
 impl Image {
@@ -123,15 +128,25 @@ impl Image {
         self.records.iter().map(|record| record.name.as_str())
     }
 
-    /// Whether the image may not be pullable. containerd pulls the pause image without the kubelet's credentials.
-    /// A pull may need the node's network, which the `system` images ([`of_system_pods`]) provide.
-    pub fn must_stay(&self, settings: &CriSettings, system: &HashSet<String>) -> bool {
-        let is_system = self.names().any(|name| system.contains(name));
+    /// Whether a new pull could fail, or give a container other code. `in_use` is from [`in_use`].
+    /// containerd pulls the pause image without the kubelet's credentials.
+    pub fn must_stay(&self, settings: &CriSettings, in_use: &HashSet<String>) -> bool {
+        let is_used = in_use.contains(&self.id) || self.names().any(|name| in_use.contains(name));
         let is_pinned = self.records.iter().any(|record| record.labels.contains_key(PINNED_LABEL));
-        self.is_only_here() || is_pinned || is_system || self.is_sandbox(settings)
+        is_used || is_pinned || self.is_only_here() || self.is_sandbox(settings)
     }
 
-    pub fn is_only_here(&self) -> bool {
+    /// Whether the image depends on another snapshotter's files. Unlike [`stranded`], this does not ask the selected snapshotter.
+    pub fn is_only_elsewhere(&self, settings: &CriSettings) -> bool {
+        let is_unpacked = self.snapshotters.contains(&settings.snapshotter);
+        self.has_blob.contains(&false) && !is_unpacked && !self.is_for_a_runtime(settings)
+    }
+
+    fn is_for_a_runtime(&self, settings: &CriSettings) -> bool {
+        self.snapshotters.iter().any(|name| settings.of_runtimes.contains(name))
+    }
+
+    fn is_only_here(&self) -> bool {
         !self.is_from_registry || self.names().any(|name| name.starts_with("localhost/"))
     }
 

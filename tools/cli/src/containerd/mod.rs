@@ -47,8 +47,8 @@ enum Command {
     Config(ConfigArgs),
     /// Make Kubernetes' images usable after a change of snapshotter; running pods are not affected
     ///
-    /// Images that cannot be unpacked are removed, so that the kubelet pulls them again. The pause image and images that exist only on
-    /// this node are copied from their old snapshotter instead. Restart containerd with its new configuration first.
+    /// Images that have a container, the pause image and images that exist only on this node are copied from their old snapshotter.
+    /// Other images that cannot be unpacked are removed, so that the kubelet pulls them again. Restart containerd with its new configuration first.
     Repair(RepairArgs),
 }
 

@@ -1,4 +1,4 @@
-//! Counts the containers that still need d7y, and removes d7y's snapshots from containerd's database once there are none.
+//! Names the containers that still need d7y, and removes d7y's snapshots from containerd's database once there are none.
 //!
 //! Snapshots left in that database would block the removal of containers, and the pulls after a later installation.
 
@@ -20,8 +20,8 @@ use super::stanza::{CriSettings, NAME};
 const START_WINDOW: Duration = Duration::from_secs(30);
 
 /// Kubernetes never restarts a container that has exited. Other clients do, so their stopped containers count.
-pub async fn containers_in_use(api: &Api) -> Result<usize> {
-    let mut count = 0;
+pub async fn containers_in_use(api: &Api) -> Result<Vec<String>> {
+    let mut names = Vec::new();
     for api in api.namespaces().await? {
         let tasks = api.client().tasks().list(api.request(ListTasksRequest::default())).await;
         let tasks = tasks.context("cannot list containerd's tasks")?.into_inner().tasks;
@@ -30,12 +30,14 @@ pub async fn containers_in_use(api: &Api) -> Result<usize> {
         let is_in_use = |container: &&Container| {
             !api.is_kubernetes() || running.contains(&container.id) || is_new(container)
         };
-        count += containers(&api).await?.iter().filter(is_in_use).count();
+        names.extend(containers(&api).await?.iter().filter(is_in_use).map(|container| name(&api, container)));
     }
-    Ok(count)
+    names.sort();
+    names.dedup();
+    Ok(names)
 }
 
-/// Call only when [`containers_in_use`] is 0 and `settings` names another snapshotter.
+/// Call only when [`containers_in_use`] is empty and `settings` names another snapshotter.
 pub async fn snapshots(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
     ensure!(settings.snapshotter != NAME, "containerd's configuration still selects the snapshotter {NAME}");
     let mut changes = Vec::new();
@@ -84,6 +86,15 @@ async fn containers(api: &Api) -> Result<Vec<Container>> {
     let mut containers = api.containers().await?;
     containers.retain(|container| container.snapshotter == NAME && !container.snapshot_key.is_empty());
     Ok(containers)
+}
+
+/// All containers of a pod have the pod's name.
+fn name(api: &Api, container: &Container) -> String {
+    let label = |key: &str| container.labels.get(key);
+    match (label("io.kubernetes.pod.namespace"), label("io.kubernetes.pod.name")) {
+        (Some(namespace), Some(pod)) => format!("pod {namespace}/{pod}"),
+        _ => format!("container {}/{}", api.namespace(), label("nerdctl/name").unwrap_or(&container.id)),
+    }
 }
 
 fn is_new(container: &Container) -> bool {

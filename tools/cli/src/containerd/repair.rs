@@ -1,8 +1,9 @@
 //! Makes stranded and forgotten images (see [`super::images`]) usable again, under running containers.
 //!
-//! An image that can be pulled loses its names, so the kubelet pulls it again with the pod's credentials. Any other image is copied layer
-//! by layer from the snapshotter that has it, by containerd's own diff service. Each function returns one line for each change.
+//! An image that has a container, or may not be pullable, is copied layer by layer from the snapshotter that has it, by containerd's own
+//! diff service. Any other image loses its names, so the kubelet pulls it again. Each function returns one line for each change.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -21,6 +22,11 @@ use super::stanza::{CriSettings, NAME};
 const TAR: &str = "application/vnd.oci.image.layer.v1.tar";
 /// Limit for packing or unpacking one layer.
 const LAYER_DEADLINE: Duration = Duration::from_secs(900);
+/// By this prefix d7y's snapshotter knows that a snapshot is for no container, and that other images will share the copy.
+/// It then verifies the layer's diff id, and does not ask whether the image's login is still valid.
+const KEY_PREFIX: &str = "extract-d7y";
+/// How often a view is requested. Each request waits up to 30 s for a layer that is still being verified.
+const VIEW_ATTEMPTS: u32 = 10;
 /// How long the CRI plugin gets to notice a change. It is no error if it takes longer.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,33 +36,61 @@ pub async fn all(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
     Ok([copy_local(api, settings).await?, remove_stranded(api, settings).await?].concat())
 }
 
-/// Copies the stranded images that must stay, and reloads the forgotten ones. After this a pod sandbox can start.
-pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
-    let (images, mut changes) = (affected(api).await?, Vec::new());
-    let (target, system) = (&settings.snapshotter, images::of_system_pods(api).await?);
-    let mut stranded = images::stranded(api, &images, settings).await?;
-    // No pod can start until the sandbox image is copied.
-    stranded.sort_by_key(|image| !image.is_sandbox(settings));
-    for image in stranded {
-        let source = image.snapshotters.iter().find(|name| *name != target);
-        let Some(source) = source.filter(|_| image.must_stay(settings, &system)) else { continue };
-        let name = image.name();
-        match copy(api, image, source, target).await {
-            Ok(()) => changes.push(format!("copy the image {name} from {source} to {target}")),
-            Err(error) if image.is_only_here() => {
-                return Err(error.context(format!(
-                    "cannot copy {name}, which exists only on this node, from {source} to {target}; \
-                     import it again or remove it"
-                )));
-            }
-            Err(error) => {
-                return Err(error.context(format!(
-                    "cannot copy {name}, which this node may be unable to pull again, from {source} to {target}; \
-                     try again, or remove the image if it can be pulled"
-                )));
-            }
+/// What [`keep`] would copy.
+#[derive(Default)]
+pub struct Copies {
+    pub images: Vec<String>,
+    /// The disk space at the peak: all layers, and the tar of the largest.
+    pub bytes: u64,
+}
+
+/// The snapshotter of `settings` does not have to be loaded.
+pub async fn to_keep(api: &Api, settings: &CriSettings) -> Result<Copies> {
+    let (images, in_use) = (affected(api).await?, images::in_use(api).await?);
+    let unpacked = images.iter().filter(|image| image.snapshotters.contains(&settings.snapshotter));
+    let mut counted: HashSet<_> = unpacked.flat_map(|image| &image.chain).collect();
+    let (mut names, mut sizes) = (Vec::new(), Vec::new());
+    for image in images.iter().filter(|image| image.is_only_elsewhere(settings)) {
+        let Some(source) = image.snapshotters.first().filter(|_| image.must_stay(settings, &in_use)) else {
+            continue;
+        };
+        names.push(image.name().to_owned());
+        for chain_id in image.chain.iter().filter(|chain_id| counted.insert(*chain_id)) {
+            sizes.push(api.snapshot_bytes(source, chain_id).await?);
         }
     }
+    Ok(Copies { images: names, bytes: sizes.iter().chain(sizes.iter().max()).sum() })
+}
+
+/// Copies the images that must stay to the snapshotter of `settings`, which the CRI plugin does not have to use yet.
+pub async fn keep(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
+    let (mut images, in_use) = (affected(api).await?, images::in_use(api).await?);
+    images.retain(|image| image.must_stay(settings, &in_use));
+    // No pod can start until the sandbox image is copied.
+    images.sort_by_key(|image| !image.is_sandbox(settings));
+    let (target, mut changes) = (&settings.snapshotter, Vec::new());
+    for image in &images {
+        let Some(source) = image.snapshotters.iter().find(|name| *name != target) else { continue };
+        // An image that starts only on another image's snapshots would be stranded when that one is removed.
+        if image.is_only_elsewhere(settings)
+            || !images::stranded(api, std::slice::from_ref(image), settings).await?.is_empty()
+        {
+            let name = image.name();
+            copy(api, image, source, target).await.with_context(|| {
+                format!(
+                    "cannot keep the image {name}, which a container uses or which may not be pullable again \
+                     (fix the cause and try again, or delete the image and its pods); copying it from {source} to {target} failed"
+                )
+            })?;
+            changes.push(format!("keep the image {name}: copy it from {source} to {target}"));
+        }
+    }
+    Ok(changes)
+}
+
+/// [`keep`], then reloads the forgotten images. After this a pod sandbox can start.
+pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
+    let mut changes = keep(api, settings).await?;
     if api.is_kubernetes() {
         let images = images::list(api).await?;
         for image in images::forgotten(api, &images).await? {
@@ -119,7 +153,9 @@ async fn copy(api: &Api, image: &Image, source: &str, target: &str) -> Result<()
         let mut parent = "";
         for chain_id in &image.chain {
             if !leased.has_snapshot(target, chain_id).await? {
-                copy_layer(&leased, (source, target), parent, chain_id).await?;
+                let tar_lease = api.leased(&unique_name("d7y-tar")).await?;
+                let copied = copy_layer(&leased, &tar_lease, (source, target), parent, chain_id).await;
+                copied.and(tar_lease.release().await)?;
             }
             parent = chain_id;
         }
@@ -129,14 +165,20 @@ async fn copy(api: &Api, image: &Image, source: &str, target: &str) -> Result<()
     copied.and(leased.release().await)
 }
 
-async fn copy_layer(api: &Api, (source, target): (&str, &str), parent: &str, chain_id: &str) -> Result<()> {
-    let views = ["d7y-lower", "d7y-upper"].map(unique_name);
+async fn copy_layer(
+    api: &Api,
+    tar_lease: &Api,
+    (source, target): (&str, &str),
+    parent: &str,
+    chain_id: &str,
+) -> Result<()> {
+    let views = ["lower", "upper"].map(|side| format!("{}-{side}", unique_name(KEY_PREFIX)));
     let left = view(api, source, &views[0], parent).await?;
     let right = view(api, source, &views[1], chain_id).await?;
-    // The snapshotter knows by this prefix that the snapshot is for no container.
-    let key = unique_name("extract-d7y");
+    let key = unique_name(KEY_PREFIX);
     let diff = DiffRequest { left, right, media_type: TAR.into(), r#ref: key.clone(), ..Default::default() };
-    let mut diff = api.request(diff);
+    // The tar has its own lease, so that the disk holds only one at a time.
+    let mut diff = tar_lease.request(diff);
     diff.set_timeout(LAYER_DEADLINE);
     let diff = api.client().diff().diff(diff).await?.into_inner().diff;
     // A view that is left to the garbage collector still counts as a child of its parent.
@@ -165,5 +207,11 @@ async fn copy_layer(api: &Api, (source, target): (&str, &str), parent: &str, cha
 async fn view(api: &Api, snapshotter: &str, key: &str, parent: &str) -> Result<Vec<Mount>> {
     let (key, labels) = (key.to_owned(), Labels::new());
     let view = ViewSnapshotRequest { snapshotter: snapshotter.into(), key, parent: parent.into(), labels };
-    Ok(api.client().snapshots().view(api.request(view)).await?.into_inner().mounts)
+    let mut attempts = 1;
+    loop {
+        match api.client().snapshots().view(api.request(view.clone())).await {
+            Err(status) if status.code() == tonic::Code::Unavailable && attempts < VIEW_ATTEMPTS => attempts += 1,
+            viewed => return Ok(viewed?.into_inner().mounts),
+        }
+    }
 }

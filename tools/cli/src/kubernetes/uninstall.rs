@@ -35,6 +35,10 @@ pub async fn run(release: &Release) -> Result<()> {
                 let names = skipped.join(", ");
                 eprintln!("d7y: these nodes are down or have no agent; run `d7y uninstall` on them: {names}");
             }
+            eprintln!(
+                "d7y: each node keeps d7y until the pods that were started with it are gone. The cluster's Secret, \
+                 the ConfigMap d7y-cluster and the manager's volume stay until you delete the namespace."
+            );
             return Ok(());
         }
         if pending != reported {

@@ -26,8 +26,7 @@ pub fn predict(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) 
         }
     }
     if let Some(switch) = &plan.switch {
-        plan.runtime_edits.iter().for_each(|edit| report.change(edit));
-        switch.to_restart(&plan.runtime_edits).iter().for_each(|service| report.restart(service));
+        switch.predict(Stage::Selected, &plan.runtime_edits, report);
     }
     Ok(())
 }
@@ -40,7 +39,7 @@ pub fn apply(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) ->
     }
     let (before, mut journal) = (Before::note(plan)?, Journal::default());
     let done = start_daemons(plan, &mut journal, report).and_then(|()| match &plan.switch {
-        Some(switch) => switch.take(Stage::Selected, &plan.runtime_edits, &mut journal, report),
+        Some(switch) => switch.keep_images_and_take(Stage::Selected, &plan.runtime_edits, &mut journal, report),
         None => Ok(()),
     });
     if let Err(error) = &done {
@@ -170,7 +169,7 @@ fn leave(switch: &Switch, root: &Path) -> Result<()> {
     if let Err(error) = draining {
         progress(format_args!("warning: {error:#}"));
     }
-    let count = switch.containers_in_use().or_else(|_| count_overlays(root))?;
+    let count = switch.containers_in_use().map(|names| names.len()).or_else(|_| count_overlays(root))?;
     ensure!(
         count == 0,
         "{count} containers started on d7y during the failed setup; new pods do not use it; run d7y uninstall"

@@ -13,6 +13,7 @@ mod report;
 mod request;
 mod secret;
 mod settings;
+mod space;
 mod state;
 pub mod switch;
 mod systemd;

@@ -1,8 +1,10 @@
 //! Moves containerd and the kubelet to another [`Stage`] under running pods.
 //!
-//! The order matters. containerd restarts, the pause image is copied to the new snapshotter, and a trial sandbox starts. The kubelet
-//! restarts next, so that its pull secrets reach the peer. Only then are the stranded images removed, which a rollback cannot undo.
+//! The order matters. The images that must stay are copied to the new snapshotter while pods still start on the old one. containerd
+//! restarts, and a trial sandbox starts. The kubelet restarts next, so that its pull secrets reach the peer. Only then are the other
+//! stranded images removed, which a rollback cannot undo.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -86,6 +88,74 @@ impl Switch {
         services
     }
 
+    /// Like [`Switch::take`], but first copies the images that must stay. If that fails, pods have not changed their snapshotter.
+    pub fn keep_images_and_take(
+        &self,
+        stage: Stage,
+        edits: &[Edit],
+        journal: &mut Journal,
+        report: &mut Report,
+    ) -> Result<()> {
+        let copies = self.copies(stage, edits)?;
+        if copies.images.is_empty() {
+            return self.take(stage, edits, journal, report);
+        }
+        let directory = match stage {
+            Stage::Selected => self.snapshotter.root_directory.clone(),
+            Stage::Draining | Stage::Removed => self.data_directory()?,
+        };
+        if self.layout.kubelet.is_some() {
+            super::space::ensure_free(&directory, copies.bytes)?;
+        }
+        let settings = self.settings_after(stage, edits)?;
+        let needs_plugin =
+            stage == Stage::Selected && self.with_api(async |api| api.has_snapshot(NAME, NAME).await).is_err();
+        if needs_plugin {
+            // In this stage containerd has the plugin, and pods do not use it.
+            self.take(Stage::Draining, &self.edits(Stage::Draining, &mut Vec::new())?, journal, report)?;
+        }
+        super::report::progress(format_args!("Copying the images in use to {}", settings.snapshotter));
+        let kept = self.with_api(async |api| repair::keep(api, &settings).await)?;
+        kept.iter().for_each(|line| report.change(line));
+        match needs_plugin {
+            true => self.take(stage, &self.edits(stage, &mut Vec::new())?, journal, report),
+            false => self.take(stage, edits, journal, report),
+        }
+    }
+
+    /// Reports what [`Switch::keep_images_and_take`] would do.
+    pub fn predict(&self, stage: Stage, edits: &[Edit], report: &mut Report) {
+        // Only root can ask containerd.
+        let copies = rustix::process::geteuid().is_root().then(|| self.copies(stage, edits));
+        for name in copies.and_then(Result::ok).unwrap_or_default().images {
+            report.change(format_args!("keep the image {name}: copy it to the new snapshotter"));
+        }
+        edits.iter().for_each(|edit| report.change(edit));
+        self.to_restart(edits).iter().for_each(|service| report.restart(service));
+    }
+
+    fn copies(&self, stage: Stage, edits: &[Edit]) -> Result<repair::Copies> {
+        if !self.to_restart(edits).contains(&self.layout.unit) || !systemd::is_active(&self.layout.unit) {
+            return Ok(repair::Copies::default());
+        }
+        let settings = self.settings_after(stage, edits)?;
+        self.with_api(async |api| repair::to_keep(api, &settings).await)
+    }
+
+    /// An import may select another snapshotter than the main file. [`Switch::take`] then copies the images after the restart.
+    fn settings_after(&self, stage: Stage, edits: &[Edit]) -> Result<CriSettings> {
+        let config = fs::canonicalize(&self.layout.config).unwrap_or_else(|_| self.layout.config.clone());
+        let text = match edits.iter().find(|edit| edit.path == config).map(|edit| &edit.content) {
+            Some(Content::Text(text)) => text.clone(),
+            _ => containerd::read(&config)?.unwrap_or_default(),
+        };
+        let snapshotter = match stage {
+            Stage::Selected => NAME.to_owned(),
+            Stage::Draining | Stage::Removed => CriSettings::of(&Document::parse(&text)?).snapshotter,
+        };
+        Ok(CriSettings { snapshotter, ..self.settings()? })
+    }
+
     /// Writes the edits, restarts what reads them, and repairs the images. A trial sandbox starts if anything has changed.
     pub fn take(
         &self,
@@ -147,7 +217,7 @@ impl Switch {
         })
     }
 
-    pub fn containers_in_use(&self) -> Result<usize> {
+    pub fn containers_in_use(&self) -> Result<Vec<String>> {
         self.with_api(purge::containers_in_use)
     }
 
@@ -169,6 +239,12 @@ impl Switch {
             document.set(&["root"], &*directory.to_string_lossy())?;
         }
         Ok(self.stanza()?.image_fs_directory(&document))
+    }
+
+    fn data_directory(&self) -> Result<PathBuf> {
+        let effective = self.effective()?;
+        let root = effective.get(&["root"]).and_then(|root| root.as_str()).unwrap_or("/var/lib/containerd");
+        Ok(self.layout.data_directory.clone().unwrap_or_else(|| root.into()))
     }
 
     fn configuration_edits(&self, stage: Stage, warnings: &mut Vec<String>) -> Result<Vec<Edit>> {

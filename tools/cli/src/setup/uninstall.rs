@@ -19,6 +19,8 @@ use crate::doctor::settings::Settings;
 use crate::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How many pods and containers a message names.
+const MAX_NAMED: usize = 10;
 const DIRECTORIES: [&str; 5] = ["/run/d7y", "/var/lib/private/d7y", "/var/lib/d7y", "/etc/d7y", "/opt/d7y"];
 
 #[derive(clap::Args, Debug)]
@@ -62,45 +64,47 @@ fn begin(args: &Args, report: &mut Report) -> Result<()> {
         let mut edits = host.own_program()?;
         edits.extend(switch.edits(Stage::Draining, &mut Vec::new())?);
         if args.dry_run {
-            edits.iter().for_each(|edit| report.change(edit));
-            switch.to_restart(&edits).iter().for_each(|service| report.restart(service));
+            switch.predict(Stage::Draining, &edits, report);
         } else {
             drain(switch, &edits, report)?;
         }
     }
-    let count = host.containers_in_use()?;
+    let users = host.users()?;
+    let named = summary(&users);
     // A dry run has not removed the setting that d7y manages.
     let obstacle = host.kubelet_obstacle().filter(|_| !(args.dry_run && host.manages_kubelet()));
     obstacle.iter().for_each(|obstacle| report.warn(obstacle));
-    let is_unused = count == 0 && obstacle.is_none();
+    let is_unused = users.is_empty() && obstacle.is_none();
     if args.dry_run {
         report.outcome = if is_unused { Outcome::Removed } else { Outcome::Draining };
         host.files().iter().for_each(|edit| report.change(edit));
         directories().for_each(|directory| report.change(format_args!("remove {directory}")));
-        report.message = format!("Nothing was changed (--dry-run). Containers that use d7y: {count}.");
+        host.name_kept(report);
+        report.message = format!("Nothing was changed (--dry-run). Using d7y: {named}.");
         return Ok(());
     }
     if is_unused {
         return host.remove(report);
     }
     host.schedule(report)?;
+    host.name_kept(report);
     report.outcome = Outcome::Draining;
     if obstacle.is_some() {
         report.message = format!(
-            "d7y stays installed, because the kubelet still uses its image service. Containers that use d7y: {count}. \
+            "d7y stays installed, because the kubelet still uses its image service. Still using d7y: {named}. \
              {UNINSTALL_UNIT} removes d7y when neither the kubelet nor a container needs it."
         );
         return Ok(());
     }
     report.message = format!(
-        "New pods no longer use d7y. Containers that still use it: {count}. {UNINSTALL_UNIT} removes d7y when they are gone."
+        "New pods no longer use d7y. Its daemons and data stay for: {named}. {UNINSTALL_UNIT} removes d7y when those are gone."
     );
     Ok(())
 }
 
 fn drain(switch: &Switch, edits: &[Edit], report: &mut Report) -> Result<()> {
     let mut journal = Journal::default();
-    let done = switch.take(Stage::Draining, edits, &mut journal, report);
+    let done = switch.keep_images_and_take(Stage::Draining, edits, &mut journal, report);
     if done.is_err() {
         let restored = journal.roll_back().and_then(|()| systemctl(&["daemon-reload"]));
         let restored =
@@ -115,7 +119,7 @@ fn drain(switch: &Switch, edits: &[Edit], report: &mut Report) -> Result<()> {
 
 /// systemd runs this again after a failure.
 fn finish(report: &mut Report) -> Result<()> {
-    let (mut last_count, mut last_obstacle) = (0, None);
+    let (mut last_users, mut last_obstacle) = (Vec::new(), None);
     loop {
         let lock = state::lock()?;
         let is_selected = Record::load(Path::new("/"))?.is_some_and(|record| record.stage == Stage::Selected);
@@ -124,18 +128,18 @@ fn finish(report: &mut Report) -> Result<()> {
             return Ok(());
         }
         let host = Host::find()?;
-        let (count, obstacle) = (host.containers_in_use()?, host.kubelet_obstacle());
-        if count == 0 && obstacle.is_none() {
+        let (users, obstacle) = (host.users()?, host.kubelet_obstacle());
+        if users.is_empty() && obstacle.is_none() {
             return host.remove(report);
         }
         if obstacle != last_obstacle {
             obstacle.iter().for_each(progress);
         }
         last_obstacle = obstacle;
-        if count != last_count {
-            progress(format_args!("Containers that still use d7y: {count}"));
+        if users != last_users {
+            progress(format_args!("Still using d7y: {}", summary(&users)));
         }
-        last_count = count;
+        last_users = users;
         drop(lock);
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -188,11 +192,14 @@ impl Host {
         ))
     }
 
-    /// Counts mounts too, for clients that d7y's setup did not configure.
-    fn containers_in_use(&self) -> Result<usize> {
+    /// The pods and containers that need d7y. Mounts count too, for clients that d7y's setup did not configure.
+    fn users(&self) -> Result<Vec<String>> {
+        let mut users = self.switch.as_ref().map(Switch::containers_in_use).transpose()?.unwrap_or_default();
         let overlays = count_overlays(&self.settings.snapshotter.root_directory)?;
-        let containers = self.switch.as_ref().map(Switch::containers_in_use).transpose()?;
-        Ok(containers.filter(|count| *count > 0).unwrap_or(overlays))
+        if users.is_empty() && overlays > 0 {
+            users.push(format!("{overlays} overlay mount(s)"));
+        }
+        Ok(users)
     }
 
     /// The installed `d7y` may be too old to finish the uninstall.
@@ -238,7 +245,7 @@ impl Host {
         if systemd::is_running() {
             systemd::shut_down(&UNITS.map(|(unit, _, _)| unit))?;
         }
-        self.warn_of_leftovers(report);
+        self.name_kept(report);
         unmount_below(&self.settings.snapshotter.run_directory.join("v"))?;
         unmount_below(&self.settings.snapshotter.run_directory.join("m"))?;
         unmount_below(&self.settings.snapshotter.run_directory.join("fuse"))?;
@@ -259,7 +266,7 @@ impl Host {
         }
         report.outcome = Outcome::Removed;
         report.message = match self.is_packaged() {
-            true => "d7y is removed from this host. Its package can now be uninstalled.".into(),
+            true => "d7y is removed from this host, except for its package, which can now be uninstalled.".into(),
             false => "d7y is removed from this host.".into(),
         };
         Ok(())
@@ -281,14 +288,20 @@ impl Host {
         Path::new("/").join(PACKAGED_PROGRAMS).join("d7y").exists()
     }
 
-    fn warn_of_leftovers(&self, report: &mut Report) {
+    /// Names what the uninstall never removes.
+    fn name_kept(&self, report: &mut Report) {
         let Settings { peer, snapshotter, .. } = &self.settings;
         for directory in [&peer.store.directory, &snapshotter.root_directory] {
             if directory.exists() && !DIRECTORIES.iter().any(|own| directory.starts_with(own)) {
                 report.warn(format_args!(
-                    "{} is a custom path and was kept; delete it manually",
+                    "{} is a custom path and is kept; delete it manually",
                     directory.display()
                 ));
+            }
+        }
+        for overrides in UNITS.map(|(unit, _, _)| format!("/{UNIT_DIRECTORY}/{unit}.d")) {
+            if Path::new(&overrides).exists() {
+                report.warn(format_args!("{overrides} holds your own overrides and is kept"));
             }
         }
         if peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists() {
@@ -296,6 +309,14 @@ impl Host {
                 .next
                 .push("Next, on the manager's host, free this host's name: d7y cluster revoke NAME".into());
         }
+    }
+}
+
+fn summary(names: &[String]) -> String {
+    match names.len() {
+        0 => "no container".into(),
+        1..=MAX_NAMED => names.join(", "),
+        count => format!("{} and {} more", names[..MAX_NAMED].join(", "), count - MAX_NAMED),
     }
 }
 
