@@ -25,6 +25,7 @@ mod id_maps;
 mod image_layers;
 mod image_service;
 pub mod images;
+mod init_layer;
 mod keys;
 pub mod layers;
 pub mod left;

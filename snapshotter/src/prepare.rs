@@ -9,7 +9,7 @@ use d7y_proto::snapshots::Mount;
 use d7y_types::{Format, LayerRef, Sha256Digest};
 
 use crate::error::SnapshotError;
-use crate::keys::{image_volume, is_container};
+use crate::keys::{Answer, image_volume, is_container, without_docker_init};
 use crate::layers::Backing;
 use crate::left::LeftView;
 use crate::meta::{Chained, Kind, MetaError, NewSnapshot, RemoteLayer, Snapshot, visible};
@@ -86,9 +86,10 @@ impl Snapshotter {
             return self.create_model_volume(new, manifest).await;
         }
         let Some(hints) = Hints::from_labels(&new.labels) else {
-            return match is_container(&new.name) {
-                true => self.create_container(new).await,
-                false => self.create(Kind::Active, new).await,
+            return match Answer::of(&new.name, &new.parent) {
+                Answer::Dropped => self.create_container(new).await,
+                Answer::Written => self.create_init_layer(new).await,
+                Answer::Read => self.create(Kind::Active, new).await,
             };
         };
         match self.prepare_lazily(&new, &hints).await {
@@ -386,7 +387,7 @@ impl Snapshotter {
 /// The topmost layer of an image, which names it, and all its layers, the bottom one first. `chain` has the topmost
 /// first.
 fn image_of(chain: &[Arc<Snapshot>]) -> Option<(RemoteLayer, Vec<LayerRef>)> {
-    let top = chain.first()?.remote.clone()?;
+    let top = without_docker_init(chain).first()?.remote.clone()?;
     let layers = visible(chain).iter().rev().filter_map(|row| Some(row.remote.as_ref()?.layer.clone()));
     Some((top, layers.collect()))
 }

@@ -157,7 +157,7 @@ impl Snapshotter {
         }
     }
 
-    async fn create_on(
+    pub(crate) async fn create_on(
         self: &Arc<Self>,
         mounted: Mounted,
         kind: Kind,
@@ -411,7 +411,9 @@ impl Snapshotter {
         let layers = self.chain_layers(chain);
         let backing = tokio::time::timeout_at(deadline.into(), self.backing(chain)).await;
         let backing = backing.unwrap_or(Backing::Served);
-        Ok(self.layers.mount(&layers, backing, deadline).await?)
+        let mounted = self.layers.mount(&layers, backing, deadline).await?;
+        crate::init_layer::inherit(chain, &mounted.lowers).await?;
+        Ok(mounted)
     }
 
     pub(crate) fn chain_layers(&self, chain: &[Arc<Snapshot>]) -> Vec<ChainLayer> {

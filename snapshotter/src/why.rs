@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use crate::error::SnapshotError;
-use crate::keys::is_container;
+use crate::keys::{is_container, without_docker_init};
 use crate::layers::{Backing, Layers, Mounted};
 use crate::meta::Snapshot;
 use crate::snapshotter::Snapshotter;
@@ -105,7 +105,7 @@ impl Snapshotter {
         began: Instant,
         mounting: &Result<Mounted, SnapshotError>,
     ) {
-        let top = chain.first().and_then(|row| row.remote.as_ref());
+        let top = without_docker_init(chain).first().and_then(|row| row.remote.as_ref());
         let Some(top) = top.filter(|_| is_container(name)) else { return };
         let took = began.elapsed();
         let steps = match mounting {

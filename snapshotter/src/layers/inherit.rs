@@ -4,11 +4,11 @@ use std::ffi::OsStr;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use d7y_image::{MODE_MASK, Node, NodeId, NodeKind, Tree};
-use rustix::fs::{lgetxattr, llistxattr};
+use rustix::fs::{XattrFlags, lgetxattr, llistxattr, lsetxattr};
 use rustix::io::Errno;
 
 /// The kernel's limit of a list of names and of a value (`XATTR_LIST_MAX`, `XATTR_SIZE_MAX`), in bytes.
@@ -25,6 +25,33 @@ pub fn inherit(tree: &mut Tree, lowers: &[PathBuf]) -> io::Result<bool> {
     }
     let skeletons = lowers.iter().map(|lower| skeleton(lower, &implied)).collect::<io::Result<Vec<_>>>()?;
     Ok(tree.inherit_implied(&skeletons.iter().collect::<Vec<_>>()))
+}
+
+/// Gives `layer` and the directories directly in it the owner, mode and extended attributes that `lowers` show there, as a copy-up would.
+pub fn inherit_on_disk(layer: &Path, lowers: &[PathBuf]) -> io::Result<()> {
+    let names = std::fs::read_dir(layer)?.map(|entry| Ok(entry?.file_name()));
+    for name in names.chain([Ok(".".into())]).collect::<io::Result<Vec<_>>>()? {
+        let below = lowers.iter().map(|lower| lower.join(&name)).find(|path| path.symlink_metadata().is_ok());
+        let (path, Some(below)) = (layer.join(&name), below) else { continue };
+        let (own, below) = (read_node(&path)?, read_node(&below)?);
+        if !own.is_directory() || !below.is_directory() {
+            continue;
+        }
+        if (own.uid, own.gid, own.mode) != (below.uid, below.gid, below.mode) {
+            std::os::unix::fs::chown(&path, Some(below.uid), Some(below.gid))?;
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(below.mode.into()))?;
+        }
+        let is_copied = |name: &[u8]| !name.starts_with(b"trusted.overlay.") && name != b"security.selinux";
+        for (name, value) in
+            below.xattrs.iter().filter(|xattr| is_copied(&xattr.0) && !own.xattrs.contains(xattr))
+        {
+            match lsetxattr(&path, OsStr::from_bytes(name), value, XattrFlags::empty()) {
+                Ok(()) | Err(Errno::OPNOTSUPP) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Paths without a leading slash. Parents before children.

@@ -47,6 +47,7 @@ pub use device::{Device, DeviceError, DeviceSlot};
 pub use disks::{Disk, DiskError, Disks, DisksParts};
 pub use error::LayerError;
 pub use filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
+pub use inherit::inherit_on_disk;
 pub use needs::Needs;
 pub use pins::Pins;
 pub use reads::{Failures, Reader, Source};

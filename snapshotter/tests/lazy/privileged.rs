@@ -1,5 +1,6 @@
 mod chained;
 mod direct;
+mod docker;
 mod evicted;
 mod forged;
 mod kept;
