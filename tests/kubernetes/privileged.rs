@@ -57,6 +57,11 @@ mod nightly {
     }
 
     #[test]
+    fn setup_switches_docker_and_uninstall_restores_it() {
+        run("docker.sh", &[("NODES", "n1"), ("KUBERNETES", "no")]);
+    }
+
+    #[test]
     fn deb_installs_runs_a_lazy_container_and_uninstalls() {
         run("package.sh", &[("NODES", "n1"), ("KUBERNETES", "no")]);
     }

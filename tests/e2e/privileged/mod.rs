@@ -9,6 +9,7 @@ mod console;
 mod containerds;
 mod convert;
 mod deleted;
+mod docker;
 mod doctor;
 mod doors;
 mod drivers;

@@ -109,7 +109,8 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     drop_caches();
     Readers::start(&lazy.rootfs, data.files()).finish(SOON)?;
     let after = run_pod(&node, (&wanted, &data), "after")?;
-    let on_overlayfs = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "overlayfs", "info", &after.id];
+    let on_overlayfs =
+        ["--namespace", "k8s.io", "snapshots", "--snapshotter", "overlayfs", "info", &after.id];
     run(&mut node.node.ctr(&on_overlayfs))
 }
 

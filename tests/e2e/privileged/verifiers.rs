@@ -30,7 +30,8 @@ fn a_rejecting_verifier_blocks_a_pods_pull_on_new_and_upgraded_nodes() -> Result
         fs::create_dir(&directory)?;
         fs::write(directory.join("policy"), VERIFIER)?;
         fs::set_permissions(directory.join("policy"), fs::Permissions::from_mode(0o755))?;
-        let table = format!("[plugins.\"io.containerd.image-verifier.v1.bindir\"]\nbin_dir = {directory:?}\n");
+        let table =
+            format!("[plugins.\"io.containerd.image-verifier.v1.bindir\"]\nbin_dir = {directory:?}\n");
         let new = fs::read_to_string(&config)? + &table;
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
         let doctor = |node: &D7yNode| Found::by(lab, &cluster, node)?.state("containerd.verifiers");

@@ -106,7 +106,7 @@ pub fn unpack(package: &str, directory: &Path) -> Result<()> {
     unpack_with(&[], package, directory)
 }
 
-/// The same from another Debian release on the machine's mirror. The machine's own package lists stay as they are.
+/// The same from another Debian release on the machine's mirror, for packages separated by spaces. The machine's own package lists stay as they are.
 ///
 /// # Errors
 /// As [`unpack`].
@@ -140,11 +140,14 @@ fn unpack_with(options: &[String], package: &str, directory: &Path) -> Result<()
     let _ = std::fs::remove_dir_all(&unfinished);
     std::fs::create_dir_all(&unfinished)?;
     run::step("apt-get download", || {
-        let download =
-            || run::to_end(apt_get(&["download", "-qq", package]).args(options).current_dir(&unfinished));
+        let download = || {
+            let mut download = apt_get(&["download", "-qq"]);
+            run::to_end(download.args(package.split(' ')).args(options).current_dir(&unfinished))
+        };
         download()
             .or_else(|_| run::to_end(apt_get(&["update", "-qq"]).args(options)).and_then(|()| download()))?;
-        run::to_end(Command::new("sh").args(["-c", "dpkg -x *.deb . && rm *.deb"]).current_dir(&unfinished))?;
+        let unpack = "for deb in *.deb; do dpkg -x $deb .; rm $deb; done";
+        run::to_end(Command::new("sh").args(["-ec", unpack]).current_dir(&unfinished))?;
         Ok(std::fs::rename(&unfinished, directory)?)
     })
 }

@@ -60,6 +60,9 @@ pub fn for_tests(as_root: bool) -> Result<()> {
         nerdctl(Priority::Normal);
         containerd();
         nydus();
+        if let Err(error) = docker() {
+            eprintln!("The tests that need Docker's containerd image store will be skipped: {error:#}");
+        }
         if let Err(error) = guest() {
             eprintln!("The tests that need a QEMU guest will be skipped: {error:#}");
         }
@@ -239,6 +242,11 @@ pub fn conda_environment(group: &str, packages: &[String]) -> Result<PathBuf> {
         std::fs::write(installed, list)?;
     }
     Ok(prefix)
+}
+
+/// Unpacks Debian 13's Docker Engine and its client. Debian 12's has no containerd image store.
+fn docker() -> Result<()> {
+    packages::unpack_from("trixie", "docker.io docker-cli", &run::tools_dir().join("docker-26"))
 }
 
 /// Installs QEMU and unpacks a kernel for its guests. Installing the kernel would add it to this machine's boot menu.

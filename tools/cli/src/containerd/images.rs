@@ -108,7 +108,8 @@ pub async fn forgotten<'a>(api: &Api, images: &'a [Image]) -> Result<Vec<&'a Ima
 pub async fn in_use(api: &Api) -> Result<HashSet<String>> {
     let mut used = HashSet::new();
     for container in api.containers().await? {
-        let record = container.extensions.get(CRI_EXTENSION).map(|record| serde_json::from_slice(&record.value));
+        let record =
+            container.extensions.get(CRI_EXTENSION).map(|record| serde_json::from_slice(&record.value));
         let record: Value = record.and_then(Result::ok).unwrap_or_default();
         // A later pull may have moved the container's tag to another image, so the id is needed.
         let volumes = items(&record["Metadata"]["Config"]["mounts"]).map(|mount| &mount["image"]["image"]);

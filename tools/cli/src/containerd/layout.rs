@@ -96,6 +96,28 @@ impl Layout {
     }
 }
 
+/// Docker Engine as systemd runs it. The flags are known only while it runs.
+pub struct DockerService {
+    pub program: PathBuf,
+    pub config: PathBuf,
+    pub containerd: Option<String>,
+    pub data_root: Option<String>,
+}
+
+impl DockerService {
+    pub fn detect(root: &Path) -> Option<Self> {
+        let host = Host(root);
+        host.unit(&["docker"])?;
+        let running = host.process("dockerd").unwrap_or_default();
+        Some(Self {
+            program: host.program("dockerd", &running)?,
+            config: host.at(flag(&running, "--config-file").unwrap_or("etc/docker/daemon.json")),
+            containerd: flag(&running, "--containerd").map(str::to_owned),
+            data_root: flag(&running, "--data-root").map(str::to_owned),
+        })
+    }
+}
+
 /// The flag or file, if any, that tells the kubelet to use this socket.
 pub fn kubelet_reference(root: &Path, socket: &Path) -> Option<String> {
     let (host, socket) = (Host(root), socket.to_string_lossy());
@@ -134,10 +156,7 @@ impl Host<'_> {
             .or(address(&["plugins", "io.containerd.server.v1.grpc", "address"]))
             .unwrap_or("/run/containerd/containerd.sock");
         let kubelet = self.kubelet(socket)?;
-        let started =
-            running.first().filter(|program| program.starts_with('/')).map(|program| self.at(program));
-        let installed = PROGRAM_DIRECTORIES.map(|directory| self.at(directory).join("containerd"));
-        let program = started.into_iter().chain(installed).find(|program| program.is_file());
+        let program = self.program("containerd", &running);
         let Some((program, unit)) = program.zip(self.unit(&["containerd"])) else {
             return Err(Unsupported(
                 "this host has no containerd service; install containerd 1.6 or newer".into(),
@@ -156,6 +175,14 @@ impl Host<'_> {
             kubelet,
             kubelet_unit: "kubelet".into(),
         })
+    }
+
+    /// The program of the `running` command line, or else the installed one.
+    fn program(&self, name: &str, running: &[String]) -> Option<PathBuf> {
+        let started =
+            running.first().filter(|program| program.starts_with('/')).map(|program| self.at(program));
+        let installed = PROGRAM_DIRECTORIES.map(|directory| self.at(directory).join(name));
+        started.into_iter().chain(installed).find(|program| program.is_file())
     }
 
     fn kubelet(&self, socket: &str) -> Result<Option<Kubelet>, Unsupported> {
@@ -268,7 +295,7 @@ impl Host<'_> {
             read(process, "comm").trim_end() == name
                 && namespace(process) == namespace(&init)
                 && owner(&init).is_none_or(|root| owner(process) == Some(root))
-                && !read(process, "cgroup").contains("/docker.service")
+                && (name == "dockerd") == read(process, "cgroup").contains("/docker.service")
         });
         // So may other services, such as BuildKit.
         let unit = format!("/{name}.service");

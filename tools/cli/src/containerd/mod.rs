@@ -25,7 +25,7 @@ pub use api::Api;
 pub use document::Document;
 use install::Outcome;
 pub use install::{Installation, back_up, dump, existing_backups, make_image_fs, read, replace};
-pub use layout::{Layout, Unsupported, kubelet_reference};
+pub use layout::{DockerService, Layout, Unsupported, kubelet_reference};
 pub use record::{RECORD, Record, Stage};
 pub use stanza::{CriSettings, NAME, PROXY, Registries, Stanza, UserNamespaces};
 pub use version::Version;

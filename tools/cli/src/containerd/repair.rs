@@ -210,7 +210,9 @@ async fn view(api: &Api, snapshotter: &str, key: &str, parent: &str) -> Result<V
     let mut attempts = 1;
     loop {
         match api.client().snapshots().view(api.request(view.clone())).await {
-            Err(status) if status.code() == tonic::Code::Unavailable && attempts < VIEW_ATTEMPTS => attempts += 1,
+            Err(status) if status.code() == tonic::Code::Unavailable && attempts < VIEW_ATTEMPTS => {
+                attempts += 1
+            }
             viewed => return Ok(viewed?.into_inner().mounts),
         }
     }

@@ -151,8 +151,7 @@ impl Stanza {
         self.capabilities(document, &proxy("capabilities"))?;
         if self.is_2() {
             document.set(&["proxy_plugins", NAME, "exports", "root"], self.root.as_str())?;
-            document
-                .set(&["proxy_plugins", NAME, "exports", ANNOTATIONS_EXPORT], "true")?;
+            document.set(&["proxy_plugins", NAME, "exports", ANNOTATIONS_EXPORT], "true")?;
         }
         for images in self.images(document) {
             document.set(&[images, &["snapshotter"]].concat(), NAME)?;

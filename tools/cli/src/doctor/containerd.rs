@@ -104,7 +104,8 @@ fn versioned(
     let registries = effective.as_ref().ok().and_then(|effective| registries(args, settings, effective));
     let kata =
         effective.as_ref().map(|effective| kata::check(effective, settings, machine)).unwrap_or_default();
-    let verifiers = effective.as_ref().ok().and_then(|effective| verifiers(args, settings, version, effective));
+    let verifiers =
+        effective.as_ref().ok().and_then(|effective| verifiers(args, settings, version, effective));
     let configured =
         effective.and_then(|effective| configured(args, settings, &stanza.beside(&effective), effective));
     let configured = configured.unwrap_or_else(|error| {
@@ -186,7 +187,8 @@ fn configured(args: &Args, settings: &Settings, stanza: &Stanza, mut effective: 
     let path = args.containerd_config.display();
     stanza.apply(&mut effective)?;
     // Local pulls are lazy too. They matter only with verifiers, which have their own check.
-    let is_needed = |key: &str, new: Option<&str>| !(key.ends_with(DISABLE_ANNOTATIONS) && new == Some("true"));
+    let is_needed =
+        |key: &str, new: Option<&str>| !(key.ends_with(DISABLE_ANNOTATIONS) && new == Some("true"));
     let changes = effective.changes().iter().filter(|change| is_needed(&change.key, change.new.as_deref()));
     if let [first, rest @ ..] = &changes.collect::<Vec<_>>()[..] {
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };

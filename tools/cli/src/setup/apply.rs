@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
+use super::docker;
 use super::files::{Content, Edit, Journal, count_overlays, remove_tree, unmount_below};
 use super::markers::Markers;
 use super::paths::UNIT_DIRECTORY;
@@ -27,6 +28,7 @@ pub fn predict(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) 
     }
     if let Some(switch) = &plan.switch {
         switch.predict(Stage::Selected, &plan.runtime_edits, report);
+        docker::predict(&plan.docker_edits, report);
     }
     Ok(())
 }
@@ -39,7 +41,10 @@ pub fn apply(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) ->
     }
     let (before, mut journal) = (Before::note(plan)?, Journal::default());
     let done = start_daemons(plan, &mut journal, report).and_then(|()| match &plan.switch {
-        Some(switch) => switch.keep_images_and_take(Stage::Selected, &plan.runtime_edits, &mut journal, report),
+        Some(switch) => {
+            switch.keep_images_and_take(Stage::Selected, &plan.runtime_edits, &mut journal, report)?;
+            docker::apply(&plan.docker_edits, &mut journal, report)
+        }
         None => Ok(()),
     });
     if let Err(error) = &done {
@@ -143,6 +148,8 @@ impl Before {
         let mut outcome = journal.roll_back().and(systemctl(&["daemon-reload"]));
         let is_restored = |service: &str| !self.new_units.contains(&service) && !kept.contains(&service);
         for service in restarted.iter().filter(|service| is_restored(service.as_str())) {
+            // A unit that has failed several times in a row refuses to start.
+            let _ = systemctl(&["reset-failed", service]);
             outcome = outcome.and(systemd::restart(service));
         }
         if self.new_units.contains(&"d7y-peer") {

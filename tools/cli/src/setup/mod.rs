@@ -5,6 +5,7 @@
 //! and the kubelet between the snapshotters, for both commands.
 
 mod apply;
+mod docker;
 mod files;
 mod markers;
 mod paths;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::doctor;
+use docker::Docker;
 use plan::Plan;
 use report::Report;
 pub use request::Args;
@@ -115,6 +117,13 @@ fn next_steps(request: &Request<'_>, plan: &Plan) -> Vec<String> {
             "Back up /etc/d7y/cluster.secret and /etc/d7y/index.key (the key with which seeds sign).".into(),
         );
     }
+    let docker = plan.switch.as_ref().and_then(|_| Docker::find(Path::new("/")).ok()?);
+    let docker_uses_d7y = docker.as_ref().map(Docker::uses_d7y);
+    if docker_uses_d7y == Some(false) {
+        lines.push("Docker does not use d7y. To switch it: d7y setup --docker".into());
+    } else if !plan.docker_edits.is_empty() {
+        lines.push("Pull your Docker images again. Those of Docker's classic store stay on disk, hidden until d7y uninstall.".into());
+    }
     let has_kubelet = plan.switch.as_ref().is_some_and(|switch| switch.layout.kubelet.is_some());
     lines.push(format!(
         "Next: {}",
@@ -123,6 +132,7 @@ fn next_steps(request: &Request<'_>, plan: &Plan) -> Vec<String> {
                 "d7y cluster join-token --role node --uses COUNT",
             () if request.is_first_host() && is_shared => "scp -p /etc/d7y/cluster.secret HOST:/etc/d7y/",
             () if has_kubelet => "start a pod, then run d7y status",
+            () if docker_uses_d7y == Some(true) => "docker run IMAGE",
             () if request.has(Role::Node) => "nerdctl --snapshotter d7y run IMAGE",
             () if request.has_peer() => "d7y status",
             () => "systemctl status 'd7y-*'",

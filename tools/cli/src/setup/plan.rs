@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use rustix::fs::StatVfsMountFlags;
 use serde_json::json;
 
+use super::docker::Docker;
 use super::files::{Content, Edit, digest};
 use super::paths::{
     INDEX_KEY, PACKAGED_PROGRAMS, PACKAGED_UNITS, PROGRAM_DIRECTORIES, SECRET, TMPFILES_PATHS, UNIT_DIRECTORY,
@@ -15,7 +16,7 @@ use super::request::{Request, Role};
 use super::settings;
 use super::switch::Switch;
 use super::systemd::SOCKET_UNIT;
-use crate::containerd::{self, Layout, Registries, Stage};
+use crate::containerd::{self, Layout, Registries, Stage, Unsupported};
 
 const TMPFILES: &str = include_str!("../../../../deploy/systemd/d7y.tmpfiles.conf");
 /// Each unit's file name, daemon and text.
@@ -43,6 +44,8 @@ pub struct Plan {
     pub switch: Option<Switch>,
     /// The files of containerd and the kubelet that must change.
     pub runtime_edits: Vec<Edit>,
+    /// The files of Docker that must change.
+    pub docker_edits: Vec<Edit>,
     pub peer: d7y_peer::Config,
     pub snapshotter: d7y_snapshotter::Config,
     pub warnings: Vec<String>,
@@ -60,6 +63,7 @@ impl Plan {
             daemons: request.daemons(),
             switch: None,
             runtime_edits: Vec::new(),
+            docker_edits: Vec::new(),
             peer: d7y_peer::Config::default(),
             snapshotter: d7y_snapshotter::Config::default(),
             warnings: Vec::new(),
@@ -70,6 +74,10 @@ impl Plan {
         let edits = [plan.programs(source), plan.units(), configurations];
         plan.edits = Edit::needed(edits.into_iter().flatten().collect())?;
         if let Some(layout) = layout {
+            if request.args.docker {
+                let missing = || Unsupported("this host has no docker.service; install Docker Engine".into());
+                plan.docker_edits = Docker::find(root)?.ok_or_else(missing)?.select(&layout.socket)?;
+            }
             let switch = Switch::new(layout, plan.snapshotter.clone(), root, plan.programs.join("d7y"));
             plan.runtime_edits = switch.edits(Stage::Selected, &mut plan.warnings)?;
             plan.switch = Some(switch);

@@ -58,6 +58,9 @@ pub struct Args {
     /// Do not configure or restart containerd and the kubelet
     #[arg(long)]
     pub(super) no_containerd: bool,
+    /// Make Docker Engine 25 or newer start containers through d7y. Docker restarts, and must have no containers
+    #[arg(long, conflicts_with = "no_containerd")]
+    pub(super) docker: bool,
     /// Print what would change, and change nothing
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -115,6 +118,7 @@ impl<'a> Request<'a> {
             !(request.has(Role::Seed) && request.has(Role::Node)),
             "a host cannot be both a seed and a node; give the seed its own host, or leave it out"
         );
+        ensure!(!args.docker || request.has(Role::Node), "--docker needs the role node");
         Ok(request)
     }
 

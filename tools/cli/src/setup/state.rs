@@ -17,6 +17,8 @@ pub struct State {
     pub started_with: BTreeMap<String, String>,
     /// Services whose files a run has changed. If that run was killed, the next one restarts them.
     pub to_restart: Vec<String>,
+    /// The same for Docker, which restarts after them.
+    pub restart_docker: bool,
 }
 
 impl State {

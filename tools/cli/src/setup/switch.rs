@@ -108,8 +108,8 @@ impl Switch {
             super::space::ensure_free(&directory, copies.bytes)?;
         }
         let settings = self.settings_after(stage, edits)?;
-        let needs_plugin =
-            stage == Stage::Selected && self.with_api(async |api| api.has_snapshot(NAME, NAME).await).is_err();
+        let needs_plugin = stage == Stage::Selected
+            && self.with_api(async |api| api.has_snapshot(NAME, NAME).await).is_err();
         if needs_plugin {
             // In this stage containerd has the plugin, and pods do not use it.
             self.take(Stage::Draining, &self.edits(Stage::Draining, &mut Vec::new())?, journal, report)?;

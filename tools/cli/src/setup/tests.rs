@@ -1,5 +1,7 @@
 //! Plans for hosts that are directory trees, applied to those trees.
 
+mod docker;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -44,7 +46,8 @@ impl Host {
     }
 
     fn install_containerd(&self, version: &str) {
-        let script = format!("if [ \"$1\" = --version ]; then echo containerd c {version}; else cat \"$2\"; fi");
+        let script =
+            format!("if [ \"$1\" = --version ]; then echo containerd c {version}; else cat \"$2\"; fi");
         self.install("usr/bin/containerd", &script);
     }
 

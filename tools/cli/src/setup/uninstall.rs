@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::docker::{self, Docker};
 use super::files::{Content, Edit, Journal, count_overlays, remove_tree, unmount_below};
 use super::paths::{PACKAGED_PROGRAMS, PROGRAM_DIRECTORIES, TMPFILES_PATHS, UNIT_DIRECTORY};
 use super::plan::{self, UNITS};
@@ -77,6 +78,7 @@ fn begin(args: &Args, report: &mut Report) -> Result<()> {
     let is_unused = users.is_empty() && obstacle.is_none();
     if args.dry_run {
         report.outcome = if is_unused { Outcome::Removed } else { Outcome::Draining };
+        docker::predict(&host.docker_edits()?, report);
         host.files().iter().for_each(|edit| report.change(edit));
         directories().for_each(|directory| report.change(format_args!("remove {directory}")));
         host.name_kept(report);
@@ -149,6 +151,7 @@ struct Host {
     settings: Settings,
     /// None if containerd does not know d7y.
     switch: Option<Switch>,
+    docker: Option<Docker>,
     programs: PathBuf,
 }
 
@@ -169,7 +172,12 @@ impl Host {
             }
             (None, Err(_)) => None,
         };
-        Ok(Self { settings, switch, programs })
+        // A Docker that cannot read its own file does not use d7y.
+        Ok(Self { settings, switch, docker: Docker::find(root).unwrap_or_default(), programs })
+    }
+
+    fn docker_edits(&self) -> Result<Vec<Edit>> {
+        self.docker.as_ref().map_or(Ok(Vec::new()), Docker::deselect)
     }
 
     fn manages_others(&self) -> bool {
@@ -195,6 +203,10 @@ impl Host {
     /// The pods and containers that need d7y. Mounts count too, for clients that d7y's setup did not configure.
     fn users(&self) -> Result<Vec<String>> {
         let mut users = self.switch.as_ref().map(Switch::containers_in_use).transpose()?.unwrap_or_default();
+        let of_docker =
+            self.docker.as_ref().filter(|docker| docker.uses_d7y()).map(Docker::containers_on_d7y);
+        let of_docker = of_docker.transpose()?.unwrap_or_default();
+        users.extend(of_docker.iter().map(|name| format!("Docker container {name}")));
         let overlays = count_overlays(&self.settings.snapshotter.root_directory)?;
         if users.is_empty() && overlays > 0 {
             users.push(format!("{overlays} overlay mount(s)"));
@@ -230,6 +242,7 @@ impl Host {
 
     fn remove(&self, report: &mut Report) -> Result<()> {
         let mut journal = Journal::default();
+        docker::apply(&self.docker_edits()?, &mut journal, report)?;
         if let Some(switch) = &self.switch {
             if switch.has_plugin()? {
                 switch.purge()?.iter().for_each(|line| report.change(line));
@@ -266,7 +279,9 @@ impl Host {
         }
         report.outcome = Outcome::Removed;
         report.message = match self.is_packaged() {
-            true => "d7y is removed from this host, except for its package, which can now be uninstalled.".into(),
+            true => {
+                "d7y is removed from this host, except for its package, which can now be uninstalled.".into()
+            }
             false => "d7y is removed from this host.".into(),
         };
         Ok(())
@@ -303,6 +318,12 @@ impl Host {
             if Path::new(&overrides).exists() {
                 report.warn(format_args!("{overrides} holds your own overrides and is kept"));
             }
+        }
+        if self.docker.as_ref().is_some_and(Docker::uses_d7y) {
+            report.warn(
+                "Docker keeps using d7y until it has no container. The images that it pulled meanwhile are kept in containerd, \
+                 where Docker's classic store does not show them; list them with: ctr -n moby images ls",
+            );
         }
         if peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists() {
             report

@@ -31,7 +31,9 @@ pub const ROWS: &[Row] = &[
         what: "containerd's mirrors are in its own file",
         broken: |node, _| {
             let table = "[plugins.\"io.containerd.grpc.v1.cri\".registry.mirrors.\"docker.io\"]\nendpoint = [\"http://m\"]";
-            node.containerd_config = format!("{}\n{table}\n", node.containerd_config);
+            // With mirrors in the file, containerd pulls locally.
+            let stanza = node.containerd_config.replace("annotations = true", "annotations = false");
+            node.containerd_config = format!("{stanza}\n{table}\n");
         },
         bad: &[(
             "containerd.registries",

@@ -7,7 +7,11 @@ const EARLIER: &str = "disable_snapshot_annotations = false";
 
 pub const ROWS: &[Row] = &[
     Row { what: "a verifier that is called", broken: |node, _| add_verifier(node), bad: &[] },
-    Row { what: "an earlier release's setting, and no verifier", broken: |node, _| set(node, EARLIER), bad: &[] },
+    Row {
+        what: "an earlier release's setting, and no verifier",
+        broken: |node, _| set(node, EARLIER),
+        bad: &[],
+    },
     Row {
         what: "an earlier release's setting bypasses a verifier",
         broken: |node, _| {

@@ -1,0 +1,78 @@
+use super::*;
+use crate::setup::docker::Docker;
+
+const DAEMON_JSON: &str = "etc/docker/daemon.json";
+const WITH_DOCKER: &str = "node --manager m.example --docker";
+
+fn host_with_docker(version: &str) -> Host {
+    let host = Host::new();
+    host.install("usr/sbin/dockerd", &format!("echo Docker version {version}, build 411e817"));
+    host.write("usr/lib/systemd/system/docker.service", "");
+    host
+}
+
+fn select(host: &Host) -> Vec<String> {
+    apply(&host.plan_from(WITH_DOCKER, "staging").unwrap().docker_edits, &mut Journal::default())
+}
+
+fn deselect(host: &Host) {
+    apply(&Docker::find(host.0.path()).unwrap().unwrap().deselect().unwrap(), &mut Journal::default());
+}
+
+fn settings(host: &Host) -> Value {
+    serde_json::from_str(&host.read(DAEMON_JSON)).unwrap()
+}
+
+#[test]
+fn daemon_json_is_merged_and_restored_byte_for_byte() {
+    for original in [
+        None,
+        Some("\u{feff}{\"debug\":true}\r\n"),
+        Some(r#"{"storage-driver": "overlay2", "features": {"cdi": true, "containerd-snapshotter": false}}"#),
+    ] {
+        let host = host_with_docker("26.1.5+dfsg1");
+        fs::create_dir_all(host.at("etc/docker")).unwrap();
+        original.iter().for_each(|text| host.write(DAEMON_JSON, text));
+        let before = host.tree();
+        assert!(host.plan_from(NODE, "staging").unwrap().docker_edits.is_empty());
+        assert_eq!(select(&host), ["docker"]);
+        let found = settings(&host);
+        assert!(found["storage-driver"] == "d7y" && found["features"]["containerd-snapshotter"] == true);
+        for key in ["debug", "cdi"] {
+            assert_eq!(host.read(DAEMON_JSON).contains(key), original.is_some_and(|text| text.contains(key)));
+        }
+        assert!(select(&host).is_empty());
+        deselect(&host);
+        assert_eq!(host.tree(), before);
+    }
+}
+
+#[test]
+fn settings_made_by_hand_outlive_the_uninstall() {
+    let host = host_with_docker("28.5.2");
+    select(&host);
+    host.write(DAEMON_JSON, &host.read(DAEMON_JSON).replacen('{', "{\"debug\": true,", 1));
+    deselect(&host);
+    assert_eq!(settings(&host), json!({"debug": true}));
+    host.write(DAEMON_JSON, r#"{"storage-driver": "d7y", "features": {"containerd-snapshotter": true}}"#);
+    deselect(&host);
+    assert_eq!(settings(&host), json!({"features": {"containerd-snapshotter": true}}));
+}
+
+#[test]
+fn a_docker_that_cannot_be_switched_is_refused() {
+    assert!(Host::new().error(WITH_DOCKER).contains("no docker.service"));
+    assert!(host_with_docker("24.0.9").error(WITH_DOCKER).contains("too old"));
+    let host = host_with_docker("26.1.5");
+    assert!(host.error("seed --manager m --docker").contains("role node"));
+    host.write("data/containers/1/config.v2.json", r#"{"Name": "/db", "Driver": "overlay2"}"#);
+    for (text, part) in [
+        ("// ours\n{}", "not a JSON object"),
+        (r#"{"features": 1}"#, "features"),
+        (r#"{"containerd": "/run/other.sock"}"#, "/run/other.sock"),
+        (r#"{"data-root": "/data"}"#, "remove them first: db"),
+    ] {
+        host.write(DAEMON_JSON, text);
+        assert!(host.error(WITH_DOCKER).contains(part), "{text}: {}", host.error(WITH_DOCKER));
+    }
+}
