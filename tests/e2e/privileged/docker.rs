@@ -7,11 +7,12 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::{output, run};
+use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::daemon::Daemon;
-use d7y_bench::rig::image::{Content, assemble, busybox};
+use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::places::make_dir;
+use d7y_bench::rig::registry::Second;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -36,12 +37,13 @@ fn the_first_host_waits_for_the_index_and_the_second_starts_lazily() -> Result<(
         let data = Tar::default().file(b"data", &noise(1, DATA_BYTES)).end();
         let image = assemble(lab, "app", &STAY, &[Content::Tree(&base), Content::Tar(&data)])?;
         let (cluster, registries) = cluster(lab)?;
+        let elsewhere = Second::start(lab)?;
         let name = push(&cluster, &image)?.reference.to_string();
         let host = |name: &str, mut extra: Extra| {
             extra.peer.extend(options(&[&registries]));
             let node =
                 cluster.node(lab, name, UNLIMITED, &Extra { containerd: containerd.clone(), ..extra })?;
-            Docker::start(lab, &cluster, node, &programs)
+            Docker::start(lab, node, &programs, [cluster.registry.name(), elsewhere.address.to_string()])
         };
 
         let first =
@@ -65,6 +67,7 @@ fn the_first_host_waits_for_the_index_and_the_second_starts_lazily() -> Result<(
         let sum = hex::encode(Sha256::digest(noise(1, DATA_BYTES)));
         ensure!(second.sh(&name, "sha256sum /data")?.starts_with(&sum), "the second host read other bytes");
 
+        first.exports(&name, &image, &elsewhere)?;
         first.commits_and_builds_on(&name)?;
         [first, second].iter().try_for_each(|docker| docker.daemon.stop(SOON).map(drop))
     })
@@ -91,7 +94,7 @@ struct Docker {
 }
 
 impl Docker {
-    fn start(lab: &Lab, cluster: &Cluster, node: D7yNode, programs: &Path) -> Result<Self> {
+    fn start(lab: &Lab, node: D7yNode, programs: &Path, registries: [String; 2]) -> Result<Self> {
         let (host, directory) = (&node.node.host, node.node.host.dir.join("docker"));
         make_dir(&directory)?;
         let settings = json!({
@@ -102,7 +105,7 @@ impl Docker {
             "data-root": directory.join("data"),
             "exec-root": directory.join("x"),
             "pidfile": directory.join("pid"),
-            "insecure-registries": [cluster.registry.name()],
+            "insecure-registries": registries,
             "exec-opts": ["native.cgroupdriver=cgroupfs"],
             "cgroup-parent": format!("/{}", lab.id()),
             "bridge": "none",
@@ -130,9 +133,40 @@ impl Docker {
         output(&mut self.command(&["run", "--rm", "--network", "host", image, "sh", "-c", script]))
     }
 
+    /// These commands read the blobs, which d7y adds in the background.
+    fn exports(&self, name: &str, image: &Image, elsewhere: &Second) -> Result<()> {
+        let digests = || image.layers.iter().map(|(digest, _)| digest);
+        wait_until("containerd has the blobs", || {
+            let listed =
+                output(&mut self.node.node.ctr(&["--namespace", "moby", "content", "ls", "--quiet"]))?;
+            Ok(digests().all(|digest| listed.contains(digest)))
+        })?;
+        run(&mut self.command(&["save", "--output", "saved.tar", name]))?;
+        let saved = output(command("tar", ["-tf"]).arg(self.directory.join("saved.tar")))?;
+        ensure!(digests().all(|digest| saved.contains(&digest.replace(':', "/"))), "the archive has {saved}");
+        let size = output(&mut self.command(&["images", "--format", "{{.Size}}", name]))?;
+        ensure!(size.trim().ends_with("MB"), "the image is listed with {size:?}");
+        let inspected = output(&mut self.command(&["image", "inspect", name]))?;
+        ensure!(inspected.contains(STAY[2]), "the image's command is not in {inspected}");
+        let copy = format!("{}/copy:1", elsewhere.address);
+        run(&mut self.command(&["tag", name, &copy]))?;
+        run(&mut self.command(&["push", "--quiet", &copy]))?;
+        digests().try_for_each(|digest| elsewhere.blob(digest).map(drop))
+    }
+
     /// Both mount what Prepare returns.
     fn commits_and_builds_on(&self, image: &str) -> Result<()> {
-        run(&mut self.command(&["run", "--name", "edited", "--network", "host", image, "touch", "/new"]))?;
+        run(&mut self.command(&[
+            "run",
+            "--name",
+            "edited",
+            "--network",
+            "host",
+            image,
+            "sh",
+            "-c",
+            ">/new",
+        ]))?;
         run(&mut self.command(&["commit", "edited", "committed"]))?;
         run(&mut self.command(&["rm", "edited"]))?;
         self.sh("committed", "ls /new /data")?;
