@@ -35,14 +35,15 @@ from_gateway() {
 check hf get one hf://org/model/hf --disable-back-to-source
 check ms get one ms://org/model/ms --disable-back-to-source
 check s3 get one s3://bucket/s3 --disable-back-to-source
-# Only here does the node know one URL at a time. With parallel readers it may learn a new one just after the seed was refused, and read that itself.
-is "$(received one origin)" = 0
 check hub-endpoint curl -fsS 127.0.0.1:4201/org/model/resolve/main/hub-endpoint
 check ms-endpoint curl -fsS -b m_session_id=ms_good '127.0.0.1:4201/-/modelscope/api/v1/models/org/model/repo?FilePath=ms-endpoint'
 check gateway from_gateway gateway
 check hf-mount mounted one hf://org/model/hf-mount
 check hf-preheat preheated hf://org/model/hf-preheat
 check s3-preheat preheated s3://bucket/s3-preheat
+# The node did not even begin a download with an expired URL. That would move the origin lease away from the seed.
+is "$(grep -c 'resuming the download' one.log)" = 0
+is "$(received one origin)" = 0
 
 check s3-alone get alone s3://bucket/s3-alone
 check s3-mount-alone mounted alone s3://bucket/s3-mount-alone

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use d7y_chassis::tasks::OnEnd;
+use d7y_origin::TreeProtocol;
 use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, LAYER_REPLIES, REPLIES, ROOM_LOOK_BYTES};
 use d7y_peer_core::{Headway, Order, Parent, Refusal};
 use d7y_proto::scheduler::inventory::State;
@@ -12,11 +13,12 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::content::key::KeyKind;
-use crate::content::{OriginReads, blob_of, containerd_can_pull, is_local};
+use crate::content::{OriginReads, blob_of, containerd_can_pull, is_guarded, is_local};
 use crate::entry::Engine;
 use crate::failure::OpenFailure;
 use crate::follow::{NotReceived, Rights, gives_up};
 use crate::metrics::opened;
+use crate::names::Name;
 use crate::openings::Reporter;
 use crate::shown;
 
@@ -34,7 +36,7 @@ impl Engine {
         }
         let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
-        let mut verdict = None;
+        let (mut verdict, mut asked) = (None, content.clone());
         loop {
             let _inheritance = match order {
                 Order::Read { is_inherited: true, .. } => self.inherit(content),
@@ -44,9 +46,13 @@ impl Engine {
                 reporter.reads_in(self.fetcher.zone(content.task()).await);
             }
             let headway = match order {
-                Order::Ask(parent) => match self.ask(&parent, content, reporter, &mut orders).await {
+                Order::Ask(ref parent) => match self.ask(parent, &asked, reporter, &mut orders).await {
                     Ok(ready) => return Ok(ready),
                     Err(refusal) => {
+                        if let Some(renewed) = Box::pin(self.renewed_url(&asked, &refusal, reporter)).await? {
+                            asked = renewed;
+                            continue;
+                        }
                         verdict = self.left_to_client(content, &refusal, reporter).or(verdict);
                         Some(Headway::Refused(refusal))
                     }
@@ -110,6 +116,34 @@ impl Engine {
         let checks = self.config.seed && !reporter.meter.had_bad_reply();
         let is_doubtful = matches!(failure.code, FailureCode::BadReply | FailureCode::Misnamed);
         (is_doubtful && !checks && self.client_can_pull(content)).then(|| failure.clone())
+    }
+
+    /// The newer URL with which to ask a parent again, if its refusal means that a signed URL has expired.
+    ///
+    /// This peer must not find that out by reading the file: the scheduler would give it the origin lease, and it would download with
+    /// the next URL what the parent later downloads again.
+    ///
+    /// # Errors
+    /// The origin's refusal, if no caller has named a newer URL yet.
+    async fn renewed_url(
+        &self,
+        asked: &Content,
+        refusal: &Refusal,
+        reporter: &Reporter,
+    ) -> Result<Option<Content>, OpenFailure> {
+        let is_denied = matches!(refusal, Refusal::Failed(failure) if failure.code == FailureCode::Unauthorized);
+        if !is_denied || !is_guarded(asked) || asked.url().and_then(TreeProtocol::of).is_some() {
+            return Ok(None);
+        }
+        let Some(expiry) = reporter.while_working(self.access.origin_refusal(asked)).await else {
+            return Ok(None);
+        };
+        self.names.note_refusal(asked, &expiry);
+        let is_newer = |name: &Name| {
+            name.refusal.is_none() && name.content != *asked && asked.is_at_same_place(&name.content)
+        };
+        let newer = self.names.of(asked).into_iter().find(is_newer);
+        newer.map(|name| Some(name.content)).ok_or(expiry)
     }
 
     /// The origin's client for a first read, and the number of replies that this read may take of the `ordered` ones.

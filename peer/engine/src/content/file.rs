@@ -9,11 +9,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_image::{Codec, LayerIndex};
+use d7y_image::{Chunk, Codec, LayerIndex};
 use d7y_origin::{FileAccess, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
-use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef, FileVersion};
+use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
 use parking_lot::Mutex;
 
 use crate::content::body::{Body, Stream};
@@ -63,7 +63,7 @@ impl OriginReads {
             let mut known = names.of(&content);
             known.retain(|name| content.is_at_same_place(&name.content));
             refusal = known.iter().find_map(|name| name.refusal.clone()).unwrap_or(refusal);
-            // Each attempt hashes the staged pieces and drops the last one, so no URL that was refused is tried again.
+            // Each attempt hashes the staged pieces, so no URL that was refused is tried again.
             let newest = known.into_iter().find(|name| name.refusal.is_none());
             let Some(Name { content: Content::File(file), access, .. }) = newest else { break };
             match Box::pin(self.resume_file(&file, &access, reporter, replies)).await {
@@ -263,7 +263,8 @@ impl OriginReads {
     }
 
     fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {
-        FilePieces::new(self.store.clone(), pieces.staging.clone(), pieces.bytes, &self.workers, written)
+        let end = last_piece(&pieces.staging).map_or(0, |last| last.device_range().end());
+        FilePieces::new(self.store.clone(), pieces.staging.clone(), end, &self.workers, written)
     }
 
     fn cut_pieces(
@@ -274,6 +275,7 @@ impl OriginReads {
         writes: &mut FilePieces,
     ) -> Result<(), OpenFailure> {
         let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
+        let mut is_staged = pieces.count() < pieces.staging.len();
         loop {
             let mut buffer = Buffer::new(length);
             let filled = fill(&mut body, &mut buffer).map_err(|error| match body.failure.take() {
@@ -287,7 +289,10 @@ impl OriginReads {
                 reporter.supplied();
                 // Not before: what was there is given under this name only once its registry has sent something.
                 reporter.came(|| Provenance::Registry(file.clone().into()));
-                writes.push(pieces.add(buffer, filled)).map_err(kept_not)?;
+                let piece = pieces.add(buffer, filled);
+                if !std::mem::take(&mut is_staged) {
+                    writes.push(piece).map_err(kept_not)?;
+                }
             }
             if filled < length {
                 return Ok(());
@@ -372,9 +377,9 @@ struct FileRead {
     bytes: u64,
     /// The length of those that were there.
     piece_bytes: Option<u64>,
-    /// The hash of the piece that a resumed read begins with, until the origin has sent the same. An older peer may have signed
+    /// The piece that a resumed read begins with, until the origin has sent the same. An older peer may have signed
     /// pieces of another response.
-    overlap: Option<ChunkHash>,
+    overlap: Option<Chunk>,
 }
 
 impl FileRead {
@@ -382,10 +387,7 @@ impl FileRead {
     fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
         let failed = |error: StoreError| OpenFailure::internal(&error);
         staging.keep_proven().map_err(failed)?;
-        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
-        let last = last.map(|(chunk, _)| (chunk.device_range().offset, chunk.hash));
-        // Whether the last one was whole nobody knows.
-        staging.truncate(staging.len().saturating_sub(1)).map_err(failed)?;
+        let last = last_piece(&staging);
         let mut this = Self { hash: FileDigest::new(), bytes: 0, piece_bytes: None, overlap: None, staging };
         while let Some((chunk, place)) = this.staging.chunk(this.count()) {
             let mut data = vec![0; chunk.bytes() as usize];
@@ -396,17 +398,25 @@ impl FileRead {
                 this.staging.truncate(this.count()).map_err(failed)?;
                 break;
             }
+            // The last piece is requested again, because it may not be whole. It stays staged, or every refused request would cost one.
+            if this.count() + 1 == this.staging.len() {
+                break;
+            }
             this.bytes += data.len() as u64;
             this.piece_bytes = Some(data.len() as u64);
             this.hash.update(data.into());
         }
-        this.overlap = last.filter(|(offset, _)| *offset == this.bytes && *offset > 0).map(|(_, hash)| hash);
+        this.overlap = last.filter(|last| last.device_range().offset == this.bytes && this.bytes > 0);
+        if this.overlap.is_none() {
+            this.staging.truncate(this.count()).map_err(failed)?;
+        }
         Ok(this)
     }
 
     /// False when this first piece of a resumed read differs from the one that was there.
     fn fits(&mut self, piece: &[u8]) -> bool {
-        self.overlap.take_if(|known| *known == key_piece_hash(piece.to_vec()));
+        let padded = (piece.len() as u64).next_multiple_of(BLOCK_BYTES);
+        self.overlap.take_if(|known| known.device_range().length == padded && known.hash == key_piece_hash(piece.to_vec()));
         self.overlap.is_none()
     }
 
@@ -423,6 +433,10 @@ impl FileRead {
         self.bytes += filled as u64;
         buffer.slice(..padded)
     }
+}
+
+fn last_piece(staging: &Staging) -> Option<Chunk> {
+    Some(staging.chunk(staging.len().checked_sub(1)?)?.0)
 }
 
 /// As many bytes as there are, up to the buffer's length.
