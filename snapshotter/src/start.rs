@@ -179,6 +179,7 @@ async fn take_over(
         recorder: Arc::clone(&recorder),
         starts: Arc::clone(&starts),
         failures: Failures::default(),
+        turns: Default::default(),
         spans: spans.clone(),
         ids: Ids::new(RandomState::new().build_hasher().finish()),
     })));

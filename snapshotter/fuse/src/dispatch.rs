@@ -131,7 +131,8 @@ impl Dispatcher {
 
     fn init(&self, request: &InitRequest, reply: Reply) {
         let also = if self.filesystem.passes_through() { protocol::Capabilities::PASSTHROUGH } else { 0 };
-        let (payload, agreed) = protocol::init_reply(request, process::page_bytes(), also);
+        let background = self.filesystem.max_background_reads();
+        let (payload, agreed) = protocol::init_reply(request, process::page_bytes(), also, background);
         if request.major != ABI_MAJOR || request.minor < MIN_KERNEL_MINOR {
             let InitRequest { major, minor, .. } = request;
             tracing::error!(major, minor, "the kernel's FUSE is too old");

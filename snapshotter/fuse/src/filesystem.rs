@@ -35,6 +35,12 @@ pub trait Filesystem: Send + Sync + 'static {
     /// Adds entries, `.` and `..` included, until the directory ends or the sink breaks.
     fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno>;
 
+    /// The reads through the page cache that the kernel sends at once. Further ones wait in the kernel, whichever file they are for.
+    /// The kernel's own default of 12 would let a dozen reads that wait for the network stop all others.
+    fn max_background_reads(&self) -> u16 {
+        256
+    }
+
     /// True for one that answers opens through [`crate::Opens`]. The kernel then counts it as a stacked filesystem.
     fn passes_through(&self) -> bool {
         false

@@ -21,8 +21,13 @@ use parking_lot::Mutex;
 /// whatever it is given.
 pub(crate) const REQUEST_BYTES: usize = 64 << 10;
 
-/// Requests at once; the kernel has a few hundred under way at most. Of more, the last are not written down.
-const SLOTS: u32 = 4096;
+/// The slots before the inboxes. Release 1ee44634 knows only these.
+const FIRST_SLOTS: u32 = 4096;
+/// Threads that can have an inbox.
+const INBOXES: usize = 64;
+/// Requests at once: the slots after the inboxes hold the most background requests that the kernel allows. Further requests are not
+/// recorded. The file is sparse, so only slots that were used take memory.
+const SLOTS: u32 = FIRST_SLOTS + u16::MAX as u32;
 /// A length, and a request: a read, or a name.
 const SLOT_BYTES: usize = 512;
 const LENGTH_BYTES: usize = 2;
@@ -57,11 +62,13 @@ impl Ledger {
     /// The one of the server before, and what it had not answered.
     pub fn open(path: &Path) -> io::Result<(Self, Found)> {
         let file = options().open(path)?;
-        let (mut free, mut found) = (Vec::new(), Found::new());
+        let (mut free, mut found, end) = (Vec::new(), Found::new(), file.metadata()?.len());
         for slot in (0..SLOTS).rev() {
             let mut bytes = [0; SLOT_BYTES];
             // What lies behind the end was never written.
-            let _ = file.read_exact_at(&mut bytes, place(slot));
+            if place(slot) < end {
+                let _ = file.read_exact_at(&mut bytes, place(slot));
+            }
             let (length, rest) = bytes.split_at(LENGTH_BYTES);
             let length = usize::from(u16::from_le_bytes([length[0], length[1]]));
             match rest.get(..length).filter(|request| !request.is_empty()) {
@@ -77,7 +84,7 @@ impl Ledger {
     /// Writes down the requests that the last server had taken and not yet written down.
     fn empty_inboxes(&self, found: &mut Found) -> io::Result<()> {
         let mut bytes = [0; SLOT_BYTES];
-        for place in (0..).map(inbox_place) {
+        for place in (0..INBOXES).map(inbox_place) {
             if self.file.read_exact_at(&mut bytes, place).is_err() {
                 break;
             }
@@ -95,6 +102,9 @@ impl Ledger {
     /// Maps the inbox of the serving thread with this number. Each number is used by one thread.
     #[allow(unsafe_code, reason = "mmap has no safe wrapper")]
     pub fn inbox(&self, number: usize) -> io::Result<Inbox> {
+        if number >= INBOXES {
+            return Err(io::Error::other("too many threads serve the connection"));
+        }
         // Written first, so that a full file system is an error here and not a SIGBUS later.
         self.file.write_all_at(&vec![0; REQUEST_BYTES], inbox_place(number))?;
         let offset = libc::off_t::try_from(inbox_place(number)).map_err(io::Error::other)?;
@@ -159,9 +169,9 @@ impl Drop for Inbox {
     }
 }
 
-/// Inboxes follow the slots, aligned for pages of up to 64 KiB.
+/// Inboxes follow the first slots, aligned for pages of up to 64 KiB.
 fn inbox_place(number: usize) -> u64 {
-    place(SLOTS) + (number * REQUEST_BYTES) as u64
+    (FIRST_SLOTS as usize * SLOT_BYTES + number * REQUEST_BYTES) as u64
 }
 
 fn options() -> OpenOptions {
@@ -171,7 +181,8 @@ fn options() -> OpenOptions {
 }
 
 fn place(slot: u32) -> u64 {
-    u64::from(slot) * SLOT_BYTES as u64
+    let inboxes = if slot < FIRST_SLOTS { 0 } else { INBOXES * REQUEST_BYTES };
+    (slot as usize * SLOT_BYTES + inboxes) as u64
 }
 
 #[cfg(test)]
@@ -198,6 +209,19 @@ mod tests {
             found.sort();
             assert_eq!(found, [0, 1, 2].map(request));
         }
+    }
+
+    #[test]
+    fn requests_beyond_the_first_slots_are_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("requests");
+        let ledger = Ledger::create(&path).unwrap();
+        let requests: Vec<_> = (0..2 * FIRST_SLOTS).map(|number| number.to_be_bytes().to_vec()).collect();
+        assert!(requests.iter().all(|request| ledger.note(request).is_some()));
+        let _inboxes = [0, INBOXES - 1].map(|number| ledger.inbox(number).unwrap());
+        let mut found: Vec<_> = Ledger::open(&path).unwrap().1.into_iter().map(|(_, bytes)| bytes).collect();
+        found.sort();
+        assert!(found == requests);
     }
 
     #[test]

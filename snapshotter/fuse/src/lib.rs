@@ -20,6 +20,7 @@
 // Unsafe code is denied by the workspace. This crate is where the kernel's interfaces without a safe wrapper may be
 // called; each such function allows it by itself and says why the call is sound.
 
+mod background;
 mod buffers;
 mod channel;
 mod device;
@@ -40,6 +41,7 @@ mod protocol;
 mod reply;
 mod session;
 
+pub use background::set_max_background_reads;
 pub use device::{DeviceError, FuseDevice, MountOptions, Privileges};
 pub use filesystem::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Statistics,

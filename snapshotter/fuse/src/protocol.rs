@@ -3,6 +3,7 @@
 //! Requests are parsed with bounds checks although the kernel writes them: the kernel may be newer than this file.
 //! All integers are in the machine's byte order.
 
+use crate::background::congestion_threshold;
 use crate::filesystem::{Attributes, Entry, FileKind, NodeId, Statistics};
 
 /// The largest READ (and READDIR) that the kernel is told to send, in bytes: 256 pages, what
@@ -27,12 +28,6 @@ const DIRENT_BYTES: usize = 24;
 /// request buffer, not that of reads).
 const MAX_WRITE_BYTES: u32 = 4096;
 const PAGE_BYTES: u32 = 4096;
-
-/// Requests that the kernel sends ahead of need (read-ahead, asynchronous direct I/O) before it queues more on its
-/// side. Every one may be waiting for the network; the default of 12 would let a dozen misses stop all read-ahead.
-const MAX_BACKGROUND: u16 = 256;
-/// Where the kernel begins to call the mount congested: three quarters, the ratio of the kernel's own defaults.
-const CONGESTION_THRESHOLD: u16 = MAX_BACKGROUND / 4 * 3;
 
 /// How long the kernel may keep entries and attributes, in seconds: everything served is immutable. (136 years; the
 /// kernel clamps it to what its clock can express.)
@@ -284,6 +279,7 @@ pub(crate) fn init_reply(
     request: &InitRequest,
     page_bytes: u32,
     also: u64,
+    background: u16,
 ) -> ([u8; INIT_REPLY_BYTES], Capabilities) {
     let flags = request.flags & (Capabilities::WANTED | also);
     let mut out = [0; INIT_REPLY_BYTES];
@@ -292,8 +288,8 @@ pub(crate) fn init_reply(
         .u32(ABI_MINOR)
         .u32(request.max_readahead)
         .u32(flags as u32)
-        .u16(MAX_BACKGROUND)
-        .u16(CONGESTION_THRESHOLD)
+        .u16(background)
+        .u16(congestion_threshold(background))
         .u32(MAX_WRITE_BYTES)
         .u32(1) // time granularity, ns
         .u16((MAX_READ_BYTES / page_bytes) as u16)

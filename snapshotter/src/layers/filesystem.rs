@@ -189,6 +189,11 @@ impl Filesystem for LayerFilesystem {
         self.reader.read(&source, ByteRange::new(start + range.offset, length), reply);
     }
 
+    /// All images share the connection, so reads that wait for one image must not use up the limit.
+    fn max_background_reads(&self) -> u16 {
+        u16::MAX
+    }
+
     fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {
         let mut listing = Listing { offset, next: 0, sink };
         if listing.add(OsStr::new("."), node, FileKind::Directory).is_break()

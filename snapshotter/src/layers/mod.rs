@@ -41,6 +41,7 @@ mod session;
 mod table;
 mod touched;
 mod tree;
+mod turns;
 mod whiteouts;
 
 pub use device::{Device, DeviceError, DeviceSlot};

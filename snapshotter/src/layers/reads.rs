@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::layers::device::{Device, DeviceError, DeviceSlot, remaining};
+use crate::layers::turns::Turns;
 use crate::metrics::{Metrics, ReadResult};
 use crate::starts::{Starts, Wait, source_name};
 use crate::trace::Recorder;
@@ -28,8 +29,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const SAME_ACCESS: Duration = Duration::from_millis(500);
 /// A read that waited this long is in the log of an ordinary day.
 const SLOW_READ: Duration = Duration::from_secs(1);
-/// Failures remembered: the accesses that the kernel tries again at a time.
-const MAX_FAILURES: usize = 64;
+/// Failures remembered: the accesses that the kernel tries again at a time. Thousands of reads may reach their deadline together.
+const MAX_FAILURES: usize = 8192;
 
 /// Reads that have failed just now.
 #[derive(Debug, Default)]
@@ -54,9 +55,9 @@ impl Failures {
     /// Whether a read belongs to an access that has failed; its bytes belong to it from then on.
     fn repeats(&self, layer: Sha256Digest, range: ByteRange) -> bool {
         let mut failures = self.0.lock();
+        while failures.pop_front_if(|failed| failed.at.elapsed() >= SAME_ACCESS).is_some() {}
         let same = failures.iter_mut().find(|failed| {
             failed.layer == layer
-                && failed.at.elapsed() < SAME_ACCESS
                 && failed.range.offset < range.end()
                 && range.offset <= failed.range.end()
         });
@@ -94,6 +95,7 @@ pub struct Reader {
     pub recorder: Arc<Recorder>,
     pub starts: Arc<Starts>,
     pub failures: Failures,
+    pub turns: Turns,
     pub ids: Ids,
     pub spans: Spans,
 }
@@ -321,9 +323,12 @@ impl Reader {
             return Err(ReadError::Layout);
         }
         self.touch(source, &device, range);
-        let (layer, left) = (source.slot.task, remaining(deadline));
+        let layer = source.slot.task;
+        // The data may arrive during this wait, also if the turn does not.
+        let turn = tokio::time::timeout_at(deadline.into(), self.turns.take(layer)).await;
         let wanted = if unreadable { Some(range) } else { device.missing(range)? };
         let Some(wanted) = wanted else { return Ok(Some(Readable::FromDevice(device))) };
+        let (_turn, left) = (turn.map_err(|_| ReadError::Deadline)?, remaining(deadline));
         let brought = match unreadable {
             true => self.peer.bring_unreadable(layer, wanted, Some(caller), left).await,
             false => self.peer.bring(layer, wanted, Some(caller), left).await,

@@ -202,6 +202,27 @@ fn a_reply_kept_and_sent_from_elsewhere() {
 }
 
 #[test]
+fn a_raised_background_limit_lets_reads_pass_those_that_wait() {
+    const WAITING: u64 = 300;
+    let kept = Arc::new(Mutex::new(Vec::new()));
+    let replies = Arc::clone(&kept);
+    let keep = move |_, reply| replies.lock().unwrap().push(reply);
+    let mut tree = Tree::with("late", Node::hooked(WAITING << 20, keep));
+    tree.add(NodeId::ROOT, "local", Node::file(b"local"));
+    let mounted = Mounted::container(tree);
+    d7y_fuse::set_max_background_reads(&mounted.target, u16::MAX).unwrap();
+
+    for number in 0..WAITING {
+        let late = File::open(mounted.path("late")).unwrap();
+        background(move || late.read_at(&mut [0], number << 20).is_ok());
+    }
+    wait_until("the kernel sends all reads", || kept.lock().unwrap().len() as u64 >= WAITING);
+    let path = mounted.path("local");
+    assert_eq!(background(move || fs::read(path).unwrap()).result(), b"local");
+    kept.lock().unwrap().clear();
+}
+
+#[test]
 fn failures_are_errors_and_not_zeros() {
     let short = tempfile::tempfile().unwrap();
     short.write_all_at(b"present", 0).unwrap();
