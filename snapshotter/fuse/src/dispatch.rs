@@ -79,6 +79,11 @@ impl Dispatcher {
                 let attributes = filesystem.attributes(node);
                 reply.result(attributes.map(|found| protocol::attributes_reply(node, &found)));
             }
+            Operation::GetExtendedStatus => {
+                let attributes = filesystem.attributes(node);
+                reply.result(attributes.map(|found| protocol::extended_status_reply(node, &found)));
+            }
+            Operation::GetFlags { size } => reply.data(protocol::flags_reply(size)),
             Operation::ReadLink => reply.result(filesystem.read_link(node)),
             Operation::ReadDirectory(list) => self.read_directory(node, list, reply),
             Operation::StatFs => {

@@ -106,7 +106,7 @@ pub struct Attributes {
     pub rdev: u32,
     /// In bytes.
     pub size: u64,
-    /// Modification time; access and change time are reported as the same.
+    /// Modification time; access, change and birth time are reported as the same.
     pub modified: Timestamp,
 }
 

@@ -3,6 +3,9 @@
 //! Requests are parsed with bounds checks although the kernel writes them: the kernel may be newer than this file.
 //! All integers are in the machine's byte order.
 
+mod encoder;
+
+use self::encoder::Encoder;
 use crate::background::congestion_threshold;
 use crate::filesystem::{Attributes, Entry, FileKind, NodeId, Statistics};
 
@@ -20,6 +23,7 @@ pub(crate) const IN_HEADER_BYTES: usize = 40;
 pub(crate) const OUT_HEADER_BYTES: usize = 16;
 pub(crate) const ENTRY_BYTES: usize = 128;
 pub(crate) const ATTRIBUTES_REPLY_BYTES: usize = 104;
+const STATX_REPLY_BYTES: usize = 288;
 pub(crate) const STATISTICS_BYTES: usize = 80;
 pub(crate) const INIT_REPLY_BYTES: usize = 64;
 const DIRENT_BYTES: usize = 24;
@@ -32,6 +36,10 @@ const PAGE_BYTES: u32 = 4096;
 /// How long the kernel may keep entries and attributes, in seconds: everything served is immutable. (136 years; the
 /// kernel clamps it to what its clock can express.)
 const VALID_SECONDS: u64 = u32::MAX as u64;
+
+/// The ioctls that read a file's flags, as x86-64 and arm64 number them.
+const FS_IOC_GETFLAGS: u32 = 0x8008_6601;
+const FS_IOC_FSGETXATTR: u32 = 0x801c_581f;
 
 /// `FUSE_UNIQUE_RESEND`: marks a request that the kernel has sent before.
 pub(crate) const UNIQUE_RESEND: u64 = 1 << 63;
@@ -110,6 +118,12 @@ pub(crate) enum Operation<'a> {
     },
     BatchForget(Forgets<'a>),
     GetAttributes,
+    /// STATX, which the kernel sends when a program asks for the birth time (Linux 6.6).
+    GetExtendedStatus,
+    /// The IOCTL of `lsattr`, whose answer has this many bytes.
+    GetFlags {
+        size: u32,
+    },
     ReadLink,
     Open,
     /// Answered ENOSYS: the kernel then stops asking, and caches directories.
@@ -203,7 +217,9 @@ impl Header {
             }
             18 => Operation::Release,
             29 | 38 => Operation::End,
+            39 => body.ioctl()?,
             42 => Operation::BatchForget(body.forgets()?),
+            52 => Operation::GetExtendedStatus,
             // SETATTR, SYMLINK, MKNOD, MKDIR, UNLINK, RMDIR, RENAME, LINK, WRITE, SETXATTR, REMOVEXATTR, CREATE,
             // FALLOCATE, RENAME2, COPY_FILE_RANGE, TMPFILE
             4 | 6 | 8..=13 | 16 | 21 | 24 | 35 | 43 | 45 | 47 | 51 => Operation::Modify,
@@ -248,6 +264,13 @@ impl<'a> Parser<'a> {
         let size = self.u32()?;
         let _padding = self.u32()?;
         Ok(size)
+    }
+
+    /// `fuse_ioctl_in`: file handle, flags, command, argument, and the sizes of input and output.
+    fn ioctl(&mut self) -> Result<Operation<'a>, Malformed> {
+        let (_, command, _, size) = (self.array::<12>()?, self.u32()?, self.array::<12>()?, self.u32()?);
+        let is_for_flags = [FS_IOC_GETFLAGS, FS_IOC_FSGETXATTR].contains(&command);
+        Ok(if is_for_flags { Operation::GetFlags { size } } else { Operation::Unsupported })
     }
 
     fn init(&mut self) -> Result<InitRequest, Malformed> {
@@ -316,6 +339,19 @@ pub(crate) fn attributes_reply(node: NodeId, attributes: &Attributes) -> [u8; AT
     let mut out = [0; ATTRIBUTES_REPLY_BYTES];
     Encoder::new(&mut out).u64(VALID_SECONDS).u64(0).attributes(node, attributes);
     out
+}
+
+/// `fuse_statx_out`.
+pub(crate) fn extended_status_reply(node: NodeId, attributes: &Attributes) -> [u8; STATX_REPLY_BYTES] {
+    let mut out = [0; STATX_REPLY_BYTES];
+    Encoder::new(&mut out).u64(VALID_SECONDS).bytes([0; 24]).extended_status(node, attributes);
+    out
+}
+
+/// `fuse_ioctl_out`, followed by `size` bytes of flags or of a `struct fsxattr`. No file has a flag.
+pub(crate) fn flags_reply(size: u32) -> &'static [u8] {
+    const ZEROS: &[u8] = &[0; 16 + 28];
+    ZEROS.get(..16 + size as usize).unwrap_or(ZEROS)
 }
 
 pub(crate) fn statistics_reply(statistics: &Statistics) -> [u8; STATISTICS_BYTES] {
@@ -394,70 +430,6 @@ impl DirectoryRecord<'_> {
         Encoder::new(dirent).u64(self.node.0).u64(self.next).u32(name_bytes).u32(self.kind.directory_type());
         dirent[DIRENT_BYTES..][..self.name.len()].copy_from_slice(self.name);
         Some(bytes)
-    }
-}
-
-/// Writes fixed-size structures; the callers' arrays have the sizes of the ABI.
-struct Encoder<'a> {
-    out: &'a mut [u8],
-    at: usize,
-}
-
-impl<'a> Encoder<'a> {
-    fn new(out: &'a mut [u8]) -> Self {
-        Self { out, at: 0 }
-    }
-
-    fn bytes<const N: usize>(mut self, bytes: [u8; N]) -> Self {
-        self.out[self.at..][..N].copy_from_slice(&bytes);
-        self.at += N;
-        self
-    }
-
-    fn u16(self, value: u16) -> Self {
-        self.bytes(value.to_ne_bytes())
-    }
-
-    fn u32(self, value: u32) -> Self {
-        self.bytes(value.to_ne_bytes())
-    }
-
-    fn i32(self, value: i32) -> Self {
-        self.bytes(value.to_ne_bytes())
-    }
-
-    fn u64(self, value: u64) -> Self {
-        self.bytes(value.to_ne_bytes())
-    }
-
-    fn entry(self, entry: &Entry) -> Self {
-        self.u64(entry.node.0)
-            .u64(0) // generation: node ids are never reused for something else
-            .u64(VALID_SECONDS)
-            .u64(VALID_SECONDS)
-            .u64(0) // nanoseconds of both
-            .attributes(entry.node, &entry.attributes)
-    }
-
-    /// `fuse_attr`. The inode number is the node id.
-    fn attributes(self, node: NodeId, attributes: &Attributes) -> Self {
-        let modified = attributes.modified;
-        self.u64(node.0)
-            .u64(attributes.size)
-            .u64(attributes.size.div_ceil(512))
-            .u64(modified.seconds as u64)
-            .u64(modified.seconds as u64)
-            .u64(modified.seconds as u64)
-            .u32(modified.nanoseconds)
-            .u32(modified.nanoseconds)
-            .u32(modified.nanoseconds)
-            .u32(attributes.kind.mode_bits() | u32::from(attributes.permissions & 0o7777))
-            .u32(attributes.links)
-            .u32(attributes.uid)
-            .u32(attributes.gid)
-            .u32(attributes.rdev)
-            .u32(PAGE_BYTES)
-            .u32(0)
     }
 }
 

@@ -102,6 +102,23 @@ fn metadata() {
     assert!(rustix::fs::statvfs(&mounted.target).unwrap().f_namemax >= 255);
 }
 
+#[test]
+fn birth_time_and_flags() {
+    let mut device = Node::new(FileKind::BlockDevice, 0, Body::Special);
+    device.attributes.rdev = 0x1234_5678;
+    let mut tree = Tree::with("device", device);
+    tree.add(NodeId::ROOT, "file", Node::file(b"x"));
+    let mounted = Mounted::container(tree);
+
+    let file = mounted.path("file").metadata().unwrap();
+    assert_eq!(file.created().unwrap(), file.modified().unwrap());
+    assert_eq!(mounted.path("device").metadata().unwrap().rdev(), libc::makedev(0x456, 0x1_2378));
+    for name in ["file", "."] {
+        let flags = rustix::fs::ioctl_getflags(File::open(mounted.path(name)).unwrap());
+        assert_eq!(flags.map(|flags| flags.bits()), Ok(0), "{name}");
+    }
+}
+
 /// CAP_NET_RAW, permitted and effective, as the kernel checks it on the way out (revision 2).
 const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
