@@ -196,6 +196,9 @@ impl Planner {
                 }
             }
         }
+        if lane == Lane::Demand {
+            self.interleave_demands(id);
+        }
         if lane < Lane::Preheat {
             self.last_urgent = Some(now);
         }
@@ -375,6 +378,7 @@ impl Planner {
     }
 
     fn window(&self, lane: Lane) -> Window {
+        let lane = self.window_lane(lane);
         let (bytes, time) = (self.limits.window_bytes[lane as usize], self.limits.window_time);
         Window { bytes, time: if lane == Lane::Demand { Duration::ZERO } else { time } }
     }
@@ -466,6 +470,7 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
 
 mod choice;
 mod crowd;
+mod fairness;
 mod stalled;
 pub(crate) mod supplied;
 mod trade;

@@ -1,3 +1,4 @@
+mod fairness;
 mod groups;
 
 use d7y_types::Sha256Digest;

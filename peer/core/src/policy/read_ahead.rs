@@ -1,4 +1,4 @@
-//! The limits on pieces that are fetched because a reader has missed one nearby.
+//! The limits on pieces that are fetched because a reader has missed them, or one nearby.
 
 use std::time::Duration;
 
@@ -28,3 +28,6 @@ pub(crate) const FAST_LINK_BYTES: u64 = 10_000_000;
 pub(crate) const FAST_LINK_TIME: Duration = Duration::from_millis(100);
 /// The time for which the link then counts as fast.
 pub(crate) const FAST_LINK_LASTS: Duration = Duration::from_secs(30);
+
+/// More pending demands than this come from many readers: a single one has at most two reads of 1 MiB pending.
+pub(crate) const DEMAND_BACKLOG: usize = 32;
