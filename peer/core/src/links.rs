@@ -13,13 +13,13 @@ use crate::policy::{FORGET, GOOD_FOR_A_LIE, HANGS, LIAR, LIES, MAX_LINKS, MOST_H
 #[derive(Debug, Default)]
 pub struct Links {
     links: BTreeMap<ParentId, Link>,
-    /// By address.
-    dialling: HashSet<Arc<str>>,
+    /// The start of each dial, by address.
+    dialling: HashMap<Arc<str>, Moment>,
     /// Until when a peer is left alone, by address and by id.
     left_alone: HashMap<Arc<str>, Moment>,
     /// Peers that have sent corrupt pieces, by id.
     doubts: HashMap<Arc<str>, Doubt>,
-    /// The number of times that a peer did not answer, and the last such time, by address.
+    /// The number of times in a row that a peer greeted and then sent nothing, and the last such time, by address.
     hung: HashMap<Arc<str>, (u32, Moment)>,
 }
 
@@ -50,7 +50,7 @@ impl Links {
         let linked: HashSet<&str> = self.links.values().map(|link| &*link.address).collect();
         let is_free = |address: &Arc<str>| {
             !linked.contains(&**address)
-                && !self.dialling.contains(address)
+                && !self.dialling.contains_key(address)
                 && !self.left_alone.contains_key(address)
         };
         let mut free: Vec<_> = named.iter().filter(|(parent, _)| is_free(&parent.address)).collect();
@@ -60,7 +60,7 @@ impl Links {
         free.retain(|(parent, _)| seen.insert(&parent.address));
         let room = MAX_LINKS.saturating_sub(self.links.len() + self.dialling.len());
         let chosen: Vec<_> = free.into_iter().take(room).map(|(parent, _)| parent.clone()).collect();
-        self.dialling.extend(chosen.iter().map(|parent| parent.address.clone()));
+        self.dialling.extend(chosen.iter().map(|parent| (parent.address.clone(), now)));
         chosen
     }
 
@@ -76,8 +76,11 @@ impl Links {
 
     /// The parent could not be reached, however often it was dialled.
     pub fn unreachable(&mut self, parent: &Parent, now: Moment) {
-        self.dialling.remove(&parent.address);
-        self.left_alone.insert(parent.address.clone(), now + REDIAL);
+        // A dial that has waited for timeouts needs no further pause.
+        let began = self.dialling.remove(&parent.address).unwrap_or(now);
+        self.left_alone.insert(parent.address.clone(), (now + REDIAL).min(began + REDIAL * 2));
+        // Its silence was an outage, and not a peer that greets and hangs.
+        self.hung.remove(&parent.address);
     }
 
     /// A connection stands. False when it is to be dropped: the peer is left alone, and was reached under another address.
@@ -114,6 +117,11 @@ impl Links {
 
     /// A parent sent a piece that is what it should be.
     pub fn kept_its_word(&mut self, id: ParentId) {
+        if !self.hung.is_empty()
+            && let Some(link) = self.links.get(&id)
+        {
+            self.hung.remove(&link.address);
+        }
         if !self.doubts.is_empty()
             && let Some(doubt) = self.links.get(&id).and_then(|link| self.doubts.get_mut(&link.peer))
         {

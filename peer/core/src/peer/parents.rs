@@ -185,6 +185,9 @@ impl Core {
             return self.actions.push(Action::Drop(link));
         };
         self.planner.add_parent(link, if parent.seed { Role::Seed } else { Role::Node }, NameHash::of(peer));
+        // Its silence while it was unreachable is no reason to wait before it is asked to read an origin.
+        let named = self.tasks.iter().filter(|(_, task)| task.parents.contains(&parent));
+        named.for_each(|(id, _)| self.cases.end_silence(*id, self.now));
         self.connected.insert(link, parent);
         self.is_to_rewire = true;
     }

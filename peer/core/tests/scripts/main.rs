@@ -22,6 +22,7 @@ mod handovers;
 mod incident;
 mod liars;
 mod origins;
+mod outages;
 mod owed;
 mod parents;
 mod several_tasks;

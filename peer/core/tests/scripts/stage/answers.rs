@@ -87,6 +87,7 @@ impl Stage {
         match self.silence_of(name) {
             Some(wait) => self.cue(wait, Cue::Event(Event::Link(link, LinkEvent::Unreachable))),
             None => {
+                self.say(format!("connects to {name}"));
                 self.links.insert(link, name.to_owned());
                 self.cue(SOON, Cue::Event(Event::Link(link, LinkEvent::Connected(name.into()))));
             }
