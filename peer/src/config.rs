@@ -243,7 +243,8 @@ pub struct FetchConfig {
     pub background: bool,
     /// Time without progress from the cluster after which a node reads the origin itself. At least 1s. The node waits four times as long if
     /// the scheduler has told another peer to read the origin. If all peers have lost some data, the node that is chosen to download
-    /// it again waits only a quarter of this time.
+    /// it again waits only a quarter of this time. Once a node has waited this long without reaching a scheduler or a seed, it does not
+    /// wait for further images until one of them answers.
     pub origin_fallback_after: HumanDuration,
     /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,

@@ -18,6 +18,8 @@ pub(crate) struct Directory {
     was_heard: bool,
     /// Until then a scheduler that was lost is expected back.
     awaited_until: Moment,
+    /// An opening has waited out its patience without reaching a scheduler or a seed, and none has answered since.
+    is_cut_off: bool,
     pub seeds: Seeds,
     wanted: HashSet<TaskId>,
     /// Of tasks that are wanted.
@@ -35,7 +37,7 @@ pub(crate) struct Inquiry {
 impl Directory {
     pub fn new(me: Arc<str>, role: Role) -> Self {
         let (session, seeds, wanted, plans) = Default::default();
-        Self { me, role, session, was_heard: false, awaited_until: Moment::START, seeds, wanted, plans }
+        Self { me, role, session, was_heard: false, awaited_until: Moment::START, is_cut_off: false, seeds, wanted, plans }
     }
 
     pub fn set_session(&mut self, state: SessionState, now: Moment) {
@@ -47,7 +49,28 @@ impl Directory {
             self.plans.clear();
         }
         self.was_heard |= state == SessionState::Heard;
+        self.is_cut_off &= !matches!(state, SessionState::Heard | SessionState::Left);
         self.session = state;
+    }
+
+    pub fn set_seeds(&mut self, seeds: Seeds) {
+        self.is_cut_off &= seeds.others == self.seeds.others;
+        self.seeds = seeds;
+    }
+
+    /// Records that an opening has reached no seed for all of its patience. Without a scheduler, further openings then read the origin at once.
+    pub fn note_seeds_unreachable(&mut self) {
+        self.is_cut_off = matches!(self.session, SessionState::Ended | SessionState::Begun);
+    }
+
+    pub fn note_reached(&mut self, parent: &Parent) {
+        self.is_cut_off &= self.seeds.others.iter().all(|seed| seed.address != parent.address);
+    }
+
+    /// The seeds to keep dialling. While this node is cut off no opening asks them, so nothing else would notice their return.
+    pub fn missed_seeds(&self) -> impl Iterator<Item = Parent> {
+        let missed = self.seeds.others.iter().filter(|_| self.is_cut_off);
+        missed.map(|seed| Parent { address: seed.address.clone(), seed: true })
     }
 
     pub fn want(&mut self, task: TaskId, now: Moment) -> Inquiry {
@@ -77,6 +100,9 @@ impl Directory {
 
     /// The plan, or the moment until which scheduler and seeds are waited for.
     pub fn answer(&self, task: TaskId, inquiry: Inquiry, now: Moment) -> Result<Plan, Moment> {
+        if self.is_cut_off {
+            return Ok(Plan { ingest: true, ..self.by_seeds(task, now) });
+        }
         let mut until = inquiry.since + SCHEDULERS_WORD;
         if inquiry.is_asked {
             match self.plans.get(&task) {

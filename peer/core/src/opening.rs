@@ -321,6 +321,17 @@ impl Opening {
         alone || next || now.since(self.last_sign) >= patience
     }
 
+    /// True when this node has no scheduler's plan, and has waited out its patience for seeds that are all unreachable.
+    pub(crate) fn is_cut_off(&self, plan: &Plan, now: Moment) -> bool {
+        let is_unreachable = |parent: &Parent| {
+            self.parents.get(&parent.address).is_some_and(|record| record.unreachable_since.is_some())
+        };
+        self.role == Role::Node
+            && !plan.leased
+            && now.since(self.last_sign) >= self.policy.patience
+            && plan.ask.iter().all(is_unreachable)
+    }
+
     /// True when there are such parents, and all have been unreachable for so long that they will not be back soon.
     fn are_gone(&self, parents: &[Parent], now: Moment) -> bool {
         let is_gone = |parent: &Parent| {

@@ -124,7 +124,7 @@ impl Core {
             Event::Tick => self.tick(),
             Event::Session(state) => self.directory.set_session(state, now),
             Event::Seeds(seeds) => {
-                self.directory.seeds = seeds;
+                self.directory.set_seeds(seeds);
                 self.tasks
                     .keys()
                     .copied()
@@ -236,6 +236,9 @@ impl Core {
         if !self.tasks.is_empty() && self.now >= self.stock_at {
             self.stock_at = self.now + STOCK_EVERY;
             self.actions.push(Action::TakeStock);
+            self.is_to_rewire = true;
+        }
+        if self.tasks.is_empty() && self.directory.missed_seeds().next().is_some() {
             self.is_to_rewire = true;
         }
         self.fetch();

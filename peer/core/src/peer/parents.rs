@@ -185,6 +185,7 @@ impl Core {
             return self.actions.push(Action::Drop(link));
         };
         self.planner.add_parent(link, if parent.seed { Role::Seed } else { Role::Node }, NameHash::of(peer));
+        self.directory.note_reached(&parent);
         // Its silence while it was unreachable is no reason to wait before it is asked to read an origin.
         let named = self.tasks.iter().filter(|(_, task)| task.parents.contains(&parent));
         named.for_each(|(id, _)| self.cases.end_silence(*id, self.now));
@@ -229,6 +230,9 @@ impl Core {
         let mut named = HashMap::<Parent, u32>::new();
         for (_, task) in self.tasks.iter().filter(|(id, _)| !self.planner.is_complete(**id)) {
             task.parents.iter().for_each(|parent| *named.entry(parent.clone()).or_default() += 1);
+        }
+        for seed in self.directory.missed_seeds() {
+            named.entry(seed).or_default();
         }
         self.links.to_drop(&named).into_iter().for_each(|link| self.drop_link(link));
         for parent in self.links.begin_dialling(&named, self.now) {

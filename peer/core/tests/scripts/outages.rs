@@ -37,3 +37,46 @@ fn a_seed_that_returns_without_the_piece_is_asked_to_read_at_once() {
         ));
     }
 }
+
+/// The first image has found out at 13 s at the latest that no seed answers.
+fn cut_off(fault: &str) -> String {
+    format!(
+        "node
+        0 ms seeds are seed-0
+        0 ms seed-0 {fault}
+        0 ms me opens
+        until 9900 ms never reads the origin
+        by 13000 ms has the table
+        20000 ms me evicts"
+    )
+}
+
+#[test]
+fn only_the_first_image_waits_for_a_control_plane_that_is_down() {
+    for fault in ["dies", "is cut off"] {
+        play(&format!("{}\n600000 ms me opens\nby 600000 ms reads the origin", cut_off(fault)));
+    }
+}
+
+#[test]
+fn a_seed_or_scheduler_that_returns_is_used_again() {
+    for (returns, parent) in [
+        ("seed-0 recovers", "seed-0"),
+        ("seeds are seed-1", "seed-1"),
+        ("scheduler names reader node-1", "node-1"),
+    ] {
+        play(&format!(
+            "{}
+            30000 ms {returns}
+            32100 ms me opens
+            by 32105 ms asks {parent} for the table
+            at most 1 times reads the origin",
+            cut_off("dies")
+        ));
+    }
+}
+
+#[test]
+fn a_seed_that_answers_is_waited_for_by_every_image() {
+    play(&format!("{}\n30000 ms me opens\nuntil 39900 ms never reads the origin", cut_off("says away")));
+}
