@@ -135,3 +135,12 @@ async fn a_node_that_inherits_a_bad_layer_does_not_read_it_as_a_blob_and_again_a
         node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await / site.reference.size as f64;
     assert_eq!(copies, 2.0);
 }
+
+/// A seed does not ride out a 408, as it does not ride out a registry that it cannot reach.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_seed_gives_up_and_a_node_reads_one_copy_for_all() {
+    let site = Site::new(1, |config| config.origin.retry.attempts = std::num::NonZeroU32::MIN).await;
+    site.registry.then([Turn::status(408)]);
+    assert_eq!(site.read().await, [0.0]);
+    assert_eq!(blob_requests(&site.registry), 2);
+}

@@ -100,6 +100,8 @@ pub enum Order {
         is_shared: bool,
         /// This node reads in the place of another peer. Others do not trust its table, so it keeps the origin's bytes for them.
         is_inherited: bool,
+        /// The core orders another read, or gives the lease back, if this one fails.
+        is_trial: bool,
     },
     /// Shows signs of life until the next order: followers are not to read the same sick origin.
     RideOut,

@@ -37,7 +37,17 @@ pub(crate) struct Inquiry {
 impl Directory {
     pub fn new(me: Arc<str>, role: Role) -> Self {
         let (session, seeds, wanted, plans) = Default::default();
-        Self { me, role, session, was_heard: false, awaited_until: Moment::START, is_cut_off: false, seeds, wanted, plans }
+        Self {
+            me,
+            role,
+            session,
+            was_heard: false,
+            awaited_until: Moment::START,
+            is_cut_off: false,
+            seeds,
+            wanted,
+            plans,
+        }
     }
 
     pub fn set_session(&mut self, state: SessionState, now: Moment) {

@@ -8,9 +8,14 @@ use std::collections::HashMap;
 use d7y_types::TaskId;
 use parking_lot::Mutex;
 
-/// The task of each such layer, by the task of its blob.
+/// Each such layer, by the task of its blob.
 #[derive(Default)]
-pub struct Inherited(Mutex<HashMap<TaskId, TaskId>>);
+pub struct Inherited(Mutex<HashMap<TaskId, Read>>);
+
+struct Read {
+    layer: TaskId,
+    is_trial: bool,
+}
 
 /// Keeps a layer in [`Inherited`] until it is dropped.
 pub struct Inheritance<'a> {
@@ -19,18 +24,23 @@ pub struct Inheritance<'a> {
 }
 
 impl Inherited {
-    pub fn add(&self, layer: TaskId, blob: TaskId) -> Inheritance<'_> {
-        self.0.lock().insert(blob, layer);
+    pub fn add(&self, layer: TaskId, blob: TaskId, is_trial: bool) -> Inheritance<'_> {
+        self.0.lock().insert(blob, Read { layer, is_trial });
         Inheritance { all: self, blob }
     }
 
     pub fn has_layer(&self, layer: TaskId) -> bool {
-        self.0.lock().values().any(|known| *known == layer)
+        self.0.lock().values().any(|read| read.layer == layer)
+    }
+
+    /// True for the layer or the blob of a read that the core repeats, or gives back to the seed, if it fails.
+    pub fn is_trial(&self, task: TaskId) -> bool {
+        self.0.lock().iter().any(|(blob, read)| read.is_trial && [*blob, read.layer].contains(&task))
     }
 
     /// The layer whose lease covers the read of this blob.
     pub fn layer_of(&self, blob: TaskId) -> Option<TaskId> {
-        self.0.lock().get(&blob).copied()
+        self.0.lock().get(&blob).map(|read| read.layer)
     }
 }
 

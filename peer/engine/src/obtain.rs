@@ -39,7 +39,7 @@ impl Engine {
         let (mut verdict, mut asked) = (None, content.clone());
         loop {
             let _inheritance = match order {
-                Order::Read { is_inherited: true, .. } => self.inherit(content),
+                Order::Read { is_inherited: true, is_trial, .. } => self.inherit(content, is_trial),
                 _ => None,
             };
             if matches!(order, Order::Read { .. }) {
@@ -131,7 +131,8 @@ impl Engine {
         refusal: &Refusal,
         reporter: &Reporter,
     ) -> Result<Option<Content>, OpenFailure> {
-        let is_denied = matches!(refusal, Refusal::Failed(failure) if failure.code == FailureCode::Unauthorized);
+        let is_denied =
+            matches!(refusal, Refusal::Failed(failure) if failure.code == FailureCode::Unauthorized);
         if !is_denied || !is_guarded(asked) || asked.url().and_then(TreeProtocol::of).is_some() {
             return Ok(None);
         }
@@ -152,7 +153,7 @@ impl Engine {
         let is_inherited_blob = inherited.layer_of(content.task()).is_some();
         let mut reads = self.origin_reads.clone();
         // The core makes a seed read again, and gives an inherited lease back to the seed.
-        if self.config.seed || is_inherited_blob || inherited.has_layer(content.task()) {
+        if self.config.seed || inherited.is_trial(content.task()) {
             reads.origin = Arc::new(reads.origin.for_retrying_caller());
         }
         // A seed cannot tell whether a blob is for a mirror's client. Other nodes check its verdict themselves.

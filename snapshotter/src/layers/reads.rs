@@ -57,9 +57,7 @@ impl Failures {
         let mut failures = self.0.lock();
         while failures.pop_front_if(|failed| failed.at.elapsed() >= SAME_ACCESS).is_some() {}
         let same = failures.iter_mut().find(|failed| {
-            failed.layer == layer
-                && failed.range.offset < range.end()
-                && range.offset <= failed.range.end()
+            failed.layer == layer && failed.range.offset < range.end() && range.offset <= failed.range.end()
         });
         let Some(failed) = same else { return false };
         let (offset, end) = (failed.range.offset.min(range.offset), failed.range.end().max(range.end()));

@@ -114,7 +114,8 @@ impl Connection {
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);
         let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
         if start == Start::Attached
-            && let Err(error) = d7y_fuse::set_max_background_reads(&place.fuse(), filesystem.max_background_reads())
+            && let Err(error) =
+                d7y_fuse::set_max_background_reads(&place.fuse(), filesystem.max_background_reads())
         {
             tracing::warn!(%error, "failed to raise the FUSE mount's limit on pending reads; many reads that wait for one image may delay other containers");
         }

@@ -293,9 +293,14 @@ impl Core {
     }
 
     fn begin_reading(&mut self, id: TaskId, replies: u32, is_shared: bool, plan: &Plan) {
-        let order = |is_inherited| Order::Read { replies, is_shared, is_inherited };
+        let order = |is_inherited: bool, is_trial| Order::Read {
+            replies,
+            is_shared,
+            is_inherited: is_inherited && !is_shared,
+            is_trial,
+        };
         if !(plan.leased && plan.ingest) {
-            return self.order(id, order(false), Stage::Reading(Reading::Unleased));
+            return self.order(id, order(false, false), Stage::Reading(Reading::Unleased));
         }
         if let Some(search) = self.searches.get(&id).filter(|search| self.now < search.read_after) {
             return self.ride_out(id, search.read_after.since(self.now));
@@ -305,12 +310,12 @@ impl Core {
             return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
         }
         let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
-        if let Some(search) = self.searches.get_mut(&id) {
-            search.leased_at.get_or_insert(self.now);
-        }
+        let Some(search) = self.searches.get_mut(&id) else { return };
+        search.leased_at.get_or_insert(self.now);
+        let is_inherited = is_trial || search.opening.replaces_seed();
         self.order(
             id,
-            order(is_trial && !is_shared),
+            order(is_inherited, is_trial),
             Stage::Reading(Reading::Leased { pace: None, is_trial }),
         );
     }

@@ -16,7 +16,8 @@ impl Planner {
             return;
         }
         let mut counts = HashMap::<TaskNumber, u32>::new();
-        let place = |(task, piece)| (*counts.entry(task).and_modify(|count| *count += 1).or_default(), (task, piece));
+        let place =
+            |(task, piece)| (*counts.entry(task).and_modify(|count| *count += 1).or_default(), (task, piece));
         let mut placed: Vec<_> = queue.drain(..).map(place).collect();
         placed.sort_by_key(|(round, _)| *round);
         queue.extend(placed.into_iter().map(|(_, demand)| demand));

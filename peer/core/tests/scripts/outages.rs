@@ -7,11 +7,15 @@ use crate::play;
 #[test]
 fn a_read_resumes_within_three_seconds_after_each_of_many_outages() {
     for lasts in [3500, 6000, 9000, 20_000] {
-        let mut script = "node\n0 ms seeds are seed-0\n0 ms origin answers away\n0 ms me has the table\n0 ms me reads 15".to_owned();
+        let mut script =
+            "node\n0 ms seeds are seed-0\n0 ms origin answers away\n0 ms me has the table\n0 ms me reads 15"
+                .to_owned();
         for outage in 0..8 {
             let (begins, piece) = (1000 + outage * 30_000, 14 - outage);
             let (ends, by) = (begins + lasts, begins + lasts + 3000);
-            let lines = format!("{begins} ms seed-0 is cut off\n{begins} ms me reads {piece}\n{ends} ms seed-0 recovers");
+            let lines = format!(
+                "{begins} ms seed-0 is cut off\n{begins} ms me reads {piece}\n{ends} ms seed-0 recovers"
+            );
             write!(script, "\n{lines}\nby {by} ms serves {piece}").unwrap();
         }
         play(&script);
@@ -79,4 +83,20 @@ fn a_seed_or_scheduler_that_returns_is_used_again() {
 #[test]
 fn a_seed_that_answers_is_waited_for_by_every_image() {
     play(&format!("{}\n30000 ms me opens\nuntil 39900 ms never reads the origin", cut_off("says away")));
+}
+
+/// Other peers do not trust a node's table, so they would read the layer again unless the node kept its bytes for them.
+#[test]
+fn a_node_reads_for_all_after_the_seed_has_given_up_on_the_registry() {
+    for (first, whom) in [("seed-0", "all"), ("node-1", "itself")] {
+        play(&format!(
+            "node
+            0 ms scheduler names reader {first}
+            0 ms {first} says working
+            0 ms me opens
+            4500 ms {first} says away
+            5000 ms scheduler names reader me
+            by 5200 ms reads the origin with 3 tries for {whom}"
+        ));
+    }
 }

@@ -416,7 +416,9 @@ impl FileRead {
     /// False when this first piece of a resumed read differs from the one that was there.
     fn fits(&mut self, piece: &[u8]) -> bool {
         let padded = (piece.len() as u64).next_multiple_of(BLOCK_BYTES);
-        self.overlap.take_if(|known| known.device_range().length == padded && known.hash == key_piece_hash(piece.to_vec()));
+        self.overlap.take_if(|known| {
+            known.device_range().length == padded && known.hash == key_piece_hash(piece.to_vec())
+        });
         self.overlap.is_none()
     }
 

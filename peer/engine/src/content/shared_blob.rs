@@ -29,17 +29,22 @@ pub fn containerd_can_pull(content: &Content) -> bool {
 
 impl Engine {
     /// Marks a layer as read in the place of a seed, so that this node downloads its blob for all peers.
-    pub(crate) fn inherit(&self, content: &Content) -> Option<Inheritance<'_>> {
+    pub(crate) fn inherit(&self, content: &Content, is_trial: bool) -> Option<Inheritance<'_>> {
         let Content::Layer(layer) = content else { return None };
-        Some(self.openings.inherited().add(layer.task(), FileRef::of_blob(layer).task()))
+        Some(self.openings.inherited().add(layer.task(), FileRef::of_blob(layer).task(), is_trial))
     }
 
     /// The registry's failure for the blob of an inherited layer. Reading the same bytes as a layer would only repeat it.
     pub(crate) fn failure_of_inherited_blob(&self, content: &Content) -> Option<OpenFailure> {
         let Content::Layer(layer) = content else { return None };
-        let failure = self.openings.failure(FileRef::of_blob(layer).task())?;
-        let is_of_registry =
-            failure.passing || matches!(failure.code, FailureCode::BadReply | FailureCode::NotFound);
+        let blob = FileRef::of_blob(layer).task();
+        let failure = self.openings.failure(blob)?;
+        // A full disk has the same code, but shows only after the first bytes.
+        let is_unreachable =
+            failure.code == FailureCode::Unavailable && !self.openings.running(blob)?.borrow().supplied;
+        let is_of_registry = failure.passing
+            || is_unreachable
+            || matches!(failure.code, FailureCode::BadReply | FailureCode::NotFound);
         (is_of_registry && self.openings.inherited().has_layer(content.task())).then_some(failure)
     }
 

@@ -82,7 +82,8 @@ impl<'a> Encoder<'a> {
             .u64(size)
             .u64(size.div_ceil(512))
             .u64(0); // the mask of the attributes
-        let times = (0..4).fold(counts, |out, _| out.u64(modified.seconds as u64).u32(modified.nanoseconds).u32(0));
+        let times =
+            (0..4).fold(counts, |out, _| out.u64(modified.seconds as u64).u32(modified.nanoseconds).u32(0));
         times.u32(rdev >> 8 & 0xfff).u32(rdev & 0xff | rdev >> 12 & !0xff)
     }
 }

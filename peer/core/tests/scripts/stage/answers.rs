@@ -150,8 +150,9 @@ impl Stage {
                     }
                 }
             }
-            Order::Read { replies, .. } => {
-                self.say(format!("reads the origin with {replies} tries"));
+            Order::Read { replies, is_inherited, .. } => {
+                let whom = if is_inherited { "all" } else { "itself" };
+                self.say(format!("reads the origin with {replies} tries for {whom}"));
                 match self.origin.clone() {
                     Some(failure) => self.later(SOON, TaskEvent::Opening(Headway::ReadFailed(failure))),
                     None if self.origin_rate.is_some() => self.take_in(0),
