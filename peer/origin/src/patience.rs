@@ -110,6 +110,11 @@ impl Patience {
         Ok(())
     }
 
+    /// Makes the next [`Self::begin`] a part of the last attempt, which goes on at another address.
+    pub fn continue_attempt(&mut self) {
+        self.attempts = self.attempts.saturating_sub(1);
+    }
+
     /// The delay before the next attempt after one that failed with `error`; none when there should be no
     /// further one. `jitter` is in `0.0..1.0`.
     pub fn next_delay(&self, error: &OriginError, jitter: f64) -> Option<Duration> {

@@ -111,6 +111,7 @@ impl Route {
         if is_unreached && self.elsewhere.is_some() {
             self.is_elsewhere = !self.is_elsewhere;
             if self.is_elsewhere {
+                self.patience.continue_attempt();
                 return Ok(());
             }
         }
@@ -234,6 +235,19 @@ mod tests {
                 route.after(refused()).unwrap();
             }
         }
+    }
+
+    /// With half of the attempts, a read gave up on a restarting registry after about a second.
+    #[tokio::test]
+    async fn trying_both_ports_counts_as_one_attempt() {
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
+        let mut route = origin.route("localhost", "app", Capability::Pull).await.unwrap();
+        let mut asked = vec![route.next().await.unwrap().0.name.clone()];
+        while route.after(refused()).is_ok() {
+            asked.push(route.next().await.unwrap().0.name.clone());
+        }
+        assert_eq!(asked, ["localhost", "localhost:5000"].repeat(6));
     }
 
     /// It was started again while a layer was read, and the rest was asked for at a port where others listen.
