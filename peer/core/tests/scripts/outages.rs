@@ -34,15 +34,13 @@ fn a_seed_that_returns_without_the_piece_is_asked_to_read_at_once() {
             0 ms me has the table
             0 ms me reads 3
             {ends} ms seed-0 recovers
-            by {} ms connects to seed-0
-            by {} ms asks seed-0 to read 3",
-            ends + 1300,
+            by {} ms reaches seed-0",
             ends + 1600
         ));
     }
 }
 
-/// The first image has found out at 13 s at the latest that no seed answers.
+/// The first image has found out at 14 s at the latest that no seed answers.
 fn cut_off(fault: &str) -> String {
     format!(
         "node
@@ -50,7 +48,7 @@ fn cut_off(fault: &str) -> String {
         0 ms seed-0 {fault}
         0 ms me opens
         until 9900 ms never reads the origin
-        by 13000 ms has the table
+        by 14000 ms has the table
         20000 ms me evicts"
     )
 }

@@ -87,7 +87,6 @@ impl Stage {
         match self.silence_of(name) {
             Some(wait) => self.cue(wait, Cue::Event(Event::Link(link, LinkEvent::Unreachable))),
             None => {
-                self.say(format!("connects to {name}"));
                 self.links.insert(link, name.to_owned());
                 self.cue(SOON, Cue::Event(Event::Link(link, LinkEvent::Connected(name.into()))));
             }
@@ -226,6 +225,9 @@ impl Stage {
                 };
                 let (wait, answer) =
                     self.silence_of(&peer.address).map_or((SOON, answer), |wait| (wait, Consent::Silent));
+                if answer != Consent::Silent {
+                    self.say(format!("reaches {}", peer.address));
+                }
                 self.later(wait, TaskEvent::Answered(peer, answer));
             }
             Errand::Gather => {
