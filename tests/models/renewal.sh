@@ -42,7 +42,7 @@ check hf-mount mounted one hf://org/model/hf-mount
 check hf-preheat preheated hf://org/model/hf-preheat
 check s3-preheat preheated s3://bucket/s3-preheat
 # The node did not even begin a download with an expired URL. That would move the origin lease away from the seed.
-is "$(grep -c 'resuming the download' one.log)" = 0
+is -z "$(awk '/resuming the download/' one.log)"
 is "$(received one origin)" = 0
 
 check s3-alone get alone s3://bucket/s3-alone
