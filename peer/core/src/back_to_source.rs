@@ -287,13 +287,6 @@ impl BackToSource {
             (now, ASK_AFTER, UNANSWERED, now);
     }
 
-    /// A parent is reachable again: the back-off after requests that reached nobody ends.
-    pub fn end_silence(&mut self, task: TaskId, now: Moment) {
-        if self.cases.get(&task).is_some_and(|case| case.silence > UNANSWERED) {
-            self.ask_anew(task, now);
-        }
-    }
-
     pub fn remove(&mut self, task: TaskId) {
         self.cases.remove(&task);
     }

@@ -399,16 +399,18 @@ impl Planner {
         }
         let terms = self.terms(lane, now);
         // What waits for the window of one parent does not keep what others hold.
-        let (mut blocked, mut done) = (Vec::new(), true);
+        let (mut blocked, mut full) = (Vec::new(), Vec::new());
         while blocked.len() < LOOK_PAST
             && let Some((id, piece)) = self.queues[lane as usize].pop_front()
         {
             let task = self.tasks.by_id(id).filter(|(_, state)| state.waits_in(piece, lane));
             let Some((_, state)) = task else { continue };
             match choose(&self.parents, state, piece, terms) {
-                Choice::NoWindow => {
+                // Shorter pieces must not pass, or they would keep the window too full for a long one.
+                Choice::Parent(parent) if full.contains(&parent) => blocked.push((id, piece)),
+                Choice::NoWindow(parent) => {
                     blocked.push((id, piece));
-                    done = false;
+                    full.push(parent);
                 }
                 Choice::NoHolder => state.set_aside(piece, lane),
                 Choice::Parent(parent) => match state.waits_for_relays(piece, lane, now) {
@@ -421,7 +423,7 @@ impl Planner {
             }
         }
         blocked.into_iter().rev().for_each(|entry| self.queues[lane as usize].push_front(entry));
-        done
+        full.is_empty()
     }
 
     fn queue_unheld(&mut self, id: TaskNumber, pieces: Vec<u32>) {

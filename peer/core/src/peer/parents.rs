@@ -188,7 +188,7 @@ impl Core {
         self.directory.note_reached(&parent);
         // Its silence while it was unreachable is no reason to wait before it is asked to read an origin.
         let named = self.tasks.iter().filter(|(_, task)| task.parents.contains(&parent));
-        named.for_each(|(id, _)| self.cases.end_silence(*id, self.now));
+        named.for_each(|(id, _)| self.cases.ask_anew(*id, self.now));
         self.connected.insert(link, parent);
         self.is_to_rewire = true;
     }

@@ -20,7 +20,7 @@ pub(super) struct Terms {
 
 pub(super) enum Choice {
     Parent(ParentId),
-    NoWindow,
+    NoWindow(ParentId),
     NoHolder,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn choose(
     }
     match best {
         Some((_, parent, true)) => Choice::Parent(parent),
-        Some(_) => Choice::NoWindow,
+        Some((_, parent, false)) => Choice::NoWindow(parent),
         None => Choice::NoHolder,
     }
 }

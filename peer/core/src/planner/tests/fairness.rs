@@ -9,8 +9,8 @@ fn a_thousand_readers_of_one_task_do_not_delay_another_task() {
     const PIECE_TIME: Duration = Duration::from_micros(31_250);
     let (mut planner, mut now) = (Planner::new(Limits::default(), NameHash::of("")), Moment::START);
     planner.add_parent(SEED, Role::Seed, NameHash::of(""));
-    for task in [TASK, OTHER] {
-        planner.add_task(task, vec![64 << 10; 20_000], &Bits::new(20_000));
+    for (task, bytes) in [(TASK, 64 << 10), (OTHER, 128 << 10)] {
+        planner.add_task(task, vec![bytes; 20_000], &Bits::new(20_000));
         planner.set_holding(task, SEED, Bits::all(20_000));
     }
     let mut requested = VecDeque::new();
