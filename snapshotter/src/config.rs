@@ -42,6 +42,7 @@ pub struct Config {
     /// How long the start of a container may wait until its layers can be mounted.
     pub start_deadline: HumanDuration,
     /// How long a read of missing data may take before it fails with EIO.
+    /// The time in which it is queued behind other reads of its layer does not count, as long as those succeed.
     pub read_deadline: HumanDuration,
     /// How long an image's layers stay mounted after its last container is removed, so that the next start reuses the mounts and
     /// the kernel's caches. During this time the peer evicts them only if it cannot free space otherwise. 0s unmounts at once.

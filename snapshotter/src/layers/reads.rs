@@ -260,7 +260,12 @@ impl Reader {
         let span = self.spans.root(|| request);
         let caller = span.map_or_else(|| Caller::new(request), |span| span.caller());
         let mut miss = Miss { source, waiting, caller, given_by: GivenBy::default() };
+        // Without a turn the deadline has passed. The read then succeeds only if its data has arrived meanwhile.
+        let turn = self.turns.take(layer, &mut miss.waiting.deadline, self.deadline).await;
         let result = self.fetch(&mut miss).await;
+        if let Some(turn) = turn.filter(|_| result.is_ok()) {
+            turn.succeed();
+        }
         let (took, failed) = (began.elapsed(), result.is_err());
         let GivenBy { source: giver, parent } = miss.given_by;
         let wait = Wait { request, layer, range, began, took, source: giver, parent, failed };
@@ -321,12 +326,9 @@ impl Reader {
             return Err(ReadError::Layout);
         }
         self.touch(source, &device, range);
-        let layer = source.slot.task;
-        // The data may arrive during this wait, also if the turn does not.
-        let turn = tokio::time::timeout_at(deadline.into(), self.turns.take(layer)).await;
+        let (layer, left) = (source.slot.task, remaining(deadline));
         let wanted = if unreadable { Some(range) } else { device.missing(range)? };
         let Some(wanted) = wanted else { return Ok(Some(Readable::FromDevice(device))) };
-        let (_turn, left) = (turn.map_err(|_| ReadError::Deadline)?, remaining(deadline));
         let brought = match unreadable {
             true => self.peer.bring_unreadable(layer, wanted, Some(caller), left).await,
             false => self.peer.bring(layer, wanted, Some(caller), left).await,

@@ -4,8 +4,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use d7y_types::Sha256Digest;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -27,12 +29,19 @@ pub struct Turns {
 struct Share {
     reserved: Arc<Semaphore>,
     shared: Arc<Semaphore>,
+    last_success: Mutex<Option<Instant>>,
 }
 
 /// The right to have one request at the peer, until it is dropped.
 pub(super) struct Turn {
     _permits: (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
-    _share: Arc<Share>,
+    share: Arc<Share>,
+}
+
+impl Turn {
+    pub fn succeed(self) {
+        *self.share.last_success.lock() = Some(Instant::now());
+    }
 }
 
 impl Default for Turns {
@@ -42,14 +51,30 @@ impl Default for Turns {
 }
 
 impl Turns {
-    pub(super) async fn take(&self, layer: Sha256Digest) -> Turn {
+    /// Waits for a turn until `deadline`. While a read is queued, each success of a read before it moves its deadline to `timeout` after
+    /// that success: a long queue on a slow link is no reason for an I/O error.
+    pub(super) async fn take(
+        &self,
+        layer: Sha256Digest,
+        deadline: &mut Instant,
+        timeout: Duration,
+    ) -> Option<Turn> {
         let share = self.share(layer);
-        let permits = tokio::select! {
-            biased;
-            reserved = acquire(&share.reserved) => (reserved, None),
-            shared = async { (acquire(&share.shared).await, Some(acquire(&self.shared).await)) } => shared,
-        };
-        Turn { _permits: permits, _share: share }
+        let mut permits = std::pin::pin!(async {
+            tokio::select! {
+                biased;
+                reserved = acquire(&share.reserved) => (reserved, None),
+                shared = async { (acquire(&share.shared).await, Some(acquire(&self.shared).await)) } => shared,
+            }
+        });
+        let mut taken = permits.as_mut().now_or_never();
+        while taken.is_none() && Instant::now() < *deadline {
+            taken = tokio::time::timeout_at((*deadline).into(), &mut permits).await.ok();
+            if let Some(success) = *share.last_success.lock() {
+                *deadline = (*deadline).max(success + timeout);
+            }
+        }
+        taken.map(|permits| Turn { _permits: permits, share: Arc::clone(&share) })
     }
 
     fn share(&self, layer: Sha256Digest) -> Arc<Share> {
@@ -57,7 +82,7 @@ impl Turns {
         layers.retain(|known, share| *known == layer || Arc::strong_count(share) > 1);
         let share = layers.entry(layer).or_insert_with(|| {
             let [reserved, shared] = [RESERVED, SHARED_PER_LAYER].map(Semaphore::new).map(Arc::new);
-            Arc::new(Share { reserved, shared })
+            Arc::new(Share { reserved, shared, last_success: Mutex::default() })
         });
         Arc::clone(share)
     }
@@ -69,22 +94,38 @@ async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn take_all(turns: &Turns, layer: u8) -> Vec<Turn> {
+        let take = || turns.take(Sha256Digest([layer; 32]), &mut Instant::now(), HOUR).now_or_never()?;
+        std::iter::from_fn(take).collect()
+    }
 
     #[test]
     fn stalled_layers_leave_turns_for_the_next_one() {
         let turns = Turns::default();
-        let take_all = |layer: u8| -> Vec<Turn> {
-            std::iter::from_fn(|| turns.take(Sha256Digest([layer; 32])).now_or_never()).collect()
-        };
-        let taken: Vec<_> = (0..128).map(take_all).collect();
+        let taken: Vec<_> = (0..128).map(|layer| take_all(&turns, layer)).collect();
         let counts: Vec<_> = taken.iter().map(Vec::len).collect();
         assert_eq!(counts[..5], [128, 128, 128, 16, 4]);
         assert_eq!((counts[127], counts.iter().sum::<usize>()), (4, 1024 - 128));
         drop(taken);
-        assert_eq!(take_all(127).len(), 128);
+        assert_eq!(take_all(&turns, 127).len(), 128);
         assert_eq!(turns.layers.lock().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_queued_read_gets_more_time_only_if_a_read_before_it_succeeds() {
+        for succeeds in [false, true] {
+            let turns = Turns::default();
+            let (first, mut ahead) = (Instant::now() + HOUR / 2, take_all(&turns, 1));
+            let mut deadline = first;
+            let end_one = async { ahead.pop().filter(|_| succeeds).map(Turn::succeed) };
+            let (turn, _) =
+                tokio::join!(biased; turns.take(Sha256Digest([1; 32]), &mut deadline, HOUR), end_one);
+            assert!(turn.is_some());
+            assert_eq!(deadline > first, succeeds);
+        }
     }
 }

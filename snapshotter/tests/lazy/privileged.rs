@@ -10,6 +10,7 @@ mod plain;
 mod removed;
 mod restored;
 mod rotten;
+mod stalled;
 mod swept;
 mod traced;
 
