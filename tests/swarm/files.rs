@@ -192,7 +192,8 @@ async fn a_peer_that_is_killed_goes_on_where_it_stood() {
     let rest = origin.withhold(BYTES / 2..BYTES);
     let cluster = Cluster::new();
     let node = cluster.start("node", Role::Node, &[]).await;
-    let wanted = node.get_part(&wanted(&file), BYTES as u64 / 3).await;
+    // All that the origin sends: a thread that still waited for a write would outlive the crash of this runtime, and keep the store locked.
+    let wanted = node.get_part(&wanted(&file), BYTES as u64 / 2).await;
     node.crash().await;
     drop(rest);
     let node = cluster.start("node", Role::Node, &[]).await;
