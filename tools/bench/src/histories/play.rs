@@ -25,7 +25,7 @@ const RESTART_AFTER: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(2);
 
 /// A failure names its cause if its message has one of these. A read can only return EIO.
-const CAUSES: [&str; 12] = [
+const CAUSES: [&str; 13] = [
     "registry",
     "unavailable",
     "unauthorized",
@@ -37,7 +37,9 @@ const CAUSES: [&str; 12] = [
     "no space",
     "disk",
     "input/output error",
+    // gRPC clients report a killed daemon with these.
     "error reading from server",
+    "transport error",
 ];
 
 /// The nodes on which a history is played.
