@@ -291,10 +291,12 @@ impl Player<'_> {
         let (dir, images) = (&self.site.lazy.node.host.dir, self.lazy_images()?);
         ensure!(images.is_empty(), "d7y status lists {images:?}");
         ensure!(mounts_below(dir) == self.own_mounts, "mounts: {:?}", mounts_below(dir));
-        for kept in [dir.join("snapshotter/s"), self.site.lazy.peer.store().join("layers")] {
-            let entries: Vec<_> =
-                std::fs::read_dir(&kept)?.flatten().map(|entry| entry.file_name()).collect();
-            ensure!(entries.is_empty(), "{} has {entries:?}", kept.display());
+        let snapshots: Vec<_> = std::fs::read_dir(dir.join("snapshotter/s"))?.flatten().collect();
+        ensure!(snapshots.is_empty(), "the snapshotter keeps {snapshots:?}");
+        // Copies of blobs have other names. They may stay as cache, which the peer evicts when it needs the space.
+        for digest in self.shared.stock.layers() {
+            let layer = self.site.lazy.peer.store().join("layers").join(digest.trim_start_matches("sha256:"));
+            ensure!(!layer.exists(), "the peer keeps the layer {digest}");
         }
         Ok(())
     }
