@@ -205,6 +205,9 @@ impl<'a> Operator<'a> {
         }
         match tool {
             Tool::Nerdctl => self.nerdctl(&["save", "--output", &file.to_string_lossy(), &reference]),
+            // An export through the transfer service can exit with 0 and lack the end of its archive.
+            _ if self.node.has_containerd_2() => self
+                .ctr(tool.namespace(), &["images", "export", "--local", &file.to_string_lossy(), &reference]),
             _ => self.ctr(tool.namespace(), &["images", "export", &file.to_string_lossy(), &reference]),
         }?;
         // The command has exited with 0, so a damaged archive is a result and not a failure.

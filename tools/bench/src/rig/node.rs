@@ -145,6 +145,10 @@ impl Node {
         self.build.program("containerd")
     }
 
+    pub fn has_containerd_2(&self) -> bool {
+        matches!(self.build, Containerd::Built(_))
+    }
+
     /// containerd's.
     pub fn config_file(&self) -> PathBuf {
         self.host.dir.join("containerd/config.toml")

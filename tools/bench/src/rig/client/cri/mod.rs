@@ -251,7 +251,11 @@ impl Runtime {
         loop {
             match runtime.ask(StatusRequest {}).await {
                 Ok(_) => return Ok(runtime),
-                Err(status) if status.code() == Code::Unavailable && Instant::now() < deadline => {
+                // containerd 1.6 says "not initialized yet" with the code Unknown.
+                Err(status)
+                    if matches!(status.code(), Code::Unavailable | Code::Unknown)
+                        && Instant::now() < deadline =>
+                {
                     tokio::time::sleep(LOOK_AGAIN).await;
                 }
                 Err(status) => return Err(status).context("the CRI plugin is not ready"),
