@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 
 /// Each such layer, by the task of its blob.
 #[derive(Default)]
-pub struct Inherited(Mutex<HashMap<TaskId, Read>>);
+pub struct Inherited(Mutex<HashMap<TaskId, InheritedRead>>);
 
-struct Read {
+struct InheritedRead {
     layer: TaskId,
     is_trial: bool,
 }
@@ -25,7 +25,7 @@ pub struct Inheritance<'a> {
 
 impl Inherited {
     pub fn add(&self, layer: TaskId, blob: TaskId, is_trial: bool) -> Inheritance<'_> {
-        self.0.lock().insert(blob, Read { layer, is_trial });
+        self.0.lock().insert(blob, InheritedRead { layer, is_trial });
         Inheritance { all: self, blob }
     }
 
