@@ -110,6 +110,7 @@ impl Images {
         for digest in &removed {
             let Some(layer) = self.store.layer(*digest) else {
                 if !(self.is_coming)(*digest) {
+                    self.store.drop_unfinished_blob(*digest);
                     ever.remove(digest);
                 }
                 continue;

@@ -88,7 +88,7 @@ impl Unfinished {
         self.drop_where(usize::MAX, |_, staging| staging.last_use.lock().elapsed() > KEPT);
     }
 
-    fn drop_where(&self, most: usize, is_to_go: impl Fn(TaskId, &Staging) -> bool) -> usize {
+    pub fn drop_where(&self, most: usize, is_to_go: impl Fn(TaskId, &Staging) -> bool) -> usize {
         let mut files = self.0.lock();
         let idle = files.iter().filter(|(_, staging)| Arc::strong_count(staging) == 1);
         let going = idle.filter(|(task, staging)| is_to_go(**task, staging)).map(|(task, _)| *task);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use d7y_types::Sha256Digest;
+use d7y_types::{Content, Sha256Digest};
 
 use super::Store;
 use crate::disk;
@@ -89,6 +89,12 @@ impl Store {
     /// For how long layers are spared after their last use when the disk is short; a minute when not set.
     pub fn spare_for(&self, used_within: Duration) {
         *self.short.spared.lock() = used_within;
+    }
+
+    /// Drops the part of a registry's blob that a cancelled download has left.
+    pub fn drop_unfinished_blob(&self, digest: Sha256Digest) {
+        let is_it = |content: &Content| content.is_blob() && content.is_verbatim() && content.accepts(digest);
+        self.unfinished.drop_where(usize::MAX, |_, staging| is_it(staging.reference()));
     }
 
     /// Gives idle layers back to a disk that others fill, and those beyond a quota. To be called from time to time; without an idle layer there is
