@@ -103,17 +103,22 @@ impl Blobs {
     }
 
     /// The unpacked platforms of an image that lack blobs, with those layers only.
-    async fn lacking(&self, namespace: &str, named: &Named) -> Result<Vec<Image>, BlobsError> {
+    async fn lacking(
+        &self,
+        namespace: &str,
+        named: &Named,
+        lazy: &HashMap<Sha256Digest, LayerRef>,
+    ) -> Result<Vec<Image>, BlobsError> {
         // Of another digest than SHA-256 nothing is lazy.
         match named.target.as_ref().map(|target| target.digest.parse()) {
-            Some(Ok(target)) => Ok(self.resolver.lacking(namespace, &named.name, target).await?),
+            Some(Ok(target)) => Ok(self.resolver.lacking(namespace, &named.name, target, lazy).await?),
             _ => Ok(Vec::new()),
         }
     }
 
     async fn complete(&self, namespace: &str, named: &Named) -> Result<Vec<LayerRef>, BlobsError> {
         let (mut fetched, never) = (Vec::new(), &CancellationToken::new());
-        for image in &self.lacking(namespace, named).await? {
+        for image in &self.lacking(namespace, named, &HashMap::new()).await? {
             let lacking = image.layers.iter().enumerate().filter_map(|(n, layer)| Some((n, layer.as_ref()?)));
             let fetch = |(number, layer)| async move {
                 let wanted = Wanted { image, number, layer };

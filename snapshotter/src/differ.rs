@@ -9,9 +9,10 @@ use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::diff_client::DiffClient;
 use containerd_client::services::v1::introspection_client::IntrospectionClient;
 use containerd_client::services::v1::leases_client::LeasesClient;
+use containerd_client::services::v1::namespaces_client::NamespacesClient;
 use containerd_client::services::v1::{
-    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, ListRequest, PluginsRequest, WriteAction,
-    WriteContentRequest,
+    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, ListNamespacesRequest, ListRequest,
+    PluginsRequest, WriteAction, WriteContentRequest,
 };
 use containerd_client::types::{self, Descriptor};
 use d7y_proto::snapshots::Mount;
@@ -93,6 +94,11 @@ impl Differ {
             self.end(&Lease { namespace, id }).await?;
         }
         Ok(())
+    }
+
+    pub async fn namespaces(&self) -> Result<Vec<String>, Status> {
+        let listed = NamespacesClient::new(self.0.clone()).list(ListNamespacesRequest::default()).await?;
+        Ok(listed.into_inner().namespaces.into_iter().map(|it| it.name).collect())
     }
 
     pub async fn has(&self, lease: &Lease<'_>, blob: Sha256Digest) -> Result<bool, Status> {

@@ -43,6 +43,7 @@ pub mod resolve;
 pub mod service;
 mod snapshotter;
 mod sockets;
+mod sources;
 mod start;
 mod starts;
 mod status;

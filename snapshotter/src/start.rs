@@ -130,7 +130,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
 }
 
 /// Spawns the tasks that make images complete, at the peer and in containerd's content store.
-fn keep_images(config: &Config, tasks: &Tasks, snapshotter: &Snapshotter) -> Arc<AwaitedBlobs> {
+fn keep_images(config: &Config, tasks: &Tasks, snapshotter: &Arc<Snapshotter>) -> Arc<AwaitedBlobs> {
     let mut awaited = Arc::default();
     let (peer, store, list) =
         (snapshotter.peer.clone(), &snapshotter.store, Arc::clone(&snapshotter.image_layers));
@@ -141,8 +141,8 @@ fn keep_images(config: &Config, tasks: &Tasks, snapshotter: &Snapshotter) -> Arc
         supervise(tasks, "blobs for containerd", keeper.run());
     }
     if let Some(blobs) = snapshotter.local_blobs.clone() {
-        let store = Arc::clone(store);
-        supervise(tasks, "local blobs", async move { blobs.offer_stalled(&store).await });
+        let snapshotter = Arc::clone(snapshotter);
+        supervise(tasks, "local blobs", async move { blobs.offer_stalled(&snapshotter).await });
     }
     let store = Arc::clone(store);
     supervise(tasks, "layers of images", async move {
@@ -202,7 +202,6 @@ async fn take_over(
     let (layers, disks, guests) = adopt(config, tasks, parts, !is_new)?;
     let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
     keep_at_service_manager(&session, is_new);
-    let content = config.containerd.socket.clone().map(ContainerdContent::new);
     let differ = config.containerd.socket.clone().map(Differ::new).map(Arc::new);
     let snapshotter = Snapshotter {
         store,
@@ -213,7 +212,7 @@ async fn take_over(
         image_layers: Arc::default(),
         place,
         id_mapped,
-        resolver: content.map(|content| Resolver::new(Arc::new(content)).with_soci(config.soci_indexes)),
+        resolver: resolver(config),
         local_blobs: differ.clone().map(|differ| Arc::new(LocalBlobs::new(differ, peer.clone()))),
         differ,
         unpackings: Default::default(),
@@ -235,6 +234,11 @@ async fn take_over(
     };
     snapshotter.look_at_images();
     Ok((Arc::new(snapshotter), session))
+}
+
+fn resolver(config: &Config) -> Option<Resolver> {
+    let content = ContainerdContent::new(config.containerd.socket.clone()?);
+    Some(Resolver::new(Arc::new(content)).with_soci(config.soci_indexes))
 }
 
 /// Takes over the previous snapshotter's layers, disks and guests. `live` says that its FUSE connection outlived it.

@@ -49,9 +49,21 @@ impl Snapshotter {
                     if source.reason() != Reason::Deadline && !offered.contains(&layer) =>
                 {
                     offered.push(layer);
-                    let source = match self.offer_local_blob(&chain, layer, deadline).await {
+                    let supplied = match self.offer_local_blob(&chain, layer, deadline).await {
+                        None => self.open_elsewhere(layer, deadline).await,
+                        local => local,
+                    };
+                    let source = match supplied {
                         Some(Ok(())) => continue,
-                        Some(Err(late @ ClientError::Deadline(_))) => late,
+                        // Such as a full disk, without which the blob would have been enough.
+                        Some(Err(error))
+                            if matches!(
+                                error.reason(),
+                                Reason::Deadline | Reason::Unavailable | Reason::Internal
+                            ) =>
+                        {
+                            error
+                        }
                         _ => source,
                     };
                     return Err(LayerError::Device(DeviceError::Peer { layer, source }).into());

@@ -1,7 +1,7 @@
 //! Gives containerd the blobs of every lazy image in the background, so that `tag`, `save`, `commit` and `push` use the image that was pulled.
 //!
 //! [`BlobKeeper`] lists the images after each of containerd's image events, and runs one task for each. A task retries until containerd has
-//! the blobs, and is cancelled when its image is removed.
+//! the blobs, checks again when its image is updated, and ends when the image is removed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -17,7 +17,8 @@ use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, future};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use prost_types::Timestamp;
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
@@ -75,6 +76,10 @@ impl AwaitedBlobs {
         self.0.lock().get(&blob).is_some_and(|lock| lock.strong_count() > 0)
     }
 
+    fn is_empty(&self) -> bool {
+        self.0.lock().values().all(|lock| lock.strong_count() == 0)
+    }
+
     /// The blob counts as awaited until the result is dropped.
     fn add(&self, blob: Sha256Digest) -> Arc<BlobLock> {
         let mut all = self.0.lock();
@@ -128,35 +133,37 @@ impl BlobKeeper {
     }
 
     async fn keep_all(&self, changed: &Notify) {
-        let (mut tasks, mut known) = (FuturesUnordered::new(), HashMap::<ImageKey, DropGuard>::new());
-        let (mut finished, mut check_all) = (HashSet::new(), tokio::time::interval(CHECK_ALL_EVERY));
+        let mut known = HashMap::<ImageKey, (watch::Sender<Named>, DropGuard)>::new();
+        let (mut tasks, mut check_all) = (FuturesUnordered::new(), tokio::time::interval(CHECK_ALL_EVERY));
         let mut has_failed = false;
         loop {
             tokio::select! {
                 () = changed.notified() => {}
                 () = tokio::time::sleep(RESUBSCRIBE), if has_failed => {}
-                _ = check_all.tick() => finished.drain().for_each(|key| drop(known.remove(&key))),
-                Some(key) = tasks.next() => {
-                    finished.extend(known.contains_key(&key).then_some(key));
-                    continue;
-                }
+                _ = check_all.tick() => {}
+                Some(()) = tasks.next() => continue,
             }
-            let images = self.images(tasks.is_empty()).await;
+            let images = self.images().await;
             has_failed = images.is_err();
-            let Ok(mut images) = images else { continue };
+            let Ok(images) = images else { continue };
             known.retain(|key, _| images.contains_key(key));
-            finished.retain(|key| images.contains_key(key));
-            images.retain(|key, _| !known.contains_key(key));
             for (key, named) in images {
-                let removed = CancellationToken::new();
-                known.insert(key.clone(), removed.clone().drop_guard());
-                tasks.push(self.keep(key, named, removed));
+                let (record, _) = known.entry(key).or_insert_with_key(|(namespace, ..)| {
+                    let (record, removed) = (watch::Sender::new(named.clone()), CancellationToken::new());
+                    tasks.push(self.keep(namespace.clone(), record.subscribe(), removed.clone()));
+                    (record, removed.drop_guard())
+                });
+                // A pull of another platform adds layers to an image without changing its digest.
+                if *record.borrow() != named {
+                    record.send_replace(named);
+                }
             }
         }
     }
 
-    /// While no task runs, this also deletes the leases that a killed snapshotter or a restart of containerd has left.
-    async fn images(&self, is_idle: bool) -> Result<HashMap<ImageKey, Named>, BlobsError> {
+    /// The most recently updated name of each image. While no blob is awaited, this also deletes the leases that a killed snapshotter or a
+    /// restart of containerd has left.
+    async fn images(&self) -> Result<HashMap<ImageKey, Named>, BlobsError> {
         let listed =
             NamespacesClient::new(self.blobs.channel.clone()).list(ListNamespacesRequest::default()).await;
         let namespaces =
@@ -165,40 +172,48 @@ impl BlobKeeper {
         for namespace in
             namespaces.into_iter().map(|it| it.name).filter(|name| self.config.fetches_layers_in(name))
         {
-            if is_idle {
+            if self.awaited.is_empty() {
                 // They also expire by themselves.
                 let _ = self.blobs.differ.end_all(&namespace, LEASE_PREFIX).await;
             }
-            let created = |named: &Named| named.created_at.map(|at| (at.seconds, at.nanos));
-            let (mut listed, mut seen) = (self.blobs.images(&namespace).await?, HashSet::new());
-            listed.sort_by_key(created);
-            for named in listed {
+            let mut by_digest = HashMap::<_, Vec<Named>>::new();
+            for named in self.blobs.images(&namespace).await? {
                 let digest = named.target.as_ref().map(|target| target.digest.clone()).unwrap_or_default();
-                if seen.insert(digest.clone()) {
-                    images.insert((namespace.clone(), digest, created(&named)), named);
-                }
+                by_digest.entry(digest).or_default().push(named);
+            }
+            let time = |at: Option<Timestamp>| at.map(|at| (at.seconds, at.nanos));
+            for (digest, names) in by_digest {
+                let created = names.iter().filter_map(|named| time(named.created_at)).min();
+                let latest = names.into_iter().max_by_key(|named| time(named.updated_at));
+                images.extend(latest.map(|named| ((namespace.clone(), digest, created), named)));
             }
         }
         Ok(images)
     }
 
-    async fn keep(&self, key: ImageKey, named: Named, removed: CancellationToken) -> ImageKey {
-        let (namespace, image, mut awaited) = (&key.0, &named.name, Vec::new());
-        let [mut pause, mut costly_pause] =
-            [PAUSES, COSTLY_PAUSES].map(|(first, most)| Backoff::new(first, most));
-        while let Err(error) = self.complete(namespace, &named, &mut awaited, &removed).await
-            && !removed.is_cancelled()
-        {
-            tracing::warn!(
-                namespace,
-                image,
-                "failed to add an image's layers to containerd's content store, so it cannot be saved or pushed yet: {}",
-                chain(&error)
-            );
-            let pause = if is_costly(&error) { &mut costly_pause } else { &mut pause };
-            removed.run_until_cancelled(tokio::time::sleep(pause.next_delay())).await;
+    async fn keep(&self, namespace: String, mut record: watch::Receiver<Named>, removed: CancellationToken) {
+        let new_pauses = || [PAUSES, COSTLY_PAUSES].map(|(first, most)| Backoff::new(first, most));
+        let (mut pauses, mut awaited) = (new_pauses(), Vec::new());
+        while !removed.is_cancelled() {
+            let named = record.borrow_and_update().clone();
+            let pause = match self.complete(&namespace, &named, &mut awaited, &removed).await {
+                Err(error) if !removed.is_cancelled() => {
+                    tracing::warn!(
+                        namespace,
+                        image = named.name,
+                        "failed to add an image's layers to containerd's content store, so it cannot be saved or pushed yet: {}",
+                        chain(&error)
+                    );
+                    let [cheap, costly] = &mut pauses;
+                    if is_costly(&error) { costly.next_delay() } else { cheap.next_delay() }
+                }
+                _ => {
+                    (pauses, awaited) = (new_pauses(), Vec::new());
+                    CHECK_ALL_EVERY
+                }
+            };
+            removed.run_until_cancelled(tokio::time::timeout(pause, record.changed())).await;
         }
-        key
     }
 
     async fn complete(
@@ -211,13 +226,17 @@ impl BlobKeeper {
         // Layers that another snapshotter has unpacked are not d7y's to fetch.
         let lazy: HashMap<_, _> =
             image_layers::by_task(&self.store).into_values().map(|it| (it.digest, it)).collect();
+        let diff_ids: HashSet<_> = lazy.values().map(|layer| layer.diff_id).collect();
         if lazy.is_empty() || removed.is_cancelled() {
             return Ok(());
         }
-        for image in self.blobs.lacking(namespace, named).await? {
-            let lacking = image.layers.iter().enumerate();
-            let lacking: Vec<_> =
-                lacking.filter_map(|(n, layer)| Some((n, lazy.get(&layer.as_ref()?.digest)?))).collect();
+        for image in self.blobs.lacking(namespace, named, &lazy).await? {
+            // One snapshot serves every compression of a layer, and names only the blob that was pulled first.
+            let lacking = image.layers.iter().enumerate().filter_map(|(n, layer)| {
+                let layer = layer.as_ref().filter(|layer| diff_ids.contains(&layer.diff_id))?;
+                Some((n, lazy.get(&layer.digest).unwrap_or(layer)))
+            });
+            let lacking: Vec<_> = lacking.collect();
             if lacking.is_empty() || !self.is_wanted(lacking[0].1).await? {
                 continue;
             }
@@ -268,7 +287,7 @@ impl BlobKeeper {
 
     /// Waits for a layer's index. The peer that builds it keeps the blob, so an earlier request could cost the registry a second download.
     async fn index_of(&self, layer: &LayerRef) -> Result<(), ClientError> {
-        if !layer.format.proves_diff_id() {
+        if !layer.format.proves_diff_id() || !image_layers::by_task(&self.store).contains_key(&layer.task()) {
             return Ok(());
         }
         loop {

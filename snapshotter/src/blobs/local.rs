@@ -3,6 +3,7 @@
 //! containerd unpacks nothing then, because it has the snapshots already. As containerd does by default, this uses a blob of any namespace.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::differ::Differ;
 use crate::image_layers;
-use crate::meta::Store;
+use crate::snapshotter::Snapshotter;
 use crate::status::chain;
 
 /// The time that the peer may take to read one blob.
@@ -23,6 +24,8 @@ const READ_DEADLINE: Duration = Duration::from_secs(3600);
 const OFFER_AGAIN: Duration = Duration::from_secs(60);
 /// The time that containerd may take to name its content store. A start that has failed waits for this.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
+/// The time for finding another repository of a stalled layer. The peer goes on opening it afterwards.
+const ELSEWHERE_DEADLINE: Duration = Duration::from_secs(5);
 
 pub struct LocalBlobs {
     differ: Arc<Differ>,
@@ -65,15 +68,21 @@ impl LocalBlobs {
         }
     }
 
-    /// Offers the blobs of stalled layers. Never ends.
-    pub async fn offer_stalled(&self, store: &Store) {
+    /// Offers the blobs of stalled layers, or else their other repositories. Never ends.
+    pub async fn offer_stalled(&self, snapshotter: &Snapshotter) {
+        let (store, mut searched) = (&snapshotter.store, HashMap::<_, Instant>::new());
         let (mut stalled, mut offered) = (self.stalled.subscribe(), HashMap::<_, Instant>::new());
         while stalled.changed().await.is_ok() {
             let (tasks, layers) = (stalled.borrow_and_update().clone(), image_layers::by_task(store));
             offered.retain(|task, at| at.elapsed() < OFFER_AGAIN && tasks.contains(task));
+            searched.retain(|_, at| at.elapsed() < OFFER_AGAIN);
             for layer in tasks.iter().filter_map(|task| layers.get(task)) {
                 if !offered.contains_key(&layer.task()) && self.offer(layer, READ_DEADLINE).await.is_some() {
                     offered.insert(layer.task(), Instant::now());
+                } else if let Entry::Vacant(entry) = searched.entry(layer.task()) {
+                    entry.insert(Instant::now());
+                    let _ =
+                        snapshotter.open_elsewhere(layer.task(), Instant::now() + ELSEWHERE_DEADLINE).await;
                 }
             }
         }

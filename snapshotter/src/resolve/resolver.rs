@@ -1,4 +1,4 @@
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
@@ -194,12 +194,13 @@ impl Resolver {
     }
 
     /// The images below a manifest or an index that are unpacked and lack blobs, with those layers only. Of other platforms containerd may have
-    /// manifest and config, too.
+    /// manifest and config, too. `lazy` has the lazy layers by digest, which give a source to an image that was built on this node.
     pub async fn lacking(
         &self,
         namespace: &str,
         name: &str,
         target: Sha256Digest,
+        lazy: &HashMap<Sha256Digest, LayerRef>,
     ) -> Result<Vec<Image>, Unresolved> {
         let (mut open, mut images) = (vec![target], Vec::new());
         let mut seen = HashSet::from([target]);
@@ -210,7 +211,7 @@ impl Resolver {
             open.extend(below.filter_map(|(_, manifest)| {
                 manifest.parse::<Sha256Digest>().ok().filter(|manifest| seen.insert(*manifest))
             }));
-            images.extend(self.lacking_in(namespace, name, &blob).await?);
+            images.extend(self.lacking_in(namespace, name, &blob, lazy).await?);
         }
         Ok(images)
     }
@@ -220,6 +221,7 @@ impl Resolver {
         namespace: &str,
         name: &str,
         blob: &BlobInfo,
+        lazy: &HashMap<Sha256Digest, LayerRef>,
     ) -> Result<Option<Image>, Unresolved> {
         let document = self.document(namespace, blob.digest).await?;
         let Some(Document::Manifest(manifest)) = document.as_deref() else { return Ok(None) };
@@ -236,9 +238,17 @@ impl Resolver {
         if lacking.is_empty() {
             return Ok(None);
         }
-        let top = self.claimed_by(namespace, blob).await?.and_then(|mut chain_ids| chain_ids.pop());
-        let chain_id = top.ok_or(Unresolved::NoImage)?;
-        let hints = Hints { chain_id, manifest: None, layer: None, reference: Some(name.into()) };
+        // Docker's own manifests have no `CONFIG_LABEL`.
+        let config = self.document(namespace, manifest.config).await?;
+        let Some(Document::Config(config)) = config.as_deref() else { return Err(Unresolved::NoImage) };
+        let chain_id = chain_ids(&config.diff_ids).pop().ok_or(Unresolved::NoImage)?;
+        // The name of an image that was built here is not where its base came from.
+        let base = manifest.layers.iter().rev().find_map(|layer| lazy.get(&layer.digest));
+        let reference = match base.filter(|_| noted_sources(blob).is_empty()) {
+            Some(base) => format!("{}/{}", base.registry, base.repository),
+            None => name.to_owned(),
+        };
+        let hints = Hints { chain_id, manifest: None, layer: None, reference: Some(reference) };
         let mut image = self.image(namespace, blob, &hints).await?.ok_or(Unresolved::NoImage)?;
         for layer in &mut image.layers {
             // A layer that the image has twice is lacking once.

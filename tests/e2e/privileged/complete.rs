@@ -102,6 +102,25 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
 }
 
 #[test]
+fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() -> Result<()> {
+    in_lab(|lab| {
+        let data = Data::summing(lab, "data", 4, 400_000)?;
+        let mut cluster = Cluster::start(lab, UNLIMITED)?;
+        let first = push(&cluster, &data.image)?;
+        let reference = cluster.registry.push_as(&data.image, "other", "1")?.parse()?;
+        let second = Wanted { reference, ..first.clone() };
+        let node = pull_and_lose(lab, &mut cluster, &data, &first)?;
+        Api.pull(&node.node, &second)?;
+        cluster.registry.counter.set_rule(Some(Arc::new(|asked| {
+            if asked.path.starts_with("/v2/app/") { not_found() } else { Answer::Pass }
+        })));
+        let (_started, line) = start(&node, &second, "app")?;
+        ensure!(line == data.sum(), "the container read {line}");
+        wait_complete(&node.peer, &data.image)
+    })
+}
+
+#[test]
 fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 400_000)?;

@@ -12,7 +12,7 @@ use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::{output, run};
 use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::host::Link;
-use d7y_bench::rig::image::Image;
+use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Node;
 use d7y_bench::rig::registry::Second;
@@ -21,7 +21,7 @@ use http::StatusCode;
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
 use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without};
 use super::status::d7y;
-use crate::images::Data;
+use crate::images::{Data, STAY};
 use crate::stage::{
     SOON, UNLIMITED, in_lab, layer_bytes, node, push, start, start_with, wait_until, with_nerdctl,
 };
@@ -169,6 +169,24 @@ fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
         let names = output(&mut second.node.ctr(&["images", "ls", "-q"]))?;
         output(second.node.ctr(&["images", "rm", "--sync"]).args(names.lines()))?;
         ensure!(blobs_in(&second.node, lab.id(), &data.image)? == 0, "they outlive the image");
+        Ok(())
+    })
+}
+
+#[test]
+fn another_compression_of_a_lazy_layer_gets_its_own_blob() -> Result<()> {
+    in_lab(|lab| {
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let node = node(&cluster, lab, "node", &[], &[])?;
+        let tree = busybox(lab, "tree")?;
+        let fast = assemble(lab, "fast", &STAY, &[Content::Tree(&tree)])?;
+        let stored = assemble(lab, "stored", &STAY, &[Content::StoredTree(&tree)])?;
+        ensure!(fast.diff_ids()? == stored.diff_ids()? && fast.layers != stored.layers);
+        for image in [fast, stored] {
+            let pull = ["--namespace", &image.tag, "images", "pull", "--plain-http", "--snapshotter=d7y"];
+            output(node.node.ctr(&pull).arg(push(&cluster, &image)?.reference.to_string()))?;
+            wait_until("containerd has the layer", || Ok(blobs_in(&node.node, &image.tag, &image)? == 1))?;
+        }
         Ok(())
     })
 }
