@@ -22,6 +22,7 @@ mod floor;
 mod formats;
 mod full;
 mod gone;
+mod histories;
 mod killed;
 mod kubelet;
 mod limits;

@@ -226,7 +226,9 @@ impl Model {
         let (promise, image) = match step {
             Step::Pull(tool, name) | Step::Cancel(tool, name, _) => return self.pull(tool, name),
             Step::Load(tool, name) if !name.is_copy() => {
-                let image = Held { version: self.archived(tool, name), commit: 0, is_complete: true };
+                // Images cannot use the last 256 MiB of the disk.
+                let is_complete = self.faults.disk != Fill::NearlyFull;
+                let image = Held { version: self.archived(tool, name), commit: 0, is_complete };
                 self.images.insert((tool.namespace(), name), image);
                 (Promise::Works, image)
             }

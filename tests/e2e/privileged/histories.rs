@@ -1,0 +1,30 @@
+//! A short run of `cargo xtask histories`: the same steps give the same results on d7y and on overlayfs.
+
+use anyhow::Result;
+use d7y_bench::histories::{Options, run};
+
+use crate::stage::in_lab;
+
+#[test]
+fn the_erofs_driver_matches_overlayfs() -> Result<()> {
+    check("--driver erofs", [("1", 54), ("2", 334)])
+}
+
+#[test]
+fn the_fuse_driver_matches_overlayfs() -> Result<()> {
+    check("--driver fuse", [("1", 394), ("2", 81)])
+}
+
+/// Plays one history for each pair of containerd's major version and a seed.
+fn check(driver: &str, histories: [(&str, u64); 2]) -> Result<()> {
+    in_lab(|lab| {
+        if lab.places.nerdctl().is_none() || lab.places.containerd_2().is_none() {
+            d7y_skip::test("nerdctl and containerd 2.x, which need Go");
+            return Ok(());
+        }
+        histories.into_iter().try_for_each(|(containerd, seed)| {
+            let options = format!("{driver} --containerd {containerd} --seed {seed} --steps 25 --shrink 120");
+            run(lab.places.clone(), &Options::of(&options)?)
+        })
+    })
+}
