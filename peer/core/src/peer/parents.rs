@@ -193,6 +193,13 @@ impl Core {
         self.is_to_rewire = true;
     }
 
+    /// Only a new connection shows that a seed is back, so an idle one that has outlasted the outage is dropped.
+    pub(super) fn note_seeds_unreachable(&mut self) {
+        self.directory.note_seeds_unreachable();
+        let links: Vec<_> = self.directory.missed_seeds().filter_map(|seed| self.link_to(&seed)).collect();
+        links.into_iter().for_each(|link| self.drop_link(link));
+    }
+
     fn give_up(&mut self, link: ParentId) {
         if let Some(parent) = self.connected.get(&link).cloned() {
             self.complain(&parent);

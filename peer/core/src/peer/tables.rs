@@ -150,12 +150,13 @@ impl Core {
                     && let Some(search) = self.searches.get_mut(&id)
                 {
                     let step = search.opening.next(&plan, self.now);
-                    if search.opening.is_cut_off(&plan, self.now) {
-                        self.directory.note_seeds_unreachable();
-                    }
+                    let is_cut_off = search.opening.is_cut_off(&plan, self.now);
                     // The scheduler believes only complaints of those whom it has named, which it may not have by the first one.
                     let again = plan.ask.iter().filter(|_| matches!(step, Step::Pause(_)));
                     self.actions.extend(again.filter_map(|parent| search.opening.complaint(id, parent)));
+                    if is_cut_off {
+                        self.note_seeds_unreachable();
+                    }
                     self.take_step(id, step, &plan);
                 }
             }

@@ -79,6 +79,25 @@ fn a_seed_or_scheduler_that_returns_is_used_again() {
 }
 
 #[test]
+fn a_seed_whose_idle_connection_outlasted_an_outage_is_used_again() {
+    play(
+        "node
+        0 ms seeds are seed-0
+        0 ms me has the table
+        0 ms me reads 3
+        by 500 ms serves 3
+        1000 ms me evicts
+        1000 ms seed-0 is cut off
+        1000 ms me opens
+        by 15000 ms has the table
+        16000 ms me evicts
+        16000 ms seed-0 recovers
+        25000 ms me opens
+        by 25005 ms asks seed-0 for the table",
+    );
+}
+
+#[test]
 fn a_seed_that_answers_is_waited_for_by_every_image() {
     play(&format!("{}\n30000 ms me opens\nuntil 39900 ms never reads the origin", cut_off("says away")));
 }
