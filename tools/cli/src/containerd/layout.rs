@@ -102,6 +102,7 @@ pub struct DockerService {
     pub config: PathBuf,
     pub containerd: Option<String>,
     pub data_root: Option<String>,
+    pub is_running: bool,
 }
 
 impl DockerService {
@@ -114,6 +115,7 @@ impl DockerService {
             config: host.at(flag(&running, "--config-file").unwrap_or("etc/docker/daemon.json")),
             containerd: flag(&running, "--containerd").map(str::to_owned),
             data_root: flag(&running, "--data-root").map(str::to_owned),
+            is_running: !running.is_empty(),
         })
     }
 }

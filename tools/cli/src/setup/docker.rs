@@ -45,6 +45,10 @@ impl Docker {
         self.settings.get(DRIVER).is_some_and(|driver| driver == NAME)
     }
 
+    pub fn is_running(&self) -> bool {
+        self.service.is_running
+    }
+
     /// The edits that select d7y, whose containerd listens at `socket`.
     pub fn select(&self, socket: &Path) -> Result<Vec<Edit>> {
         let mut settings = self.settings.clone();

@@ -207,6 +207,10 @@ impl Host {
             self.docker.as_ref().filter(|docker| docker.uses_d7y()).map(Docker::containers_on_d7y);
         let of_docker = of_docker.transpose()?.unwrap_or_default();
         users.extend(of_docker.iter().map(|name| format!("Docker container {name}")));
+        // Only a running dockerd shows its --data-root flag.
+        if self.docker.as_ref().is_some_and(|docker| docker.uses_d7y() && !docker.is_running()) {
+            users.push("Docker, which must be running so that its containers can be checked".into());
+        }
         let overlays = count_overlays(&self.settings.snapshotter.root_directory)?;
         if users.is_empty() && overlays > 0 {
             users.push(format!("{overlays} overlay mount(s)"));
