@@ -82,6 +82,8 @@ fn show_logs(dir: &Path) {
 pub const UNLIMITED: Link = Link(None);
 
 /// A node named `name` with its daemons' options changed: `KEY=VALUE` each.
+///
+/// Like a node that only runs pods, it fetches no blobs for containerd. They would add to the bytes that tests count.
 pub fn node(
     cluster: &Cluster,
     lab: &Lab,
@@ -89,8 +91,8 @@ pub fn node(
     peer: &[&str],
     snapshotter: &[&str],
 ) -> Result<D7yNode> {
-    let extra = Extra { peer: options(peer), snapshotter: options(snapshotter), ..Extra::default() };
-    cluster.node(lab, name, UNLIMITED, &extra)
+    let snapshotter = options(&[&["containerd.fetchLayersIn=[]"], snapshotter].concat());
+    cluster.node(lab, name, UNLIMITED, &Extra { peer: options(peer), snapshotter, ..Extra::default() })
 }
 
 /// `KEY=VALUE` as a daemon's command line has it.

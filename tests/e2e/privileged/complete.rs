@@ -19,8 +19,6 @@ use crate::images::Data;
 use crate::reads::Readers;
 use crate::stage::{SOON, UNLIMITED, in_lab, metric, node, options, push, start, wait_complete, wait_until};
 
-/// As on a node that only runs pods, no blob reaches containerd by itself.
-const NO_BLOBS: &str = "containerd.fetchLayersIn=[]";
 /// Shortens the wait before an image is reported as at risk.
 const IMPATIENT: &str = "fetch.originFallbackAfter=3s";
 
@@ -34,7 +32,7 @@ fn for_data_layer(data: &Data, answer: impl Fn() -> Answer + Send + Sync + 'stat
 fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted) -> Result<D7yNode> {
     let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
     cluster.registry.counter.set_rule(for_data_layer(data, stall));
-    let node = node(cluster, lab, "node", &[IMPATIENT], &[NO_BLOBS])?;
+    let node = node(cluster, lab, "node", &[IMPATIENT], &[])?;
     Api.pull(&node.node, wanted)?;
     ensure!(metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])? == 2);
     cluster.registry.counter.set_rule(for_data_layer(data, not_found));
@@ -110,7 +108,8 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
         let reference = cluster.registry.push_as(&data.image, "other", "1")?.parse()?;
         let second = Wanted { reference, ..first.clone() };
         let node = pull_and_lose(lab, &mut cluster, &data, &first)?;
-        Api.pull(&node.node, &second)?;
+        let pull = ["images", "pull", "--plain-http", "--snapshotter=d7y"];
+        output(node.node.ctr(&pull).arg(second.reference.to_string()))?;
         cluster.registry.counter.set_rule(Some(Arc::new(|asked| {
             if asked.path.starts_with("/v2/app/") { not_found() } else { Answer::Pass }
         })));
@@ -145,7 +144,7 @@ fn loaded_archive_completes_a_layer_under_a_running_container() -> Result<()> {
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let wanted = push(&cluster, &data.image)?;
         let archive = archive(lab, &wanted)?;
-        let mut node = node(&cluster, lab, "node", &["fetch.background=false"], &[NO_BLOBS])?;
+        let mut node = node(&cluster, lab, "node", &["fetch.background=false"], &[])?;
         let held = Api.hold(&node.node, &wanted, "held")?;
         cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
         cluster.seed.service.daemon.kill()?;

@@ -87,7 +87,7 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         let data = Data::summing(lab, "data", 4, 400_000)?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let wanted = push(&cluster, &data.image)?;
-        let mut lazy = node(&cluster, lab, "node", &[], &["containerd.fetchLayersIn=[]"])?;
+        let mut lazy = node(&cluster, lab, "node", &[], &[])?;
         let (_running, line) = start(&lazy, &wanted, "first")?;
         ensure!(line == data.sum(), "the container read {line}");
         let (image, namespace) = (wanted.reference.to_string(), lazy.node.namespace.clone());
@@ -177,7 +177,7 @@ fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
 fn another_compression_of_a_lazy_layer_gets_its_own_blob() -> Result<()> {
     in_lab(|lab| {
         let cluster = Cluster::start(lab, UNLIMITED)?;
-        let node = node(&cluster, lab, "node", &[], &[])?;
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
         let tree = busybox(lab, "tree")?;
         let fast = assemble(lab, "fast", &STAY, &[Content::Tree(&tree)])?;
         let stored = assemble(lab, "stored", &STAY, &[Content::StoredTree(&tree)])?;
@@ -196,7 +196,8 @@ fn moved_tag_does_not_change_the_image_that_nerdctl_saves() -> Result<()> {
     with_nerdctl(|lab, client| {
         let (old, new) = (Data::summing(lab, "old", 24, 400_000)?, Data::summing(lab, "new", 1, 1000)?);
         let cluster = Cluster::start(lab, UNLIMITED)?;
-        let (wanted, node) = (push(&cluster, &old.image)?, node(&cluster, lab, "node", &[], &[])?);
+        let wanted = push(&cluster, &old.image)?;
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
         client.pull(&node.node, &wanted)?;
         let has_blobs = || blobs_in(&node.node, lab.id(), &old.image);
         wait_until("containerd has the layers", || Ok(has_blobs()? == old.image.layers.len()))?;
