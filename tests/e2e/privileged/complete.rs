@@ -102,14 +102,14 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
 #[test]
 fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 400_000)?;
+        let (idle, data) = (Data::idle(lab, "idle", 4, 400_000)?, Data::summing(lab, "data", 4, 400_000)?);
+        ensure!(idle.image.layers == data.image.layers && idle.image.digest != data.image.digest);
         let mut cluster = Cluster::start(lab, UNLIMITED)?;
-        let first = push(&cluster, &data.image)?;
+        let first = push(&cluster, &idle.image)?;
         let reference = cluster.registry.push_as(&data.image, "other", "1")?.parse()?;
         let second = Wanted { reference, ..first.clone() };
-        let node = pull_and_lose(lab, &mut cluster, &data, &first)?;
-        let pull = ["images", "pull", "--plain-http", "--snapshotter=d7y"];
-        output(node.node.ctr(&pull).arg(second.reference.to_string()))?;
+        let node = pull_and_lose(lab, &mut cluster, &idle, &first)?;
+        Api.pull(&node.node, &second)?;
         cluster.registry.counter.set_rule(Some(Arc::new(|asked| {
             if asked.path.starts_with("/v2/app/") { not_found() } else { Answer::Pass }
         })));
