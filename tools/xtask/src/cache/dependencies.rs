@@ -125,12 +125,15 @@ mod tests {
     fn cache_reuses_dependencies_and_never_own_code() {
         let place = tempfile::tempdir().unwrap();
         let build = |name, source| build(&place.path().join(name), source, &place.path().join("cache"));
+        // Cargo starts a crate when its dependency's metadata is ready, so either can finish first.
         let compiled = |units: Vec<Unit>| {
-            Vec::from_iter(
+            let mut names = Vec::from_iter(
                 units.iter().filter(|unit| !unit.was_fresh()).map(|unit| unit.package().to_owned()),
-            )
+            );
+            names.sort();
+            names
         };
-        assert_eq!(compiled(build("first", "pub use hex;").unwrap()), ["hex", "d7y-types"]);
+        assert_eq!(compiled(build("first", "pub use hex;").unwrap()), ["d7y-types", "hex"]);
         assert_eq!(compiled(build("second", "pub use hex;").unwrap()), ["d7y-types"]);
         assert!(build("broken", "pub use hex::missing;").is_err());
     }
