@@ -1,4 +1,4 @@
-//! Plays one history on both nodes, and judges each step.
+//! Plays one history on both nodes, and checks each step.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
