@@ -5,6 +5,7 @@ use std::ops::Range;
 use d7y_types::{OpenFailure, TaskId};
 
 use crate::handover::Offer;
+use crate::kind::ReadTerms;
 use crate::plan::Parent;
 use crate::planner::supplied::SpanRead;
 use crate::planner::{ParentId, Request};
@@ -93,18 +94,12 @@ pub enum Fault {
 pub enum Order {
     /// Opens the task at this parent.
     Ask(Parent),
-    /// Reads the origin, as long as fewer `replies` were bad. `is_shared`: others have read it whose tables are not believed here, so
-    /// its bytes may come from peers.
-    Read {
-        replies: u32,
-        is_shared: bool,
-        /// This node reads in the place of another peer. Others do not trust its table, so it keeps the origin's bytes for them.
-        is_inherited: bool,
-        /// The core orders another read, or gives the lease back, if this one fails.
-        is_trial: bool,
-    },
+    Read(ReadTerms),
     /// Shows signs of life until the next order: followers are not to read the same sick origin.
-    RideOut,
+    RideOut {
+        /// Reports [`Followers`](crate::Headway::Followers) meanwhile.
+        counts_followers: bool,
+    },
     /// Tells those who wait that the task can be had.
     Supplied,
     /// Tells them that a peer which reads origins for others cannot read this one.

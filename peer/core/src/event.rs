@@ -6,6 +6,7 @@ use d7y_types::{Lane, Moment, OpenFailure, Span, TaskId};
 
 use crate::bits::Bits;
 use crate::handover::Intake;
+use crate::kind::Kind;
 use crate::opening::{Refusal, Sign};
 use crate::plan::{Parent, Plan};
 use crate::planner::ParentId;
@@ -68,7 +69,7 @@ pub enum TaskEvent {
     /// The scheduler's word on it.
     Assigned(Plan),
     /// Its table is wanted, and is not here. `has_room` is false when the store could not keep all of the task.
-    Open { has_room: bool },
+    Open { kind: Kind, has_room: bool },
     /// An event of that opening.
     Opening(Headway),
     /// Its holders are wanted: answered by [`Holders`](crate::Action::Holders).
@@ -120,6 +121,8 @@ pub enum TaskEvent {
 /// An event of an opening, about the [`Order`](crate::Order) that it carries out.
 #[derive(Debug)]
 pub enum Headway {
+    /// Another client has joined the opening, which makes it one of this kind.
+    Became(Kind),
     /// The parent has greeted.
     Reached,
     Sign(Sign),

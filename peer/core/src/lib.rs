@@ -7,7 +7,7 @@
 //! - `import`: the pieces that this peer fetches from other zones for its own.
 //! - `links`: the peers that it keeps connections to, and those that it leaves alone.
 //! - `directory`, [`Seeds`]: the parents of a task and the reader of its origin, with a scheduler and without.
-//! - [`Opening`]: the way to a table that is not here.
+//! - [`Opening`]: the way to a table that is not here. [`Kind`] has the rules that depend on what is opened.
 //! - `handover`: the moment at which the reader of an origin offers its lease to another peer.
 //! - `back_to_source`: the peer that reads an origin again for pieces that no peer holds.
 //! - [`Supplier`]: the peer that reads the spans of a seekable layer.
@@ -15,6 +15,7 @@
 //!
 //! Decisions about one request or job stand beside it, as pure, and belong to whoever serves that:
 //!
+//! - [`Silence`]: the time for which a followed parent may say nothing.
 //! - [`Signs`]: the early word on whether a task can be had at all.
 //! - [`Attempts`]: the patience of a preheat with a task that does not come.
 //! - [`Relay`]: the line of those who follow a task while it is still being read.
@@ -35,6 +36,7 @@ mod event;
 mod handover;
 mod hedge;
 mod import;
+mod kind;
 mod link_speed;
 mod links;
 mod opening;
@@ -52,6 +54,7 @@ mod retries;
 mod runs;
 mod seeds;
 mod shedding;
+mod silence;
 mod spans;
 mod streams;
 mod supply;
@@ -65,6 +68,7 @@ pub use delivery::{Await, Delivery, Stall};
 pub use detours::{Detour, Detours, Miss};
 pub use event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};
 pub use handover::{Intake, Offer};
+pub use kind::{FetchSettings, Kind, ReadTerms};
 pub use opening::{Opening, Refusal, Sign, Step};
 pub use owed::Unwanted;
 pub use peer::Core;
@@ -77,5 +81,6 @@ pub use readers::ReaderId;
 pub use relay::{Newcomer, Relay};
 pub use seeds::{Seed, Seeds};
 pub use shedding::Shedder;
+pub use silence::Silence;
 pub use spans::Supplier;
 pub use supply::{Followers, Signs, Word};

@@ -186,7 +186,7 @@ impl Core {
         let now = self.now;
         match event {
             TaskEvent::Assigned(plan) => self.assigned(id, plan),
-            TaskEvent::Open { has_room } => self.open(id, has_room),
+            TaskEvent::Open { kind, has_room } => self.open(id, kind, has_room),
             TaskEvent::Opening(headway) => self.headway(id, headway),
             TaskEvent::Inquire => self.inquire(id),
             TaskEvent::Stored { frame_bytes, present, layout } => {

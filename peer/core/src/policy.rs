@@ -2,6 +2,7 @@
 //! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
 mod completion;
+mod following;
 mod read_ahead;
 
 use std::ops::Range;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use d7y_types::{FailureCode, Lane, OpenFailure};
 
 pub use self::completion::*;
+pub use self::following::*;
 pub(crate) use self::read_ahead::*;
 
 /// The waits that follow from the one that is configured (`fetch.originFallbackAfter`).
@@ -124,7 +126,7 @@ pub(crate) const ASK_AFTER: Duration = Duration::from_secs(1);
 pub const REPLIES: u32 = 3;
 /// The same for a layer or blob that its client pulls itself when d7y fails, so that each bad reply adds to the load of plain pulls. With one, a single
 /// damaged reply would make every node pull the layer.
-pub const LAYER_REPLIES: u32 = 2;
+pub(crate) const LAYER_REPLIES: u32 = 2;
 
 /// A pause that is made now; the next one is twice as long, up to `most`.
 pub(crate) fn doubling(pause: &mut Duration, most: Duration) -> Duration {
@@ -180,9 +182,6 @@ pub(crate) const OWN_WORD: Duration = Duration::from_millis(250);
 /// The interval between checks that a task which another peer wanted still has followers.
 pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
 
-/// A seed that has shown that it reads an origin, and then sends not one byte for this long, hangs: as a parent does over a link. It
-/// speaks every second and a half at least. Others may be waiting for somebody themselves, and have the socket's longer time-out.
-pub const SILENT_READER: Duration = Duration::from_secs(3);
 /// A node that is named for a task and refuses its table for this long is complained of: an honest one has told the scheduler by then.
 pub(crate) const DENIES_FOR: Duration = Duration::from_secs(3);
 /// A parent's map that takes longer to come says nothing against it: it may have the rest by now.

@@ -19,7 +19,7 @@ use crate::access::PrivateContent;
 use crate::blocklist::Blocklist;
 use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
-use crate::content::{OriginReads, RecentTasks, containerd_can_pull, is_guarded};
+use crate::content::{OriginReads, RecentTasks, is_guarded};
 use crate::decoding::Decoding;
 use crate::dedup::Dedup;
 use crate::failure::OpenFailure;
@@ -303,13 +303,7 @@ impl Engine {
             }
             Err(failure) => {
                 tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
-                // What is wrong with the layer itself another reader finds, too: the lease stays, and who asks is told. A node that
-                // is logged in comes back at once and brings a token.
-                let waits_for_token = self.config.seed && failure.code == FailureCode::Unauthorized;
-                // A node that inherited the lease of a missing layer would ask for it before its containerd does.
-                let is_missing = failure.code == FailureCode::NotFound && containerd_can_pull(&content);
-                let stays =
-                    waits_for_token || (self.config.seed && is_missing) || failure.code.is_of_content();
+                let stays = self.kind_of(&content).keeps_lease(self.config.role(), failure.code);
                 let state = if stays { State::None } else { State::Failed };
                 self.cluster.announce(task, state);
                 self.metrics.opened(opened::FAILED);

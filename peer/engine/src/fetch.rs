@@ -137,9 +137,9 @@ impl FetchLoop {
                 }
                 self.feed(event);
             }
-            Command::Open { task, has_room, orders } => {
+            Command::Open { task, kind, has_room, orders } => {
                 self.openings.insert(task, orders);
-                self.tell(task, TaskEvent::Open { has_room });
+                self.tell(task, TaskEvent::Open { kind, has_room });
             }
             Command::Inquire { task, reply } => {
                 self.inquirers.entry(task).or_default().push(reply);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
-use d7y_peer_core::policy::{self, LONGEST_CHAIN, SILENT_READER};
-use d7y_peer_core::{Headway, Parent, Refusal, Sign, TaskEvent};
+use d7y_peer_core::policy::{self, LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
+use d7y_peer_core::{FetchSettings, Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
 use d7y_transfer::{AccessKey, ClientError, Grant, Open, OpenStream, Opened};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
@@ -21,17 +21,13 @@ use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain};
 use crate::fetch::Fetcher;
 use crate::metrics::{Metrics, Source};
-use crate::openings::{Reporter, WORKING_EVERY};
+use crate::openings::Reporter;
 use crate::pipeline::Workers;
 use crate::pipeline::staged::{Destination, Staged, Step};
 use crate::progress::Provenance;
 use crate::rates::Rates;
 use crate::seeds::SeedBook;
 use crate::trust::Trust;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A parent that is at work says so; one that hangs, or follows a peer that does, is given up.
-const IDLE_TIMEOUT: Duration = WORKING_EVERY.saturating_mul(5);
 
 /// Of many pieces in a row the core hears this often.
 const SIGN_EVERY: Duration = Duration::from_millis(100);
@@ -44,7 +40,7 @@ struct Following<'a> {
     relay: Option<oneshot::Sender<String>>,
     /// The last sign of life that the core was told.
     told: Option<(Sign, Moment)>,
-    is_seed: bool,
+    silence: Silence,
 }
 
 #[derive(Clone)]
@@ -65,9 +61,10 @@ pub struct Upstream {
     pub wanted_blobs: Arc<RecentTasks>,
 }
 
-/// The proofs with which a task is opened at a parent.
+/// The kind of a task, and the proofs with which it is opened at a parent.
 #[derive(Clone)]
-pub struct Rights {
+pub struct Terms {
+    pub kind: Kind,
     pub key: Option<AccessKey>,
     pub grant: Option<Grant>,
 }
@@ -109,7 +106,7 @@ impl Upstream {
         &self,
         parent: &Parent,
         content: &Content,
-        Rights { key, grant }: Rights,
+        Terms { kind, key, grant }: Terms,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, NotReceived> {
         // Of a file some pieces may be here.
@@ -118,12 +115,12 @@ impl Upstream {
             false => None,
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
-        let relay = self.relay(content);
+        let relay = self.relay(content, kind);
         // What has come of a file is of use before the rest.
         let index_only = relay.is_none() && !content.is_verbatim();
         let open = Open { from, grant, relay, index_only, ..self.open_in_zone(content).await };
         let connected =
-            OpenStream::connect_with(&*parent.address, &self.identity, &open, key, CONNECT_TIMEOUT).await;
+            OpenStream::connect_with(&*parent.address, &self.identity, &open, key, PARENT_GREETS).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
         self.tell(content.task(), Headway::Reached).await;
         let id = stream.peer_id().clone();
@@ -156,7 +153,7 @@ impl Upstream {
                 reporter,
                 relay: Some(name),
                 told: None,
-                is_seed: parent.seed,
+                silence: Silence::new(parent.seed),
             };
             let sealed = self.follow(following, &mut stream, &mut staged).await;
             // The next parent continues the same staging files, so no write may still be running.
@@ -187,9 +184,8 @@ impl Upstream {
         }
     }
 
-    /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked: it is rate-limited,
-    /// fetches only what is read, or may have most of them from another version of the image.
-    fn relay(&self, content: &Content) -> Option<String> {
+    /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked.
+    fn relay(&self, content: &Content, kind: Kind) -> Option<String> {
         let is_of_image = |known: &Content| {
             !known.is_verbatim()
                 && (known.host(), known.repository()) == (content.host(), content.repository())
@@ -199,8 +195,11 @@ impl Upstream {
             let of_image = layers.iter().map(|known| known.reference()).filter(|known| is_of_image(known));
             policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
         };
-        let wants_all = content.is_verbatim() || (self.background && !may_have_most());
-        let takes_all = wants_all && self.rates.portion(content.task()).is_none();
+        let is_rate_limited = self.rates.portion(content.task()).is_some();
+        let takes_all = kind.takes_pieces_early(
+            FetchSettings { fetches_all: self.background, is_rate_limited },
+            may_have_most,
+        );
         takes_all.then(|| self.seeds.own_address().to_owned())
     }
 
@@ -211,16 +210,14 @@ impl Upstream {
         stream: &mut OpenStream,
         staged: &mut Staged,
     ) -> Result<Bytes, NotReceived> {
-        let (id, mut is_reader) = (stream.peer_id().clone(), following.is_seed);
+        let id = stream.peer_id().clone();
         loop {
             let said = self.next_answer(&mut following, stream, staged).await?;
-            let Following { task, reporter, relay, is_seed, .. } = &mut following;
-            if let Opened::Following(chain) = &said {
-                is_reader = *is_seed && chain.is_empty();
-            }
-            // Between two parents it follows nobody either, and says nothing.
-            let is_at_work = is_reader && !matches!(said, Opened::Following(_));
-            stream.limit_silence(if is_at_work { SILENT_READER } else { IDLE_TIMEOUT });
+            let Following { task, reporter, relay, silence, .. } = &mut following;
+            stream.limit_silence(match &said {
+                Opened::Following(chain) => silence.after_chain(!chain.is_empty()),
+                _ => silence.after_answer(),
+            });
             match said {
                 Opened::Staged { .. } if relay.is_none() => {
                     return Err(gives_up("another peer sent data that this peer did not request").into());
@@ -281,7 +278,7 @@ impl Upstream {
         stream: &mut OpenStream,
         staged: &mut Staged,
     ) -> Result<Opened, Refusal> {
-        let mut receiving = std::pin::pin!(stream.next(IDLE_TIMEOUT));
+        let mut receiving = std::pin::pin!(stream.next(SILENT_PARENT));
         let answer = loop {
             match staged.beside(&mut receiving).await? {
                 Step::Received(answer) => break answer,
@@ -320,7 +317,7 @@ impl Upstream {
     ) {
         let Some(Ok(relay)) = enough.run_until_cancelled(named).await else { return };
         let open = self.open_in_zone(staged.staging.reference()).await;
-        let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, CONNECT_TIMEOUT);
+        let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, PARENT_GREETS);
         let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
         enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged)).await;
         // No piece may be written while the staging files are committed.
@@ -331,7 +328,7 @@ impl Upstream {
     async fn receive_pieces(&self, stream: &mut OpenStream, staged: &mut Staged) -> Option<()> {
         while !staged.is_full() {
             let answer = {
-                let mut receiving = std::pin::pin!(stream.next(IDLE_TIMEOUT));
+                let mut receiving = std::pin::pin!(stream.next(SILENT_PARENT));
                 loop {
                     if let Step::Received(answer) = staged.beside(&mut receiving).await.ok()? {
                         break answer.ok()?;
@@ -396,8 +393,8 @@ impl Upstream {
         grant: Option<Grant>,
     ) -> Result<(), NoConsent> {
         let open = Open { grant, ..Open::back_to_source(content, first) };
-        let stream = OpenStream::connect(at, &self.identity, &open, CONNECT_TIMEOUT);
-        match stream.await?.next(IDLE_TIMEOUT).await? {
+        let stream = OpenStream::connect(at, &self.identity, &open, PARENT_GREETS);
+        match stream.await?.next(SILENT_PARENT).await? {
             Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),
             _ => Ok(()),
         }
@@ -406,11 +403,11 @@ impl Upstream {
     /// Has a seed open a task, of which it then fetches all by itself. False where it does not.
     pub async fn have_opened(&self, seed: &str, content: &Content) -> bool {
         let open = Open { index_only: true, ..Open::new(content) };
-        let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, CONNECT_TIMEOUT).await else {
+        let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, PARENT_GREETS).await else {
             return false;
         };
         loop {
-            match stream.next(IDLE_TIMEOUT).await {
+            match stream.next(SILENT_PARENT).await {
                 Ok(Opened::Index(_)) => return true,
                 Ok(Opened::Failed { .. } | Opened::TicketWanted) | Err(_) => return false,
                 Ok(_) => {}
@@ -423,8 +420,8 @@ impl Upstream {
     pub async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
         let open = Open::new(layer.reference());
         let ask = async |key| {
-            let stream = OpenStream::connect_with(from, &self.identity, &open, key, CONNECT_TIMEOUT);
-            stream.await.map_err(unreachable)?.next(IDLE_TIMEOUT).await.map_err(unreachable)
+            let stream = OpenStream::connect_with(from, &self.identity, &open, key, PARENT_GREETS);
+            stream.await.map_err(unreachable)?.next(SILENT_PARENT).await.map_err(unreachable)
         };
         let answer = match ask(None).await? {
             Opened::TicketWanted => ask(Some(self.access.key_for_all(layer.reference()).await?)).await?,

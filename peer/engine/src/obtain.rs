@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use d7y_chassis::tasks::OnEnd;
 use d7y_origin::TreeProtocol;
-use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, LAYER_REPLIES, REPLIES, ROOM_LOOK_BYTES};
-use d7y_peer_core::{Headway, Order, Parent, Refusal};
+use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, ROOM_LOOK_BYTES};
+use d7y_peer_core::{Headway, Kind, Order, Parent, ReadTerms, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
 use d7y_types::{Content, FailureCode, TaskId};
@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::content::key::KeyKind;
-use crate::content::{OriginReads, blob_of, containerd_can_pull, is_guarded, is_local};
+use crate::content::{blob_of, containerd_can_pull, is_guarded, is_local};
 use crate::entry::Engine;
 use crate::failure::OpenFailure;
-use crate::follow::{NotReceived, Rights, gives_up};
+use crate::follow::{NotReceived, Terms, gives_up};
 use crate::metrics::opened;
 use crate::names::Name;
 use crate::openings::Reporter;
@@ -29,20 +29,21 @@ impl Engine {
         content: &Content,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
+        let mut kind = self.kind_of(content);
         // The lease of an inherited layer covers its blob, which the seed would fail to read too.
-        if is_local(content) || self.openings.inherited().layer_of(content.task()).is_some() {
+        if is_local(content) || matches!(kind, Kind::InheritedBlob { .. }) {
             // Boxed, so that this future does not hold a second one of that size.
-            return Box::pin(self.read_origin(content, reporter, REPLIES, false)).await;
+            return Box::pin(self.read_origin(content, reporter, kind.read(self.config.role()))).await;
         }
-        let mut orders = self.fetcher.open(content.task(), self.has_room_for(content).await).await;
+        let mut orders = self.fetcher.open(content.task(), kind, self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
-        let (mut verdict, mut asked) = (None, content.clone());
+        let mut asked = content.clone();
         loop {
             let _inheritance = match order {
-                Order::Read { is_inherited: true, is_trial, .. } => self.inherit(content, is_trial),
+                Order::Read(read) if read.is_inherited => self.inherit(content, read.is_repeated),
                 _ => None,
             };
-            if matches!(order, Order::Read { .. }) {
+            if matches!(order, Order::Read(_)) {
                 reporter.reads_in(self.fetcher.zone(content.task()).await);
             }
             let headway = match order {
@@ -53,17 +54,12 @@ impl Engine {
                             asked = renewed;
                             continue;
                         }
-                        verdict = self.left_to_client(content, &refusal, reporter).or(verdict);
                         Some(Headway::Refused(refusal))
                     }
                 },
-                // The core orders a short read to check a parent's verdict. The client's own pull is that check.
-                Order::Read { replies: ..REPLIES, .. } if verdict.is_some() => {
-                    verdict.take().map(Headway::ReadFailed)
-                }
-                Order::Read { replies, is_shared, .. } => tokio::select! {
+                Order::Read(read) => tokio::select! {
                     biased;
-                    read = self.read_origin(content, reporter, replies, is_shared) => match read {
+                    read = self.read_origin(content, reporter, read) => match read {
                         Ok(ready) => return Ok(ready),
                         Err(failure) => Some(Headway::ReadFailed(failure)),
                     },
@@ -76,10 +72,10 @@ impl Engine {
                     self.hand_over(content, reporter).await;
                     None
                 }
-                Order::RideOut => {
+                Order::RideOut { counts_followers } => {
                     order = tokio::select! {
                         next = reporter.while_working(next_order(&mut orders, reporter)) => next,
-                        never = self.report_followers(content, reporter) => match never {},
+                        never = self.report_followers(content, reporter), if counts_followers => match never {},
                     };
                     continue;
                 }
@@ -87,7 +83,8 @@ impl Engine {
                 // Of a parent that is asked no more.
                 Order::Leave | Order::Supplied | Order::Declined(_) => None,
             };
-            if let Some(headway) = headway {
+            let before = std::mem::replace(&mut kind, self.kind_of(content));
+            for headway in (kind != before).then_some(Headway::Became(kind)).into_iter().chain(headway) {
                 self.upstream.tell(content.task(), headway).await;
             }
             order = next_order(&mut orders, reporter).await;
@@ -99,23 +96,19 @@ impl Engine {
         self.fetcher.zone(task).await
     }
 
-    /// True when the client that wants this content pulls it from the registry itself if this peer fails.
-    fn client_can_pull(&self, content: &Content) -> bool {
-        containerd_can_pull(content) || self.mirrored_blobs.has(content.task())
-    }
-
-    /// The failure to report when a parent got only bad replies, or content with another diff ID. A read by this node would come on
-    /// top of its client's. A seed checks the parent's verdict with one read, unless it has had a bad reply itself.
-    fn left_to_client(
-        &self,
-        content: &Content,
-        refusal: &Refusal,
-        reporter: &Reporter,
-    ) -> Option<OpenFailure> {
-        let Refusal::Failed(failure) = refusal else { return None };
-        let checks = self.config.seed && !reporter.meter.had_bad_reply();
-        let is_doubtful = matches!(failure.code, FailureCode::BadReply | FailureCode::Misnamed);
-        (is_doubtful && !checks && self.client_can_pull(content)).then(|| failure.clone())
+    /// The content as the core's rules tell it apart. That of a blob depends on the clients that wait for it at present.
+    pub(crate) fn kind_of(&self, content: &Content) -> Kind {
+        let (task, inherited) = (content.task(), self.openings.inherited());
+        match content {
+            _ if containerd_can_pull(content) => Kind::Layer,
+            _ if !content.is_verbatim() => Kind::OtherLayer,
+            _ if inherited.layer_of(task).is_some() => {
+                Kind::InheritedBlob { is_trial: inherited.is_trial(task) }
+            }
+            _ if self.mirrored_blobs.has(task) => Kind::MirroredBlob,
+            _ if blob_of(content).is_some() => Kind::Blob,
+            _ => Kind::File,
+        }
     }
 
     /// The newer URL with which to ask a parent again, if its refusal means that a signed URL has expired.
@@ -145,24 +138,6 @@ impl Engine {
         };
         let newer = self.names.of(asked).into_iter().find(is_newer);
         newer.map(|name| Some(name.content)).ok_or(expiry)
-    }
-
-    /// The origin's client for a first read, and the number of replies that this read may take of the `ordered` ones.
-    fn first_read(&self, content: &Content, reporter: &Reporter, ordered: u32) -> (OriginReads, u32) {
-        let inherited = self.openings.inherited();
-        let is_inherited_blob = inherited.layer_of(content.task()).is_some();
-        let mut reads = self.origin_reads.clone();
-        // The core makes a seed read again, and gives an inherited lease back to the seed.
-        if self.config.seed || inherited.is_trial(content.task()) {
-            reads.origin = Arc::new(reads.origin.for_retrying_caller());
-        }
-        // A seed cannot tell whether a blob is for a mirror's client. Other nodes check its verdict themselves.
-        let is_seeds_blob = self.config.seed && blob_of(content).is_some() && content.is_verbatim();
-        let most = match is_inherited_blob || is_seeds_blob || self.client_can_pull(content) {
-            true => LAYER_REPLIES - u32::from(reporter.meter.had_bad_reply()),
-            false => REPLIES,
-        };
-        (reads, ordered.min(most))
     }
 
     async fn ask(
@@ -195,13 +170,13 @@ impl Engine {
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, Refusal> {
         let known = self.access.known_key(content);
-        let mut rights = Rights { key: known.map(|(_, key)| key), grant: None };
+        let mut terms = Terms { kind: self.kind_of(content), key: known.map(|(_, key)| key), grant: None };
         let mut untried = KeyKind::of(content).iter();
         if let Some((tried, _)) = known {
             let _ = untried.position(|kind| *kind == tried);
         }
         loop {
-            match self.upstream.receive(parent, content, rights.clone(), reporter).await {
+            match self.upstream.receive(parent, content, terms.clone(), reporter).await {
                 Ok(ready) => return Ok(ready),
                 Err(NotReceived::TicketWanted) => {
                     self.access.note_ticket_wanted(content);
@@ -211,12 +186,12 @@ impl Engine {
                         return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
                     };
                     let key = reporter.while_working(self.access.key_by(content, *kind)).await;
-                    rights.key = Some(key.map_err(Refusal::Failed)?);
+                    terms.key = Some(key.map_err(Refusal::Failed)?);
                 }
                 Err(NotReceived::Refused(
                     refusal @ Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. }),
-                )) if rights.grant.is_none() => {
-                    rights.grant = Some(self.grant_for(parent, content).await.ok_or(refusal)?);
+                )) if terms.grant.is_none() => {
+                    terms.grant = Some(self.grant_for(parent, content).await.ok_or(refusal)?);
                 }
                 Err(NotReceived::Refused(refusal)) => return Err(refusal),
             }
@@ -241,8 +216,7 @@ impl Engine {
         self: &Arc<Self>,
         content: &Content,
         reporter: &Reporter,
-        replies: u32,
-        is_shared: bool,
+        ReadTerms { replies, replies_after_bad, is_shared, is_repeated, .. }: ReadTerms,
     ) -> Result<Arc<Layer>, OpenFailure> {
         // Before the slot: whoever waits for one has taken the lease all the same.
         // Who only makes a table for himself leaves it where it is.
@@ -261,7 +235,11 @@ impl Engine {
                 refused.get_or_insert(failure);
                 continue;
             }
-            let (mut reads, replies) = self.first_read(content, reporter, replies);
+            let replies = if reporter.meter.had_bad_reply() { replies_after_bad } else { replies };
+            let mut reads = self.origin_reads.clone();
+            if is_repeated {
+                reads.origin = Arc::new(reads.origin.for_retrying_caller());
+            }
             reads.blob_copy = self.begin_blob_copy(&name.content);
             let work = async {
                 let _slot = self.slots.opening(&name.content).await;
@@ -313,9 +291,6 @@ impl Engine {
 
     /// Tells the core how many peers wait for a layer at this seed, for as long as it is polled.
     async fn report_followers(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
-        if !(self.config.seed && containerd_can_pull(content)) {
-            return std::future::pending().await;
-        }
         let mut every = tokio::time::interval(COUNT_FOLLOWERS_EVERY);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use d7y_image::Seal;
 use d7y_peer_core::Relay;
+pub use d7y_peer_core::policy::WORKING_EVERY;
 use d7y_store::{Layer, Staging};
 use d7y_types::Content;
 use parking_lot::Mutex;
@@ -18,9 +18,6 @@ pub enum Outcome {
     Ready(Arc<Layer>),
     Failed(OpenFailure),
 }
-
-/// The interval at which a peer that works on a layer says so, while it has nothing else to say.
-pub const WORKING_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of an opening as seen from outside.
 #[derive(Debug, Clone, Default)]

@@ -2,22 +2,27 @@
 
 use std::time::Duration;
 
-use d7y_types::{Moment, OpenFailure, Role, TaskId};
+use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
 
 use super::Core;
 use crate::action::{Action, Charge, Order};
 use crate::directory::Inquiry;
 use crate::event::Headway;
 use crate::handover::{Intake, LeasedRead, Offer};
+use crate::kind::{Kind, ReadTerms};
 use crate::opening::{Opening, Refusal, Sign, Step};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, RIDE_OUT_FIRST};
+use crate::policy::{COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST};
 use crate::retries::{Retries, Retry};
 
 #[derive(Debug)]
 pub(super) struct Search {
     opening: Opening,
+    kind: Kind,
     stage: Stage,
+    had_bad_reply: bool,
+    /// A parent's verdict on the content that the client's own pull checks, in place of a read by this peer.
+    left_to_client: Option<OpenFailure>,
     /// The store could not keep the task, and the scheduler has not heard of that.
     is_cramped: bool,
     /// This node has failed to read it in another's place.
@@ -67,7 +72,7 @@ struct Asking {
 }
 
 impl Core {
-    pub(super) fn open(&mut self, id: TaskId, has_room: bool) {
+    pub(super) fn open(&mut self, id: TaskId, kind: Kind, has_room: bool) {
         // Evicted, perhaps: a plan from before may send this peer to one that waits for it.
         self.let_go(id);
         if self.directory.forget(id) {
@@ -79,7 +84,10 @@ impl Core {
             id,
             Search {
                 opening,
+                kind,
                 stage,
+                had_bad_reply: false,
+                left_to_client: None,
                 is_cramped: !has_room,
                 has_failed_trial: false,
                 has_left_laggard: false,
@@ -93,10 +101,9 @@ impl Core {
     }
 
     pub(super) fn headway(&mut self, id: TaskId, headway: Headway) {
-        let (now, Some(Search { opening, stage, retries, .. })) = (self.now, self.searches.get_mut(&id))
-        else {
-            return;
-        };
+        let (now, Some(search)) = (self.now, self.searches.get_mut(&id)) else { return };
+        search.note(&headway, self.role);
+        let Search { opening, stage, .. } = search;
         match (headway, stage) {
             (Headway::Ended, _) => {
                 self.searches.remove(&id);
@@ -133,7 +140,6 @@ impl Core {
             (Headway::Intake(intake), Stage::Reading(_)) => self.note_intake(id, intake),
             (Headway::BadReply, Stage::Reading(Reading::Leased { .. })) => self.offer(id, Offer::Fruitless),
             (Headway::ReadFailed(failure), Stage::Reading(_)) => self.read_failed(id, failure),
-            (Headway::Followers(followers), _) => retries.note_followers(followers),
             _ => {}
         }
     }
@@ -290,18 +296,14 @@ impl Core {
     fn ride_out(&mut self, id: TaskId, pause: Duration) {
         let until = self.after(id, pause);
         self.searches.entry(id).and_modify(|search| search.read_after = until);
-        self.order(id, Order::RideOut, Stage::RidingOut(until));
+        let is_layer = self.searches.get(&id).is_some_and(|search| search.kind == Kind::Layer);
+        let counts_followers = is_layer && self.role == Role::Seed;
+        self.order(id, Order::RideOut { counts_followers }, Stage::RidingOut(until));
     }
 
     fn begin_reading(&mut self, id: TaskId, replies: u32, is_shared: bool, plan: &Plan) {
-        let order = |is_inherited: bool, is_trial| Order::Read {
-            replies,
-            is_shared,
-            is_inherited: is_inherited && !is_shared,
-            is_trial,
-        };
         if !(plan.leased && plan.ingest) {
-            return self.order(id, order(false, false), Stage::Reading(Reading::Unleased));
+            return self.order_read(id, replies, is_shared, Reading::Unleased);
         }
         if let Some(search) = self.searches.get(&id).filter(|search| self.now < search.read_after) {
             return self.ride_out(id, search.read_after.since(self.now));
@@ -311,14 +313,32 @@ impl Core {
             return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
         }
         let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
+        self.searches.entry(id).and_modify(|search| search.leased_at = search.leased_at.or(Some(self.now)));
+        self.order_read(id, replies, is_shared, Reading::Leased { pace: None, is_trial });
+    }
+
+    fn order_read(&mut self, id: TaskId, replies: u32, is_shared: bool, reading: Reading) {
         let Some(search) = self.searches.get_mut(&id) else { return };
-        search.leased_at.get_or_insert(self.now);
-        let is_inherited = is_trial || search.opening.replaces_seed();
-        self.order(
-            id,
-            order(is_inherited, is_trial),
-            Stage::Reading(Reading::Leased { pace: None, is_trial }),
-        );
+        let (is_inherited, is_trial) = match reading {
+            Reading::Leased { is_trial, .. } if !is_shared => {
+                (is_trial || search.opening.replaces_seed(), is_trial)
+            }
+            _ => (false, false),
+        };
+        search.stage = Stage::Reading(reading);
+        // A short read only checks a parent's verdict.
+        if let Some(verdict) = search.left_to_client.take_if(|_| replies < REPLIES) {
+            return self.read_failed(id, verdict);
+        }
+        let most = search.kind.read(self.role);
+        let read = ReadTerms {
+            replies: replies.min(if search.had_bad_reply { most.replies_after_bad } else { most.replies }),
+            replies_after_bad: replies.min(most.replies_after_bad),
+            is_shared,
+            is_inherited,
+            is_repeated: most.is_repeated || (is_trial && search.kind.is_layer()),
+        };
+        self.actions.push(Action::Opening(id, Order::Read(read)));
     }
 
     fn look_at_parent(&mut self, id: TaskId) {
@@ -355,6 +375,26 @@ impl Core {
     fn order(&mut self, id: TaskId, order: Order, stage: Stage) {
         self.actions.push(Action::Opening(id, order));
         self.searches.entry(id).and_modify(|search| search.stage = stage);
+    }
+}
+
+impl Search {
+    /// Records what counts in every stage.
+    fn note(&mut self, headway: &Headway, role: Role) {
+        match headway {
+            Headway::Became(kind) => self.kind = *kind,
+            Headway::BadReply => self.had_bad_reply = true,
+            Headway::Followers(followers) => self.retries.note_followers(*followers),
+            // A read by this peer would come on top of its client's. A seed checks the verdict unless it has had a bad reply itself.
+            Headway::Refused(Refusal::Failed(failure))
+                if matches!(failure.code, FailureCode::BadReply | FailureCode::Misnamed)
+                    && self.kind.client_can_pull()
+                    && (role == Role::Node || self.had_bad_reply) =>
+            {
+                self.left_to_client = Some(failure.clone());
+            }
+            _ => {}
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use d7y_peer_core::{
-    Action, Arrival, Bits, Consent, Core, Event, Headway, Layout, Lease, LinkEvent, Parent, ParentId, Plan,
-    Policy, ReaderId, Refusal, Seed, Seeds, SessionState, Sign, SpanRead, Stock, TaskEvent,
+    Action, Arrival, Bits, Consent, Core, Event, Headway, Kind, Layout, Lease, LinkEvent, Parent, ParentId,
+    Plan, Policy, ReaderId, Refusal, Seed, Seeds, SessionState, Sign, SpanRead, Stock, TaskEvent,
 };
 use d7y_types::rendezvous::mix;
 use d7y_types::{ByteRange, FailureCode, Lane, Moment, OpenFailure, Role, Sha256Digest, Span, TaskId};
@@ -124,7 +124,9 @@ impl Run {
                     ..Plan::default()
                 })
             }
-            4 if self.below(8) == 0 => TaskEvent::Open { has_room: self.below(3) > 0 },
+            4 if self.below(8) == 0 => {
+                TaskEvent::Open { kind: self.one_of(&[Kind::Layer, Kind::File]), has_room: self.below(3) > 0 }
+            }
             5 if self.below(8) == 0 => TaskEvent::Evicted,
             4..=8 => TaskEvent::Opening(self.headway()),
             9..=12 => {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use d7y_peer_core::policy::MAX_LINKS;
 use d7y_peer_core::{
-    Action, Arrival, Bits, Core, Event, Headway, Layout, LinkEvent, Order, Parent, ParentId, Plan, Policy,
-    ReaderId, SessionState, Stock, TaskEvent,
+    Action, Arrival, Bits, Core, Event, Headway, Kind, Layout, LinkEvent, Order, Parent, ParentId, Plan,
+    Policy, ReaderId, SessionState, Stock, TaskEvent,
 };
 use d7y_types::{Lane, Moment, Role, Sha256Digest, TaskId};
 
@@ -281,7 +281,7 @@ fn a_download_waits_a_moment_for_the_nodes_that_are_named_with_it() {
 fn thousands_of_openings_wait_for_their_own_timers_and_leave_nothing() {
     let mut rig = Rig::new();
     let tasks = || (0..4096).map(task);
-    rig.feed(tasks().map(|task| Event::Task(task, TaskEvent::Open { has_room: true })));
+    rig.feed(tasks().map(|task| Event::Task(task, TaskEvent::Open { kind: Kind::Layer, has_room: true })));
     let assigned =
         Event::Task(task(7), TaskEvent::Assigned(Plan { ingest: true, leased: true, ..Plan::default() }));
     let actions = rig.feed([assigned]);

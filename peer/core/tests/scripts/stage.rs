@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use d7y_peer_core::policy::COMPLETION_EVERY;
 use d7y_peer_core::{
-    Action, Arrival, Bits, Consent, Core, Errand, Event, Headway, Layout, Lease, LinkEvent, Order, Parent,
-    ParentId, Plan, Policy, ReaderId, Refusal, Seed, Seeds, SessionState, Sign, Stock, TaskEvent,
+    Action, Arrival, Bits, Consent, Core, Errand, Event, Headway, Kind, Layout, Lease, LinkEvent, Order,
+    Parent, ParentId, Plan, Policy, ReaderId, Refusal, Seed, Seeds, SessionState, Sign, Stock, TaskEvent,
 };
 use d7y_types::{ByteRange, FailureCode, Lane, Moment, OpenFailure, Role, Sha256Digest, Span, TaskId};
 
@@ -165,11 +165,12 @@ impl Stage {
 
     fn act(&mut self, does: &[&str]) {
         match *does {
-            ["opens"] => self.tell(TaskEvent::Open { has_room: !self.is_full }),
-            ["opens", "a", "file"] => {
-                self.is_file = true;
-                self.act(&["opens"]);
+            ["opens"] => self.act(&["opens", "a", "stream"]),
+            ["opens", "a", what] => {
+                self.is_file = what == "file";
+                self.tell(TaskEvent::Open { kind: kind(what), has_room: !self.is_full });
             }
+            ["now", "opens", "a", what] => self.tell(TaskEvent::Opening(Headway::Became(kind(what)))),
             ["has", count, "followers"] => {
                 self.tell(TaskEvent::Opening(Headway::Followers(count.parse().unwrap())))
             }
@@ -372,6 +373,17 @@ fn begins(said: &str, words: &[&str]) -> bool {
 
 fn parent(name: &str) -> Parent {
     Parent { address: name.into(), seed: name.starts_with("seed") }
+}
+
+fn kind(word: &str) -> Kind {
+    match word {
+        "layer" => Kind::Layer,
+        "stream" => Kind::OtherLayer,
+        "blob" => Kind::Blob,
+        "mirrored-blob" => Kind::MirroredBlob,
+        "file" => Kind::File,
+        other => panic!("no kind: {other:?}"),
+    }
 }
 
 fn bits(pieces: impl Iterator<Item = u32>) -> Bits {

@@ -218,3 +218,39 @@ fn a_peers_own_disk_is_not_held_against_its_parent() {
     ));
     play(&format!("{full}\n5000 ms me keeps all\nby 6100 ms has the table"));
 }
+
+#[test]
+fn the_terms_of_a_read_depend_on_the_role_and_the_content() {
+    for (role, after, what, terms) in [
+        ("node", "", "layer", "2 tries for itself once"),
+        ("node", "", "mirrored-blob", "2 tries"),
+        ("node", "", "blob", "3 tries"),
+        ("seed", "", "blob", "2 tries for itself and would again"),
+        ("seed", "", "file", "3 tries"),
+        ("node", " after seed-0", "layer", "2 tries for all and would again"),
+        ("node", " after seed-0", "file", "3 tries for all once"),
+    ] {
+        play(&format!(
+            "{role}\n0 ms scheduler names reader me{after}\n0 ms me opens a {what}\nby 5 ms reads the origin with {terms}"
+        ));
+    }
+    play("seed\n0 ms origin answers 503\n0 ms me opens a layer\nby 5 ms rides it out and counts");
+    play("seed\n0 ms origin answers 503\n0 ms me opens a file\nuntil 5000 ms never rides it out and counts");
+}
+
+#[test]
+fn a_verdict_is_checked_by_one_read_unless_the_client_pulls_anyway() {
+    let (checks, leaves) =
+        ("by 20 ms reads the origin with 1 tries", "by 20 ms gives up with BadReply\nat most 0 times reads");
+    for (role, what, then) in [
+        ("node", "layer", leaves),
+        ("node", "blob", checks),
+        ("node", "blob\n0 ms me now opens a mirrored-blob", leaves),
+        ("seed", "layer", checks),
+        ("seed", "layer\n0 ms origin sends a bad reply", leaves),
+    ] {
+        play(&format!(
+            "{role}\n0 ms scheduler names reader seed-0\n0 ms seed-0 says badly\n0 ms me opens a {what}\n{then}"
+        ));
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_image::Spans;
-use d7y_peer_core::{Errand, Event, Order, Parent, ParentId, SpanRead, TaskEvent};
+use d7y_peer_core::{Errand, Event, Kind, Order, Parent, ParentId, SpanRead, TaskEvent};
 use d7y_store::{Layer, StoreError};
 use d7y_transfer::Client;
 use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
@@ -79,6 +79,7 @@ pub(super) enum Command {
     Event(Event),
     Open {
         task: TaskId,
+        kind: Kind,
         has_room: bool,
         orders: mpsc::Sender<Order>,
     },
@@ -188,9 +189,9 @@ impl Fetcher {
     }
 
     /// Begins the opening of a task, which gets its orders until it says that it has ended.
-    pub async fn open(&self, task: TaskId, has_room: bool) -> mpsc::Receiver<Order> {
+    pub async fn open(&self, task: TaskId, kind: Kind, has_room: bool) -> mpsc::Receiver<Order> {
         let (orders, ordered) = mpsc::channel(MAX_ORDERS);
-        self.send(Command::Open { task, has_room, orders }).await;
+        self.send(Command::Open { task, kind, has_room, orders }).await;
         ordered
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use d7y_peer_core::policy::SILENT_READER;
-use d7y_peer_core::{Headway, Order, Refusal, Sign, TaskEvent};
+use d7y_peer_core::policy::{SILENT_PARENT, WORKING_EVERY};
+use d7y_peer_core::{Headway, Kind, Order, Refusal, Sign, Silence, TaskEvent};
 use d7y_types::{FailureCode, OpenFailure, Role};
 
 use super::actions::number_of;
@@ -13,9 +13,6 @@ use crate::incident::Condition;
 use crate::peer::{Following, Opening};
 use crate::task::{Asker, Task};
 
-/// A parent that is at work says so this often, and is left after five times as long without a word.
-const WORKING_EVERY: Duration = Duration::from_secs(1);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of a table, for each piece.
 const RECORD_BYTES: f64 = 40.0;
 
@@ -23,7 +20,7 @@ impl Swarm {
     pub(super) fn open(&mut self, peer: usize) {
         if self.peers[peer].process.opening.is_none() {
             self.peers[peer].process.opening = Some(Opening::default());
-            self.tell(peer, TaskEvent::Open { has_room: true });
+            self.tell(peer, TaskEvent::Open { kind: Kind::Layer, has_room: true });
         }
     }
 
@@ -52,7 +49,7 @@ impl Swarm {
                 self.answer(Asker { peer, number: self.peers[peer].asked }, Duration::ZERO, Refusal::Failed)
             }
             Order::Supplied | Order::Declined(_) => {}
-            Order::RideOut | Order::GiveUp(_) => unreachable!("the origin never refuses"),
+            Order::RideOut { .. } | Order::GiveUp(_) => unreachable!("the origin never refuses"),
         }
     }
 
@@ -102,8 +99,9 @@ impl Swarm {
             theirs.filter(|signs| *signs != following.signs && self.are_in_touch(peer, following.parent));
         let parent = &self.peers[following.parent];
         let follows = parent.process.opening.as_ref().is_some_and(|opening| opening.following.is_some());
-        let is_reader = parent.info.role == Role::Seed && following.signs > 0 && !follows;
-        let silence = if is_reader { SILENT_READER } else { IDLE_TIMEOUT };
+        let mut silence = Silence::new(parent.info.role == Role::Seed);
+        silence.after_chain(follows);
+        let silence = if following.signs > 0 { silence.after_answer() } else { SILENT_PARENT };
         if let (Some(signs), Some(opening)) = (signs, &mut self.peers[peer].process.opening) {
             opening.following = Some(Following { signs, heard_at: self.now, ..following });
             opening.signs += 1;

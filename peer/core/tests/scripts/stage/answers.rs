@@ -149,9 +149,10 @@ impl Stage {
                     }
                 }
             }
-            Order::Read { replies, is_inherited, .. } => {
+            Order::Read(d7y_peer_core::ReadTerms { replies, is_inherited, is_repeated, .. }) => {
                 let whom = if is_inherited { "all" } else { "itself" };
-                self.say(format!("reads the origin with {replies} tries for {whom}"));
+                let then = if is_repeated { "and would again" } else { "once" };
+                self.say(format!("reads the origin with {replies} tries for {whom} {then}"));
                 match self.origin.clone() {
                     Some(failure) => self.later(SOON, TaskEvent::Opening(Headway::ReadFailed(failure))),
                     None if self.origin_rate.is_some() => self.take_in(0),
@@ -162,7 +163,8 @@ impl Stage {
                 self.say("stops reading");
                 self.queue.retain(|_, cue| !matches!(cue, Cue::Intake(_)));
             }
-            Order::RideOut => self.say("rides it out"),
+            Order::RideOut { counts_followers: true } => self.say("rides it out and counts"),
+            Order::RideOut { .. } => self.say("rides it out"),
             Order::Supplied => self.say("tells that it comes"),
             Order::Declined(_) => self.say("tells that it is declined"),
             Order::Leave => {
