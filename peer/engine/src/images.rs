@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use d7y_chassis::durable::{self, Readers};
 use d7y_store::{Layer, Store};
-use d7y_types::Sha256Digest;
+use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use tokio::sync::Mutex;
 
-use crate::content::blob_task_of;
+use crate::content::blob_of;
 use crate::entry::Engine;
 use crate::failure::chain;
 
@@ -108,27 +108,15 @@ impl Images {
         let (mut dropped, known) = (Vec::new(), ever.len());
         let removed: Vec<_> = ever.difference(now).copied().collect();
         for digest in &removed {
-            let Some(layer) = self.store.layer(*digest) else {
-                if !(self.is_coming)(*digest) {
-                    self.store.drop_unfinished_blob(*digest);
-                    ever.remove(digest);
-                }
-                continue;
+            let layer = self.store.layer(*digest);
+            // The task of a tar layer is the digest of its blob.
+            let blob = layer.as_ref().and_then(|it| blob_of(it.reference())).map_or(*digest, |it| it.digest);
+            let is_gone = match &layer {
+                Some(layer) => self.drop_layer(layer, &mut dropped),
+                None => !(self.is_coming)(*digest),
             };
-            let bytes = layer.kept_bytes();
-            match self.store.drop_damaged(&layer) {
-                Ok(true) => {
-                    tracing::info!(layer = %digest, bytes, "removed a layer that no image uses any more");
-                    ever.remove(digest);
-                    dropped.push(Arc::downgrade(&layer));
-                    dropped.extend(self.drop_blob(&layer));
-                }
-                Ok(false) => {
-                    tracing::debug!(layer = %digest, "keeping a layer that no image uses because it is mounted")
-                }
-                Err(error) => {
-                    tracing::warn!(layer = %digest, error = chain(&error), "failed to remove a layer that no image uses");
-                }
+            if is_gone && self.drop_blob(blob, &mut dropped) {
+                ever.remove(digest);
             }
         }
         if ever.len() < known {
@@ -137,10 +125,35 @@ impl Images {
         Dropped(dropped)
     }
 
-    /// Drops the copy of a layer's blob that was fetched for containerd.
-    fn drop_blob(&self, layer: &Layer) -> Option<Weak<Layer>> {
-        let blob = self.store.layer(blob_task_of(layer.reference())?).filter(|blob| !blob.is_retained())?;
-        self.store.drop_damaged(&blob).ok()?.then(|| Arc::downgrade(&blob))
+    /// Returns false if the layer stays.
+    fn drop_layer(&self, layer: &Arc<Layer>, dropped: &mut Vec<Weak<Layer>>) -> bool {
+        let (digest, bytes) = (layer.digest(), layer.kept_bytes());
+        match self.store.drop_damaged(layer) {
+            Ok(true) => {
+                tracing::info!(layer = %digest, bytes, "removed a layer that no image uses any more");
+                dropped.push(Arc::downgrade(layer));
+                return true;
+            }
+            Ok(false) => {
+                tracing::debug!(layer = %digest, "keeping a layer that no image uses because it is mounted")
+            }
+            Err(error) => {
+                tracing::warn!(layer = %digest, error = chain(&error), "failed to remove a layer that no image uses");
+            }
+        }
+        false
+    }
+
+    /// Drops the copy of a blob that was fetched for containerd. Returns false while its download has not ended.
+    fn drop_blob(&self, digest: Sha256Digest, dropped: &mut Vec<Weak<Layer>>) -> bool {
+        let task =
+            FileRef { digest: Some(digest), ..FileRef::new(String::new(), FileVersion::default()) }.task();
+        let has_ended = !(self.is_coming)(task);
+        self.store.drop_unfinished_blob(digest);
+        let copy = self.store.layer(task).filter(|copy| !copy.is_retained());
+        let copy = copy.filter(|copy| self.store.drop_damaged(copy).unwrap_or(false));
+        dropped.extend(copy.as_ref().map(Arc::downgrade));
+        has_ended
     }
 
     /// Without this file they stay until the store has no room.
@@ -215,5 +228,24 @@ mod tests {
         let layer = test.commit(1);
         images.look_again().await;
         assert!(!test.store.holds(&layer));
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_blob_is_dropped_when_its_download_has_ended() {
+        let test = TestStore::new();
+        let layer = test.commit(1);
+        let blob = d7y_types::LayerRef { size: 1 << 20, ..blob_of(layer.reference()).unwrap() };
+        let download = test.store.stage(FileRef::of_blob(&blob)).unwrap();
+        let (running, task) = (Arc::new(()), download.reference().task());
+        let is_running = Arc::downgrade(&running);
+        let is_coming = move |asked| asked == task && is_running.strong_count() > 0;
+        let images = Arc::new(Images::open(test.store.clone(), is_coming));
+        let unfinished = || std::fs::read_dir(test.store.directory().join("staging")).unwrap().count();
+        images.have(names(&[&layer])).await;
+        images.have(names(&[])).await;
+        assert_eq!((test.store.holds(&layer), unfinished()), (false, 1));
+        drop((download, running));
+        images.look_again().await;
+        assert_eq!(unfinished(), 0);
     }
 }

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use d7y_image::LayerIndex;
 use d7y_origin::Origin;
 use d7y_store::{Layer, Staging, Store, StoreError};
-use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, FileRef, LayerRef, TaskId};
+use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
 use tokio::sync::mpsc;
 
 use crate::content::ranges::Ranges;
@@ -171,12 +171,6 @@ pub fn blob_of(content: &Content) -> Option<LayerRef> {
         Content::Layer(layer) => Some(layer.clone()),
         Content::File(file) => file.blob(),
     }
-}
-
-/// The task under which the cluster shares a layer's blob as a file.
-pub fn blob_task_of(content: &Content) -> Option<TaskId> {
-    let Content::Layer(layer) = content else { return None };
-    Some(FileRef::of_blob(layer).task())
 }
 
 /// True when the content's digest in its index is a diff id that was checked.

@@ -293,10 +293,9 @@ impl Player<'_> {
         ensure!(mounts_below(dir) == self.own_mounts, "mounts: {:?}", mounts_below(dir));
         let snapshots: Vec<_> = std::fs::read_dir(dir.join("snapshotter/s"))?.flatten().collect();
         ensure!(snapshots.is_empty(), "the snapshotter keeps {snapshots:?}");
-        // Copies of blobs have other names. They may stay as cache, which the peer evicts when it needs the space.
-        for digest in self.shared.stock.layers() {
-            let layer = self.site.lazy.peer.store().join("layers").join(digest.trim_start_matches("sha256:"));
-            ensure!(!layer.exists(), "the peer keeps the layer {digest}");
+        for part in ["layers", "staging"] {
+            let kept: Vec<_> = std::fs::read_dir(self.site.lazy.peer.store().join(part))?.flatten().collect();
+            ensure!(kept.is_empty(), "the peer keeps {kept:?}");
         }
         Ok(())
     }

@@ -63,11 +63,6 @@ impl Stock {
         &self.images[&version]
     }
 
-    /// The digests of all layers.
-    pub fn layers(&self) -> impl Iterator<Item = &str> {
-        self.images.values().flat_map(|image| &image.layers).map(|(digest, _)| digest.as_str())
-    }
-
     /// Names an image by its manifest's digest. Commits have other digests on each node, because they hold times.
     pub fn label(&self, digest: &str) -> &str {
         self.images.values().find(|image| image.digest == digest).map_or("a commit", |image| &image.tag)
