@@ -168,8 +168,7 @@ async fn take_over(
 ) -> anyhow::Result<(Arc<Snapshotter>, Arc<Session>)> {
     let store = open_rows(config, &place)?;
     let registry = Arc::new(Registry::open(&place.records(), &place.mount_points())?);
-    let recorder = Arc::new(Recorder::default());
-    let starts = Arc::new(Starts::default());
+    let (recorder, starts) = (Arc::new(Recorder::default()), Arc::new(Starts::default()));
     let filesystem = Arc::new(LayerFilesystem::new(Arc::new(Reader {
         peer: peer.clone(),
         runtime: Handle::current(),
@@ -180,6 +179,7 @@ async fn take_over(
         starts: Arc::clone(&starts),
         failures: Failures::default(),
         turns: Default::default(),
+        warned: Default::default(),
         spans: spans.clone(),
         ids: Ids::new(RandomState::new().build_hasher().finish()),
     })));

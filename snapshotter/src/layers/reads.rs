@@ -29,6 +29,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const SAME_ACCESS: Duration = Duration::from_millis(500);
 /// A read that waited this long is in the log of an ordinary day.
 const SLOW_READ: Duration = Duration::from_secs(1);
+/// A read that is still waiting after this time is logged, because runc's error for a failed pause does not name it.
+const STALLED_READ: Duration = Duration::from_secs(2);
+/// The least interval between two such warnings.
+const WARN_EVERY: Duration = Duration::from_secs(30);
 /// Failures remembered: the accesses that the kernel tries again at a time. Thousands of reads may reach their deadline together.
 const MAX_FAILURES: usize = 8192;
 
@@ -94,6 +98,8 @@ pub struct Reader {
     pub starts: Arc<Starts>,
     pub failures: Failures,
     pub turns: Turns,
+    /// The time of the last warning about a stalled read.
+    pub warned: Mutex<Option<Instant>>,
     pub ids: Ids,
     pub spans: Spans,
 }
@@ -262,7 +268,11 @@ impl Reader {
         let mut miss = Miss { source, waiting, caller, given_by: GivenBy::default() };
         // Without a turn the deadline has passed. The read then succeeds only if its data has arrived meanwhile.
         let turn = self.turns.take(layer, &mut miss.waiting.deadline, self.deadline).await;
-        let result = self.fetch(&mut miss).await;
+        let result = tokio::select! {
+            biased;
+            never = self.warn_if_stalled(layer) => match never {},
+            result = self.fetch(&mut miss) => result,
+        };
         if let Some(turn) = turn.filter(|_| result.is_ok()) {
             turn.succeed();
         }
@@ -283,6 +293,17 @@ impl Reader {
                 self.metrics.read(ReadResult::Failed);
                 self.failures.note(layer, range);
                 None
+            }
+        }
+    }
+
+    async fn warn_if_stalled(&self, layer: Sha256Digest) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(STALLED_READ.min(self.deadline / 4)).await;
+            let mut warned = self.warned.lock();
+            if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                *warned = Some(Instant::now());
+                tracing::warn!(%layer, "a container is waiting for image data; until it arrives, pause and commit fail with 'unable to freeze'");
             }
         }
     }

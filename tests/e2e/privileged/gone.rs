@@ -84,6 +84,8 @@ fn a_read_that_nobody_can_serve_fails_at_its_deadline() -> Result<()> {
             other => bail!("expected EIO, got {:?}", other.map(|bytes| bytes.len())),
         }
         ensure!(after >= DEADLINE / 2 && after < 4 * DEADLINE, "the read failed after {after:?}");
+        let log = std::fs::read_to_string(node.snapshotter.daemon.log())?;
+        ensure!(log.contains("unable to freeze"), "the log does not explain a failed pause: {log}");
 
         cluster.seed.service.restart(lab)?;
         let mut last = String::new();
