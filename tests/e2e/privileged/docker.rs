@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use super::bad::stopping_in;
 use super::containerds::{all_was_prepared_lazily, on_containerd_2};
+use super::export::wait_for_blobs;
 use crate::images::{STAY, noise};
 use crate::stage::{SOON, UNLIMITED, options, push, wait_until};
 use crate::tar::Tar;
@@ -69,6 +70,10 @@ fn the_first_host_waits_for_the_index_and_the_second_starts_lazily() -> Result<(
 
         first.exports(&name, &image, &elsewhere)?;
         first.commits_and_builds_on(&name)?;
+        // Only the committed image changes, so only it can bring the blob of its base back.
+        run(&mut first.node.node.ctr(&["--namespace", "moby", "content", "rm", &image.layers[1].0]))?;
+        run(&mut first.command(&["tag", "committed", "renamed"]))?;
+        wait_for_blobs(&first.node.node, "moby", &image)?;
         [first, second].iter().try_for_each(|docker| docker.daemon.stop(SOON).map(drop))
     })
 }
@@ -136,11 +141,7 @@ impl Docker {
     /// These commands read the blobs, which d7y adds in the background.
     fn exports(&self, name: &str, image: &Image, elsewhere: &Second) -> Result<()> {
         let digests = || image.layers.iter().map(|(digest, _)| digest);
-        wait_until("containerd has the blobs", || {
-            let listed =
-                output(&mut self.node.node.ctr(&["--namespace", "moby", "content", "ls", "--quiet"]))?;
-            Ok(digests().all(|digest| listed.contains(digest)))
-        })?;
+        wait_for_blobs(&self.node.node, "moby", image)?;
         run(&mut self.command(&["save", "--output", "saved.tar", name]))?;
         let saved = output(command("tar", ["-tf"]).arg(self.directory.join("saved.tar")))?;
         ensure!(digests().all(|digest| saved.contains(&digest.replace(':', "/"))), "the archive has {saved}");
@@ -156,17 +157,7 @@ impl Docker {
 
     /// Both mount what Prepare returns.
     fn commits_and_builds_on(&self, image: &str) -> Result<()> {
-        run(&mut self.command(&[
-            "run",
-            "--name",
-            "edited",
-            "--network",
-            "host",
-            image,
-            "sh",
-            "-c",
-            ">/new",
-        ]))?;
+        run(&mut self.command(&["run", "--name=edited", "--network=host", image, "sh", "-c", ">/new"]))?;
         run(&mut self.command(&["commit", "edited", "committed"]))?;
         run(&mut self.command(&["rm", "edited"]))?;
         self.sh("committed", "ls /new /data")?;

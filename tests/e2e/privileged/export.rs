@@ -68,6 +68,10 @@ fn blobs_in(node: &Node, namespace: &str, image: &Image) -> Result<usize> {
     Ok(image.layers.iter().filter(|(digest, _)| listed.contains(digest)).count())
 }
 
+pub fn wait_for_blobs(node: &Node, namespace: &str, image: &Image) -> Result<()> {
+    wait_until("containerd has the blobs", || Ok(blobs_in(node, namespace, image)? == image.layers.len()))
+}
+
 /// Export, push to another registry, and convert.
 fn leaves(lab: &Lab, node: &Node, name: &str, image: &Image) -> Result<()> {
     run(&mut export(node, name)?)?;
@@ -153,9 +157,7 @@ fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
                 output(node.node.ctr(&pull).arg(&image))?;
             }
             all_was_prepared_lazily(&node, layers)?;
-            wait_until("containerd has the layers", || {
-                Ok(blobs_in(&node.node, lab.id(), &data.image)? == layers)
-            })?;
+            wait_for_blobs(&node.node, lab.id(), &data.image)?;
             ensure!(blobs_in(&node.node, "k8s.io", &data.image)? == 0, "the namespace of pods has them");
             Ok(node)
         };
@@ -175,9 +177,9 @@ fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
 
 #[test]
 fn another_compression_of_a_lazy_layer_gets_its_own_blob() -> Result<()> {
-    in_lab(|lab| {
+    on_containerd_2(|lab, containerd| {
         let cluster = Cluster::start(lab, UNLIMITED)?;
-        let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         let tree = busybox(lab, "tree")?;
         let fast = assemble(lab, "fast", &STAY, &[Content::Tree(&tree)])?;
         let stored = assemble(lab, "stored", &STAY, &[Content::StoredTree(&tree)])?;
@@ -185,7 +187,7 @@ fn another_compression_of_a_lazy_layer_gets_its_own_blob() -> Result<()> {
         for image in [fast, stored] {
             let pull = ["--namespace", &image.tag, "images", "pull", "--plain-http", "--snapshotter=d7y"];
             output(node.node.ctr(&pull).arg(push(&cluster, &image)?.reference.to_string()))?;
-            wait_until("containerd has the layer", || Ok(blobs_in(&node.node, &image.tag, &image)? == 1))?;
+            wait_for_blobs(&node.node, &image.tag, &image)?;
         }
         Ok(())
     })
@@ -199,8 +201,7 @@ fn moved_tag_does_not_change_the_image_that_nerdctl_saves() -> Result<()> {
         let wanted = push(&cluster, &old.image)?;
         let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
         client.pull(&node.node, &wanted)?;
-        let has_blobs = || blobs_in(&node.node, lab.id(), &old.image);
-        wait_until("containerd has the layers", || Ok(has_blobs()? == old.image.layers.len()))?;
+        wait_for_blobs(&node.node, lab.id(), &old.image)?;
         cluster.registry.push_as(&new.image, "app", &old.image.tag)?;
 
         let nerdctl = Nerdctl::new(lab.places.nerdctl().context("nerdctl")?);

@@ -3,19 +3,19 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client, Cri, PAUSE, Reference, VOLUME};
+use d7y_bench::rig::client::{Api, Client, Cri, Nerdctl, PAUSE, Reference, VOLUME};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::convert::d7y_image;
 use d7y_bench::rig::node::Containerd;
 use serde_json::{Value, json};
 
-use super::containerds::{on_containerd_2, pause};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
 use super::fallback::prepares;
 use super::fixtures::{Author, MANIFEST, digest};
 use super::formats::{lazily, with_converter};
 use crate::images::{Data, Files, noise, tar};
-use crate::stage::{UNLIMITED, in_lab, node, push, start, start_with};
+use crate::stage::{UNLIMITED, in_lab, node, push, start, start_with, wait_until, with_nerdctl};
 use crate::tar::Tar;
 
 const TAR: &str = "application/vnd.oci.image.layer.v1.tar";
@@ -98,6 +98,55 @@ fn a_volume_has_the_layers_of_an_image_or_the_files_of_a_model() -> Result<()> {
     })
 }
 
+fn entry(image: &Reference, platform: Value) -> Result<Value> {
+    let inspect = ["inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")];
+    let manifest = output(&mut command("skopeo", inspect))?;
+    let (digest, size) = (digest(manifest.as_bytes()), manifest.len());
+    Ok(json!({ "mediaType": MANIFEST, "digest": digest, "size": size, "platform": platform }))
+}
+
+fn push_index(beside: &Reference, entries: &[Value]) -> Result<Reference> {
+    run(command("curl", ["--silent", "--show-error", "--fail", "--noproxy", "*", "--request", "PUT"])
+        .args(["--header", &format!("Content-Type: {INDEX}"), "--data-binary"])
+        .arg(json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries }).to_string())
+        .arg(format!("http://{}/v2/app/manifests/both", beside.registry)))?;
+    Ok(Reference { tag: "both".into(), ..beside.clone() })
+}
+
+#[test]
+fn a_platform_that_is_pulled_later_gets_its_blobs() -> Result<()> {
+    with_nerdctl(|lab, _| {
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let (author, mut entries, mut layers) = (Author::new(lab, &cluster)?, Vec::new(), Vec::new());
+        for name in ["amd64", "arm64"] {
+            let tar = Tar::default().file(name.as_bytes(), &noise(1, 100_000)).end();
+            let rootfs = json!({ "type": "layers", "diff_ids": [digest(&tar)] });
+            let config = json!({ "os": "linux", "architecture": name, "rootfs": rootfs }).to_string();
+            let config = author.blob(CONFIG, config.as_bytes(), &json!({}))?;
+            author.push(name, &config, &[author.blob(TAR, &tar, &json!({}))?], &json!({}))?;
+            entries
+                .push(entry(&author.named(name)?.reference, json!({ "os": "linux", "architecture": name }))?);
+            layers.push((name, digest(&tar)));
+        }
+        let both = push_index(&author.named("amd64")?.reference, &entries)?.to_string();
+        let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        let nerdctl = Nerdctl::new(lab.places.nerdctl().context("nerdctl")?);
+        for (name, layer) in layers {
+            output(nerdctl.command(&node.node).args([
+                "--snapshotter=d7y",
+                "pull",
+                "-q",
+                "--platform",
+                name,
+                &both,
+            ]))?;
+            let blobs = || output(&mut node.node.ctr(&["content", "ls", "-q"]));
+            wait_until("containerd has the blob", || Ok(blobs()?.contains(&layer)))?;
+        }
+        all_was_prepared_lazily(&node, 2)
+    })
+}
+
 /// As `nydusify convert --merge-platform` writes it.
 #[test]
 fn of_an_index_with_a_nydus_entry_the_plain_one_runs_and_the_other_by_its_digest() -> Result<()> {
@@ -106,23 +155,10 @@ fn of_an_index_with_a_nydus_entry_the_plain_one_runs_and_the_other_by_its_digest
         let plain: Reference = cluster.registry.push_as(&data.image, "app", "plain")?.parse()?;
         let source = cluster.registry.push_as(&data.image, "source", "nydus")?.parse()?;
         let nydus = converter.convert(&source, "app", "--nydus")?;
-        let entry = |image: &Reference, features: &[&str]| {
-            let manifest = output(&mut command(
-                "skopeo",
-                ["inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")],
-            ))?;
-            let architecture = d7y_origin::image::Platform::own().architecture;
-            anyhow::Ok(json!({
-                "mediaType": MANIFEST, "digest": digest(manifest.as_bytes()), "size": manifest.len(),
-                "platform": { "os": "linux", "architecture": architecture, "os.features": features },
-            }))
-        };
-        let entries = [entry(&plain, &[])?, entry(&nydus, &["nydus.remoteimage.v1"])?];
-        let both = Reference { tag: "both".into(), ..plain };
-        run(command("curl", ["--silent", "--show-error", "--fail", "--noproxy", "*", "--request", "PUT"])
-            .args(["--header", &format!("Content-Type: {INDEX}"), "--data-binary"])
-            .arg(json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries }).to_string())
-            .arg(format!("http://{}/v2/app/manifests/both", both.registry)))?;
+        let architecture = d7y_origin::image::Platform::own().architecture;
+        let with = |features: &[&str]| json!({ "os": "linux", "architecture": architecture, "os.features": features });
+        let entries = [entry(&plain, with(&[]))?, entry(&nydus, with(&["nydus.remoteimage.v1"]))?];
+        let both = push_index(&plain, &entries)?;
         let hex = entries[1]["digest"].as_str().context("written above")?.replace("sha256:", "");
         let pinned = Reference { repository: "app@sha256".into(), tag: hex, ..both.clone() };
         let pause = pause(lab)?;
