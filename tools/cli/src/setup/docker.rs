@@ -45,10 +45,6 @@ impl Docker {
         self.settings.get(DRIVER).is_some_and(|driver| driver == NAME)
     }
 
-    pub fn is_running(&self) -> bool {
-        self.service.is_running
-    }
-
     /// The edits that select d7y, whose containerd listens at `socket`.
     pub fn select(&self, socket: &Path) -> Result<Vec<Edit>> {
         let mut settings = self.settings.clone();
@@ -84,9 +80,16 @@ impl Docker {
         Edit::needed(edits)
     }
 
-    /// The names of the containers, running or not, whose storage driver is d7y.
-    pub fn containers_on_d7y(&self) -> Result<Vec<String>> {
-        self.containers(|driver| driver == NAME)
+    /// The users of d7y that an uninstall must wait for: the containers, running or not, whose storage driver is d7y.
+    pub fn users(&self) -> Result<Vec<String>> {
+        if !self.uses_d7y() {
+            return Ok(Vec::new());
+        }
+        let names = self.containers(|driver| driver == NAME)?;
+        let users = names.iter().map(|name| format!("Docker container {name}"));
+        // Only a running dockerd shows its --data-root flag.
+        let stopped = "Docker, which must be running so that its containers can be checked";
+        Ok(users.chain((!self.service.is_running).then(|| stopped.to_owned())).collect())
     }
 
     fn check(&self, socket: &Path) -> Result<()> {

@@ -203,14 +203,7 @@ impl Host {
     /// The pods and containers that need d7y. Mounts count too, for clients that d7y's setup did not configure.
     fn users(&self) -> Result<Vec<String>> {
         let mut users = self.switch.as_ref().map(Switch::containers_in_use).transpose()?.unwrap_or_default();
-        let of_docker =
-            self.docker.as_ref().filter(|docker| docker.uses_d7y()).map(Docker::containers_on_d7y);
-        let of_docker = of_docker.transpose()?.unwrap_or_default();
-        users.extend(of_docker.iter().map(|name| format!("Docker container {name}")));
-        // Only a running dockerd shows its --data-root flag.
-        if self.docker.as_ref().is_some_and(|docker| docker.uses_d7y() && !docker.is_running()) {
-            users.push("Docker, which must be running so that its containers can be checked".into());
-        }
+        users.extend(self.docker.as_ref().map(Docker::users).transpose()?.unwrap_or_default());
         let overlays = count_overlays(&self.settings.snapshotter.root_directory)?;
         if users.is_empty() && overlays > 0 {
             users.push(format!("{overlays} overlay mount(s)"));

@@ -60,6 +60,20 @@ fn settings_made_by_hand_outlive_the_uninstall() {
 }
 
 #[test]
+fn uninstall_waits_for_a_stopped_docker_and_for_its_containers() {
+    let host = host_with_docker("26.1.5");
+    let users = || Docker::find(host.0.path()).unwrap().unwrap().users().unwrap();
+    assert!(users().is_empty());
+    select(&host);
+    host.write("data/containers/1/config.v2.json", r#"{"Name": "/db", "Driver": "d7y"}"#);
+    assert_eq!(users(), ["Docker, which must be running so that its containers can be checked"]);
+    host.write("proc/7/comm", "dockerd\n");
+    host.write("proc/7/cgroup", "0::/system.slice/docker.service\n");
+    host.write("proc/7/cmdline", "/usr/sbin/dockerd\0--data-root=/data\0");
+    assert_eq!(users(), ["Docker container db"]);
+}
+
+#[test]
 fn a_docker_that_cannot_be_switched_is_refused() {
     assert!(Host::new().error(WITH_DOCKER).contains("no docker.service"));
     assert!(host_with_docker("24.0.9").error(WITH_DOCKER).contains("too old"));
