@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use d7y_fuse::process::{Protection, ReclaimProtection, protect_from_reclaim};
+use d7y_fuse::process::{ReclaimProtection, protect_from_reclaim};
 
 use crate::daemon::DAEMON;
 use crate::start::start;
@@ -20,7 +20,7 @@ fn report(protection: &ReclaimProtection) {
     for (what, outcome) in
         [("PR_SET_IO_FLUSHER", &protection.io_flusher), ("oom_score_adj", &protection.oom_score)]
     {
-        if let Protection::Refused(error) = outcome {
+        if let Err(error) = outcome {
             tracing::warn!(%error, "failed to set {what}; reads may stall when memory is low");
         }
     }

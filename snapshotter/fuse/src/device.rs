@@ -18,11 +18,6 @@ pub struct FuseDevice {
 
 /// What the mount is for; it decides what the mount lets through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MountOptions {
-    pub privileges: Privileges,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privileges {
     /// Plain files for root alone: no set-user-id, devices, execution or other users. For layer devices, which only
     /// the kernel's EROFS reads, as root.
@@ -36,10 +31,10 @@ pub enum Privileges {
 impl FuseDevice {
     /// Opens `/dev/fuse` and mounts it read-only on the directory `target`. Requests wait in the kernel until a
     /// [`crate::Session`] serves the device; dropping the device (and all its duplicates) fails them.
-    pub fn mount(target: &Path, options: &MountOptions) -> Result<Self, DeviceError> {
+    pub fn mount(target: &Path, privileges: Privileges) -> Result<Self, DeviceError> {
         let flags = OFlag::O_RDWR | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
         let fd = open("/dev/fuse", flags, Mode::empty()).map_err(|errno| DeviceError::Open(errno.into()))?;
-        let (kind, flags, data) = options.arguments(&fd);
+        let (kind, flags, data) = privileges.arguments(&fd);
         nix::mount::mount(Some("d7y"), target, Some(kind), flags, Some(data.as_str()))
             .map_err(|errno| DeviceError::Mount { target: target.into(), source: errno.into() })?;
         Ok(Self { fd, mount_point: Some(target.into()), ledger: None, resends: true })
@@ -80,21 +75,21 @@ pub enum DeviceError {
     Mount { target: PathBuf, source: io::Error },
 }
 
-impl MountOptions {
+impl Privileges {
     fn arguments(self, fd: &OwnedFd) -> (&'static str, MsFlags, String) {
         use std::os::fd::AsRawFd;
 
         let owner = format!("fd={},rootmode=40000,user_id=0,group_id=0,default_permissions", fd.as_raw_fd());
         let read_only = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME;
-        match self.privileges {
-            Privileges::Sealed => {
+        match self {
+            Self::Sealed => {
                 let sealed = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
                 ("fuse.d7y-devices", read_only | sealed, owner)
             }
-            Privileges::Files => {
+            Self::Files => {
                 ("fuse.d7y", read_only | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, owner + ",allow_other")
             }
-            Privileges::Container => ("fuse.d7y-tree", read_only, owner + ",allow_other"),
+            Self::Container => ("fuse.d7y-tree", read_only, owner + ",allow_other"),
         }
     }
 }

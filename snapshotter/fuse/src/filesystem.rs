@@ -254,7 +254,6 @@ impl Errno {
     pub const READ_ONLY: Self = Self(libc::EROFS);
     pub const STALE: Self = Self(libc::ESTALE);
     pub const TIMED_OUT: Self = Self(libc::ETIMEDOUT);
-    pub const NOT_SUPPORTED: Self = Self(libc::EOPNOTSUPP);
     pub const NO_SYSTEM_CALL: Self = Self(libc::ENOSYS);
     pub(crate) const PROTOCOL: Self = Self(libc::EPROTO);
 

@@ -42,7 +42,7 @@ mod reply;
 mod session;
 
 pub use background::set_max_background_reads;
-pub use device::{DeviceError, FuseDevice, MountOptions, Privileges};
+pub use device::{DeviceError, FuseDevice, Privileges};
 pub use filesystem::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Statistics,
     Timestamp, XattrNames,

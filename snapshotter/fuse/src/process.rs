@@ -5,29 +5,21 @@ use std::io;
 /// Just above "never kill": the kernel reserves -1000 for that, and a leak of ours must not take the node down.
 const OOM_SCORE_ADJ: &str = "-999";
 
-/// Whether one protection is in force.
-#[derive(Debug)]
-pub enum Protection {
-    Applied,
-    /// Usually a missing CAP_SYS_RESOURCE.
-    Refused(io::Error),
-}
-
-/// What [`protect_from_reclaim`] achieved.
+/// What [`protect_from_reclaim`] achieved. A refusal usually means a missing CAP_SYS_RESOURCE.
 #[derive(Debug)]
 pub struct ReclaimProtection {
     /// Allocations of this thread, and of threads that it starts, do not wait for I/O (`PR_SET_IO_FLUSHER`), which
     /// could be I/O to ourselves.
-    pub io_flusher: Protection,
+    pub io_flusher: io::Result<()>,
     /// The out-of-memory killer takes others first.
-    pub oom_score: Protection,
+    pub oom_score: io::Result<()>,
 }
 
 /// Protects the process as far as its privileges go. Call it in `main`, before the first thread.
 pub fn protect_from_reclaim() -> ReclaimProtection {
     ReclaimProtection {
-        io_flusher: set_io_flusher().into(),
-        oom_score: std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ).into(),
+        io_flusher: set_io_flusher(),
+        oom_score: std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ),
     }
 }
 
@@ -35,12 +27,6 @@ pub fn protect_from_reclaim() -> ReclaimProtection {
 /// by [`protect_from_reclaim`].
 pub(crate) fn protect_thread() {
     let _ = set_io_flusher();
-}
-
-impl From<io::Result<()>> for Protection {
-    fn from(result: io::Result<()>) -> Self {
-        result.map_or_else(Self::Refused, |()| Self::Applied)
-    }
 }
 
 #[allow(unsafe_code, reason = "no crate wraps PR_SET_IO_FLUSHER")]
@@ -67,7 +53,7 @@ mod tests {
     #[test]
     fn a_refusal_is_told_and_harmless() {
         let ReclaimProtection { io_flusher, .. } = protect_from_reclaim();
-        if let Protection::Refused(error) = io_flusher {
+        if let Err(error) = io_flusher {
             assert!(matches!(error.raw_os_error(), Some(libc::EPERM | libc::EINVAL)), "{error}");
         }
     }

@@ -91,11 +91,6 @@ impl ReadReply {
         Self { reply, asked: asked.min(MAX_READ_BYTES) }
     }
 
-    /// How many bytes the kernel asked for; an answer is cut to this.
-    pub fn asked_bytes(&self) -> u32 {
-        self.asked
-    }
-
     /// Answers with bytes from memory. Fewer than asked for say that the file ends there.
     pub fn data(self, bytes: &[u8]) {
         let bytes = &bytes[..bytes.len().min(self.asked as usize)];

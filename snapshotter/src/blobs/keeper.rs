@@ -8,8 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use containerd_client::services::v1::events_client::EventsClient;
-use containerd_client::services::v1::namespaces_client::NamespacesClient;
-use containerd_client::services::v1::{Image as Named, ListNamespacesRequest, SubscribeRequest};
+use containerd_client::services::v1::{Image as Named, SubscribeRequest};
 use d7y_chassis::Backoff;
 use d7y_peer_client::ClientError;
 use d7y_proto::local::Reason;
@@ -164,14 +163,10 @@ impl BlobKeeper {
     /// The most recently updated name of each image. While no blob is awaited, this also deletes the leases that a killed snapshotter or a
     /// restart of containerd has left.
     async fn images(&self) -> Result<HashMap<ImageKey, Named>, BlobsError> {
-        let listed =
-            NamespacesClient::new(self.blobs.channel.clone()).list(ListNamespacesRequest::default()).await;
-        let namespaces =
-            listed.map_err(|status| BlobsError::Containerd(Box::new(status)))?.into_inner().namespaces;
+        let namespaces = self.blobs.differ.namespaces().await;
+        let namespaces = namespaces.map_err(|status| BlobsError::Containerd(Box::new(status)))?;
         let mut images = HashMap::new();
-        for namespace in
-            namespaces.into_iter().map(|it| it.name).filter(|name| self.config.fetches_layers_in(name))
-        {
+        for namespace in namespaces.into_iter().filter(|name| self.config.fetches_layers_in(name)) {
             if self.awaited.is_empty() {
                 // They also expire by themselves.
                 let _ = self.blobs.differ.end_all(&namespace, LEASE_PREFIX).await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_fuse::mounts::{self, FileBackedErofs, IdMappedMounts, MountError, MountPoint};
-use d7y_fuse::{DeviceError, Filesystem, FuseDevice, MountOptions, Privileges, Session, Start};
+use d7y_fuse::{DeviceError, Filesystem, FuseDevice, Privileges, Session, Start};
 use d7y_peer_client::LocalClient;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -108,7 +108,7 @@ impl Connection {
                     Driver::Erofs => Privileges::Sealed,
                     Driver::Fuse => Privileges::Container,
                 };
-                (FuseDevice::mount(&place.fuse(), &MountOptions { privileges })?, Start::Fresh)
+                (FuseDevice::mount(&place.fuse(), privileges)?, Start::Fresh)
             }
         };
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::{Info, InfoRequest, ListContentRequest, ReadContentRequest};
 use d7y_types::Sha256Digest;
-use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -39,28 +38,25 @@ pub struct BlobInfo {
 }
 
 /// The part of a content store that resolving an image needs.
+#[tonic::async_trait]
 pub trait Content: Send + Sync {
-    fn info<'a>(
-        &'a self,
-        namespace: &'a str,
-        digest: Sha256Digest,
-    ) -> BoxFuture<'a, Result<Option<BlobInfo>, ContentError>>;
+    async fn info(&self, namespace: &str, digest: Sha256Digest) -> Result<Option<BlobInfo>, ContentError>;
 
     /// Blobs of at most `max_bytes` that have the label (all, without one), in no order.
-    fn list<'a>(
-        &'a self,
-        namespace: &'a str,
-        label: Option<&'a str>,
+    async fn list(
+        &self,
+        namespace: &str,
+        label: Option<&str>,
         max_bytes: u64,
-    ) -> BoxFuture<'a, Result<Vec<BlobInfo>, ContentError>>;
+    ) -> Result<Vec<BlobInfo>, ContentError>;
 
     /// The blob's bytes, unverified, at most `max_bytes`; nothing when it is not there.
-    fn read<'a>(
-        &'a self,
-        namespace: &'a str,
+    async fn read(
+        &self,
+        namespace: &str,
         digest: Sha256Digest,
         max_bytes: u64,
-    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, ContentError>>;
+    ) -> Result<Option<Vec<u8>>, ContentError>;
 }
 
 /// containerd's content service; connects when first used and again when it must.
@@ -104,60 +100,51 @@ fn unreachable(status: Status) -> ContentError {
     ContentError::Unreachable(Box::new(status))
 }
 
+#[tonic::async_trait]
 impl Content for ContainerdContent {
-    fn info<'a>(
-        &'a self,
-        namespace: &'a str,
-        digest: Sha256Digest,
-    ) -> BoxFuture<'a, Result<Option<BlobInfo>, ContentError>> {
-        Box::pin(async move {
-            let request = in_namespace(namespace, InfoRequest { digest: digest.to_string() })?;
-            let response = found(self.0.clone().info(request).await)?;
-            Ok(response.and_then(|response| blob_info(response.into_inner().info?)))
-        })
+    async fn info(&self, namespace: &str, digest: Sha256Digest) -> Result<Option<BlobInfo>, ContentError> {
+        let request = in_namespace(namespace, InfoRequest { digest: digest.to_string() })?;
+        let response = found(self.0.clone().info(request).await)?;
+        Ok(response.and_then(|response| blob_info(response.into_inner().info?)))
     }
 
-    fn list<'a>(
-        &'a self,
-        namespace: &'a str,
-        label: Option<&'a str>,
+    async fn list(
+        &self,
+        namespace: &str,
+        label: Option<&str>,
         max_bytes: u64,
-    ) -> BoxFuture<'a, Result<Vec<BlobInfo>, ContentError>> {
-        Box::pin(async move {
-            let filters = label.map(|label| format!("labels.\"{label}\"")).into_iter().collect();
-            let request = in_namespace(namespace, ListContentRequest { filters })?;
-            let mut stream = self.0.clone().list(request).await.map_err(unreachable)?.into_inner();
-            let mut blobs = Vec::new();
-            while let Some(page) = stream.message().await.map_err(unreachable)? {
-                let small = page.info.into_iter().filter_map(blob_info).filter(|blob| blob.size <= max_bytes);
-                blobs.extend(small);
-                if blobs.len() > MAX_LISTED {
-                    break;
-                }
+    ) -> Result<Vec<BlobInfo>, ContentError> {
+        let filters = label.map(|label| format!("labels.\"{label}\"")).into_iter().collect();
+        let request = in_namespace(namespace, ListContentRequest { filters })?;
+        let mut stream = self.0.clone().list(request).await.map_err(unreachable)?.into_inner();
+        let mut blobs = Vec::new();
+        while let Some(page) = stream.message().await.map_err(unreachable)? {
+            let small = page.info.into_iter().filter_map(blob_info).filter(|blob| blob.size <= max_bytes);
+            blobs.extend(small);
+            if blobs.len() > MAX_LISTED {
+                break;
             }
-            Ok(blobs)
-        })
+        }
+        Ok(blobs)
     }
 
-    fn read<'a>(
-        &'a self,
-        namespace: &'a str,
+    async fn read(
+        &self,
+        namespace: &str,
         digest: Sha256Digest,
         max_bytes: u64,
-    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, ContentError>> {
-        Box::pin(async move {
-            let read = ReadContentRequest { digest: digest.to_string(), offset: 0, size: 0 };
-            let request = in_namespace(namespace, read)?;
-            let Some(stream) = found(self.0.clone().read(request).await)? else { return Ok(None) };
-            let (mut stream, mut out) = (stream.into_inner(), Vec::new());
-            while let Some(Some(part)) = found(stream.message().await)? {
-                out.extend_from_slice(&part.data);
-                if out.len() as u64 > max_bytes {
-                    return Ok(None);
-                }
+    ) -> Result<Option<Vec<u8>>, ContentError> {
+        let read = ReadContentRequest { digest: digest.to_string(), offset: 0, size: 0 };
+        let request = in_namespace(namespace, read)?;
+        let Some(stream) = found(self.0.clone().read(request).await)? else { return Ok(None) };
+        let (mut stream, mut out) = (stream.into_inner(), Vec::new());
+        while let Some(Some(part)) = found(stream.message().await)? {
+            out.extend_from_slice(&part.data);
+            if out.len() as u64 > max_bytes {
+                return Ok(None);
             }
-            Ok(if out.is_empty() { None } else { Some(out) })
-        })
+        }
+        Ok(if out.is_empty() { None } else { Some(out) })
     }
 }
 

@@ -2,8 +2,6 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use d7y_types::Compression;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 
 use super::*;
 use crate::meta::Timestamp;
@@ -49,39 +47,36 @@ impl Fake {
     }
 }
 
+#[tonic::async_trait]
 impl Content for Fake {
-    fn info<'a>(
-        &'a self,
-        namespace: &'a str,
-        digest: Sha256Digest,
-    ) -> BoxFuture<'a, Result<Option<BlobInfo>, ContentError>> {
+    async fn info(&self, namespace: &str, digest: Sha256Digest) -> Result<Option<BlobInfo>, ContentError> {
         let blob = self.blobs.get(&(namespace.into(), digest)).map(|(info, _)| info.clone());
-        async move { self.answer(blob) }.boxed()
+        self.answer(blob)
     }
 
-    fn list<'a>(
-        &'a self,
-        namespace: &'a str,
-        label: Option<&'a str>,
+    async fn list(
+        &self,
+        namespace: &str,
+        label: Option<&str>,
         max_bytes: u64,
-    ) -> BoxFuture<'a, Result<Vec<BlobInfo>, ContentError>> {
+    ) -> Result<Vec<BlobInfo>, ContentError> {
         let fits = |info: &BlobInfo| {
             info.size <= max_bytes && label.is_none_or(|label| info.labels.contains_key(label))
         };
         let here = self.blobs.iter().filter(|((ns, _), _)| ns == namespace);
         let blobs = here.map(|(_, (info, _))| info.clone()).filter(fits).collect();
-        async move { self.answer(blobs) }.boxed()
+        self.answer(blobs)
     }
 
-    fn read<'a>(
-        &'a self,
-        namespace: &'a str,
+    async fn read(
+        &self,
+        namespace: &str,
         digest: Sha256Digest,
         _: u64,
-    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, ContentError>> {
+    ) -> Result<Option<Vec<u8>>, ContentError> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         let blob = self.blobs.get(&(namespace.into(), digest)).map(|(_, blob)| blob.clone());
-        async move { self.answer(blob) }.boxed()
+        self.answer(blob)
     }
 }
 

@@ -8,15 +8,14 @@ use containerd_client::services::v1::leases_client::LeasesClient;
 use containerd_client::services::v1::{
     ApplyRequest, CreateRequest, DeleteRequest, WriteAction, WriteContentRequest,
 };
+use containerd_client::types;
 use d7y_proto::snapshots::snapshots_client::SnapshotsClient;
 use d7y_proto::snapshots::{
     CleanupRequest, CommitSnapshotRequest, Info, ListSnapshotsRequest, Mount, MountsRequest,
     PrepareSnapshotRequest, RemoveSnapshotRequest, StatSnapshotRequest, UsageRequest, ViewSnapshotRequest,
 };
 use d7y_types::Sha256Digest;
-use hyper_util::rt::TokioIo;
-use tokio::net::UnixStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::image::{REGISTRY, REPOSITORY, sha256};
@@ -35,18 +34,7 @@ pub struct Containerd {
 }
 
 pub async fn channel(socket: &Path) -> Channel {
-    let socket = socket.to_owned();
-    wait_for("a gRPC socket", || {
-        let socket = socket.clone();
-        async move {
-            let connector = tower::service_fn(move |_| {
-                let socket = socket.clone();
-                async move { UnixStream::connect(socket).await.map(TokioIo::new) }
-            });
-            Endpoint::from_static("http://local.invalid").connect_with_connector(connector).await.ok()
-        }
-    })
-    .await
+    wait_for("a gRPC socket", || async { containerd_client::connect(socket).await.ok() }).await
 }
 
 fn namespaced<T>(message: T) -> Request<T> {
@@ -115,13 +103,9 @@ impl Containerd {
             let digest = self.add_blob(tar, &[]).await;
             let (key, name) = (format!("extract-{number}"), format!("plain-{number}"));
             let mounts = self.prepare_plainly(&key, &parent).await;
-            let wire = |mount: &Mount| containerd_client::types::Mount {
-                r#type: mount.r#type.clone(),
-                source: mount.source.clone(),
-                target: mount.target.clone(),
-                options: mount.options.clone(),
-            };
-            let descriptor = containerd_client::types::Descriptor {
+            let wire =
+                |Mount { r#type, source, target, options }| types::Mount { r#type, source, target, options };
+            let descriptor = types::Descriptor {
                 media_type: "application/vnd.oci.image.layer.v1.tar".into(),
                 digest: digest.to_string(),
                 size: tar.len() as i64,
@@ -129,7 +113,7 @@ impl Containerd {
             };
             let apply = ApplyRequest {
                 diff: Some(descriptor),
-                mounts: mounts.iter().map(wire).collect(),
+                mounts: mounts.into_iter().map(wire).collect(),
                 ..Default::default()
             };
             DiffClient::new(self.channel.clone()).apply(namespaced(apply)).await.unwrap();

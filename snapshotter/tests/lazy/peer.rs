@@ -10,7 +10,7 @@ use std::time::Duration;
 use d7y_peer_client::{Answer, Handler, Stop, digest_from_wire, layer_from_wire, serve};
 use d7y_proto::local::{
     Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, RangePresent, Reason, RecordTrace, Request,
-    Response, Status, request, response,
+    Status, request, response,
 };
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::image::BuiltLayer;
 
 /// A peer that has every chunk at hand and gives each only when it is asked for.
+#[derive(Default)]
 pub struct FakePeer {
     layers: Mutex<HashMap<Sha256Digest, Arc<Kept>>>,
     directory: PathBuf,
@@ -59,8 +60,9 @@ pub struct FakePeer {
     descriptors: Mutex<HashMap<String, OwnedFd>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mood {
+    #[default]
     Willing,
     /// Gives bytes in its answers and writes nothing, as with a full disk.
     DiskFull,
@@ -83,28 +85,7 @@ struct Kept {
 
 impl FakePeer {
     pub fn new(directory: &Path, layers: Vec<BuiltLayer>) -> Arc<Self> {
-        let peer = Arc::new(Self {
-            layers: Mutex::default(),
-            directory: directory.to_owned(),
-            mood: Mutex::new(Mood::Willing),
-            hold: watch::Sender::new(false),
-            building: watch::Sender::new(false),
-            dripping: watch::Sender::default(),
-            refused: Mutex::default(),
-            blobs: Mutex::default(),
-            blobs_read: AtomicU64::default(),
-            ranges: watch::Sender::new(0),
-            pinned: watch::Sender::default(),
-            image_layers: watch::Sender::default(),
-            parked: watch::Sender::new(0),
-            callers: Mutex::default(),
-            traces: Mutex::default(),
-            lacked_room: AtomicU64::default(),
-            evictions: AtomicU64::default(),
-            has_trace: AtomicBool::default(),
-            devices_elsewhere: Mutex::default(),
-            descriptors: Mutex::default(),
-        });
+        let peer = Arc::new(Self { directory: directory.to_owned(), ..Self::default() });
         layers.into_iter().for_each(|built| peer.keep(built));
         peer
     }
@@ -251,10 +232,7 @@ impl Handler for FakePeer {
                 done()
             }
             request::Kind::TakeDescriptor(take) => match self.descriptors.lock().get(&take.name) {
-                Some(parked) => Answer {
-                    response: Response { kind: Some(response::Kind::Done(Done {})) },
-                    descriptor: Some(parked.try_clone().unwrap()),
-                },
+                Some(parked) => Answer { descriptor: Some(parked.try_clone().unwrap()), ..done() },
                 None => Answer::failure(Reason::NotFound, "nothing is parked"),
             },
             request::Kind::RecordTrace(trace) => {

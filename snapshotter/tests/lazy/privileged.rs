@@ -129,15 +129,16 @@ fn read(root: &Path, path: &str) -> io::Result<Vec<u8>> {
 }
 
 /// A read that has failed is refused for a moment more, because the kernel's own second tries count as the same access.
-fn wait_until_readable(root: &Path, path: &str) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while let Err(error) = read(root, path) {
-        assert!(Instant::now() < deadline, "{path} stays unreadable: {error}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+async fn wait_until_readable(root: &Path, path: &str) {
+    wait_for(path, || async { tokio::fs::read(root.join(path)).await.ok() }).await;
 }
 
-fn check_files(root: &Path) {
+async fn check_files(root: &Path) {
+    let root = root.to_owned();
+    blocking(move || assert_files(&root)).await;
+}
+
+fn assert_files(root: &Path) {
     assert_eq!(read(root, "etc/passwd").unwrap(), b"root");
     for (path, seed, bytes) in [
         ("usr/big", 1, BIG_BYTES),
@@ -170,14 +171,12 @@ async fn a_container_runs_before_its_image_is_there() {
             let mode = fs::metadata(setting.node.path().join(private)).unwrap().mode() & 0o777;
             assert_eq!(mode, 0o700, "others may enter {private}");
         }
-        let at = root.clone();
-        blocking(move || check_files(&at)).await;
+        check_files(&root).await;
         assert!(*setting.peer.ranges.borrow() > 0);
         // With all of it read, no read-ahead is under way any more.
         assert!(read(&root, "usr/other").unwrap() == noise(3, 300_000));
         let asked = *setting.peer.ranges.borrow();
-        let at = root.clone();
-        blocking(move || check_files(&at)).await;
+        check_files(&root).await;
         fs::write(root.join("etc/passwd"), "changed").unwrap();
         assert_eq!(*setting.peer.ranges.borrow(), asked, "what was there was asked for again");
 
@@ -227,12 +226,11 @@ async fn a_killed_snapshotter_is_taken_over_in_the_middle_of_a_read() {
         setting.peer.hold.send_replace(false);
         let output = reader.await.unwrap().unwrap();
         assert!(output.status.success() && output.stdout == noise(1, BIG_BYTES), "the read has other bytes");
-        let at = root.clone();
-        blocking(move || check_files(&at)).await;
+        check_files(&root).await;
         assert_eq!(setting.node.layers_mounted(), mounted);
 
         let second = setting.run_on("c2", &setting.chain_ids[4].to_string()).await;
-        blocking(move || check_files(&second)).await;
+        check_files(&second).await;
         assert_eq!(setting.node.layers_mounted(), mounted, "a layer was mounted twice");
 
         setting.snapshotter.take().unwrap().stop().await;
@@ -253,7 +251,7 @@ async fn a_restarted_peer_learns_everything_again() {
     setting.peer_process = Some(setting.peer.start(&setting.node.peer_socket()));
     wait_until(parked, "the descriptor to be parked again", |parked| *parked == 2).await;
     wait_until(pinned, "the layers to be pinned again", |pinned| *pinned == setting.layers).await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -269,9 +267,8 @@ async fn an_index_of_another_layout_is_never_read_through_the_old_mount() {
         let refused = blocking(move || read(&root, "opt/app").unwrap_err()).await;
         assert_eq!(refused.raw_os_error(), Some(5));
         let second = setting.run_on("c2", &setting.chain_ids[4].to_string()).await;
-        let at = second.clone();
-        blocking(move || wait_until_readable(&at, "opt/app")).await;
-        blocking(move || check_files(&second)).await;
+        wait_until_readable(&second, "opt/app").await;
+        check_files(&second).await;
     }
 }
 
@@ -285,9 +282,9 @@ async fn both_may_die_and_new_containers_run() {
         setting.peer_process = Some(setting.peer.start(&setting.node.peer_socket()));
         setting.start_snapshotter().await;
         let root = setting.run_on("c2", &setting.chain_ids[4].to_string()).await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
         let again = setting.node.mount("c1-again", &setting.containerd.mounts("c1").await.unwrap());
-        blocking(move || check_files(&again)).await;
+        check_files(&again).await;
     }
 }
 
@@ -296,12 +293,12 @@ async fn a_dead_peer_keeps_no_container_from_what_is_mounted() {
     for driver in DRIVERS {
         let mut setting = Setting::new(driver, &["startDeadline=20s"]).await;
         let root = setting.run("c1").await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
         setting.peer_process.take().unwrap().stop().await;
         let began = Instant::now();
         let second = setting.run_on("c2", &setting.chain_ids[4].to_string()).await;
         assert!(began.elapsed() < Duration::from_secs(10), "the start waited for the peer");
-        blocking(move || check_files(&second)).await;
+        check_files(&second).await;
     }
 }
 
@@ -312,8 +309,7 @@ async fn what_no_container_uses_is_unmounted_and_may_be_evicted() {
         let root = setting.run("c1").await;
         let socket = setting.node.socket();
         clean_up(&socket).await;
-        let at = root.clone();
-        blocking(move || check_files(&at)).await;
+        check_files(&root).await;
         crate::node::unmount(&root);
         setting.containerd.remove("c1").await.unwrap();
         setting.containerd.collect().await;
@@ -323,7 +319,7 @@ async fn what_no_container_uses_is_unmounted_and_may_be_evicted() {
         assert_eq!(setting.node.layers_mounted(), 0);
         wait_until(&setting.peer.pinned, "the pins to go", BTreeSet::is_empty).await;
         let root = setting.run_on("c2", &setting.chain_ids[4].to_string()).await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
         assert_eq!(*setting.peer.pinned.borrow(), setting.layers);
     }
 }
@@ -400,8 +396,7 @@ async fn a_start_that_waits_for_an_index_holds_nobody_up() {
     let mounts = tokio::time::timeout(Duration::from_secs(30), mounts).await.unwrap().unwrap();
     let root = setting.node.mount("c1", &mounts);
     let trace = wait_for("the trace", || async {
-        let at = root.clone();
-        blocking(move || check_files(&at)).await;
+        check_files(&root).await;
         setting.peer.traces.lock().first().cloned()
     });
     assert!(!trace.await.runs.is_empty());
@@ -424,7 +419,7 @@ async fn a_start_whose_index_does_not_come_fails_in_time() {
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     setting.peer.building.send_replace(false);
     let root = setting.node.mount("c1", &setting.containerd.mounts("c1").await.unwrap());
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -446,7 +441,7 @@ async fn a_full_disk_does_not_fail_reads() {
     let setting = Setting::new("auto", &[]).await;
     let root = setting.run("c1").await;
     *setting.peer.mood.lock() = Mood::DiskFull;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -460,16 +455,15 @@ async fn a_read_that_nobody_answers_fails_in_time() {
     assert_eq!(failed.raw_os_error(), Some(5));
     assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
     setting.peer.hold.send_replace(false);
-    let at = root.clone();
-    blocking(move || wait_until_readable(&at, "opt/app")).await;
-    blocking(move || check_files(&root)).await;
+    wait_until_readable(&root, "opt/app").await;
+    check_files(&root).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_run_is_traced() {
     let setting = Setting::new("auto", &["trace.window=20s"]).await;
     let root = setting.run("c1").await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
     let trace = wait_for("the trace", || async { setting.peer.traces.lock().first().cloned() }).await;
     assert!(trace.runs.iter().any(|run| run.layer == image()[0].layer.digest.0));
     assert!(trace.runs.iter().all(|run| run.chunks > 0));

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use d7y_fuse::{
-    Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, FuseDevice, MountOptions, NodeId,
-    Privileges, ReadReply, Session, Start, Timestamp, mounts,
+    Attributes, DirectorySink, Entry, Errno, FileKind, Filesystem, FuseDevice, NodeId, Privileges, ReadReply,
+    Session, Start, Timestamp, mounts,
 };
 use d7y_types::ByteRange;
 
@@ -31,8 +31,7 @@ impl RottenDisk {
         std::fs::create_dir(&mount_point).unwrap();
         let content = File::open(file).unwrap();
         let bytes = content.metadata().unwrap().len();
-        let device =
-            FuseDevice::mount(&mount_point, &MountOptions { privileges: Privileges::Sealed }).unwrap();
+        let device = FuseDevice::mount(&mount_point, Privileges::Sealed).unwrap();
         let filesystem = Arc::new(OneFile { content, bytes, bad });
         let threads = NonZeroUsize::new(2).unwrap();
         let session = Session::start(device, filesystem, Start::Fresh, threads).unwrap();

@@ -5,11 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use containerd_client::Client;
-use containerd_client::services::v1::{
-    InfoRequest, ListContainersRequest, ListImagesRequest, ListNamespacesRequest,
-};
-use tonic::Request;
+use containerd_client::services::v1::{InfoRequest, ListImagesRequest};
+
+use crate::containerd::Api;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The labels by which an index in the content store refers to its manifests.
@@ -58,15 +56,10 @@ impl Names {
     }
 
     async fn read(socket: &Path) -> Result<Self> {
-        let (client, mut names) = (Client::from_path(socket).await?, Self::default());
-        for namespace in
-            client.namespaces().list(ListNamespacesRequest::default()).await?.into_inner().namespaces
-        {
-            names.read_tags(&client, &namespace.name).await?;
-            // Each container comes with its whole runtime specification.
-            let mut containers = client.containers().max_decoding_message_size(usize::MAX);
-            let listed = containers.list(within(&namespace.name, ListContainersRequest::default())?).await?;
-            for container in listed.into_inner().containers {
+        let mut names = Self::default();
+        for api in Api::connect(socket).await?.namespaces().await? {
+            names.read_tags(&api).await?;
+            for container in api.containers().await? {
                 let own = NAME_LABELS.iter().filter_map(|label| container.labels.get(*label).cloned());
                 names.containers.insert(container.id.clone(), own.collect());
             }
@@ -78,15 +71,16 @@ impl Names {
         Ok(names)
     }
 
-    async fn read_tags(&mut self, client: &Client, namespace: &str) -> Result<()> {
-        let images = client.images().list(within(namespace, ListImagesRequest::default())?).await?;
+    async fn read_tags(&mut self, api: &Api) -> Result<()> {
+        let images = api.client().images().list(api.request(ListImagesRequest::default())).await?;
         // The CRI plugin also stores each image under its digest and its id.
         let is_tag = |name: &str| !name.contains('@') && !name.starts_with("sha256:");
         for image in images.into_inner().images.into_iter().filter(|image| is_tag(&image.name)) {
             let Some(target) = image.target else { continue };
-            let request = within(namespace, InfoRequest { digest: target.digest.clone() })?;
+            let request = api.request(InfoRequest { digest: target.digest.clone() });
             // The image may have just been removed.
-            let info = client.content().info(request).await.ok().and_then(|info| info.into_inner().info);
+            let info =
+                api.client().content().info(request).await.ok().and_then(|info| info.into_inner().info);
             let labels = info.into_iter().flat_map(|info| info.labels);
             let children = labels.filter(|(key, _)| key.starts_with(CHILD_LABEL)).map(|(_, digest)| digest);
             for digest in children.chain([target.digest]) {
@@ -95,10 +89,4 @@ impl Names {
         }
         Ok(())
     }
-}
-
-fn within<T>(namespace: &str, message: T) -> Result<Request<T>> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("containerd-namespace", namespace.parse()?);
-    Ok(request)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use d7y_fuse::{Filesystem, FuseDevice, MountOptions, Privileges, Session, Start, mounts};
+use d7y_fuse::{Filesystem, FuseDevice, Privileges, Session, Start, mounts};
 
 /// How long anything in these tests may take.
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -70,7 +70,7 @@ impl Unserved {
     pub fn new(privileges: Privileges) -> Self {
         let scratch = Scratch::new();
         let target = scratch.directory("mount");
-        let device = FuseDevice::mount(&target, &MountOptions { privileges }).unwrap();
+        let device = FuseDevice::mount(&target, privileges).unwrap();
         let guard = MountGuard::new(&target);
         Self { device, target, guard, scratch }
     }

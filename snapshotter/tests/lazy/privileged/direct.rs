@@ -52,7 +52,7 @@ async fn a_complete_image_needs_nobody_to_serve_it() {
     assert_eq!(setting.node.layers_mounted(), setting.served() + setting.direct());
     setting.kill_snapshotter();
     setting.peer_process.take().unwrap().stop().await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +66,7 @@ async fn direct_mounts_outlive_the_snapshotter_and_are_shared_and_swept() {
         assert_eq!(setting.node.layers_mounted(), setting.served() + setting.direct(), "{driver}");
         let first = setting.node.path().join("c1");
         for root in [first, second, third] {
-            blocking(move || check_files(&root)).await;
+            check_files(&root).await;
         }
         assert_eq!(*setting.peer.ranges.borrow(), 0, "data was asked for that was there");
 
@@ -75,7 +75,7 @@ async fn direct_mounts_outlive_the_snapshotter_and_are_shared_and_swept() {
         setting.remove("c2").await;
         clean_up(&socket).await;
         let root = setting.node.path().join("c3");
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
         assert_eq!(*setting.peer.pinned.borrow(), setting.layers);
         setting.remove("c3").await;
         clean_up(&socket).await;
@@ -131,7 +131,7 @@ async fn an_image_that_has_come_is_mounted_directly_before_the_next_container_an
     let mounts_before = fs::read_dir(node.path().join("run/m")).unwrap().count();
     let second = setting.run_on("c2", &setting.top()).await;
     assert_eq!(fs::read_dir(node.path().join("run/m")).unwrap().count(), mounts_before);
-    blocking(move || check_files(&second)).await;
+    check_files(&second).await;
     setting.remove("c2").await;
     for chain_id in setting.chain_ids.iter().rev() {
         setting.containerd.remove(&chain_id.to_string()).await.unwrap();
@@ -174,7 +174,7 @@ async fn a_layer_that_is_evicted_under_a_direct_mount_stays_readable() {
     wait_until(&setting.peer.parked, "the new peer to be found", |now| *now > parked).await;
     let third = setting.run_on("c3", &setting.top()).await;
     for root in [second, third] {
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
     }
     assert!(*setting.peer.ranges.borrow() > 0, "an incomplete layer was mounted as if it were complete");
 }
@@ -186,10 +186,10 @@ async fn a_device_that_the_kernel_does_not_mount_is_served() {
     // EROFS takes plain files only, below a plain file.
     let _device = LoopDevice::instead_of(&device);
     let second = setting.run_on("c2", &setting.top()).await;
-    blocking(move || check_files(&second)).await;
+    check_files(&second).await;
     assert_eq!(setting.node.layers_mounted(), setting.served() + setting.direct() - 1);
     let third = setting.run_on("c3", &setting.top()).await;
-    blocking(move || check_files(&third)).await;
+    check_files(&third).await;
     let log = fs::read_to_string(setting.node.path().join("snapshotter.log")).unwrap();
     assert_eq!(
         log.matches("cannot mount a fully downloaded layer directly").count(),

@@ -21,8 +21,7 @@ async fn an_init_layer_does_not_wait_for_the_index_and_keeps_the_images_attribut
         let root = setting.node.mount("container", &setting.containerd.mounts(&id).await.unwrap());
         assert!(root.join("etc/hosts").exists());
         let trace = wait_for("the trace of the container's start", || async {
-            let at = root.clone();
-            blocking(move || check_files(&at)).await;
+            check_files(&root).await;
             setting.peer.traces.lock().first().cloned()
         });
         assert!(!trace.await.runs.is_empty());

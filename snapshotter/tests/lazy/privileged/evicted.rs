@@ -12,6 +12,6 @@ async fn a_layer_that_is_evicted_while_it_is_opened_is_opened_again() {
         setting.peer.evictions.store(3, Ordering::Relaxed);
         let root = setting.run_on("c1", &top).await;
         assert_eq!(setting.peer.evictions.load(Ordering::Relaxed), 0, "nothing was opened");
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
     }
 }

@@ -58,14 +58,14 @@ async fn cve_2026_50195_a_forged_diff_id_keeps_no_other_image_from_its_layer() {
     ] {
         let (mut setting, top) = attacked(attacker, driver, restart).await;
         let root = start(&setting, "c1", &top).await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
         let view = setting.containerd.view("v1", &setting.chain_ids[0].to_string()).await.unwrap();
         let view = setting.node.mount("v1", &view);
         assert_eq!(read(&view, "etc/passwd").unwrap(), b"root", "{attacker:?}");
         setting.kill_snapshotter();
         setting.start_snapshotter().await;
         let root = start(&setting, "c2", &top).await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
     }
 }
 

@@ -45,7 +45,7 @@ async fn no_read_fails_when_snapshotter_and_peer_are_killed_at_once() {
             assert_eq!(setting.node.layers_mounted(), mounted, "layers were mounted anew");
         }
         let root = setting.node.path().join("c0");
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
     }
 }
 
@@ -64,5 +64,5 @@ async fn a_kept_descriptor_of_another_mount_is_not_served() {
     setting.start_under(&mut manager).await;
     assert_eq!(manager.kept(), ["fuse"], "the old one is still kept, or the new one is not");
     let root = setting.run("c1").await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }

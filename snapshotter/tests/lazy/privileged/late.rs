@@ -28,12 +28,12 @@ async fn containerd_unpacks_a_layer_that_turns_out_not_to_be_taken() {
         setting.peer.refused.lock().insert(layer, Reason::NotTaken);
         setting.peer.dripping.send_replace(BTreeSet::new());
         let root = setting.node.mount("c1", &setting.containerd.mounts("c1").await.unwrap());
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
 
         setting.kill_snapshotter();
         setting.start_snapshotter().await;
         let root = setting.run_on("c2", &top).await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
         assert_eq!(setting.peer.blobs_read.load(Ordering::Relaxed), 1, "it was unpacked more than once");
     }
 }
@@ -60,7 +60,7 @@ async fn what_containerd_cannot_unpack_either_is_refused_until_it_can() {
     }
     setting.peer.blobs.lock().insert(layer, odd());
     let root = setting.run_on("c2", &top).await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }
 
 /// Whoever mounts an image into a directory mounts what Prepare answers.
@@ -76,5 +76,5 @@ async fn the_first_volume_of_an_image_waits_for_its_index() {
         () = longer_than_containers_wait => setting.peer.building.send_replace(false),
     };
     let root = setting.node.mount("volume", &preparing.await.unwrap());
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 }

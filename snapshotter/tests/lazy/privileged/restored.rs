@@ -44,8 +44,7 @@ async fn yesterdays_database_takes_nothing_from_running_containers() {
         let second = setting.run_on("c2", &top).await;
         blocking(move || assert!(read(&second, "etc/passwd").unwrap() == noise(9, 300_000))).await;
 
-        let at = root.clone();
-        blocking(move || check_files(&at)).await;
+        check_files(&root).await;
         assert!(read(&root, "usr/other").unwrap() == noise(3, 300_000));
         assert_eq!(read(&root, "etc/written").unwrap(), b"today", "{restored:?}");
         if restored.len() == 1 {
@@ -82,8 +81,8 @@ async fn what_an_earlier_version_has_mounted_is_served_on() {
     drop(database);
     let mounted = setting.node.layers_mounted();
     setting.start_snapshotter().await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
     let second = setting.run_on("c2", &setting.chain_ids[4].to_string()).await;
-    blocking(move || check_files(&second)).await;
+    check_files(&second).await;
     assert_eq!(setting.node.layers_mounted(), mounted, "a layer was mounted twice");
 }

@@ -19,6 +19,6 @@ async fn what_the_disk_does_not_give_back_comes_from_the_peer() {
         setting.peer.devices_elsewhere.lock().insert(layer, disk.file());
         *setting.peer.mood.lock() = Mood::DiskFull;
         let root = setting.run("c1").await;
-        blocking(move || check_files(&root)).await;
+        check_files(&root).await;
     }
 }

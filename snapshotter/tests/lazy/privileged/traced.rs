@@ -3,7 +3,6 @@
 use d7y_chassis::testing::{Collector, Received};
 
 use super::{Setting, check_files};
-use crate::node::blocking;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_and_starts_arrive_at_the_collector() {
@@ -11,7 +10,7 @@ async fn reads_and_starts_arrive_at_the_collector() {
     let endpoint: &'static str = format!("tracing.otlp.endpoint={}", collector.config().otlp.endpoint).leak();
     let setting = Setting::new("erofs", vec![endpoint].leak()).await;
     let root = setting.run("c1").await;
-    blocking(move || check_files(&root)).await;
+    check_files(&root).await;
 
     // What the peer was told is what its own spans and logs go by.
     let asked = setting.peer.callers.lock().clone();

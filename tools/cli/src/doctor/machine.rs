@@ -10,7 +10,7 @@ use containerd_client::Client;
 use containerd_client::services::v1::PluginsRequest;
 use containerd_client::services::v1::introspection_client::IntrospectionClient;
 use d7y_fuse::mounts::{self, FileBackedErofs, IdMappedMounts, OverlayUpper};
-use d7y_fuse::{FuseDevice, MountOptions, Privileges};
+use d7y_fuse::{FuseDevice, Privileges};
 
 use super::kernel::Scratch;
 use super::network::PATIENCE;
@@ -67,7 +67,7 @@ impl Machine for ThisMachine {
 
     fn fuse(&self, scratch: &Scratch) -> Result<()> {
         let target = scratch.directory("fuse")?;
-        let device = FuseDevice::mount(&target, &MountOptions { privileges: Privileges::Sealed })?;
+        let device = FuseDevice::mount(&target, Privileges::Sealed)?;
         drop(device);
         Ok(mounts::unmount_lazy(&target)?)
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use d7y_fuse::mounts::{self, MountPoint};
-use d7y_fuse::{FuseDevice, MountOptions, Privileges, Start};
+use d7y_fuse::{FuseDevice, Privileges, Start};
 use serde::{Deserialize, Serialize};
 
 use super::plan::Plan;
@@ -101,8 +101,7 @@ impl Mount {
         ensure!(directory.read_dir()?.next().is_none(), "{} is not empty", directory.display());
         let mut written = File::from(rustix::fs::memfd_create("plan", rustix::fs::MemfdFlags::CLOEXEC)?);
         let mounted = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
-        let device =
-            FuseDevice::mount(&directory, &MountOptions { privileges: Privileges::Files })?.duplicate()?;
+        let device = FuseDevice::mount(&directory, Privileges::Files)?.duplicate()?;
         let place = Place { number: ours_at(&directory)?.map(|found| found.device), directory, mounted, run };
         written.write_all(&serde_json::to_vec(&(&place, &plan))?)?;
         Ok(Self { device, place, plan, written })
