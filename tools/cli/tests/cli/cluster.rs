@@ -1,11 +1,8 @@
 //! `d7y cluster` against a manager in this process.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 
-use d7y_chassis::{Shutdown, Tasks};
-use d7y_identity::ClusterConfig;
-
+use crate::daemons::{manager_config, tasks};
 use crate::program::{Ended, d7y, d7y_with};
 
 fn assert_fails(ended: &Ended, with: &str) {
@@ -18,17 +15,9 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
     let at = |name: &str| directory.path().join(name).display().to_string();
     let (secret, own) = (at("first/cluster.secret"), at("node/cluster.secret"));
     assert_eq!(d7y(["cluster", "init", "--file", &secret]).code, Some(0));
-    let listen = d7y_manager::ListenConfig { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)) };
-    let config = d7y_manager::Config {
-        rest: listen.clone().into(),
-        grpc: listen.clone(),
-        metrics: listen,
-        directory: at("manager").into(),
-        cluster: ClusterConfig { secret_file: secret.clone().into(), ..ClusterConfig::default() },
-        ..d7y_manager::Config::default()
-    };
-    let manager =
-        d7y_manager::start(config, &Tasks::new(Shutdown::default())).await.unwrap().grpc.to_string();
+    let mut config = manager_config(directory.path());
+    config.cluster.secret_file = secret.clone().into();
+    let manager = d7y_manager::start(config, &tasks()).await.unwrap().grpc.to_string();
     let with = |file: &str, words: &[&str]| {
         d7y([&["cluster"], words, &["--manager", &manager, "--file", file]].concat())
     };

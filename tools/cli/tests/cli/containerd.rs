@@ -29,17 +29,14 @@ impl Node {
         fs::read_to_string(self.config()).unwrap()
     }
 
-    fn d7y(&self, flag: &str) -> Ended {
-        let config = self.config();
-        d7y([
-            "containerd",
-            "config",
-            flag,
-            "--config",
-            config.to_str().unwrap(),
-            "--containerd-version",
-            self.version,
-        ])
+    /// The flags are separated by spaces.
+    fn d7y(&self, flags: &str) -> Ended {
+        self.d7y_on(&self.config(), flags)
+    }
+
+    fn d7y_on(&self, config: &Path, flags: &str) -> Ended {
+        let words = ["containerd", "config", "--containerd-version", self.version, "--config"];
+        d7y(words.into_iter().chain(config.to_str()).chain(flags.split(' ')))
     }
 
     fn backups(&self) -> Vec<PathBuf> {
@@ -209,25 +206,13 @@ fn the_old_file_is_kept_with_its_mode() {
 #[test]
 fn the_kubelet_is_led_to_the_disk_that_the_images_are_on() {
     let node = Node::new("1.7", DEBIAN_12);
-    let [root, config] =
-        [node.directory.path().join("d7y"), node.config()].map(|path| path.display().to_string());
+    let root = node.directory.path().join("d7y").display().to_string();
     let image_fs = node.directory.path().join("root/io.containerd.snapshotter.v1.d7y");
     fs::create_dir(&root).unwrap();
     // Of an earlier version.
     fs::create_dir_all(&image_fs).unwrap();
     for _ in 0..2 {
-        let ended = d7y([
-            "containerd",
-            "config",
-            "--write",
-            "--config",
-            &config,
-            "--containerd-version",
-            "1.7",
-            "--root",
-            &root,
-        ]);
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        node.d7y(&format!("--write --root {root}")).check(0, &[]);
         assert_eq!(fs::read_link(&image_fs).unwrap(), Path::new(&root));
     }
 }
@@ -268,13 +253,7 @@ fn only_containerd_2_is_told_of_idmapped_mounts() {
     for (version, wanted, text, expected) in table {
         let text = format!("version = 2\nroot = \"ROOT\"\n{text}");
         let node = Node::new(version, &text);
-        let (config, owners) = (node.config(), ["--user-namespaces", wanted]);
-        let config = config.to_str().unwrap();
-        let ended =
-            d7y(["containerd", "config", "--write", "--config", config, "--containerd-version", version]
-                .into_iter()
-                .chain(owners));
-        assert_eq!(ended.code, Some(0), "{ended:?}");
+        node.d7y(&format!("--write --user-namespaces {wanted}")).check(0, &[]);
         let after = node.text();
         let found = after.lines().find(|line| line.starts_with("capabilities"));
         assert_eq!(found, expected, "{version} {wanted}:\n{after}");
@@ -320,16 +299,7 @@ fn a_link_to_the_file_stays_a_link() {
     let node = Node::new("2.2", "version = 3\n");
     let link = node.directory.path().join("link.toml");
     std::os::unix::fs::symlink("config.toml", &link).unwrap();
-    let ended = d7y([
-        "containerd",
-        "config",
-        "--write",
-        "--containerd-version",
-        "2.2",
-        "--config",
-        link.to_str().unwrap(),
-    ]);
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    node.d7y_on(&link, "--write").check(0, &[]);
     assert!(link.is_symlink() && node.text().contains("d7y"));
 }
 

@@ -1,5 +1,6 @@
 //! `d7y doctor` on a machine without d7y.
 
+use crate::daemons::{manager_config, tasks};
 use crate::program::{d7y, d7y_with};
 
 #[test]
@@ -8,15 +9,9 @@ fn faults_are_named_with_what_mends_them_and_the_exit_code_says_so() {
     let peer = directory.path().join("peer.yaml");
     std::fs::write(&peer, "store:\n  limits: 5GiB\n").unwrap();
     let nowhere = directory.path().join("none.yaml");
-    let ended = d7y([
-        "doctor",
-        "--peer",
-        peer.to_str().unwrap(),
-        "--snapshotter",
-        nowhere.to_str().unwrap(),
-        "--containerd",
-        "/no/such/containerd",
-    ]);
+    let [peer, nowhere] = [&peer, &nowhere].map(|path| path.to_str().unwrap());
+    let ended =
+        d7y(["doctor", "--peer", peer, "--snapshotter", nowhere, "--containerd", "/no/such/containerd"]);
     assert_eq!(ended.code, Some(1), "{ended:?}");
     for part in [
         "failed   config.peer",
@@ -43,18 +38,8 @@ fn json_counts_what_it_lists() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_manager_is_asked_where_the_cluster_is() {
-    let any: std::net::SocketAddr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-    let listen = d7y_manager::ListenConfig { listen: any };
     let directory = tempfile::tempdir().unwrap();
-    let config = d7y_manager::Config {
-        rest: listen.clone().into(),
-        grpc: listen.clone(),
-        metrics: listen,
-        directory: directory.path().join("manager"),
-        ..d7y_manager::Config::default()
-    };
-    let tasks = d7y_chassis::Tasks::new(d7y_chassis::Shutdown::default());
-    let manager = d7y_manager::start(config, &tasks).await.unwrap();
+    let manager = d7y_manager::start(manager_config(directory.path()), &tasks()).await.unwrap();
     let store = directory.path().join("store");
     std::fs::create_dir(&store).unwrap();
     std::fs::write(store.join("discovered.json"), r#"{"schedulers":["127.0.0.1:1"],"seeds":[]}"#).unwrap();
@@ -70,9 +55,7 @@ async fn the_manager_is_asked_where_the_cluster_is() {
             store.display()
         );
         std::fs::write(&peer, text).unwrap();
-        let args = ["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"];
-        let args = args.map(str::to_owned);
-        let ended = tokio::task::spawn_blocking(move || d7y(args)).await.unwrap();
+        let ended = d7y(["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"]);
         let line = |name: &str| ended.stdout.lines().find(|line| line.contains(name)).unwrap_or_default();
         let (manager, scheduler) = (line("warning  manager "), line("warning  scheduler "));
         assert!(manager.contains(of_manager), "{address} {cluster}: {}", ended.stdout);
@@ -92,9 +75,7 @@ async fn what_the_running_peer_was_told_counts() {
         let directory = tempfile::tempdir().unwrap();
         let peer = directory.path().join("peer.yaml");
         std::fs::write(&peer, format!("observability:\n  listen: [\"{address}\"]\n")).unwrap();
-        let args = ["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"];
-        let args = args.map(str::to_owned);
-        let ended = tokio::task::spawn_blocking(move || d7y(args)).await.unwrap();
+        let ended = d7y(["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"]);
         let found = ended.stdout.lines().any(|line| line.starts_with(state) && line.contains(said));
         assert!(found, "{said:?} is not in\n{}", ended.stdout);
     }
@@ -123,10 +104,7 @@ async fn gossip_members_schedulers_and_zone_are_shown() {
             "store": {"directory": directory.path()}, "local": {"socket": directory.path().join("peer.sock")},
         });
         std::fs::write(&peer, config.to_string()).unwrap();
-        let run = |words: &[&str]| {
-            let args = words.iter().copied().chain(["--peer", peer.to_str().unwrap()]);
-            tokio::task::block_in_place(|| d7y(args).stdout)
-        };
+        let run = |words: &[&str]| d7y([words, &["--peer", peer.to_str().unwrap()]].concat()).stdout;
         let (doctor, text) = (run(&["doctor"]), run(&["status"]));
         assert!(doctor.lines().any(|line| line.starts_with(check)), "{doctor}");
         assert!(text.starts_with(head), "{text}");
@@ -153,16 +131,14 @@ async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     std::fs::write(&peer, text).unwrap();
     let registry = address.to_string();
     let args = ["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"];
-    let args = args.into_iter().chain(["--registry", &registry]).map(str::to_owned).collect::<Vec<_>>();
-    let ended = tokio::task::spawn_blocking(move || d7y(args)).await.unwrap();
+    let ended = d7y(args.into_iter().chain(["--registry", &registry]));
     assert_eq!(ended.code, Some(0), "{ended:?}");
     for part in ["containerd", "kernel", "snapshotter", "disk.snapshots"] {
         assert!(!ended.stdout.contains(part), "{part:?} is in\n{}", ended.stdout);
     }
     let asked = ended.stdout.lines().filter(|line| line.starts_with("ok       registry "));
     assert_eq!(asked.count(), 1, "the registry was asked twice:\n{}", ended.stdout);
-    let args = ["status".to_owned(), "--peer".to_owned(), peer.display().to_string()];
-    let status = tokio::task::spawn_blocking(move || d7y(args)).await.unwrap();
+    let status = d7y(["status", "--peer", peer.to_str().unwrap()]);
     assert!(status.code == Some(0) && status.stdout.contains("scheduler connected"), "{status:?}");
 }
 

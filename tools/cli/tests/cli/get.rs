@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use d7y_chassis::{Shutdown, Tasks};
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_types::LayerRef;
 
-use crate::program::{Ended, d7y};
+use crate::daemons::{peer_config, tasks};
+use crate::program::{Ended, command, d7y};
 
 struct Place {
     directory: tempfile::TempDir,
@@ -36,14 +36,8 @@ impl Place {
     }
 
     fn start_peer(&self) {
-        let mut config =
-            d7y_peer::Config { peer_id: "node".into(), standalone: true, ..d7y_peer::Config::default() };
-        config.store.directory = self.path("store");
-        config.store.keep_free_percent = Some(0);
-        config.local.socket = self.path("peer.sock");
-        config.transfer.listen = ([127, 0, 0, 1], 0).into();
-        config.observability.listen = vec![([127, 0, 0, 1], 0).into()];
-        self.runtime.block_on(d7y_peer::start(config, Tasks::new(Shutdown::default()))).unwrap();
+        let config = peer_config("node", self.directory.path());
+        self.runtime.block_on(d7y_peer::start(config, tasks())).unwrap();
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -132,11 +126,7 @@ fn who_is_ended_leaves_nothing_behind_and_tells_no_secret() {
     let (out, peer) = (place.path("out").join("a"), place.path("peer.yaml"));
     let blob = format!("{}/v2/{}/blobs/{}", file.registry, file.repository, file.digest);
     let url = format!("http://me:s3cret@{blob}?signature=abc");
-    let get = || {
-        let mut get = Command::new(env!("CARGO_BIN_EXE_d7y"));
-        get.args(["get", &url, "--peer", peer.to_str().unwrap(), "-o", out.to_str().unwrap()]);
-        get
-    };
+    let get = || command(["get", &url, "--peer", peer.to_str().unwrap(), "-o", out.to_str().unwrap()]);
     let mut getting = get().spawn().unwrap();
     while place.outputs().is_empty() {
         assert!(getting.try_wait().unwrap().is_none(), "it has ended");
@@ -225,12 +215,8 @@ fn a_directory_comes_with_all_that_the_origin_lists_below_it() {
         let ended = d7y(["get", "-r", &url, "--peer", &peer, "-o", &directory.display().to_string()]);
         assert_eq!(ended.code, Some(1));
         assert!(ended.stderr.contains("failed to download 1 of 3 files"), "{}", ended.stderr);
-        assert_eq!(
-            ended.stderr.matches("no peer answers").count(),
-            usize::from(!is_there),
-            "{}",
-            ended.stderr
-        );
+        let warnings = ended.stderr.matches("no peer answers").count();
+        assert_eq!(warnings, usize::from(!is_there), "{ended:?}");
         let read = |path: &str| std::fs::read_to_string(directory.join(path)).unwrap();
         assert_eq!((read("a b"), read("sub/c")), ("first".into(), "second".into()));
         if is_there {

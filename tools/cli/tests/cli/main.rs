@@ -3,6 +3,7 @@
 
 mod cluster;
 mod containerd;
+mod daemons;
 mod doctor;
 mod get;
 mod image;

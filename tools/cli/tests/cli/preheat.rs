@@ -7,19 +7,21 @@ mod saved_login;
 mod warm_up;
 
 use std::io::Write;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_chassis::{HumanDuration, Secret};
 use d7y_identity::{ClusterConfig, ClusterSecret};
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::daemons::{ANY_PORT, manager_config, peer_config, tasks};
+use crate::program::{Ended, command, d7y, d7y_with, run};
 
 const PASSWORD: &str = "correct horse battery";
 
@@ -28,10 +30,6 @@ pub struct Site {
     grpc: SocketAddr,
     token: String,
     pub directory: tempfile::TempDir,
-}
-
-fn tasks() -> Tasks {
-    Tasks::new(Shutdown::default())
 }
 
 impl Site {
@@ -52,17 +50,9 @@ impl Site {
     }
 
     async fn alone_with(change: impl FnOnce(&mut d7y_manager::Config)) -> Self {
-        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-        let listen = d7y_manager::ListenConfig { listen: any };
         let directory = tempfile::tempdir().unwrap();
-        let mut config = d7y_manager::Config {
-            rest: listen.clone().into(),
-            grpc: listen.clone(),
-            metrics: listen,
-            directory: directory.path().join("manager"),
-            initial_root_password: Secret::new(PASSWORD),
-            ..d7y_manager::Config::default()
-        };
+        let mut config = manager_config(directory.path());
+        config.initial_root_password = Secret::new(PASSWORD);
         config.origin.registries = vec![d7y_origin::RegistryConfig::new("127.0.0.1")];
         change(&mut config);
         let manager = d7y_manager::start(config, &tasks()).await.unwrap();
@@ -81,10 +71,9 @@ impl Site {
     }
 
     async fn add_scheduler(&self, cluster: &str) {
-        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config =
             d7y_scheduler::Config { manager: self.at(cluster), ..d7y_scheduler::Config::default() };
-        (config.server.listen, config.metrics.listen) = (any, any);
+        (config.server.listen, config.metrics.listen) = (ANY_PORT, ANY_PORT);
         config.settle = HumanDuration::from_millis(0);
         d7y_scheduler::run(config, &tasks()).await.unwrap();
     }
@@ -98,17 +87,10 @@ impl Site {
     }
 
     fn node_config(&self, cluster: &str, name: &str) -> d7y_peer::Config {
-        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-        let mut config = d7y_peer::Config {
-            peer_id: format!("node-{name}"),
-            manager: self.at(cluster),
-            ..d7y_peer::Config::default()
-        };
-        config.store.directory = self.store(name);
-        config.store.keep_free_percent = Some(0);
+        let mut config = peer_config(&format!("node-{name}"), self.directory.path());
+        (config.standalone, config.manager, config.store.directory) =
+            (false, self.at(cluster), self.store(name));
         config.local.socket = self.directory.path().join(format!("{name}.sock"));
-        config.transfer.listen = any;
-        config.observability.listen = vec![any];
         config
     }
 
@@ -125,21 +107,15 @@ impl Site {
         held.into_iter().any(|entry| entry.unwrap().file_name().to_string_lossy().contains(name))
     }
 
-    async fn d7y(&self, token: &str, args: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_d7y"));
+    fn preheat(&self, token: &str, args: &[&str]) -> Ended {
+        let mut command = command(["preheat", "--manager", &self.rest.to_string()]);
         command.env_remove("D7Y_MANAGER").env("D7Y_TOKEN", token).env("XDG_CONFIG_HOME", "/nonexistent");
-        command.args(["preheat", "--manager", &self.rest.to_string()]).args(args);
-        tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
+        run(command.args(args), "")
     }
 
-    /// Preheats, and looks at how that ended and what was said.
-    async fn check(&self, args: &[&str], code: i32, parts: &[&str]) {
-        let output = self.d7y(&self.token, args).await;
-        let told = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {told}");
-        for part in parts {
-            assert!(told.contains(part), "{args:?}: {told:?} lacks {part:?}");
-        }
+    #[track_caller]
+    fn check(&self, args: &[&str], code: i32, parts: &[&str]) {
+        self.preheat(&self.token, args).check(code, parts);
     }
 }
 
@@ -151,8 +127,21 @@ pub async fn post(rest: SocketAddr, what: &str, body: &str) -> serde_json::Value
 async fn send(rest: SocketAddr, method: &str, what: &str, body: &str) -> serde_json::Value {
     // "root:correct horse battery"
     let login = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
+    let (head, answer) =
+        exchange(rest, &format!("{method} /api/v1/{what}"), &format!("Basic {login}"), body).await;
+    assert!(head.contains(" 200 "), "{head} {answer}");
+    answer
+}
+
+/// Returns the response's head and body.
+async fn exchange(
+    rest: SocketAddr,
+    line: &str,
+    authorization: &str,
+    body: &str,
+) -> (String, serde_json::Value) {
     let request = format!(
-        "{method} /api/v1/{what} HTTP/1.0\r\nAuthorization: Basic {login}\r\n\
+        "{line} HTTP/1.0\r\nAuthorization: {authorization}\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
@@ -161,8 +150,7 @@ async fn send(rest: SocketAddr, method: &str, what: &str, body: &str) -> serde_j
     let mut answer = String::new();
     socket.read_to_string(&mut answer).await.unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(head.contains(" 200 "), "{answer}");
-    serde_json::from_str(body).unwrap()
+    (head.to_owned(), serde_json::from_str(body).unwrap())
 }
 
 fn push_layer(registry: &FakeRegistry) -> LayerRef {
@@ -171,20 +159,12 @@ fn push_layer(registry: &FakeRegistry) -> LayerRef {
 
 /// A layer with one file, whose bytes begin with this one.
 fn push_layer_of(registry: &FakeRegistry, first: u8) -> LayerRef {
-    let mut tar = vec![0u8; 512];
-    tar[..4].copy_from_slice(b"file");
-    tar[100..107].copy_from_slice(b"0000644");
-    tar[108..115].copy_from_slice(b"0000000");
-    tar[116..123].copy_from_slice(b"0000000");
-    tar[124..135].copy_from_slice(b"00000001000");
-    tar[136..147].copy_from_slice(b"00000000000");
-    tar[148..156].copy_from_slice(b"        ");
-    tar[156] = b'0';
-    tar[257..265].copy_from_slice(b"ustar\x0000");
-    let sum: u32 = tar.iter().map(|byte| u32::from(*byte)).sum();
-    tar[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
-    tar.extend((0..512u32).map(|n| (n as u8).wrapping_add(first)));
-    tar.resize(tar.len() + 1024, 0);
+    let (mut tar, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_ustar());
+    header.set_mode(0o644);
+    header.set_size(512);
+    let bytes: Vec<u8> = (0..512u32).map(|n| (n as u8).wrapping_add(first)).collect();
+    tar.append_data(&mut header, "file", &bytes[..]).unwrap();
+    let tar = tar.into_inner().unwrap();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&tar).unwrap();
     let diff_id = Sha256Digest(Sha256::digest(&tar).into());
@@ -194,8 +174,7 @@ fn push_layer_of(registry: &FakeRegistry, first: u8) -> LayerRef {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_exit_code_is_0_only_when_every_image_is_where_it_should_be() {
     let registry = FakeRegistry::start().await;
-    let layer = push_layer(&registry);
-    registry.add_image("app", "1", &[layer]);
+    registry.add_image("app", "1", &[push_layer(&registry)]);
     let site = Site::start().await;
     let (good, bad) = (format!("{}/app:1", registry.host()), format!("{}/app:2", registry.host()));
     let all = ["--scope", "all-peers"];
@@ -208,55 +187,31 @@ async fn the_exit_code_is_0_only_when_every_image_is_where_it_should_be() {
         ("d7y_wrong", &[&good], 1, &["unknown, revoked or expired"]),
     ];
     for (token, args, code, parts) in table {
-        let output = site.d7y(token, args).await;
-        let told = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {told}");
-        for part in parts {
-            assert!(told.contains(part), "{args:?}: {told:?} lacks {part:?}");
-        }
+        site.preheat(token, args).check(code, parts);
     }
-    let nobody = Command::new(env!("CARGO_BIN_EXE_d7y"))
-        .args(["preheat", "--manager", "127.0.0.1:1", &good])
-        .env("D7Y_TOKEN", "x")
-        .output()
-        .unwrap();
-    assert_eq!(nobody.status.code(), Some(1));
-    assert!(
-        String::from_utf8_lossy(&nobody.stderr).contains("the request to the manager at 127.0.0.1:1 failed")
-    );
+    let nobody = d7y_with(&[("D7Y_TOKEN", "x")], ["preheat", "--manager", "127.0.0.1:1", &good]);
+    nobody.check(1, &["the request to the manager at 127.0.0.1:1 failed"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_is_kept_for_its_own_manager_and_gives_way_to_what_is_said() {
     let registry = FakeRegistry::start().await;
-    let layer = push_layer(&registry);
-    registry.add_image("app", "1", &[layer]);
+    registry.add_image("app", "1", &[push_layer(&registry)]);
     let site = Site::start().await;
     let (rest, image) = (site.rest.to_string(), format!("{}/app:1", registry.host()));
     let home = tempfile::tempdir().unwrap();
-    let d7y = async |password: Option<&str>, token: &str, args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_d7y"));
-        command.args(args).env_remove("D7Y_MANAGER").env_remove("XDG_CONFIG_HOME");
-        command.env("HOME", home.path()).env("D7Y_TOKEN", token);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let password = password.unwrap_or_default().to_owned();
-        let output = tokio::task::spawn_blocking(move || {
-            let mut child = command.spawn().unwrap();
-            child.stdin.take().unwrap().write_all(password.as_bytes()).unwrap();
-            child.wait_with_output().unwrap()
-        });
-        let output = output.await.unwrap();
-        let told = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        (output.status.code(), told)
+    let d7y = |password: &str, token: &str, args: &[&str]| {
+        let mut command = command(args);
+        command.env_remove("D7Y_MANAGER").env_remove("XDG_CONFIG_HOME");
+        run(command.env("HOME", home.path()).env("D7Y_TOKEN", token), password)
     };
     let login: &[&str] = &["login", &rest, "--password-stdin"];
     let preheat: &[&str] = &["preheat", &image, "--scope", "all-peers"];
-    let (code, told) = d7y(Some("a guess"), "", login).await;
-    assert!(code == Some(1) && told.contains("password is wrong"), "{told}");
-    let (code, told) = d7y(None, "", &login[..2]).await;
-    assert!(code == Some(1) && told.contains("--password-stdin"), "{told}");
-    let (code, told) = d7y(Some(&format!("{PASSWORD}\n")), "", login).await;
-    assert!(code == Some(0) && told.contains("root is logged in"), "{told}");
+    d7y("a guess", "", login).check(1, &["password is wrong"]);
+    d7y("", "", &login[..2]).check(1, &["--password-stdin"]);
+    let ended = d7y(&format!("{PASSWORD}\n"), "", login);
+    ended.check(0, &["root is logged in"]);
+    let told = ended.stdout + &ended.stderr;
     let file = home.path().join(".config/d7y/login.json");
     let kept = std::fs::read_to_string(&file).unwrap();
     assert!(kept.contains(&format!("\"http://{rest}\"")), "the scheme is saved: {kept}");
@@ -264,16 +219,11 @@ async fn a_login_is_kept_for_its_own_manager_and_gives_way_to_what_is_said() {
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
     // Neither the address nor the token has to be said.
-    let (code, told) = d7y(None, "", preheat).await;
-    assert!(code == Some(0) && told.contains("done"), "{told}");
-    let (code, told) = d7y(None, "d7y_wrong", preheat).await;
-    assert!(code == Some(1) && told.contains("unknown, revoked or expired"), "what is said wins: {told}");
-    let elsewhere = [preheat, &["--manager", "127.0.0.1:1"]].concat();
-    let (code, told) = d7y(None, "", &elsewhere).await;
-    assert!(code == Some(1) && told.contains("d7y login 127.0.0.1:1"), "of another manager: {told}");
+    d7y("", "", preheat).check(0, &["done"]);
+    d7y("", "d7y_wrong", preheat).check(1, &["unknown, revoked or expired"]);
+    d7y("", "", &[preheat, &["--manager", "127.0.0.1:1"]].concat()).check(1, &["d7y login 127.0.0.1:1"]);
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
-    let (code, told) = d7y(None, "", preheat).await;
-    assert!(code == Some(1) && told.contains("can be read by others"), "{told}");
+    d7y("", "", preheat).check(1, &["can be read by others"]);
 }
 
 /// Who has no secret of the cluster's is given the authority's certificate.
@@ -283,9 +233,9 @@ async fn a_manager_elsewhere_is_known_before_it_hears_a_password() {
     let made = |name: &str| {
         let secret_file = directory.path().join(name);
         std::fs::write(&secret_file, ClusterSecret::generate().expose()).unwrap();
-        let authority = d7y(&["cluster", "authority", "--file", &secret_file.display().to_string()]).output();
+        let authority = d7y(["cluster", "authority", "--file", &secret_file.display().to_string()]);
         let file = secret_file.with_extension("pem");
-        std::fs::write(&file, authority.unwrap().stdout).unwrap();
+        std::fs::write(&file, authority.stdout).unwrap();
         (ClusterConfig { secret_file, ..ClusterConfig::default() }, file)
     };
     let ((cluster, right), (_, wrong)) = (made("right"), made("wrong"));
@@ -296,67 +246,51 @@ async fn a_manager_elsewhere_is_known_before_it_hears_a_password() {
         (None, "--ca-file ca.pem"),
         (Some(&right), "is logged in to https://127.0.0.1"),
     ] {
-        let mut login = d7y(&["login", &place, "--password-stdin"]);
+        let mut login = command(["login", &place, "--password-stdin"]);
         login.env_remove("D7Y_MANAGER_CA").env("HOME", directory.path()).env_remove("XDG_CONFIG_HOME");
         login.envs(authority.map(|file| ("D7Y_MANAGER_CA", file)));
-        login.stdin(Stdio::piped()).stderr(Stdio::piped());
-        let ended = tokio::task::spawn_blocking(move || {
-            let mut child = login.spawn().unwrap();
-            child.stdin.take().unwrap().write_all(PASSWORD.as_bytes()).unwrap();
-            child.wait_with_output().unwrap()
-        });
-        let told = String::from_utf8(ended.await.unwrap().stderr).unwrap();
+        let told = run(&mut login, PASSWORD).stderr;
         assert!(told.contains(says), "{authority:?}: {told}");
     }
     std::fs::remove_file(&right).unwrap();
     let run = |args: &[&str], token: &str| {
-        let mut command = d7y(args);
-        command.env_clear().env("HOME", directory.path()).env("D7Y_TOKEN", token);
-        tokio::task::block_in_place(|| command.output().unwrap())
+        run(command(args).env_clear().env("HOME", directory.path()).env("D7Y_TOKEN", token), "")
     };
-    let listed = run(&["job", "ls"], "");
-    assert!(listed.status.success(), "the CA is remembered: {listed:?}");
+    assert_eq!(run(&["job", "ls"], "").code, Some(0), "the CA is remembered");
     let saved = directory.path().join(".config/d7y/login.json");
     let login: serde_json::Value = serde_json::from_slice(&std::fs::read(&saved).unwrap()).unwrap();
     for _ in 0..2 {
         let ended = run(&["logout"], "");
-        assert!(ended.status.success() && !saved.exists(), "{ended:?}");
+        assert!(ended.code == Some(0) && !saved.exists(), "{ended:?}");
     }
     let refused = run(&["job", "ls", "--manager", &site.rest.to_string()], login["token"].as_str().unwrap());
-    assert_eq!(refused.status.code(), Some(5), "the token is revoked: {refused:?}");
-}
-
-fn d7y(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_d7y"));
-    command.args(args);
-    command
+    assert_eq!(refused.code, Some(5), "the token is revoked: {refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_done_in_its_time_ends_with_a_code_of_its_own() {
     let registry = FakeRegistry::start().await;
-    let layer = push_layer(&registry);
-    registry.add_image("app", "1", &[layer]);
+    registry.add_image("app", "1", &[push_layer(&registry)]);
     let site = Site::start().await;
     let (good, bad) = (format!("{}/app:1", registry.host()), format!("{}/app:2", registry.host()));
     for timeout in ["0s", "8days", "soon"] {
-        site.check(&[&good, "--timeout", timeout], 2, &["--timeout"]).await;
+        site.check(&[&good, "--timeout", timeout], 2, &["--timeout"]);
     }
     // Silent from the image's config on: the job must not wait for as long as the registry is given to answer.
     registry.always(Turn::StallHead);
     let in_time = ["--scope", "all-peers", "--timeout", "6s"];
     let began = Instant::now();
     let late = ["overdue", "timed out: the registry has not answered yet", "preheat again"];
-    site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late).await;
+    site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late);
     assert!(began.elapsed() < Duration::from_secs(20), "it took {:?}", began.elapsed());
     // What failed for another reason is worse than what is late.
     let both = ["overdue", "failed", "has no image 2 in app"];
-    site.check(&[&[good.as_str(), &bad], &in_time[..]].concat(), 1, &both).await;
+    site.check(&[&[good.as_str(), &bad], &in_time[..]].concat(), 1, &both);
 
     // The layers are what is missing: the config is served, the blob behind it is not.
     registry.then([Turn::Serve]);
     let late = ["overdue", "timed out: peer node- is still downloading, or offline"];
-    site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late).await;
+    site.check(&[&[good.as_str()], &in_time[..]].concat(), 3, &late);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -371,7 +305,7 @@ async fn only_the_clusters_that_are_named_get_the_image() {
     site.populate("west").await;
     let image = |tag: u8| format!("{}/app:{tag}", registry.host());
     let unknown = ["there is no cluster \"moon\"", "\"east\", \"west\""];
-    site.check(&[&image(1), "--cluster", "east", "--cluster", "moon"], 1, &unknown).await;
+    site.check(&[&image(1), "--cluster", "east", "--cluster", "moon"], 1, &unknown);
     let table: [(u8, &[&str], [bool; 2]); 3] = [
         (1, &["--cluster", "west"], [false, true]),
         (2, &["--cluster", "east", "--cluster", "west"], [true, true]),
@@ -382,7 +316,7 @@ async fn only_the_clusters_that_are_named_get_the_image() {
         let peers = format!(" {count}/{count} ");
         let image = image(tag);
         let args = [&[image.as_str(), "--scope", "all-peers"], clusters].concat();
-        site.check(&args, 0, &["done", &peers]).await;
+        site.check(&args, 0, &["done", &peers]);
         let layer = &layers[usize::from(tag) - 1];
         assert_eq!([site.has("east", layer), site.has("west", layer)], expected, "{clusters:?}");
     }
@@ -405,11 +339,11 @@ async fn a_platform_is_one_manifest_of_the_index() {
     let image = format!("{}/app:1", registry.host());
     let preheat = |platform| [image.as_str(), "--scope", "all-peers", "--platform", platform];
     let has = ["no manifest for linux/s390x; it has linux/amd64, linux/arm64/v8"];
-    site.check(&preheat("linux/s390x"), 1, &has).await;
-    site.check(&preheat("s390x"), 1, &["\"s390x\" is not a platform such as linux/amd64"]).await;
+    site.check(&preheat("linux/s390x"), 1, &has);
+    site.check(&preheat("s390x"), 1, &["\"s390x\" is not a platform such as linux/amd64"]);
     let held = || [site.has("", &layers[0]), site.has("", &layers[1])];
-    site.check(&preheat("linux/arm64"), 0, &["done"]).await;
+    site.check(&preheat("linux/arm64"), 0, &["done"]);
     assert_eq!(held(), [false, true], "of another platform nothing is fetched");
-    site.check(&preheat("linux/amd64"), 0, &["done"]).await;
+    site.check(&preheat("linux/amd64"), 0, &["done"]);
     assert_eq!(held(), [true, true]);
 }

@@ -23,7 +23,7 @@ impl Shell {
     fn run(&self, line: &str) -> Ended {
         let manager = self.site.rest.to_string();
         let variables = [("D7Y_MANAGER", &*manager), ("D7Y_TOKEN", &self.token)];
-        tokio::task::block_in_place(|| d7y_with(&variables, line.split(' ')))
+        d7y_with(&variables, line.split(' '))
     }
 
     fn text(&self, line: &str) -> String {

@@ -3,15 +3,14 @@
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use d7y_chassis::metrics::{self, Health, Views};
-use d7y_chassis::{DaemonName, Shutdown, Tasks};
+use d7y_chassis::metrics::Views;
 use d7y_snapshotter::images::ImageView;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::daemons::{peer_config, snapshotter_with, tasks};
 use crate::program::d7y_with;
 
 /// Far above what some looks take.
@@ -33,15 +32,8 @@ impl Node {
         let directory = tempfile::tempdir().unwrap();
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let runtime = runtime();
-        let images = runtime.block_on(async {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap();
-            let registry = Arc::new(metrics::registry(DaemonName::new("d7y-snapshotter"), "test"));
-            let views = Views::default().with("/images", Vec::<ImageView>::new);
-            let tasks = Tasks::new(Shutdown::default());
-            metrics::serve_views(&tasks, vec![listener], registry, Health::new(), views);
-            address
-        });
+        let images =
+            runtime.block_on(snapshotter_with(Views::default().with("/images", Vec::<ImageView>::new)));
         let configure = |name: &str, text: String| std::fs::write(directory.path().join(name), text).unwrap();
         configure("peer.yaml", format!("observability:\n  listen: [\"{free}\"]\n"));
         configure("snapshotter.yaml", format!("metrics:\n  listen: {images}\n"));
@@ -50,15 +42,10 @@ impl Node {
 
     /// Runs until the runtime is dropped.
     fn start_peer(&self) -> tokio::runtime::Runtime {
-        let mut config =
-            d7y_peer::Config { peer_id: "watched".into(), standalone: true, ..d7y_peer::Config::default() };
-        config.store.directory = self.path("store");
-        config.store.keep_free_percent = Some(0);
-        config.local.socket = self.path("peer.sock");
-        config.transfer.listen = ([127, 0, 0, 1], 0).into();
+        let mut config = peer_config("watched", self.directory.path());
         config.observability.listen = vec![self.peer];
         let runtime = runtime();
-        runtime.block_on(d7y_peer::start(config, Tasks::new(Shutdown::default()))).unwrap();
+        runtime.block_on(d7y_peer::start(config, tasks())).unwrap();
         runtime
     }
 

@@ -1,12 +1,10 @@
 //! `d7y why` against a snapshotter's documents.
 
-use std::sync::Arc;
-
-use d7y_chassis::metrics::{self, Health, Views};
-use d7y_chassis::{DaemonName, Shutdown, Tasks};
+use d7y_chassis::metrics::Views;
 use d7y_snapshotter::left::LeftView;
 use d7y_snapshotter::why::StartView;
 
+use crate::daemons::snapshotter_with;
 use crate::program::d7y;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,25 +16,16 @@ async fn an_image_that_was_left_to_containerd_says_why() {
         outcome: "not-taken".into(),
         why: "an entry leads out of the root".into(),
     };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let registry = Arc::new(metrics::registry(DaemonName::new("d7y-snapshotter"), "test"));
     let views =
         Views::default().with("/starts", Vec::<StartView>::new).with("/left", move || vec![left.clone()]);
-    metrics::serve_views(&Tasks::new(Shutdown::default()), vec![listener], registry, Health::new(), views);
+    let address = snapshotter_with(views).await;
     for (name, code, part) in [
         (Some("odd:1"), 0, "leads out of the root"),
         (None, 0, "registry.example/team/odd:1"),
         (Some("other"), 1, "no container has been started from a lazy image"),
     ] {
-        let args = ["why", "--snapshotter", &address, "--containerd", "/nonexistent"]
-            .into_iter()
-            .chain(name)
-            .map(str::to_owned);
-        let args: Vec<_> = args.collect();
-        let ended = tokio::task::spawn_blocking(move || d7y(args)).await.unwrap();
-        let said = format!("{}{}", ended.stdout, ended.stderr);
-        assert!(ended.code == Some(code) && said.contains(part), "{name:?}: {ended:?}");
+        let args = ["why", "--snapshotter", &address, "--containerd", "/nonexistent"];
+        d7y(args.into_iter().chain(name)).check(code, &[part]);
     }
 }
 
@@ -135,17 +124,8 @@ mod privileged {
             json!({ "container": container, "image": image, "manifest": manifest, "unixMs": 1, "steps": [], "reads": reads })
         };
         let starts = vec![start("last", &new), start(&id, &old)];
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let registry = Arc::new(metrics::registry(DaemonName::new("d7y-snapshotter"), "test"));
         let views = Views::default().with("/starts", move || starts.clone());
-        metrics::serve_views(
-            &Tasks::new(Shutdown::default()),
-            vec![listener],
-            registry,
-            Health::new(),
-            views,
-        );
+        let address = snapshotter_with(views).await;
         for (name, socket, code, part) in [
             ("registry.example/app:1.1", containerd.1.as_str(), 0, "\nweb (registry.example/app:1.1), "),
             ("web", &containerd.1, 0, "\nweb (registry.example/app:1.1), "),
@@ -153,10 +133,7 @@ mod privileged {
             ("app:7.7", &containerd.1, 1, "no recent start matches"),
             ("app:1.1", "/nonexistent", 1, "could not be read from containerd"),
         ] {
-            let args = ["why", name, "--snapshotter", &address, "--containerd", socket];
-            let ended = tokio::task::block_in_place(|| d7y(args));
-            let said = format!("{}{}", ended.stdout, ended.stderr);
-            assert!(ended.code == Some(code) && said.contains(part), "{name}: {ended:?}");
+            d7y(["why", name, "--snapshotter", &address, "--containerd", socket]).check(code, &[part]);
         }
     }
 }

@@ -5,16 +5,16 @@ use serde_json::{Value, json};
 use super::*;
 
 impl Site {
-    pub(super) async fn json(&self, args: &[&str]) -> Value {
-        let output = self.d7y(&self.token, &[args, &["-o", "json"]].concat()).await;
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{args:?}: {output:?}"))
+    pub(super) fn json(&self, args: &[&str]) -> Value {
+        let ended = self.preheat(&self.token, &[args, &["-o", "json"]].concat());
+        serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{args:?}: {ended:?}"))
     }
 
     /// Asks until the answer is as wanted: schedulers and the manager hear of things a moment later.
     pub(super) async fn until(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
-            let answer = self.json(args).await;
+            let answer = self.json(args);
             if wanted(&answer) {
                 return answer;
             }
@@ -35,17 +35,16 @@ async fn named_and_counted_peers_get_an_image_and_stat_says_who_has_it() {
     site.add_node("", "other").await;
     // With both nodes known to the manager.
     site.until(&[&counted, "--count", "2"], |jobs| jobs[0]["peers_done"] == 2).await;
-    site.check(&[&counted, "--count", "1"], 0, &["done", " 1/1 "]).await;
-    site.check(&[&counted, "--ips", "127.0.0.1"], 0, &["done", " 2/2 "]).await;
-    site.check(&[&named, "--ips", "node-other,10.9.9.9"], 1, &["no peer with the address or name 10.9.9.9"])
-        .await;
-    site.check(&[&named, "--ips", "node-other", "-o", "yaml"], 0, &["state: done", "peers: 1"]).await;
+    site.check(&[&counted, "--count", "1"], 0, &["done", " 1/1 "]);
+    site.check(&[&counted, "--ips", "127.0.0.1"], 0, &["done", " 2/2 "]);
+    site.check(&[&named, "--ips", "node-other,10.9.9.9"], 1, &["no peer with the address or name 10.9.9.9"]);
+    site.check(&[&named, "--ips", "node-other", "-o", "yaml"], 0, &["state: done", "peers: 1"]);
     assert_eq!([site.has("", &layers[1]), site.has("other", &layers[1])], [false, true]);
 
     site.until(&["stat"], |rows| rows[0]["holders"] == json!(["node-other"]) && rows[1]["whole"] == 2).await;
-    assert_eq!(site.json(&["stat", &counted]).await.as_array().unwrap().len(), 1);
+    assert_eq!(site.json(&["stat", &counted]).as_array().unwrap().len(), 1);
     site.until(&["stat", &named], |rows| rows[0]["tenures"][0]["kept"] == "cached").await;
-    site.check(&["stat", &named], 0, &["node-other receives", "until it needs the space"]).await;
+    site.check(&["stat", &named], 0, &["node-other receives", "until it needs the space"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,17 +56,17 @@ async fn a_job_is_cancelled_retried_and_scheduled() {
     // The config is served, the layer behind it is not.
     registry.then([Turn::Serve]);
     registry.always(Turn::status(404));
-    site.check(&[&image, "--scope", "all-peers"], 1, &["1 of 1 peers failed", "d7y preheat --retry 1"]).await;
+    site.check(&[&image, "--scope", "all-peers"], 1, &["1 of 1 peers failed", "d7y preheat --retry 1"]);
     registry.always(Turn::Serve);
     // A peer remembers the registry's refusal for some seconds.
     let done = site.until(&["--retry", "1"], |jobs| jobs[0]["state"] == "done").await;
     assert!(done[0]["peers_done"] == 1 && done[0]["image"] == image && site.has("", &layer), "{done}");
-    site.check(&["--retry", &done[0]["id"].to_string()], 1, &["has not failed"]).await;
+    site.check(&["--retry", &done[0]["id"].to_string()], 1, &["has not failed"]);
     registry.always(Turn::StallHead);
-    let stalled = site.json(&[&image, "--wait=false"]).await[0]["id"].to_string();
-    site.check(&["--cancel", &stalled], 0, &["cancelled by root"]).await;
+    let stalled = site.json(&[&image, "--wait=false"])[0]["id"].to_string();
+    site.check(&["--cancel", &stalled], 0, &["cancelled by root"]);
 
-    site.check(&[&image, "--schedule", "0 3 * * *"], 0, &["schedule 1", "T03:00:00"]).await;
-    site.check(&[&image, "--schedule", "often"], 1, &["cron must be minute, hour"]).await;
-    site.check(&["hf://org/model", "--schedule", "0 3 * * *"], 1, &["only images"]).await;
+    site.check(&[&image, "--schedule", "0 3 * * *"], 0, &["schedule 1", "T03:00:00"]);
+    site.check(&[&image, "--schedule", "often"], 1, &["cron must be minute, hour"]);
+    site.check(&["hf://org/model", "--schedule", "0 3 * * *"], 1, &["only images"]);
 }

@@ -8,17 +8,10 @@ impl Site {
     /// Asks the REST API as root until its answer is as wanted.
     pub(super) async fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let made = post(self.rest, "personal-access-tokens", r#"{"name":"wait"}"#).await;
+        let bearer = format!("Bearer {}", made["token"].as_str().unwrap());
         let deadline = Instant::now() + Duration::from_secs(120);
         loop {
-            let request = format!(
-                "GET /api/v1/{path} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n",
-                made["token"].as_str().unwrap()
-            );
-            let (mut socket, mut answer) =
-                (tokio::net::TcpStream::connect(self.rest).await.unwrap(), String::new());
-            socket.write_all(request.as_bytes()).await.unwrap();
-            socket.read_to_string(&mut answer).await.unwrap();
-            let answer = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+            let (_, answer) = exchange(self.rest, &format!("GET /api/v1/{path}"), &bearer, "").await;
             if wanted(&answer) {
                 return answer;
             }
@@ -58,22 +51,22 @@ async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
     site.wait("peers", count(3)).await;
     let all = [image.as_str(), "--scope", "all-peers"];
     let with = |share| [&all[..], &["--min-share", share]].concat();
-    site.check(&with("100%"), 0, &["done", " 3/3 "]).await;
+    site.check(&with("100%"), 0, &["done", " 3/3 "]);
 
     drop(b);
     site.wait("peers/offline", count(1)).await;
-    site.check(&all, 0, &["done", " 2/3 ", "not reached: node-b (offline)"]).await;
-    site.check(&with("50%"), 0, &["done"]).await;
-    site.check(&with("51%"), 1, &["failed", "reached 1 of 2", "node-b (offline)"]).await;
-    site.check(&with("0.9"), 2, &["1% to 100%"]).await;
+    site.check(&all, 0, &["done", " 2/3 ", "not reached: node-b (offline)"]);
+    site.check(&with("50%"), 0, &["done"]);
+    site.check(&with("51%"), 1, &["failed", "reached 1 of 2", "node-b (offline)"]);
+    site.check(&with("0.9"), 2, &["1% to 100%"]);
 
     drop(a);
     let overview = site.wait("live/overview", |overview| overview["clusters"][0]["offline"] == 2).await;
     assert!(overview["clusters"][0]["problems"].to_string().contains("node-b offline since 2"), "{overview}");
-    let failed = &site.json(&all).await[0];
+    let failed = &site.json(&all)[0];
     assert_eq!((&failed["state"], &failed["missed"]), (&json!("failed"), &json!(["node-a", "node-b"])));
 
     let _back = [site.mortal_node("a"), site.mortal_node("b")];
-    site.check(&["--retry", &failed["id"].to_string()], 0, &["done", " 2/2 "]).await;
+    site.check(&["--retry", &failed["id"].to_string()], 0, &["done", " 2/2 "]);
     site.wait("live/overview", |overview| overview["clusters"][0]["offline"] == 0).await;
 }

@@ -85,8 +85,8 @@ async fn a_model_or_url_is_preheated_by_name_and_shows_as_complete() {
     );
 
     let (before, output) = (downloads.load(Ordering::Relaxed), site.directory.path().join("weights"));
-    let mut get = d7y(&["get", "hf://org/model/weights", "--hf-base-url", &hub, "-e", &socket, "-o"]);
-    let got = tokio::task::block_in_place(|| get.arg(&output).env_clear().output().unwrap());
-    assert!(got.status.success() && std::fs::read(&output).unwrap() == [7; 200_000], "{got:?}");
+    let mut get = command(["get", "hf://org/model/weights", "--hf-base-url", &hub, "-e", &socket, "-o"]);
+    run(get.arg(&output).env_clear(), "").check(0, &[]);
+    assert!(std::fs::read(&output).unwrap() == [7; 200_000]);
     assert_eq!(downloads.load(Ordering::Relaxed), before, "`d7y get` uses the preheated file");
 }

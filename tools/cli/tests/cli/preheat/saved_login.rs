@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use super::{Site, d7y};
+use super::{Ended, Site, command, run};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn login_without_a_scheme_uses_http_only_on_request() {
@@ -22,12 +22,11 @@ async fn login_without_a_scheme_uses_http_only_on_request() {
     ] {
         fs::write(&file, serde_json::json!({ "manager": saved, "token": site.token }).to_string()).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
-        let mut command = d7y(&["job", "ls"]);
+        let mut command = command(["job", "ls"]);
         command.env_clear().env("XDG_CONFIG_HOME", site.directory.path());
         command.args(named.into_iter().flat_map(|named| ["--manager", named]));
-        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.success(), succeeds, "{saved} {named:?}: {told}");
+        let Ended { code, stderr: told, .. } = run(&mut command, "");
+        assert_eq!(code == Some(0), succeeds, "{saved} {named:?}: {told}");
         assert!(told.contains(message), "{saved} {named:?}: {told}");
     }
 }

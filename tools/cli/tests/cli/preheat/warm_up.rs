@@ -99,14 +99,13 @@ async fn warm_up(site: &Site, name: &str, args: &[&str]) -> (Option<i32>, String
         "store": { "directory": account.path() },
     });
     std::fs::write(&file, config.to_string()).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_d7y"));
-    command.args(["warm-up", "--untaint", "d7y.io/cold", "--unlabel", "d7y.io/cold"]).args(args);
+    let mut command = command(["warm-up", "--untaint", "d7y.io/cold", "--unlabel", "d7y.io/cold"]);
     command.arg("--peer").arg(file).arg("--service-account").arg(account.path()).env("NODE_NAME", "n1");
     command
         .env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
         .env("KUBERNETES_SERVICE_PORT", kubernetes.port.to_string());
-    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned(), kubernetes.marks())
+    let ended = run(command.args(args), "");
+    (ended.code, ended.stderr, kubernetes.marks())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,10 +146,8 @@ async fn a_node_asks_for_itself_alone_and_a_scheduler_for_nobody() {
     let with = |file: &str| ClusterConfig { secret_file: file.into(), ..ClusterConfig::default() };
     let site = Site::alone_in(with(&secret)).await;
     let manager = site.grpc.to_string();
-    let token =
-        crate::program::d7y(["cluster", "join-token", "--manager", &manager, "--file", &secret]).stdout;
-    let joined =
-        crate::program::d7y(["cluster", "join", &manager, token.trim(), "--name", "a", "--file", &own]);
+    let token = d7y(["cluster", "join-token", "--manager", &manager, "--file", &secret]).stdout;
+    let joined = d7y(["cluster", "join", &manager, token.trim(), "--name", "a", "--file", &own]);
     assert_eq!(joined.code, Some(0), "{joined:?}");
     let denied = Some(tonic::Code::PermissionDenied);
     for (file, component, peer, expected) in [
@@ -158,7 +155,7 @@ async fn a_node_asks_for_itself_alone_and_a_scheduler_for_nobody() {
         (&own, Component::Peer, "b", denied),
         (&secret, Component::Scheduler, "a", denied),
     ] {
-        let identity = Identity::open(&with(file), "a", &[component], Ipv4Addr::LOCALHOST.into()).unwrap();
+        let identity = Identity::open(&with(file), "a", &[component], ANY_PORT.ip()).unwrap();
         let mut client = WarmUpsClient::new(d7y_manager_client::connect(&manager, &identity).await.unwrap());
         let (cluster, platform) = ("default".into(), "linux/amd64".into());
         let answer =
