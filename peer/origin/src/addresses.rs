@@ -11,17 +11,23 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tower::Service;
 use url::{Host, Url};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
+
+/// The interval at which another connection is begun beside one that gets no answer. The kernel repeats its own first packet at
+/// growing intervals, so it would notice only after several seconds that a link has returned.
+const REDIAL: Duration = Duration::from_secs(2);
 
 /// Addresses of cloud metadata services, which hold a machine's identity and credentials, outside the ranges that are refused anyway.
 const METADATA: [IpAddr; 4] = [
@@ -146,18 +152,42 @@ impl Connector {
 
     /// Connects wherever the operator says.
     pub fn unguarded(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
-        let connecting = self.free.call(uri);
+        let mut free = self.free.clone();
+        let connecting = redial(REDIAL, move || free.call(uri.clone()));
         Box::pin(async move { Ok(connecting.await?) })
+    }
+}
+
+/// The outcome of the first connection, unless a later one stands sooner. Each later one is given up for the next.
+async fn redial<T, E, F: Future<Output = Result<T, E>>>(
+    every: Duration,
+    mut dial: impl FnMut() -> F,
+) -> Result<T, E> {
+    let first = dial();
+    let later = async move {
+        let mut due = Instant::now() + every;
+        loop {
+            sleep_until(due).await;
+            due = Instant::now() + every;
+            if let Ok(Ok(stream)) = timeout_at(due, dial()).await {
+                return stream;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = first => outcome,
+        stream = later => Ok(stream),
     }
 }
 
 /// The TCP settings of a connector, independent of its name resolver.
 pub(crate) trait Tcp {
-    fn set(&mut self, keepalive: std::time::Duration, connect: std::time::Duration);
+    fn set(&mut self, keepalive: Duration, connect: Duration);
 }
 
 impl<R> Tcp for HttpConnector<R> {
-    fn set(&mut self, keepalive: std::time::Duration, connect: std::time::Duration) {
+    fn set(&mut self, keepalive: Duration, connect: Duration) {
         self.enforce_http(false);
         self.set_nodelay(true);
         self.set_keepalive(Some(keepalive));
@@ -181,7 +211,8 @@ impl Service<Uri> for Connector {
         if let Err(refused) = self.check(&uri) {
             return Box::pin(async move { Err(refused.into()) });
         }
-        let connecting = self.guarded.call(uri);
+        let mut guarded = self.guarded.clone();
+        let connecting = redial(REDIAL, move || guarded.call(uri.clone()));
         let spares_machine = matches!(self.reach, Reach::Elsewhere { .. });
         Box::pin(async move {
             let stream = connecting.await?;
@@ -233,6 +264,16 @@ pub(crate) fn refused(error: &(dyn Error + 'static)) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_without_an_answer_is_overtaken_by_a_later_one() {
+        let mut outcomes = [None, Some(Err("refused")), None, Some(Ok(4))].into_iter();
+        let dial = || {
+            let outcome = outcomes.next().unwrap();
+            async move { if let Some(outcome) = outcome { outcome } else { std::future::pending().await } }
+        };
+        assert_eq!(redial(Duration::from_millis(1), dial).await, Ok(4));
+    }
 
     #[test]
     fn what_only_this_machine_or_link_has_is_refused() {

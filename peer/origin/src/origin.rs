@@ -21,7 +21,7 @@ use crate::registry::{Endpoint, Registries, check_repository};
 use crate::route::Route;
 use crate::stats::{Hosts, OriginStats};
 use crate::token::{Target, Tokens};
-use crate::transport::Transport;
+use crate::transport::{Transport, host_and_port};
 
 /// A header does not say how long its token lives; this is what most registries give.
 const LENT_FOR: Duration = Duration::from_secs(300);
@@ -132,6 +132,13 @@ impl Origin {
     #[must_use]
     pub fn for_retrying_caller(&self) -> Self {
         Self { caller_retries: true, ..self.clone() }
+    }
+
+    /// True when the last requests to a registry and to each of its mirrors got no connection, so that another try costs them nothing.
+    pub fn is_unreachable(&self, registry: &str) -> bool {
+        let hosts = &self.fetcher.transport.hosts;
+        let is_unreachable = |endpoint: &Endpoint| hosts.is_unreachable(&host_and_port(&endpoint.base));
+        self.registries.endpoints(registry).is_ok_and(|endpoints| endpoints.iter().all(is_unreachable))
     }
 
     /// The cluster's budgets, which all that this origin asks by itself keeps to.

@@ -18,6 +18,10 @@ const WORTHWHILE_BYTES: u64 = 4 << 10;
 /// frequent than a seed's, and a seed that counted each one as a failure would give up after one or two.
 const LONG_RETRY_AFTER: Duration = Duration::from_secs(5);
 
+/// The longest pause before a host that could not be connected to is tried again. Such a try costs the host nothing, and the read
+/// resumes soon after the link returns.
+const RECONNECT: Duration = Duration::from_secs(1);
+
 /// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
 #[derive(Debug)]
@@ -34,6 +38,10 @@ pub(crate) struct Patience {
     arrived_bytes: u64,
     advanced_bytes: u64,
     attempts: u32,
+    /// A request of the current attempt has left, for example to a registry that then redirected to an unreachable host.
+    pub has_sent: bool,
+    /// The value of `waited` at which the back-off after a failed connection ends. Failed connections before that are no attempts.
+    reconnects_until: Duration,
     is_worthwhile: bool,
     /// The reader has bytes that it would have to download again if the read failed.
     has_advanced: bool,
@@ -53,6 +61,8 @@ impl Patience {
             arrived_bytes: 0,
             advanced_bytes: 0,
             attempts: 0,
+            has_sent: false,
+            reconnects_until: Duration::ZERO,
             is_worthwhile: false,
             has_advanced: false,
             drips: Some(0),
@@ -83,7 +93,7 @@ impl Patience {
         self.arrived_bytes = self.arrived_bytes.saturating_add(bytes);
         if self.arrived_bytes >= PROGRESS_BYTES {
             self.arrived_bytes = 0;
-            self.waited = Duration::ZERO;
+            (self.waited, self.reconnects_until) = (Duration::ZERO, Duration::ZERO);
         }
     }
 
@@ -106,7 +116,7 @@ impl Patience {
         if self.is_spent() {
             return Err(OriginError::Timeout { host: host.to_owned(), wait: Wait::Progress });
         }
-        self.attempts += 1;
+        (self.attempts, self.has_sent) = (self.attempts + 1, false);
         Ok(())
     }
 
@@ -117,7 +127,27 @@ impl Patience {
 
     /// The delay before the next attempt after one that failed with `error`; none when there should be no
     /// further one. `jitter` is in `0.0..1.0`.
-    pub fn next_delay(&self, error: &OriginError, jitter: f64) -> Option<Duration> {
+    pub fn next_delay(&mut self, error: &OriginError, jitter: f64) -> Option<Duration> {
+        if self.is_reconnecting(error) {
+            self.continue_attempt();
+            return Some(self.reconnects_until.saturating_sub(self.waited).min(RECONNECT));
+        }
+        let delay = self.backoff(error, jitter)?;
+        let is_cut = delay > RECONNECT && self.was_unsent(error);
+        self.reconnects_until = if is_cut { self.waited + delay } else { Duration::ZERO };
+        Some(if is_cut { RECONNECT } else { delay })
+    }
+
+    /// True when this failure is that of a further connection within one back-off.
+    pub fn is_reconnecting(&self, error: &OriginError) -> bool {
+        self.was_unsent(error) && self.waited < self.reconnects_until
+    }
+
+    fn was_unsent(&self, error: &OriginError) -> bool {
+        matches!(error, OriginError::Connect { .. }) && !self.has_sent
+    }
+
+    fn backoff(&self, error: &OriginError, jitter: f64) -> Option<Duration> {
         if self.is_left_to_caller(error) {
             return None;
         }
@@ -245,17 +275,23 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_has_begun_outlasts_a_restart_of_the_registry() {
+    fn an_unreachable_host_is_tried_every_second_for_all_of_the_backoff() {
         let source = std::sync::Arc::new(std::io::Error::from(std::io::ErrorKind::ConnectionRefused));
         let error = OriginError::Connect { host: "registry.example".into(), source };
-        for (received, least_ms) in [(0, 3_100), (1 << 20, 16_300)] {
+        // A read that has begun outlasts a restart of the registry. An attempt that has cost a request keeps its back-off.
+        for (received, has_sent, all_ms, longest_ms) in
+            [(0, false, 3_100, 1_000), (1 << 20, false, 16_300, 1_000), (1 << 20, true, 16_300, 5_000)]
+        {
             let mut patience = patience();
             patience.advanced(received);
             let delays = std::iter::from_fn(|| {
                 patience.begin("registry.example").ok()?;
-                patience.next_delay(&error, 0.0)
+                patience.has_sent = has_sent;
+                let delay = patience.next_delay(&error, 0.0)?;
+                patience.waited += delay;
+                Some(delay.as_millis())
             });
-            assert_eq!(delays.sum::<Duration>().as_millis(), least_ms);
+            assert_eq!((delays.max(), patience.waited.as_millis()), (Some(longest_ms), all_ms));
         }
     }
 

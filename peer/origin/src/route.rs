@@ -115,9 +115,14 @@ impl Route {
                 return Ok(());
             }
         }
+        let is_reconnecting = self.patience.is_reconnecting(&error);
         let Some(delay) = self.patience.next_delay(&error, rand::random()) else { return Err(error) };
         tracing::debug!(endpoint, %error, ?delay, "an origin request failed; retrying");
         self.pause = Some(Instant::now() + delay);
+        // Mirrors answer, so they are asked only once in each back-off.
+        if is_reconnecting {
+            return Ok(());
+        }
         self.unreached = if is_unreached { self.unreached + 1 } else { 0 };
         if self.unreached >= self.least_unreached {
             self.round = std::mem::take(&mut self.again);
@@ -248,6 +253,24 @@ mod tests {
             asked.push(route.next().await.unwrap().0.name.clone());
         }
         assert_eq!(asked, ["localhost", "localhost:5000"].repeat(6));
+    }
+
+    #[tokio::test]
+    async fn a_registry_is_unreachable_only_when_no_request_leaves() {
+        use crate::testing::{FakeRegistry, Turn};
+        // Bound and not listening, so it refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (closed, registry) = (socket.local_addr().unwrap().to_string(), FakeRegistry::start().await);
+        let layer = registry.add_blob("app", vec![0; 10]);
+        registry.always(Turn::Redirect(format!("http://{closed}/")));
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
+        for (name, is_unreachable) in [(closed, true), (registry.host(), false)] {
+            let layer = d7y_types::LayerRef { registry: name.clone(), ..layer.clone() };
+            assert!(matches!(origin.open_blob(&layer, 0).await, Err(OriginError::Connect { .. })));
+            assert_eq!(origin.is_unreachable(&name), is_unreachable);
+        }
     }
 
     /// It was started again while a layer was read, and the rest was asked for at a port where others listen.

@@ -120,8 +120,11 @@ impl Transport {
         let host = self.hosts.get(&name);
         let (slot, turn) = self.slot(&host, &ask, patience).await?;
         host.requests.fetch_add(1, Ordering::Relaxed);
-        let response =
-            self.head(&host, &ask, patience).await?.map_err(|error| unreachable_host(&name, error))?;
+        let response = self.head(&host, &ask, patience).await;
+        let is_unsent = matches!(&response, Ok(Err(error)) if error.is_connect());
+        host.is_unreachable.store(is_unsent, Ordering::Relaxed);
+        patience.has_sent |= !is_unsent;
+        let response = response?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();
         let is_own_limit = ask.lane == Lane::Manifests && head.status == StatusCode::TOO_MANY_REQUESTS;
         if let Some(pause) =
