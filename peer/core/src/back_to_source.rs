@@ -8,7 +8,8 @@
 //!
 //! After every read that did not fill the task the next one waits twice as long, and so does the next question after one
 //! that was answered: a full disk, a registry that refuses, or a seed too small for what the cluster reads must not cost
-//! the registry a whole layer for every read of a container.
+//! the registry a whole layer for every read of a container. A read that gets no connection costs the registry nothing,
+//! and is repeated at once while readers wait.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,6 +107,11 @@ struct Case {
     agreed: Option<Moment>,
     /// The last moment at which a reader waited, here or at a peer that asked.
     reader_seen: Option<Moment>,
+    /// The last read got no connection to the origin.
+    is_outage: bool,
+    /// The earliest read for [`Reason::Alone`] after such reads, and the next pause: all nodes must not read when the link returns.
+    alone_not_before: Moment,
+    alone_delay: Duration,
 }
 
 impl BackToSource {
@@ -204,7 +210,7 @@ impl BackToSource {
             Ok(end) => end,
             Err(failure) => {
                 let changed = failure.code == FailureCode::Changed;
-                case.failure = Some((failure, now));
+                (case.failure, case.is_outage) = (Some((failure, now)), false);
                 if changed { End::Changed } else { End::Partly }
             }
         };
@@ -240,6 +246,30 @@ impl BackToSource {
             }
             End::Changed => case.changed_until = Some(now + CHANGED),
         }
+    }
+
+    /// Ends a read that got no connection. With a lease, the readers of other peers ask its next holder.
+    pub fn end_unreachable(&mut self, task: TaskId, failure: OpenFailure, is_leased: bool, now: Moment) {
+        // Other peers repeat their question at least once in this time.
+        let lately = self.policy.first_pause_after_a_read() * 2;
+        let has_readers = |case: &&mut Case| case.reader_seen.is_some_and(|seen| now.since(seen) < lately);
+        let Some(case) = self.cases.get_mut(&task).filter(has_readers) else {
+            return self.end(task, Err(failure), now);
+        };
+        if case.running.take() == Some(Reason::Alone) {
+            case.alone_not_before = now + doubling(&mut case.alone_delay, MOST_PAUSE);
+        }
+        (case.failure, case.is_outage) = (Some((failure, now)), true);
+        (case.in_vain_until, case.ask_again) = (now + UNANSWERED, now + UNANSWERED);
+        if is_leased {
+            (case.asked, case.asked_for) = (false, None);
+        }
+    }
+
+    /// The failure of a recent read that got no connection.
+    pub fn outage(&self, task: TaskId, now: Moment) -> Option<OpenFailure> {
+        let (failure, at) = self.cases.get(&task).filter(|case| case.is_outage)?.failure.as_ref()?;
+        (now.since(*at) < self.policy.patience).then(|| failure.clone())
     }
 
     /// The origin's last failure, if it came at `since` or later, or if the origin is still left alone because its content changed.
@@ -280,7 +310,15 @@ impl BackToSource {
         }
     }
 
-    /// The lease has moved: the silence of its last holder says nothing of the next one.
+    /// The last holder's silence says nothing of the next one, and its promise to read does not hold this peer back any more.
+    pub fn lease_moved(&mut self, task: TaskId, to: &Lease, now: Moment) {
+        self.ask_anew(task, now);
+        if let Some(case) = self.cases.get_mut(&task).filter(|_| *to == Lease::Myself) {
+            case.not_before = case.not_before.min(case.stands_until);
+        }
+    }
+
+    /// Resets the pauses between questions to other peers.
     pub fn ask_anew(&mut self, task: TaskId, now: Moment) {
         let Some(case) = self.cases.get_mut(&task) else { return };
         (case.ask_again, case.ask_delay, case.silence, case.in_vain_until) =
@@ -315,6 +353,9 @@ impl BackToSource {
             stands_until: now,
             agreed: None,
             reader_seen: None,
+            is_outage: false,
+            alone_not_before: now,
+            alone_delay: delay,
         })
     }
 }
@@ -421,7 +462,7 @@ impl Case {
         let may_ask = now >= self.ask_again;
         let may_try = may_read && now >= self.in_vain_until;
         let reasons = [
-            (Reason::Alone, may_read && alone && waits.is_some()),
+            (Reason::Alone, may_read && alone && now >= self.alone_not_before && waits.is_some()),
             (Reason::Asked, may_try && self.asked),
             (Reason::Readers, may_try && has_waited(policy.patience)),
             (Reason::Turn, may_try && may_ask && has_waited(policy.turn_after())),

@@ -116,6 +116,8 @@ pub enum TaskEvent {
     Slot { has_waited: bool, stock: Stock },
     /// The end of [`ReadOrigin`](crate::Action::ReadOrigin).
     OriginRead(Result<(), OpenFailure>, Stock),
+    /// The other end of that action: no connection to the origin could be made.
+    OriginUnreachable(OpenFailure),
 }
 
 /// An event of an opening, about the [`Order`](crate::Order) that it carries out.

@@ -225,6 +225,7 @@ impl Core {
             TaskEvent::Gathered(stock) => self.gathered(id, stock),
             TaskEvent::Slot { has_waited, stock } => self.slot_taken(id, has_waited, stock),
             TaskEvent::OriginRead(outcome, stock) => self.origin_read(id, outcome, stock),
+            TaskEvent::OriginUnreachable(failure) => self.origin_unreachable(id, failure),
         }
     }
 
@@ -248,7 +249,7 @@ impl Core {
         let (named, zoning) = (plan.ask.clone(), plan.zoning.clone());
         let is_new = self.directory.assigned(id) != Some(&plan);
         if self.directory.assigned(id).is_some_and(|before| before.lease != plan.lease) {
-            self.cases.ask_anew(id, self.now);
+            self.cases.lease_moved(id, &plan.lease, self.now);
         }
         let dropped = self.directory.assigned(id).into_iter().flat_map(|before| &before.ask);
         let dropped: Vec<_> = dropped.filter(|parent| !named.contains(parent)).cloned().collect();

@@ -152,7 +152,8 @@ impl Core {
         // The asker's table may be another one.
         self.cases.asked(id, first.filter(|first| *first < len), self.now);
         self.stock_at = self.now;
-        Ok(())
+        // This peer keeps trying. Without a lease to pass on, only a refusal lets the asker try its own way to the origin.
+        self.cases.outage(id, self.now).filter(|_| self.directory.assigned(id).is_none()).map_or(Ok(()), Err)
     }
 
     pub(super) fn go_on_running(&mut self, id: TaskId) {
@@ -277,6 +278,14 @@ impl Core {
         let unfinished = if *is_part && !has_resigned { End::Helped } else { End::Partly };
         self.actions.extend(outcome.is_err().then_some(Action::Resign(id)));
         self.end_run(id, outcome.map(|()| if stock.is_whole { End::Whole } else { unfinished }));
+    }
+
+    pub(super) fn origin_unreachable(&mut self, id: TaskId, failure: OpenFailure) {
+        if matches!(self.runs.get(&id), Some(Run { stage: Stage::Reading { .. }, .. })) {
+            self.actions.push(Action::Resign(id));
+            self.runs.remove(&id);
+            self.cases.end_unreachable(id, failure, self.directory.assigned(id).is_some(), self.now);
+        }
     }
 
     /// The disk has refused a piece. Other peers gain nothing by a read of which nothing is kept.

@@ -190,6 +190,7 @@ impl Run {
             34 => TaskEvent::Gathered(self.stock()),
             35 | 36 => TaskEvent::Slot { has_waited: self.below(2) == 0, stock: self.stock() },
             37 => TaskEvent::OriginRead(Ok(()), self.stock()),
+            38 if self.below(2) == 0 => TaskEvent::OriginUnreachable(self.failure()),
             38 => TaskEvent::OriginRead(Err(self.failure()), self.stock()),
             _ => TaskEvent::Inquire,
         }

@@ -23,6 +23,46 @@ fn a_read_resumes_within_three_seconds_after_each_of_many_outages() {
 }
 
 #[test]
+fn a_read_resumes_within_three_seconds_after_an_outage_of_the_registry() {
+    for cluster in ["scheduler names lease me", "seeds are"] {
+        let fails = |how| {
+            format!("node\n0 ms {cluster}\n0 ms origin answers {how}\n0 ms me has the table\n0 ms me reads 3")
+        };
+        for ends in (11_000..100_000).step_by(4700) {
+            play(&format!(
+                "{}\n{ends} ms origin answers well\nby {} ms serves 3",
+                fails("unreachable"),
+                ends + 1000
+            ));
+        }
+        play(&format!("{}\nuntil 100000 ms never serves\nat most 4 times reads the origin", fails("503")));
+    }
+}
+
+#[test]
+fn a_seed_without_a_scheduler_keeps_trying_an_unreachable_registry_and_says_that_it_fails() {
+    let asked = "seed\n0 ms origin answers unreachable\n0 ms me has the table\n0 ms node-1 asks for 0";
+    play(&format!(
+        "{asked}\n3000 ms node-2 asks for 3\nby 3000 ms declines\n9000 ms origin answers well\nby 10000 ms has all"
+    ));
+    // Its askers have gone.
+    play(&format!("{asked}\n22000 ms origin answers well\nuntil 90000 ms never has all"));
+}
+
+#[test]
+fn a_node_that_gets_the_lease_does_not_wait_for_the_former_holders_promise() {
+    play(
+        "node
+        0 ms scheduler names lease node-1
+        0 ms node-1 has 0 to 0
+        0 ms me has the table
+        0 ms me reads 3
+        12000 ms scheduler names lease me
+        by 12500 ms serves 3",
+    );
+}
+
+#[test]
 fn a_seed_that_returns_without_the_piece_is_asked_to_read_at_once() {
     for ends in (20_000..26_000).step_by(500) {
         play(&format!(

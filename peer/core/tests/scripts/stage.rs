@@ -394,7 +394,7 @@ fn bits(pieces: impl Iterator<Item = u32>) -> Bits {
 
 fn failure(word: &str) -> OpenFailure {
     let code = match word {
-        "away" | "503" => FailureCode::Unavailable,
+        "away" | "unreachable" | "503" => FailureCode::Unavailable,
         "401" => FailureCode::Unauthorized,
         "404" => FailureCode::NotFound,
         "badly" => FailureCode::BadReply,

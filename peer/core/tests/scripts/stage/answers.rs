@@ -58,19 +58,26 @@ impl Stage {
             Action::LetGo(_) => self.say("lets go"),
             Action::Reply(reply) => self.say(if reply.is_ok() { "agrees" } else { "declines" }),
             Action::Errand(_, errand) => self.run(errand),
-            Action::ReadOrigin(_, pieces) => {
-                self.say(format!("reads the origin from {} to {}", pieces.start, pieces.end));
-                let outcome = self.origin.clone().map_or(Ok(()), Err);
-                pieces
-                    .filter(|_| outcome.is_ok())
-                    .for_each(|piece| self.cue(SOON, Cue::Piece(piece, None, Arrival::Kept)));
-                self.cue(SOON + self.read_takes, Cue::OriginRead(outcome));
-            }
+            Action::ReadOrigin(_, pieces) => self.read_origin(pieces),
             Action::Tell(wanted) => {
                 self.say(format!("tells {} of {}", self.links[&wanted.parent], wanted.pieces[0]))
             }
             Action::ReadSpan(read) => self.read_span(read),
             Action::Blame(..) => {}
+        }
+    }
+
+    fn read_origin(&mut self, pieces: std::ops::Range<u32>) {
+        self.say(format!("reads the origin from {} to {}", pieces.start, pieces.end));
+        let outcome = self.origin.clone().map_or(Ok(()), Err);
+        pieces
+            .filter(|_| outcome.is_ok())
+            .for_each(|piece| self.cue(SOON, Cue::Piece(piece, None, Arrival::Kept)));
+        match outcome {
+            Err(failure) if failure.message == "unreachable" => {
+                self.later(SOON, TaskEvent::OriginUnreachable(failure))
+            }
+            _ => self.cue(SOON + self.read_takes, Cue::OriginRead(outcome)),
         }
     }
 
